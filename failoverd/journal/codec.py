@@ -12,10 +12,9 @@ import enum
 import functools
 import json
 import math
-import operator
 import types
 import typing
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NewType, TypeVar
 
 from failoverd.core.facts.cluster import Lsn
@@ -24,6 +23,7 @@ from failoverd.journal.stored_names import is_added, stored_class, stored_field
 VERSION = 1
 HIDDEN = "***"
 T = TypeVar("T")
+Writer = Callable[[Any], str]
 Decoder = Callable[[object, str], Any]
 """Takes the data and the path to it."""
 
@@ -41,13 +41,13 @@ def encode(value: object, *, secrets: bool = True) -> Any:
 
     Raises RecordError for a value that couldn't be read back.
     """
-    encoded = _encoder(type(value))(value)
+    encoded = json.loads(_text(value))
     return encoded if secrets else _without_secrets(encoded)
 
 
 def dumps(value: object, *, secrets: bool = True) -> str:
     """Compact JSON text, in ASCII: any string survives it."""
-    return _COMPACT(encode(value, secrets=secrets))
+    return _text(value) if secrets else _COMPACT(encode(value, secrets=False))
 
 
 _COMPACT = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
@@ -65,67 +65,85 @@ def _without_secrets(data: Any) -> Any:
             return data
 
 
-def _encoder_of(kind: type) -> Callable[[Any], Any]:
+def _text(value: object) -> str:
+    return _writer(type(value))(value)
+
+
+def _writer_of(kind: type) -> Writer:
+    if kind in (bool, type(None)):
+        return {True: "true", False: "false", None: "null"}.__getitem__
+    if issubclass(kind, str):
+        return _quoted
     if issubclass(kind, enum.Enum):
-        return operator.attrgetter("value")
-    if kind in _AS_IT_IS or issubclass(kind, (int, str)):
-        return lambda value: value
+        return lambda member: _text(member.value)
+    if issubclass(kind, int):
+        return int.__repr__
     if issubclass(kind, float):
         return _finite
     if issubclass(kind, Lsn):
-        return str
+        return '"{}"'.format
     if issubclass(kind, tuple):
-        return _members
+        return lambda value: f"[{','.join(map(_text, value))}]"
     if issubclass(kind, frozenset):
-        return lambda value: sorted(_members(value), key=json.dumps)
+        return lambda value: f"[{','.join(sorted(map(_text, value)))}]"
     if issubclass(kind, Mapping):
-        return lambda value: {_key(k): _encoder(type(v))(v) for k, v in value.items()}
+        return lambda value: f"{{{','.join(map(_item, value.items()))}}}"
     if dataclasses.is_dataclass(kind):
-        return _fields(kind)
+        return _remembering(_fields(kind))
     raise RecordError(f"nothing of the core: {kind.__name__}")
 
 
-_encoder: Callable[[type], Callable[[Any], Any]] = functools.cache(_encoder_of)
+_writer: Callable[[type], Writer] = functools.cache(_writer_of)
 """Cached for each class: a journal write has hundreds of values."""
 
-_AS_IT_IS = frozenset({type(None), bool, int, str})
+_quoted = json.encoder.encode_basestring_ascii
 
 
-def _finite(value: float) -> float:
+def _finite(value: float) -> str:
     if not math.isfinite(value):
         raise RecordError(f"not a finite number: {value}")
-    return float(value)
+    return float.__repr__(value)
 
 
-def _members(value: Iterable[Any]) -> list[Any]:
-    return [_encoder(type(one))(one) for one in value]
-
-
-def _key(key: object) -> str:
+def _item(item: tuple[object, object]) -> str:
+    key, value = item
     if not isinstance(key, str):
         raise RecordError(f"a key that is no text: {type(key).__name__}")
-    return key.value if isinstance(key, enum.Enum) else key
+    return f"{_quoted(key)}:{_text(value)}"
 
 
-def _fields(kind: type) -> Callable[[Any], dict[str, Any]]:
-    tag = stored_class(kind)
-    fields = [(f, f.name, stored_field(kind, f.name)) for f in dataclasses.fields(kind)]
-    always = [(name, stored) for _, name, stored in fields if not is_added(kind, name)]
-    added = [(name, stored, default_of(f)) for f, name, stored in fields if is_added(kind, name)]
+def _fields(kind: type) -> Writer:
+    tag = _item((TAG, stored_class(kind)))
+    fields = [(f, f.name, _quoted(stored_field(kind, f.name))) for f in dataclasses.fields(kind)]
+    always = [(name, key) for _, name, key in fields if not is_added(kind, name)]
+    added = [(name, key, default_of(f)) for f, name, key in fields if is_added(kind, name)]
 
-    def write(value: Any) -> dict[str, Any]:
-        encoded: dict[str, Any] = {TAG: tag}
-        for name, stored in always:
-            one = getattr(value, name)
-            known = type(one)
-            encoded[stored] = one if known in _AS_IT_IS else _encoder(known)(one)
-        for name, stored, default in added:
-            one = getattr(value, name)
-            if one != default:
-                encoded[stored] = _encoder(type(one))(one)
-        return encoded
+    def write(value: Any) -> str:
+        written = always + [(n, key) for n, key, default in added if getattr(value, n) != default]
+        items = [f",{key}:{_text(getattr(value, name))}" for name, key in written]
+        return f"{{{tag}{''.join(items)}}}"
 
     return write
+
+
+REMEMBERED = 4
+"""Values of each class."""
+
+
+def _remembering(write: Writer) -> Writer:
+    """Values never change, and most parts of a record are the very same as in the one before."""
+    latest: tuple[tuple[object, str], ...] = ()  # replaced whole, since several threads write
+
+    def remembered(value: object) -> str:
+        nonlocal latest
+        for known, text in latest:
+            if known is value:
+                return text
+        text = write(value)
+        latest = ((value, text), *latest[: REMEMBERED - 1])
+        return text
+
+    return remembered
 
 
 def default_of(field: dataclasses.Field[Any]) -> object:
