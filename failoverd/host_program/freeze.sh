@@ -24,10 +24,10 @@ verb_freeze() {
 	may_act
 	name_frozen_slot
 	case $CONTROL_STATE in 'in archive recovery') ;; *) not_done not_frozen "it is not in recovery" ;; esac
-	write_settings "$(set_to primary_slot_name "$FROZEN_SLOT")
-$(set_to primary_conninfo '')
-$(set_to max_standby_archive_delay 0)
-$(set_to max_standby_streaming_delay 0)" || not_done not_frozen "postgresql.auto.conf cannot be written"
+	NEW_SETTINGS="primary_slot_name = '$FROZEN_SLOT'
+primary_conninfo = ''
+max_standby_archive_delay = '0'
+max_standby_streaming_delay = '0'"
 	# Before it is detached: after that nobody tells from which timeline it received.
 	RELOAD="select 'timeline=' || greatest((select received_tli from pg_stat_wal_receiver),
 			(select timeline_id from pg_control_checkpoint()),
@@ -38,6 +38,7 @@ $(set_to max_standby_streaming_delay 0)" || not_done not_frozen "postgresql.auto
 	told=$(reload stands_still 0.002 0.005 0.01 0.02 0.02 0.02 0.02 0.05 0.05) ||
 		not_done not_frozen "$(complaint "$told")"
 	case $told in
+	unwritten) not_done not_frozen "postgresql.auto.conf cannot be written" ;;
 	timeline=*position=*) ;;
 	timeline=*)
 		scan
@@ -50,8 +51,7 @@ $(set_to max_standby_streaming_delay 0)" || not_done not_frozen "postgresql.auto
 	*) not_done not_frozen "it is not in recovery" ;;
 	esac
 	printf '%s\n' "$told"
-	say boot_id "$BOOT_ID"
-	say uptime "$UPTIME"
+	say_boot
 	finish 0 frozen ""
 }
 

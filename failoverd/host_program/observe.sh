@@ -33,6 +33,7 @@ parse_control() {
 	SYSTEM_IDENTIFIER='' CONTROL_STATE='' CONTROL_TIMELINE='' CHECKPOINT_LSN='' WAL_SEGMENT='' WAL_BLOCK=''
 	IFS=$LINE_END
 	for line in $said; do
+		case $line in Database* | Latest*[Dn]:* | *WAL*) ;; *) continue ;; esac
 		value=${line#*:}
 		value=${value#"${value%%[! ]*}"}
 		case $line in
@@ -261,7 +262,8 @@ read_progress() {
 	titles=''
 	each_process add_title
 	# shellcheck disable=SC2086 # a file a word
-	RECOVERING=$(grep -h -s -a -o 'startup .*recovering [0-9A-F]*' /dev/null $titles | head -n 1)
+	RECOVERING=$(grep -h -s -a -o 'startup .*recovering [0-9A-F]*' /dev/null $titles)
+	RECOVERING=${RECOVERING%%"$LINE_END"*}
 	RECOVERING=${RECOVERING##* }
 }
 
@@ -276,6 +278,7 @@ postmaster_lives() { find_postmaster || ! each_process is_child; }
 listens() {
 	[ -r /proc/net/tcp ] || cannot "/proc/net/tcp is not readable"
 	OWN_ADDRESSES=''
+	! is_port_free || return 1
 	sockets=$(grep -h -s "^ *[0-9]*: [0-9A-F]*:$(printf '%04X' "$FD_port") [0-9A-F]*:[0-9A-F]* 0A " /proc/net/tcp /proc/net/tcp6)
 	[ -n "$sockets" ] || return 1
 	# shellcheck disable=SC2012 # links, by their text
@@ -294,6 +297,29 @@ END
 		case " $REMEMBERED_ADDRESSES " in *" $address "* | *' 00000000 '* | *' 00000000000000000000000000000000 '*) return 0 ;; esac
 	done
 	return 1
+}
+
+# For /proc/net/tcp the kernel goes through its whole table of connections, which grows with the host's memory:
+# that takes as long as all the rest of a look. So the two usual cases do without it.
+
+# A postmaster keeps its sockets as long as it lives. After read_boot and read_pid_file.
+listens_as_remembered() {
+	read_remembered
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+	[ "$REMEMBERED_LIFE" = "$BOOT_ID $PID_FILE_PID $PID_FILE_STARTED" ] && [ -n "$REMEMBERED_ADDRESSES" ] &&
+		is_in_scan "$PID_FILE_PID" && [ /proc/self/ns/net -ef "/proc/$PID_FILE_PID/ns/net" ]
+}
+
+# ss asks for the listeners alone. It is believed only where it lists some, such as sshd, and says nothing else.
+is_port_free() {
+	command -v ss >/dev/null && sockets=$(ss -H -t -n state listening 2>&1) && [ -n "$sockets" ] || return 1
+	IFS=$LINE_END
+	# shellcheck disable=SC2086 # a line a word
+	set -- $sockets
+	unset IFS
+	for socket in "$@"; do
+		case $socket in *":$FD_port "*) return 1 ;; [0-9]*:[0-9]*' '*':*'*) ;; *) return 1 ;; esac
+	done
 }
 
 # GUARD: none, ours, or foreign: a standby.signal without our marker, so a standby by right. And

@@ -39,13 +39,12 @@ EXIT_OTHER_MANAGER=18
 LINE_END='
 '
 
-say() { printf '%s=%s\n' "$1" "$2"; }
+# say KEY VALUE...: each call becomes a packet of its own, so what belongs together is said at once.
+say() { printf '%s=%s\n' "$@"; }
 
 # finish STATUS VERDICT REASON. Not from within $(...), which it would not leave.
 finish() {
-	say verdict "$2"
-	[ -z "$3" ] || say reason "$3"
-	say nonce "$FD_nonce"
+	if [ -z "$3" ]; then say verdict "$2" nonce "$FD_nonce"; else say verdict "$2" reason "$3" nonce "$FD_nonce"; fi
 	exit "$1"
 }
 
@@ -91,7 +90,7 @@ read_keys() {
 }
 
 # As it was read: the daemon reckons with it until when an act may be done.
-say_boot() { say boot_id "$BOOT_ID" && say uptime "$UPTIME"; }
+say_boot() { say boot_id "$BOOT_ID" uptime "$UPTIME"; }
 
 # centiseconds SECONDS, with two decimals as /proc/uptime has them. NUMBER: without leading zeros,
 # which the shell would read as octal.

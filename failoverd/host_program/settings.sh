@@ -74,12 +74,16 @@ FIND_MISTAKE="select count(error) > 0 and count(*) filter (where applied) = 0 as
 	from pg_file_settings \\gset
 select unnest(array['mistake=' || :'mistake', 'mistake_at=' || :'place']) where :'is_mistaken';"
 RELOAD='select pg_reload_conf() as reloaded \gset'
+NEW_SETTINGS=
 
 # reload COMMAND...: the server reads its files, then the SQL that COMMAND prints is run. Where a mistake
 # keeps it from that, it reads what is in force instead, and has its own file back a second later: by
-# then every process has read.
+# then every process has read. NEW_SETTINGS, if any, are written first, while psql starts.
 reload() {
-	told=$({ printf '%s\n' "$FIND_MISTAKE" '\if :is_mistaken' '\quit' '\endif' "$RELOAD" && "$@"; } | sql)
+	told=$({
+		[ -z "$NEW_SETTINGS" ] || write_settings "$NEW_SETTINGS" || printf '%s\n' '\echo unwritten' '\quit'
+		printf '%s\n' "$FIND_MISTAKE" '\if :is_mistaken' '\quit' '\endif' "$RELOAD" && "$@"
+	} | sql)
 	ended=$?
 	case $told in
 	mistake=*)

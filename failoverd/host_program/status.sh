@@ -4,33 +4,26 @@ facts() {
 	read_guard
 	read_epoch
 	read_pid_file
-	if listens; then listener=yes; else listener=no; fi
+	if listens_as_remembered || listens; then listener=yes; else listener=no; fi
 	read_server_started
 	RECOVERING=
 	case $CONTROL_STATE in *recovery*) read_progress ;; esac
-	say_boot
 	user=$OWNER_NAME
 	{ [ "$ME" = "$OWNER" ] && [ "$user" != UNKNOWN ]; } || user=$(id -un)
-	say user "$user"
-	say directory_identity "$DIRECTORY_IDENTITY"
-	say system_identifier "$SYSTEM_IDENTIFIER"
-	say control_state "$CONTROL_STATE"
-	say control_timeline "$CONTROL_TIMELINE"
-	say checkpoint_lsn "$CHECKPOINT_LSN"
-	each_process say_process
-	say postmaster_pid "$PID_FILE_PID"
-	say postmaster_started "$SERVER_STARTED"
-	say postmaster_status "$PID_FILE_STATUS"
-	say listener "$listener"
-	say guard "$GUARD"
-	say guard_epoch "$GUARD_EPOCH"
-	say guard_incident "$GUARD_INCIDENT"
-	say epoch "$SEEN_EPOCH"
-	say recovering "$RECOVERING"
-	say other_manager "$OTHER_MANAGER"
+	say boot_id "$BOOT_ID" uptime "$UPTIME" user "$user" directory_identity "$DIRECTORY_IDENTITY" \
+		system_identifier "$SYSTEM_IDENTIFIER" control_state "$CONTROL_STATE" control_timeline "$CONTROL_TIMELINE" \
+		checkpoint_lsn "$CHECKPOINT_LSN" postmaster_pid "$PID_FILE_PID" postmaster_started "$SERVER_STARTED" \
+		postmaster_status "$PID_FILE_STATUS" listener "$listener" guard "$GUARD" guard_epoch "$GUARD_EPOCH" \
+		guard_incident "$GUARD_INCIDENT" epoch "$SEEN_EPOCH" recovering "$RECOVERING" other_manager "$OTHER_MANAGER"
+	say_processes
 }
 
-say_process() { say process "$1 $2"; }
+say_processes() {
+	IFS=:$LINE_END
+	# shellcheck disable=SC2086,SC2183 # three words each; the parent isn't told
+	[ -z "$PROCESSES" ] || printf 'process=%s %s\n%.0s' $PROCESSES
+	unset IFS
+}
 
 # loses_shared_memory UID: whether systemd may remove it with the end of the last login, since that user is
 # neither one of the system nor lingers; and a server that goes on lets nobody in any more. OWNER_NAME.

@@ -6,20 +6,42 @@
 # segment size from whichever it meets, which may be one that was never written.
 # Source: src/bin/pg_waldump/pg_waldump.c, src/backend/access/transam/xlogreader.c.
 BEFORE_WAL=262144
+MUCH_WAL=1048576
 FOUR_DIGITS='[0-9A-F][0-9A-F][0-9A-F][0-9A-F]'
 SIXTEEN_DIGITS=$FOUR_DIGITS$FOUR_DIGITS$FOUR_DIGITS$FOUR_DIGITS
 NEVER_WRITTEN=CommitTs # records that are as good as none: what is read is not printed
 
 # BYTES of a position; POSITION of bytes.
 read_position() { BYTES=$(((0x${1%/*} << 32) + 0x${1#*/})); }
-name_position() { POSITION=$(printf '%X/%X' "$(($1 >> 32))" "$(($1 & 0xFFFFFFFF))"); }
+name_position() {
+	HEX=''
+	prepend_hex "$(($1 & 0xFFFFFFFF))" 1
+	HEX=/$HEX
+	prepend_hex "$(($1 >> 32))" 1
+	POSITION=$HEX
+}
+
+# prepend_hex NUMBER DIGITS: to HEX, with so many digits at least. $(printf) would take a process each time.
+prepend_hex() {
+	while [ "$1" -gt 0 ] || [ "$2" -gt 0 ]; do
+		case $(($1 % 16)) in
+		10) HEX=A$HEX ;; 11) HEX=B$HEX ;; 12) HEX=C$HEX ;; 13) HEX=D$HEX ;; 14) HEX=E$HEX ;; 15) HEX=F$HEX ;;
+		*) HEX=$(($1 % 16))$HEX ;;
+		esac
+		set -- "$(($1 / 16))" "$(($2 - 1))"
+	done
+}
+
+# TIMELINE_NAME: FD_timeline, as the names of files begin.
+name_timeline() { HEX='' && prepend_hex "$FD_timeline" 8 && TIMELINE_NAME=$HEX; }
 
 # HISTORY: "TIMELINE FIRST_SEGMENT" a line, newest first: from FD_timeline back to the first. The
 # segment in which a timeline begins is its own, from the parent's beginning of it on.
 read_history() {
 	HISTORY='' begins=0
 	if [ "$FD_timeline" -gt 1 ]; then
-		file=$DATA/pg_wal/$(printf '%08X' "$FD_timeline").history
+		name_timeline
+		file=$DATA/pg_wal/$TIMELINE_NAME.history
 		[ -r "$file" ] || return 1
 		while read -r came_from switched_at _; do
 			if ! is_number "$came_from" || ! is_lsn "$switched_at"; then continue; fi
@@ -60,7 +82,14 @@ is_left_earlier() {
 	[ "$BYTES" -lt "$2" ]
 }
 
-segment_name() { SEGMENT=$(printf '%08X%08X%08X' "$1" "$(($2 / (0x100000000 / WAL_SEGMENT)))" "$(($2 % (0x100000000 / WAL_SEGMENT)))"); }
+# segment_name TIMELINE NUMBER
+segment_name() {
+	HEX=''
+	prepend_hex "$(($2 % (0x100000000 / WAL_SEGMENT)))" 8
+	prepend_hex "$(($2 / (0x100000000 / WAL_SEGMENT)))" 8
+	prepend_hex "$1" 8
+	SEGMENT=$HEX
+}
 
 # SEGMENT: the file that holds this segment, of the newest timeline that has it; where none does,
 # the name that it must have, and false.
@@ -87,9 +116,10 @@ is_before() { [ "$1" \< "$2" ]; }
 
 # LAST_NAME and its number LAST: the last segment file of FD_timeline, be it of recycled content.
 find_last() {
+	name_timeline
 	set +f
 	# shellcheck disable=SC2086 # a pattern
-	set -- "$DATA/pg_wal/$(printf '%08X' "$FD_timeline")"$SIXTEEN_DIGITS
+	set -- "$DATA/pg_wal/$TIMELINE_NAME"$SIXTEEN_DIGITS
 	set -f
 	eval "LAST_NAME=\${$###*/}"
 	case $LAST_NAME in *'['*) return 1 ;; esac
@@ -107,7 +137,7 @@ number_segment() {
 # itself, unless the timeline begins later.
 open_window() {
 	WINDOW=$DATA/pg_wal
-	! find_last || [ "$SEGMENT" != "$(segment_name "$FD_timeline" "$1" && echo "$SEGMENT")" ] || return 0
+	! find_last || [ "${SEGMENT#"$TIMELINE_NAME"}" = "$SEGMENT" ] || return 0
 	WINDOW=$(mktemp -d /dev/shm/failoverd.XXXXXX 2>/dev/null || mktemp -d /tmp/failoverd.XXXXXX) || return 1
 	linked=$1
 	while find_segment "$linked"; do
@@ -231,27 +261,27 @@ find_wal_end() {
 
 say_wal_end() {
 	name_position "$LAST_RECORD"
-	say last_record "$POSITION"
+	last_record=$POSITION packers=''
 	name_position "$WAL_END"
-	say wal_end "$POSITION"
-	say wal_timeline "$FD_timeline"
-	say wal_segment "$WAL_SEGMENT"
-	say wal_block "$WAL_BLOCK"
-	packers=
 	for packer in zstd gzip; do
 		! command -v "$packer" >/dev/null 2>&1 || packers="$packers $packer"
 	done
-	say packers "$packers"
+	# Not asked in a fence that has little to bring over. Option -a came with the fast CRC, in coreutils 9.
+	if [ "$FD_verb" = wal_end ] || [ "$((WAL_END - WAL_FROM))" -gt "$MUCH_WAL" ]; then
+		case $packers in *zstd*) ! cksum -a crc </dev/null >/dev/null 2>&1 || packers=" zstd_crc$packers" ;; esac
+	fi
+	say last_record "$last_record" wal_end "$POSITION" wal_timeline "$FD_timeline" wal_segment "$WAL_SEGMENT" \
+		wal_block "$WAL_BLOCK" packers "$packers"
 }
 
 # WAL on its way between two hosts, by a program that both have said to have.
 pack() {
 	case $FD_packer in
-	zstd) zstd -q -1 -c ;;
+	zstd | zstd_crc) zstd -q -1 -c ;;
 	gzip) gzip -1 -c ;;
 	esac
 }
-unpack() { case $FD_packer in zstd | gzip) "$FD_packer" -dc ;; esac; }
+unpack() { case $FD_packer in zstd | zstd_crc | gzip) "${FD_packer%_crc}" -dc ;; esac; }
 
 # read_wal FROM COUNT: so many bytes of the WAL, from whole pages.
 read_wal() {
@@ -293,7 +323,7 @@ say_wal_beside() {
 		name_position "$PAGES_FROM"
 		say pages_from "$POSITION"
 		printf 'pages_b64='
-		read_wal "$PAGES_FROM" "$PAGES" | base64 | tr -d '\n'
+		read_wal "$PAGES_FROM" "$PAGES" | base64 -w 0
 		echo
 	fi
 }
@@ -307,11 +337,15 @@ verb_wal_end() {
 	finish 0 read ""
 }
 
-# CHECKSUM: what tells the SHA-256 of standard input. openssl uses what the processor has for it, and is several
-# times faster, once it runs.
+# CHECKSUM: what tells that of standard input. It is to find a piece that was cut or spoilt on a host; the network is
+# SSH's to guard. A CRC does that at a tenth of the cost of SHA-256, for which openssl is the fastest, once it runs.
 find_checksum() {
 	CHECKSUM=sha256sum
-	[ "$FD_count" -le 1048576 ] || ! openssl dgst -sha256 -r </dev/null >/dev/null 2>&1 || CHECKSUM='openssl dgst -sha256 -r'
+	if [ "$FD_packer" = zstd_crc ]; then
+		CHECKSUM='cksum'
+	elif [ "$FD_count" -gt "$MUCH_WAL" ] && openssl dgst -sha256 -r </dev/null >/dev/null 2>&1; then
+		CHECKSUM='openssl dgst -sha256 -r'
+	fi
 }
 
 # SUM of so many bytes from a position on.
@@ -333,7 +367,7 @@ send_pieces() {
 		first_piece "$from" "$left"
 		read_sum "$from" "$PIECE"
 		read_wal "$from" "$PIECE" || return 1
-		printf '%s' "$SUM"
+		printf '%64s' "$SUM"
 		from=$((from + PIECE)) left=$((left - PIECE))
 	done
 }

@@ -14,7 +14,7 @@ may_receive() {
 	[ -z "$REFUSED" ]
 }
 
-discard() { rm -f "$ASIDE" "$ASIDE.segment"; }
+discard() { { [ ! -e "$ASIDE" ] && [ ! -e "$ASIDE.segment" ]; } || rm -f "$ASIDE" "$ASIDE.segment"; }
 
 # patch NUMBER FROM COUNT: a segment with what was received, from RECEIVED on, in its place. One that the standby has the beginning
 # of is written on, as its WAL receiver does: whatever ends that half-way, WAL ends there, and the rest is brought
@@ -36,7 +36,7 @@ patch() {
 		dd if="$ASIDE" of="$into" bs="$WAL_BLOCK" skip="$((($2 - RECEIVED) / WAL_BLOCK))" \
 			seek="$((($2 - begins) / WAL_BLOCK))" count="$(($3 / WAL_BLOCK))" conv=notrunc 2>/dev/null || return 1
 	if [ "$into" = "$ASIDE.segment" ]; then
-		chmod "$mode" "$into" || return 1
+		chmod "$(stat -c %a "$DATA/PG_VERSION")" "$into" || return 1
 		[ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$into" || return 1
 		sync "$into" && mv -f "$into" "$DATA/pg_wal/$SEGMENT" || return 1
 	else
@@ -63,7 +63,8 @@ take() {
 put() {
 	RECEIVED=$1 at=$1 until=$(($1 + $2))
 	sum=$($CHECKSUM <"$ASIDE")
-	[ "${sum%% *}" = "$told" ] || not_received "what arrived has another checksum than what was sent" wrong_sum
+	{ [ -n "$sum" ] && [ "${sum%% *}" = "${told##* }" ]; } ||
+		not_received "what arrived has another checksum than what was sent" wrong_sum
 	take_lock
 	take_epoch
 	REFUSED=
@@ -121,11 +122,11 @@ verb_wal_receive() {
 	find_checksum
 	ASIDE=$DATA/pg_wal/failoverd.received
 	set +f
-	rm -f "$ASIDE"* # of one that was cut off
+	set -- "$ASIDE"*
 	set -f
+	[ ! -e "$1" ] || rm -f "$@" # of one that was cut off
 	exec 9<&-
 	ASIDE=$ASIDE.$$
-	mode=$(stat -c %a "$DATA/PG_VERSION")
 	read_position "$FD_start"
 	if [ -z "$FD_packer" ]; then
 		take "$FD_count" <&3 || not_received "$REFUSED"
@@ -141,9 +142,11 @@ verb_wal_receive() {
 
 received() {
 	discard
-	sync "$DATA/pg_wal" || not_done not_received "$DATA/pg_wal could not be synced"
+	sync "$DATA/pg_wal" &
+	synced=$!
+	[ -z "$FD_until" ] || say_wal_beside
+	wait "$synced" || not_done not_received "$DATA/pg_wal could not be synced"
 	read_boot
 	say_boot
-	[ -z "$FD_until" ] || say_wal_beside
 	finish 0 received ""
 }

@@ -50,6 +50,18 @@ async def settings_of(asked):
     return {name: values for name, values in answer.fields.items() if name.startswith("saved_")}
 
 
+@pytest.mark.long
+async def test_a_standby_whose_settings_cannot_be_written_is_not_taken_for_frozen(pair):
+    primary, standby = pair
+    before = auto_conf(standby)
+    (standby.data_dir / "postgresql.auto.conf.failoverd").mkdir()
+    answer = await ask_about(standby).act("freeze")
+    assert not answer.done
+    assert answer.field("reason") == "postgresql.auto.conf cannot be written"
+    assert auto_conf(standby) == before
+    postgres.wait_until_streaming(primary, standby)
+
+
 async def test_a_frozen_standby_stands_still_and_a_thawed_one_streams_again(pair):
     primary, standby = pair
     postgres.sql(standby, "alter system set max_standby_streaming_delay = '17s';")

@@ -268,13 +268,20 @@ async def test_webhook(still_there, tmp_path):
     still_there("webhook", {"headers": sorted(own_headers), "body": all_paths(json.loads(body))})
 
 
+def keys_said(text):
+    """By `say KEY VALUE KEY VALUE ...`, or printed as KEY=."""
+    yield from re.findall(r"(?:\bsay |printf ')([a-z_]+)\b", text)
+    for pairs in re.findall(r'\bsay((?:[\s\\]+[a-z_]+ "[^"]*")+)', text):
+        yield from re.findall(r'([a-z_]+) "[^"]*"', pairs)
+
+
 def test_host_program(still_there):
     """It may be installed on hosts, as a file of another version."""
     text = source()
     found = {
         "verbs": sorted(verbs()),
         "arguments": sorted(names()),
-        "answer": sorted(set(re.findall(r"\bsay ([a-z_]+)\b", text))),
+        "answer": sorted(set(keys_said(text))),
         "files": sorted(set(re.findall(r"\bfailoverd\.(?:guard|received)\b", text))),
         "exit statuses": dict(re.findall(r"^EXIT_([A-Z_]+)=(\d+)$", text, re.MULTILINE)),
     }

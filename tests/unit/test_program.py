@@ -102,6 +102,43 @@ def test_the_prologue_knows_every_argument_that_is_used():
     assert {name for name in used if not name.startswith("FD_restore_")} == declared
 
 
+def run_within_the_program(script):
+    functions = source().removesuffix((FOLDER / "dispatch.sh").read_text())
+    text = f"FD_port=5432\n{functions}\n{script}\n"
+    done = subprocess.run(["sh", "-s"], input=text, capture_output=True, text=True, check=True)
+    return done.stdout.splitlines()[1:]
+
+
+@pytest.mark.parametrize("at", [0, 0xF, 0x1000000, 0xFFFFFFFF, 1 << 32, 0x7EDCBA98_01234567])
+def test_positions_and_segments_are_named_as_postgresql_names_them(at):
+    said = run_within_the_program(
+        f"WAL_SEGMENT={1 << 24}; name_position {at}; segment_name 171 {at >> 24}\n"
+        'echo "$POSITION"; echo "$SEGMENT"'
+    )
+    assert said == [str(Lsn(at)), f"000000AB{at >> 32:08X}{at >> 24 & 0xFF:08X}"]
+
+
+SSHD = "0      128    0.0.0.0:22 0.0.0.0:*\n0      128    [::]:22    [::]:*\n"
+
+
+@pytest.mark.parametrize(
+    ("printed", "status", "free"),
+    [
+        (SSHD, 0, True),
+        (f"{SSHD}0 244 127.0.0.53%lo:15432 0.0.0.0:*   \n0 244 *:54321 *:*\n", 0, True),
+        (f"{SSHD}0 244 127.0.0.1:5432 0.0.0.0:*\n", 0, False),
+        (f"{SSHD}0 244 :::5432 :::*\n", 0, False),
+        (f"{SSHD}0 244 0.0.0.0:postgresql 0.0.0.0:*\n", 0, False),
+        (f"{SSHD}Cannot open netlink socket: Protocol not supported\n", 0, False),
+        (SSHD, 1, False),
+        ("", 0, False),
+    ],
+)
+def test_ss_is_believed_only_where_all_that_it_says_is_understood(printed, status, free):
+    script = f"ss() {{ printf %s '{printed}'; return {status}; }}\n! is_port_free || echo free"
+    assert run_within_the_program(script) == ["free"] * free
+
+
 def defined(text):
     return set(re.findall(r"^([a-z]\w*)\(\)", text, re.MULTILINE))
 
