@@ -34,6 +34,7 @@ from failoverd.core.failover.fence_proof import (
     go_back,
     interrupted_by_writable,
     interruption,
+    is_expired,
     is_valid,
     more_advanced_standbys,
     resume_fence,
@@ -226,6 +227,8 @@ def fencing(
             return Reverting(state.primary, True, None, failed.evidence.sentence)
         case Replied(effect=effects.Fence(), result=results.EffectFailed() as failed):
             elsewhere = failed.reason == results.STALE_EPOCH
+            # By the time that it can be fenced, its disk may be readable, too.
+            state = replace(state, incident=replace(state.incident, not_salvaged=()))
             again = replace(state, attempt=state.attempt + 1, refused_by_epoch=elsewhere)
             by_order = state.incident.trigger is not Trigger.AUTOMATIC
             if elsewhere and by_order and not machine.promotion_requested:
@@ -276,14 +279,16 @@ def salvaging(
     state: Salvaging, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Salvaging | Promoting | Fencing | Starting | Reverting:
     """Bring the candidate what it lacks, or know what is lost and that it isn't too much."""
-    answered = isinstance(event, Replied) and isinstance(event.effect, effects.Salvage)
     # What takes longer than a proof lasts is not cut off: the fence is proved anew after it.
-    disturbed = interruption(state.proof, machine, now, policy, lasting=not answered)
+    disturbed = interruption(state.proof, machine, now, policy, lasting=True)
     if disturbed is not None:
         return disturbed
-    if isinstance(event, Replied) and answered:
-        return salvage.after_salvage(state, event.result, machine, policy)
-    return state
+    if not (isinstance(event, Replied) and isinstance(event.effect, effects.Salvage)):
+        return state
+    after = salvage.after_salvage(state, event.result, machine, policy)
+    if isinstance(after, Promoting) and is_expired(state.proof, now):
+        return salvage.fence_after_salvage(state, event.result, machine, policy)
+    return after
 
 
 def promoting(

@@ -170,7 +170,7 @@ class EffectContext:
     clocks: dict[NodeName, HostClockReading] = field(default_factory=dict)
     """The latest of each host; whoever asks a host adds to it."""
     wal: dict[NodeName, WalOnDisk] = field(default_factory=dict)
-    """What the latest fence of a node told of its disk."""
+    """What the latest fence of a node, or salvage from it, told of its disk."""
     progress: Callable[[int, int], None] = lambda _done, _of: None
     """Whom to tell how many bytes of how many were carried."""
     targets: Mapping[TargetName, RedirectTarget] = field(default_factory=dict)

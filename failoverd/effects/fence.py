@@ -241,8 +241,11 @@ def _wal_arguments(effect: Fence, world: EffectContext) -> dict[str, str]:
     """Also read the end of its WAL and what the candidate lacks, in the same round trip."""
     if effect.wal_from is None:
         return {}
+    start, known = effect.wal_from, world.wal.get(effect.node)
+    if known and known.epoch == effect.epoch and known.end.last_record - start > INLINE_BYTES:
+        start = known.end.last_record  # to read gigabytes once more would outlast the next proof
     return {
-        "start": str(effect.wal_from),
+        "start": str(start),
         "timeline": str(world.memory.timeline),
         "inline": str(INLINE_BYTES),
         "seconds": "1",

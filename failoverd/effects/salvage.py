@@ -34,7 +34,12 @@ from failoverd.transport.host import BLOCK, HostAnswer, read_stream, write_strea
 CHUNK = 16 * 1024 * 1024
 EXIT_NO_SEGMENT = 19
 CHECKED_S = 10.0
-"""Of the time limit, at most so much for the last look at the candidate."""
+"""For a look at the candidate's WAL; or a quarter of the time that is left, if that is more."""
+
+REPLAYED = """
+select pg_last_wal_replay_lsn()::text as lsn from pg_control_system()
+ where pg_is_in_recovery() and system_identifier::text = $1
+"""
 
 TOLD_EVERY_S = 1.0
 ENOUGH_RUNS = 12
@@ -91,8 +96,8 @@ class _Carrying:
     async def run(self) -> Salvaged | NotSalvaged:
         end = None
         try:
-            source = self._known() or await self._read(self._source, self._left_s)
-            end = source.end
+            source = self._known() or await self._read(self._source, self._position, self._left_s)
+            self._world.wal[self._source.name], end = source, source.end
             if self._position < end.end:
                 await self._bring(source)
                 await self._check(end)
@@ -103,7 +108,7 @@ class _Carrying:
 
     async def _check(self, end: WalEnd) -> None:
         """The candidate's own WAL must be readable up to there."""
-        there = self._there or await self._read(self._candidate, CHECKED_S)
+        there = self._there or await self._read_unreplayed(end)
         if there.end.end < end.end:
             short = f"{self._candidate.name}'s WAL ends at {there.end.end}, not at {end.end}"
             raise _Failed(short, may_retry=True)
@@ -122,11 +127,22 @@ class _Carrying:
             return None
         return found if found.end == self._effect.known_end else None
 
-    async def _read(self, there: Attempt, limit_s: float) -> WalOnDisk:
+    async def _read_unreplayed(self, end: WalEnd) -> WalOnDisk:
+        """The candidate replays what arrives, and removes it at its next restartpoint.
+
+        So its WAL is read from where its replay stands; the last record of `end` in any case.
+        """
+        identifier = self._world.memory.system_identifier
+        answer = await self._candidate.select(REPLAYED, identifier, at_hand=True)
+        replayed = Lsn.parse(answer.row.get("lsn") or "0/0")
+        start = max(self._position, min(replayed, end.last_record))
+        return await self._read(self._candidate, start, max(CHECKED_S, self._left_s / 4))
+
+    async def _read(self, there: Attempt, start: Lsn, limit_s: float) -> WalOnDisk:
         answer = await there.ask(
             "wal_end",
             max(1.0, limit_s),
-            start=str(self._position),
+            start=str(start),
             timeline=str(self._effect.timeline),
             seconds=str(max(1, round(limit_s))),
         )
@@ -148,7 +164,7 @@ class _Carrying:
         self._stop = source.stop
         held, packer = source.held(self._at), ""
         much = held is None and self._stop - self._at > INLINE_BYTES
-        if much and (there := await self._read_candidate()):
+        if much and (there := await self._read_candidate(source.end)):
             # What an earlier attempt has brought is there.
             self._from = self._at = max(self._at, source.page_of(there.end.end))
             packer = next((each for each in source.packers if each in there.packers), "")
@@ -170,11 +186,11 @@ class _Carrying:
             else:
                 raise _Failed(failure_text(answer))
 
-    async def _read_candidate(self) -> WalOnDisk | None:
+    async def _read_candidate(self, end: WalEnd) -> WalOnDisk | None:
         """Asked twice: without an answer all would go from the beginning, and as it is."""
         for _ in range(2):
             with contextlib.suppress(_Failed):
-                return await self._read(self._candidate, CHECKED_S)
+                return await self._read_unreplayed(end)
         return None
 
     def _reach(self, at: int) -> None:

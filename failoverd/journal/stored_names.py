@@ -41,6 +41,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Doubt": frozenset({"stopped_at"}),
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
     "HostFacts": frozenset({"postmaster_status"}),
+    "Incident": frozenset({"not_salvaged"}),
     "JournalEntry": frozenset({"old_primary", "repeated", "repeated_until"}),
     "Look": frozenset({"code"}),
     "Machine": frozenset({"unproved_since"}),

@@ -399,3 +399,35 @@ def whole_segments(server):
         for file in (server.data_dir / "pg_wal").iterdir()
         if file.is_file()
     }
+
+
+def has_replayed_and_removed(standby, position):
+    """As a restartpoint does while gigabytes come, since the standby replays them meanwhile."""
+    name = f"{1:08X}{0:08X}{position.bytes // MEGABYTE:08X}"
+
+    def removed():
+        postgres.sql(standby, "checkpoint;")
+        return not (standby.data_dir / "pg_wal" / name).exists()
+
+    servers.wait_until(removed, "the segment in which it stood is gone")
+
+
+@pytest.mark.long
+async def test_what_a_standby_has_replayed_and_removed_meanwhile_is_not_missed(
+    ground, room, running
+):
+    s = scene(with_segments_of(1, ground, room), room, running, wal_keep_size="64MB")
+    postgres.sql(s.standby, "alter system set wal_keep_size = 0;")
+    hold_back(s.standby)
+    write(s.primary, 3)
+    postgres.sql(s.primary, "checkpoint;")
+    write(s.primary, 12)
+    position = await s.crash().freeze()
+    s.hosts["pg2"] = Spoilt(local("pg2"), cut_off_after(MEGABYTE))
+    assert isinstance(await s.salvage(position), NotSalvaged)
+    has_replayed_and_removed(s.standby, position)
+    del s.hosts["pg2"]
+    found = await s.salvage(position)
+    assert isinstance(found, Salvaged), found.evidence.sentence
+    assert found.carried_bytes < found.end.end - position - 3 * MEGABYTE
+    nothing_lost(s, found)

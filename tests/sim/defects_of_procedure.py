@@ -58,7 +58,7 @@ MACHINE = of(
     ),
     (
         "salvage-undisturbed",
-        "    disturbed = interruption(state.proof, machine, now, policy, lasting=not answered)\n    if disturbed is not None:\n        return disturbed\n",
+        "    disturbed = interruption(state.proof, machine, now, policy, lasting=True)\n    if disturbed is not None:\n        return disturbed\n",
         "",
         "Nothing disturbs a salvage.",
     ),

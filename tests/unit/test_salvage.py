@@ -28,6 +28,8 @@ from failoverd.core.state.states import (
     Reverting,
     Salvaging,
 )
+from failoverd.effects.context import WalOnDisk
+from failoverd.effects.fence import _wal_arguments
 from tests.unit.lagging import (
     CUT_OFF,
     END,
@@ -59,6 +61,7 @@ from tests.unit.vocabulary import (
     streaming,
     watching,
 )
+from tests.unit.ways import world
 
 
 @pytest.mark.parametrize("policy", [PAIR, NO_LOSS])
@@ -297,3 +300,51 @@ def test_a_record_that_the_primary_had_only_begun_to_write_is_not_missing():
     daemon = salvaging().answered(Salvage, replace(WHOLE, end=ends_at(HERE - 8192)))
     assert isinstance(daemon.state, Promoting)
     assert daemon.state.loss.nothing
+
+
+def after_a_minute(result, *, accept_loss_bytes=None):
+    """Longer than a proof lasts."""
+    daemon = salvaging()
+    incident = replace(daemon.machine.incident, accept_loss_bytes=accept_loss_bytes)
+    daemon.machine = replace(daemon.machine, incident=incident)
+    return daemon.wakes(60.0).answered(Salvage, result)
+
+
+def test_a_salvage_that_is_not_done_in_its_time_is_given_up():
+    daemon = after_a_minute(NotSalvaged(WORDS, END))
+    assert isinstance(daemon.state, Reverting)
+    assert daemon.state.then is BlockReason.LOSS_TOO_LARGE
+
+
+def test_a_disk_that_hangs_is_not_asked_again_after_each_new_proof():
+    daemon = after_a_minute(UNREADABLE, accept_loss_bytes=1 << 30)
+    assert isinstance(daemon.state, Fencing)
+    (asked,) = daemon.fenced().wakes(0.0).asked(Salvage)
+    assert asked.source is None
+    assert isinstance(daemon.answered(Salvage, NotConfigured(WORDS)).state, Promoting)
+
+
+def test_after_a_long_salvage_the_fence_is_proved_and_the_disk_read_once_more():
+    daemon = after_a_minute(WHOLE)
+    assert isinstance(daemon.state, Fencing)
+    (asked,) = daemon.fenced().wakes(0.0).asked(Salvage)
+    assert asked.source == PG1
+    assert isinstance(daemon.answered(Salvage, WHOLE).state, Promoting)
+
+
+def test_a_disk_is_tried_again_whose_host_was_away_and_is_back():
+    daemon = after_a_minute(UNREADABLE, accept_loss_bytes=1 << 30)
+    daemon.answered(Fence, EffectFailed("no_proof", WORDS))
+    daemon.sees(dead(), cut_off(), after=30.0)
+    (freeze,) = daemon.fenced().asked(Freeze)
+    daemon.answered(Freeze, FrozenAt(Frozen(PG2, Lsn(FAR), Timeline(0), freeze.saved), WORDS))
+    (asked,) = daemon.asked(Salvage)
+    assert asked.source == PG1
+
+
+@pytest.mark.parametrize(("epoch", "start"), [(1, END.last_record), (0, Lsn(FAR))])
+def test_a_second_fence_does_not_read_again_what_was_read_in_its_incident(epoch, start):
+    (fence,) = after_a_minute(WHOLE).asked(Fence)
+    context = world(None)
+    context.wal[PG1] = WalOnDisk(epoch, END, 16 * MEGABYTE, 8192)
+    assert _wal_arguments(fence, context)["start"] == str(start)

@@ -115,9 +115,13 @@ def interruption(
         why = f"{they(writing, 'takes', 'take')} writes, and there must not be two primaries"
         return go_back(proof, BlockReason.NO_CANDIDATE, why, machine)
     if is_expired(proof, now) and not lasting:
-        why = f"{proof.node} was seen stopped more than 30 s ago"
-        return fence_again(proof.node, machine, policy, why)
+        return fence_after_expiry(proof, machine, policy)
     return interrupted_by_writable(proof, machine, policy)
+
+
+def fence_after_expiry(proof: FenceProof, machine: Machine, policy: Policy) -> Fencing:
+    why = f"{proof.node} was seen stopped more than 30 s ago"
+    return fence_again(proof.node, machine, policy, why)
 
 
 FREEZES = 2
@@ -159,7 +163,8 @@ def fence_again(
     mode, standbys = StopMode.IMMEDIATE, machine.standbys(policy)
     stands = (frozen.position for frozen in machine.frozen.values())
     wal_from = machine.requested_position or max(stands, default=None)
-    return Fencing(machine.incident, primary, mode, standbys, why, attempt, wal_from=wal_from)
+    incident = replace(machine.incident, not_salvaged=())
+    return Fencing(incident, primary, mode, standbys, why, attempt, wal_from=wal_from)
 
 
 def resume_fence(primary: NodeName, machine: Machine, policy: Policy, why: str) -> Fencing:

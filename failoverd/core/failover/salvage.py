@@ -12,12 +12,12 @@ from dataclasses import replace
 
 from failoverd.core.facts.cluster import FenceProof, Lsn, NodeName, ProofKind, WalEnd, WalLoss
 from failoverd.core.failover.election import Election, elect, wal_loss
-from failoverd.core.failover.fence_proof import go_back, with_wal_end
+from failoverd.core.failover.fence_proof import fence_after_expiry, go_back, with_wal_end
 from failoverd.core.failover.preconditions import election_terms
 from failoverd.core.policy import Policy
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import NotSalvaged, Result, Salvaged
-from failoverd.core.state.states import BlockReason, Promoting, Reverting, Salvaging
+from failoverd.core.state.states import BlockReason, Fencing, Promoting, Reverting, Salvaging
 from failoverd.text import size
 
 GONE = "gone"
@@ -35,7 +35,8 @@ def start_salvage(
     assert election.candidate is not None
     assert election.position is not None
     assert election.loss is not None
-    s = Salvaging(proof, election.candidate, election.position, election.loss)
+    tried = () if machine.incident is None else machine.incident.not_salvaged
+    s = Salvaging(proof, election.candidate, election.position, election.loss, tried=tried)
     return replace(s, source=source_of(s, machine, policy))
 
 
@@ -81,6 +82,15 @@ def after_salvage(
         if state.source is not None:
             return state
     return promote_or_revert(state, None, machine, policy)
+
+
+def fence_after_salvage(
+    state: Salvaging, result: Result, machine: Machine, policy: Policy
+) -> Fencing:
+    """The proof has expired meanwhile. What failed isn't tried again: it would expire each time."""
+    failed = () if isinstance(result, Salvaged) or state.source is None else (state.source,)
+    again = fence_after_expiry(state.proof, machine, policy)
+    return replace(again, incident=replace(again.incident, not_salvaged=(*state.tried, *failed)))
 
 
 def _with_end(state: Salvaging, end: WalEnd | None, machine: Machine) -> FenceProof:

@@ -57,6 +57,8 @@ class Incident:
     """On which the primary wrote when it began; whoever writes on a later one came after."""
     given_up: tuple[NodeName, ...] = ()
     """Asked to promote and failed; proved stopped before another was asked."""
+    not_salvaged: tuple[NodeName, ...] = ()
+    """Their disks were just tried in vain, for so long that the fence is proved anew."""
 
 
 @dataclass(frozen=True, slots=True)
