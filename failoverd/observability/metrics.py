@@ -74,14 +74,20 @@ STEPS: Mapping[type[State], str] = {
     states.Reverting: "revert",
 }
 
-LOOKS: Mapping[str, Callable[[NodeReport], Look]] = {
-    "held": lambda report: report.held,
-    "fresh": lambda report: report.fresh,
-    "write": lambda report: report.write,
-    "host": lambda report: report.host.look,
-    "local_socket": lambda report: report.host.local_socket,
-    "reach_primary": lambda report: report.reach_primary,
-}
+LOOKS = ("held", "fresh", "write", "host", "local_socket", "reach_primary")
+
+
+def _looks_of(report: NodeReport) -> tuple[Look, ...]:
+    """In that order."""
+    host = report.host
+    return (
+        report.held,
+        report.fresh,
+        report.write,
+        host.look,
+        host.local_socket,
+        report.reach_primary,
+    )
 
 
 class Durations:
@@ -145,8 +151,6 @@ class ClusterMetrics:
     renewals: Counter[str] = field(default_factory=Counter)
     """Of the dead-man, by outcome."""
 
-    _counted: dict[tuple[str, str], Instant] = field(default_factory=dict)
-    """When each node was last looked at, by kind of look."""
     _began: Instant | None = None
     """The failover that is under way."""
     _preview: FailoverPreview | None = None
@@ -216,13 +220,14 @@ class ClusterMetrics:
 
     def probed(self, report: NodeReport, machine: Machine) -> None:
         """Count what one round of looks found; `machine`: from before that round."""
-        self.looks[report.name] = report, machine
-        for kind, look_of in LOOKS.items():
-            key, look = (report.name, kind), look_of(report)
+        name = report.name
+        earlier = self.looks[name][0] if name in self.looks else NodeReport(name)
+        self.looks[name] = report, machine
+        for kind, look, last in zip(LOOKS, _looks_of(report), _looks_of(earlier), strict=True):
             # A report repeats the latest of what is asked less often.
-            if look.outcome is Outcome.NOT_TRIED or self._counted.get(key) == look.began_at:
+            if look.began_at == last.began_at or look.outcome is Outcome.NOT_TRIED:
                 continue
-            self._counted[key] = look.began_at
+            key = name, kind
             self.look_took[key].observe(max(0.0, look.ended_at - look.began_at))
             if not look.ok:
                 self.failed_looks[*key, look.outcome] += 1
@@ -332,7 +337,8 @@ def _one_of(members: Iterable[str], present: str | None) -> Samples:
 
 def _counted(counts: Mapping[Any, Value], *labels: Iterable[str], never: Value = 0) -> Samples:
     """Also what hasn't happened yet."""
-    return ((key, counts.get(key, never)) for key in itertools.product(*labels))
+    keys = tuple(itertools.product(*labels))
+    return zip(keys, map(counts.get, keys, itertools.repeat(never)), strict=True)
 
 
 _NEVER = Durations()
@@ -712,26 +718,49 @@ def exposition(metrics: Metrics, wanted: Collection[str] = ()) -> Iterator[bytes
 
 
 def _text(metric: Metric, cluster: ClusterMetrics) -> str:
-    labels = "".join(f',{label}="%s"' for label in metric.labels)
-    begin, lines = f'{{cluster="{_escaped(cluster.name)}"', list[str]()
-    for values, value in metric.samples(cluster):
-        series = begin + labels % tuple(map(_escaped, values))
-        if isinstance(value, Durations):
-            numbers = (_HISTOGRAM % _numbers(value)).replace("NAME", metric.name)
-            lines.append(numbers.replace("SERIES", series))
-        else:
-            lines.append(f"{metric.name}{series}}} {_number(value)}\n")
-    return "".join(lines)
+    name, samples = _escaped(cluster.name), tuple(metric.samples(cluster))
+    if metric.kind != "histogram":
+        write = _lines if len(samples) < MANY_LINES else _remembered_lines
+        return name.join(write(metric.name, metric.labels, samples))
+    return "".join(
+        (f'{{cluster="{name}"{_labels(metric.labels, values)}').join(
+            _histogram_lines(metric.name, tuple(took.counts), took.total_s)
+        )
+        for values, took in samples
+        if isinstance(took, Durations)
+    )
+
+
+def _lines(name: str, labels: Labels, samples: tuple[tuple[Labels, Value], ...]) -> list[str]:
+    """Cut where the name of the cluster belongs."""
+    parts = [""]
+    for values, value in samples:
+        parts[-1] += f'{name}{{cluster="'
+        parts.append(f'"{_labels(labels, values)}}} {_number(value)}\n')
+    return parts
+
+
+MANY_LINES = 5
+_remembered_lines = lru_cache(2048)(_lines)
+"""A metric with many lines is mostly the same as last time, and as that of other clusters."""
+
+
+@lru_cache(64)
+def _histogram_lines(name: str, counts: tuple[int, ...], total_s: float) -> list[str]:
+    """Cut where the labels belong."""
+    below = [*map(_number, itertools.accumulate(counts))]
+    lines = _HISTOGRAM % (*below, below[-1], _number(total_s))
+    return lines.replace("NAME", name).split("SERIES")
+
+
+@lru_cache(4096)
+def _labels(names: Labels, values: Labels) -> str:
+    return "".join(f',{name}="{_escaped(one)}"' for name, one in zip(names, values, strict=True))
 
 
 @lru_cache(4096)
 def _escaped(value: str) -> str:
     return value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
-
-
-def _numbers(histogram: Durations) -> tuple[str, ...]:
-    below = (*itertools.accumulate(histogram.counts),)
-    return (*map(_number, below), _number(below[-1]), _number(histogram.total_s))
 
 
 @lru_cache(4096)

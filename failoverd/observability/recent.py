@@ -38,8 +38,11 @@ class RecentHours:
 
     def note(self, name: str, value: float, at: Instant) -> None:
         minute = int(at // EVERY_S)
-        self._forget(minute)
-        line = self._series.setdefault(name, array("f", [math.nan]) * MINUTES)
+        if minute > self._last:
+            self._forget(minute)
+        if name not in self._series:
+            self._series[name] = array("f", [math.nan]) * MINUTES
+        line = self._series[name]
         known = line[minute % MINUTES]
         line[minute % MINUTES] = value if math.isnan(known) else max(known, value)
 
