@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import shlex
 import shutil
+import socket
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
@@ -80,6 +81,10 @@ SESSIONS_AT_ONCE = 6
 """OpenSSH allows ten a connection by default (MaxSessions); where it is fewer, more are opened."""
 
 CLOSE_GRACE_S = 1.0
+
+KEEPALIVE_S, KEEPALIVES = 5, 2
+"""A connection is given up after so many unanswered questions. During a call sshd is asked. An idle
+one is left to the kernels (tcp(7)), which wakes neither this daemon nor sshd."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +153,7 @@ class _ShellAhead:
 
     @property
     def waits(self) -> bool:
-        return not (self._given.done() or self._task.done())
+        return not (self._given.done() or self._task.done() or self._task.cancelling())
 
     async def use(self, text: bytes, exchange: Exchange) -> tuple[int | None, str]:
         """Within the caller's own limit."""
@@ -190,8 +195,9 @@ class SshHost(Host):
 
     def open_ahead(self, timeout_s: float) -> None:
         """Not where its sshd takes few sessions at once: what is asked now comes first."""
-        if self._most_calls == SESSIONS_AT_ONCE:
-            words = self._words(timeout_s, "-s")
+        words = self._words(timeout_s, "-s")
+        is_there = words in self._ahead and self._ahead[words].waits
+        if self._most_calls == SESSIONS_AT_ONCE and not is_there:
             shell = partial(self._run_anew, words, b"", with_errors=bool(self._become))
             self._ahead[words] = _ShellAhead(shell, timeout_s)
 
@@ -241,6 +247,8 @@ class SshHost(Host):
             if not (await self._new_line()).usable:
                 raise asyncssh.ConnectionLost("it was closed as soon as we were let in")
         line.calls += 1
+        if line.calls == 1:
+            line.connection.set_keepalive(KEEPALIVE_S, KEEPALIVES)
         self._lines.use(self)
         try:
             yield line
@@ -249,6 +257,8 @@ class SshHost(Host):
             raise
         finally:
             line.calls -= 1
+            if not line.calls:
+                line.connection.set_keepalive(0)
             if line.dropped and not line.calls:
                 line.connection.abort()
                 if self._free_line() is None and not self.in_use:
@@ -303,26 +313,30 @@ class SshHost(Host):
     async def _connect(self) -> _Line:
         ssh = self._address.ssh
         async with asyncio.timeout(ssh.connect_timeout):
-            return _Line(
-                await asyncssh.connect(
-                    self._address.host,
-                    ssh.port,
-                    username=ssh.user,
-                    client_keys=[str(ssh.key)],
-                    # Without any asyncssh would verify nothing.
-                    known_hosts=await asyncio.to_thread(_known_hosts, ssh.host_keys),
-                    utf8_decode_errors="replace",  # of a banner, which may be in any encoding
-                    config=None,
-                    agent_path=None,
-                    preferred_auth="publickey",
-                    encryption_algs=CIPHERS,
-                    connect_timeout=ssh.connect_timeout,
-                    login_timeout=ssh.connect_timeout,
-                    keepalive_interval=5,
-                    keepalive_count_max=2,
-                ),
-                self._monotonic(),
+            connection = await asyncssh.connect(
+                self._address.host,
+                ssh.port,
+                username=ssh.user,
+                client_keys=[str(ssh.key)],
+                # Without any asyncssh would verify nothing.
+                known_hosts=await asyncio.to_thread(_known_hosts, ssh.host_keys),
+                utf8_decode_errors="replace",  # of a banner, which may be in any encoding
+                config=None,
+                agent_path=None,
+                preferred_auth="publickey",
+                encryption_algs=CIPHERS,
+                connect_timeout=ssh.connect_timeout,
+                login_timeout=ssh.connect_timeout,
             )
+        if not connection.is_closed():
+            tcp = connection.get_extra_info("socket")
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S)
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVES)
+            # No keepalive is sent while the last words of a call are not acknowledged.
+            silent_ms = (KEEPALIVES + 1) * KEEPALIVE_S * 1000
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silent_ms)
+        return _Line(connection, self._monotonic())
 
     async def close(self) -> None:
         """Everything of it is gone within a second or two."""

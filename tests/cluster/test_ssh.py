@@ -423,6 +423,15 @@ async def test_a_shell_that_cannot_be_opened_ahead_is_given_up(sshd, keys, conne
 
 
 @needs_sshd
+async def test_a_shell_that_is_just_being_given_up_is_passed_by(sshd, keys, connect):
+    host = connect(keys.address(sshd.port))
+    host.open_ahead(10)
+    (shell,) = host._ahead.values()
+    shell.cancel()
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+
+
+@needs_sshd
 async def test_a_host_that_hangs_times_out_and_is_asked_anew_when_it_is_back(sshd, keys, connect):
     host = connect(keys.address(sshd.port))
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK

@@ -28,7 +28,9 @@ def _no_endless_loop():
 
 @pytest.mark.usefixtures("_no_endless_loop")
 async def test_a_call_that_comes_as_the_connection_opens_lets_the_loop_go_on(monkeypatch):
-    connection = SimpleNamespace(is_closed=lambda: False, abort=lambda: None)
+    connection = SimpleNamespace(
+        is_closed=lambda: False, abort=lambda: None, set_keepalive=lambda *_: None
+    )
 
     async def connect(_: ssh.SshHost) -> ssh._Line:
         return ssh._Line(connection, monotonic())
