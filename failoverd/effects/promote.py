@@ -269,7 +269,7 @@ async def _left_recovery(world: EffectContext, session: SqlSession) -> bool:
     """Looks every 5 ms, for as long as one request needs."""
     until = world.monotonic() + ASK_EVERY_S
     while world.monotonic() < until:
-        answer = await session.row(ROLE, timeout_s=world.poll_timeout_s)
+        answer = await session.again(ROLE, timeout_s=world.poll_timeout_s)
         if answer.ok and not answer.row["in_recovery"]:
             return True
         if not answer.ok:

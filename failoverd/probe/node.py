@@ -216,6 +216,11 @@ class NodeProbe:
     def held(self) -> SqlSession | None:
         return self._sql.held
 
+    def open_ahead(self, timeout_s: float) -> None:
+        """The shells for a look at a primary in doubt, which is to begin in a moment."""
+        self._host.open_ahead(_host_limit_s(timeout_s))
+        self._host.open_ahead(_socket_limit_s(timeout_s) + ROUND_TRIP_S)
+
     async def round(
         self,
         attention: Attention,
@@ -227,10 +232,15 @@ class NodeProbe:
         began = self._monotonic()
         self._round += 1
         reached = NOT_TRIED
+
+        def doubt() -> None:
+            self._sql.connect_now(attention.timeout_s / 2)  # else a hang would take a round more
+            raise_doubt()
+
         if attention.in_doubt or attention.host:
-            found, host, reached = await self._closely(attention, raise_doubt, lag_since)
+            found, host, reached = await self._closely(attention, doubt, lag_since)
         else:
-            found, host = await self._calmly(attention, raise_doubt, lag_since)
+            found, host = await self._calmly(attention, doubt, lag_since)
         no_evidence = _answers(found) or _we_were_late(attention, lag_since(began))
         if host is not None and host.look.outcome is Outcome.TIMED_OUT and no_evidence:
             host = None  # it is busy, or we are
@@ -288,9 +298,10 @@ class NodeProbe:
             if facts is not None and _belongs_to(server, facts):
                 self._started = (server.postmaster_started, facts.postmaster_started)
             by_sql, by_host = self._started
-            if server.postmaster_started == by_sql:
+            if server.postmaster_started == by_sql != by_host:
                 server = replace(server, postmaster_started=by_host)
-            found = replace(found, server=self._with_known_addresses(server))
+            server = self._with_known_addresses(server)
+            found = found if server is found.server else replace(found, server=server)
         if found.fresh.code == CANNOT_CONNECT_NOW and _is_shutting_down(found, facts):
             return replace(found, fresh=replace(found.fresh, outcome=Outcome.SHUTTING_DOWN))
         return found
@@ -345,7 +356,12 @@ class NodeProbe:
             sql = group.create_task(self._by_sql(attention))
             reached = group.create_task(self._reach_primary(attention))
             host = await self._look_at_host(attention, sql, raise_doubt, lag_since)
-        return sql.result(), host, reached.result()
+        found = sql.result()
+        receiver = None if found.server is None else found.server.receiver
+        if receiver is not None and reached.result().outcome is Outcome.REFUSED:
+            # A standby notices a crash a moment after us: by now it has.
+            found = await self._sql.again(found, attention.timeout_s)
+        return found, host, reached.result()
 
     async def _by_sql(self, attention: Attention) -> SqlRound:
         return await self._sql.round(
@@ -383,7 +399,7 @@ class NodeProbe:
                 self._host, self._arguments, self._monotonic, BUSY_HOST_S, socket_s=None
             )
             self._busy_host = asyncio.create_task(look)
-            await asyncio.wait({self._busy_host}, timeout=_host_limit_s(attention))
+            await asyncio.wait({self._busy_host}, timeout=_host_limit_s(attention.timeout_s))
         return None
 
     def _heard_of_host(self, host: HostReport | None) -> HostReport | None:
@@ -399,13 +415,12 @@ class NodeProbe:
         self, attention: Attention, *, local_socket: bool, late_s: float = 0.0
     ) -> HostReport:
         """The connection to the socket ends together with the round's other looks."""
-        socket_s = (attention.timeout_s - late_s) * 0.9
         return await look_at_host(
             self._host,
             self._arguments,
             self._monotonic,
-            _host_limit_s(attention),
-            socket_s=max(LEAST_S, socket_s) if local_socket else None,
+            _host_limit_s(attention.timeout_s),
+            socket_s=_socket_limit_s(attention.timeout_s - late_s) if local_socket else None,
         )
 
     async def _reach_primary(self, attention: Attention) -> Look:
@@ -422,13 +437,17 @@ class NodeProbe:
         await self._sql.close()
 
 
-def _host_limit_s(attention: Attention) -> float:
-    return max(attention.timeout_s, 1.0)
+def _host_limit_s(timeout_s: float) -> float:
+    return max(timeout_s, 1.0)
+
+
+def _socket_limit_s(left_s: float) -> float:
+    return max(LEAST_S, left_s * 0.9)
 
 
 def _belongs_to(server: ServerFacts, facts: HostFacts) -> bool:
     """Whether the session belongs to the server of that data directory."""
-    pids = {pid for pid, _ in facts.processes}
+    pids = dict(facts.processes)
     return (
         server.system_identifier == facts.system_identifier
         and server.backend_pid in pids

@@ -233,6 +233,9 @@ class SqlProbe:
         self._held: SqlSession | None = None
         self._last_fresh = NOT_TRIED
         self._collations = ""
+        self._connecting: asyncio.Task[tuple[Look, SqlSession | None]] | None = None
+        self._ends_at: float | None = None
+        """Of the question in the open session; None: none is under way."""
 
     @property
     def held(self) -> SqlSession | None:
@@ -244,32 +247,54 @@ class SqlProbe:
 
         If no new connection is due, the last result stands as long as the open session answers.
         """
-        if not fresh_due and self._last_fresh.ok and self._held is not None:
+        self._ends_at = self._monotonic() + timeout_s
+        try:
+            if fresh_due or not self._last_fresh.ok:
+                self.connect_now(timeout_s)
             held, server = await self._ask_held(timeout_s)
-            if held.ok:
-                write = await self._write(server, timeout_s) if write_check else NOT_TRIED
-                return SqlRound(held, self._last_fresh, write, server)
-        found = await self._both(timeout_s, write_check=write_check)
-        self._last_fresh = found.fresh
-        return found
-
-    async def _both(self, timeout_s: float, *, write_check: bool) -> SqlRound:
-        (held, server), (fresh, session) = await asyncio.gather(
-            self._ask_held(timeout_s),
-            connect(self._address, self._monotonic, timeout_s, like=self.held),
-        )
-        if session is not None and (server is None or not held.ok):
-            fresh, server = await _ask(session, self._monotonic, timeout_s)
-            if fresh.ok:
-                self._hold(session)
-                told = await session.row(COLLATIONS, timeout_s=timeout_s)
-                self._collations = told.row.get("versions") or ""
-                session = None
-                held = replace(fresh, detail=f"held session renewed ({held.detail or 'none yet'})")
-        if session is not None:
-            await session.close()
+            if not held.ok:
+                self.connect_now(timeout_s)
+            connected = None if self._connecting is None else await self._connecting
+        finally:
+            if self._connecting is not None:
+                self._connecting.cancel()
+            self._connecting = self._ends_at = None
+        if connected is not None:
+            fresh, session = connected
+            if session is not None and not held.ok:
+                fresh, server = await self._renew(session, timeout_s)
+                renewed = f"held session renewed ({held.detail or 'none yet'})"
+                held = replace(fresh, detail=renewed) if fresh.ok else held
+            elif session is not None:
+                await session.close()
+            self._last_fresh = fresh
         write = await self._write(server, timeout_s) if write_check else NOT_TRIED
-        return SqlRound(held, fresh, write, server)
+        return SqlRound(held, self._last_fresh, write, server)
+
+    def connect_now(self, least_s: float) -> None:
+        """Try a new connection beside the question that is under way, until that times out."""
+        if self._connecting is None and self._ends_at is not None:
+            left_s = max(least_s, self._ends_at - self._monotonic())
+            connecting = connect(self._address, self._monotonic, left_s, like=self.held)
+            self._connecting = asyncio.create_task(connecting)
+
+    async def again(self, found: SqlRound, timeout_s: float) -> SqlRound:
+        """That round, with what the open session says now, if it answers."""
+        held, server = await self._ask_held(timeout_s)
+        return replace(found, held=held, server=server) if held.ok else found
+
+    async def _renew(
+        self, session: SqlSession, timeout_s: float
+    ) -> tuple[Look, ServerFacts | None]:
+        """If it answers, it is the open session from now on."""
+        look, server = await _ask(session, self._monotonic, timeout_s)
+        if look.ok:
+            self._hold(session)
+            told = await session.row(COLLATIONS, timeout_s=timeout_s)
+            self._collations = told.row.get("versions") or ""
+        else:
+            await session.close()
+        return look, server
 
     async def _ask_held(self, timeout_s: float) -> tuple[Look, ServerFacts | None]:
         held = self._held

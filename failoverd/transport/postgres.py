@@ -181,7 +181,7 @@ class SqlSession:
     def borrowed(self) -> SqlSession:
         """For somebody else beside its owner, statement by statement: `close` leaves it open."""
         other = SqlSession(self._connection, self._monotonic)
-        other._turn, other._lent = self._turn, True
+        other._turn, other._prepared, other._lent = self._turn, self._prepared, True
         return other
 
     @property
@@ -258,9 +258,8 @@ class SqlSession:
             raise
         finally:
             asking.close()
-        return SqlAnswer(
-            Look(Outcome.OK, began, self._monotonic()), dict(row) if row is not None else {}
-        )
+        found = {} if row is None else dict(row.items())
+        return SqlAnswer(Look(Outcome.OK, began, self._monotonic()), found)
 
     def terminate(self) -> None:
         """Drop the connection at once; leaves no task and waits for nobody."""

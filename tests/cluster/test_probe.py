@@ -152,6 +152,19 @@ async def test_the_held_session_is_renewed_after_somebody_terminated_it(pair):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("host", [False, True])
+async def test_a_new_connection_that_is_not_due_is_tried_while_the_open_session_hangs(pair, host):
+    primary = probe(node(pair, pair.primary))
+    await look(primary)
+    postgres.signal_all(pair.primary, signal.SIGSTOP)
+    hung = await look(primary, fresh=False, host=host, timeout_s=1.5)
+    postgres.signal_all(pair.primary, signal.SIGCONT)
+    assert (hung.held.outcome, hung.fresh.outcome) == (Outcome.TIMED_OUT, Outcome.TIMED_OUT)
+    assert hung.began_at < hung.fresh.began_at < hung.held.ended_at
+    await primary.close()
+
+
+@pytest.mark.long
 async def test_a_killed_server_refuses_and_a_hung_one_times_out(pair):
     primary = probe(node(pair, pair.primary))
     await look(primary)

@@ -26,6 +26,9 @@ class Session:
         self.at += 0.01
         return Instant(self.at)
 
+    async def again(self, statement, *, timeout_s):
+        return await self.row(statement, timeout_s=timeout_s)
+
     async def row(self, statement, *_, timeout_s):
         assert timeout_s
         if statement == promote.GUARDED:
