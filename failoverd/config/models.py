@@ -885,7 +885,7 @@ class Detection(Section):
     """Between the beginnings of two rounds of looks."""
     fresh_interval: Span = duration("1s")
     """How often a new connection is tried beside the open session; to a standby no more often than
-    every 10 s, and in doubt always."""
+    its host is looked at, and in doubt always."""
     timeout: Span = duration("1s")
     """For each look."""
     failures: Annotated[int, Field(ge=2, le=1000)] = 3

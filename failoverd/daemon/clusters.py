@@ -49,7 +49,7 @@ from failoverd.daemon.dry_run import dry_run_document
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.leadership import LeadershipSetup, leadership_document
 from failoverd.daemon.notifications import Notifications, notice
-from failoverd.daemon.poll_schedule import SharedResources
+from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
 from failoverd.daemon.readiness import ReadinessMonitor
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
 from failoverd.daemon.supervisor import LET_GO_WITHIN_S, Reload, Supervisor
@@ -212,8 +212,8 @@ class Clusters:
     async def _report_lag(self) -> None:
         while True:
             began = clock.monotonic()
-            await asyncio.sleep(LAG_EVERY_S)
-            late_s = clock.monotonic() - began - LAG_EVERY_S
+            due = await sleep_until_beat(LAG_EVERY_S)
+            late_s = clock.monotonic() - due
             self._metrics.loop_lag.set(max(late_s, self._shared.lag.worst_since(began)))
             for name, one in self.supervisors.items():
                 self._coordination.say(name, one.leadership.standing)
@@ -400,6 +400,7 @@ class Clusters:
         if arrived:
             self._running.arrived(cluster)
         self._metrics.clusters[cluster].stepped(before, event, after, clock.now(), policy)
+        self.preflights[cluster].stepped()
         log.step_logged(cluster, before, event, after, entry)
         if entry is not None and entry.is_news:
             number, at = incident_of_step(before, event, after), clock.wall()

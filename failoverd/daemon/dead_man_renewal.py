@@ -25,6 +25,7 @@ from failoverd.core.facts.dead_man import (
 )
 from failoverd.core.reconcile.dead_man import arming_to_renew
 from failoverd.core.state.events import DeadManLost
+from failoverd.daemon.poll_schedule import sleep_until_beat
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import (
     ACT_LIFETIME_S,
@@ -72,8 +73,11 @@ class DeadManRenewal:
     async def run(self) -> None:
         """Until cancelled."""
         while True:
-            beat = clock.monotonic() + RENEW_EVERY_S
             watched = self._watched
+            if watched.machine.dead_man is None:
+                await sleep_until_beat(RENEW_EVERY_S)
+                continue
+            beat = clock.monotonic() + RENEW_EVERY_S
             may_act = watched.leadership.may_act()
             kept = self._kept_of(arming_to_renew(watched.machine) if may_act else None)
             if kept is not None and kept.arming.node in watched.nodes:

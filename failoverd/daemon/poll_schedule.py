@@ -9,12 +9,10 @@ closely at once.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import math
 import resource
 from collections import deque
-from collections.abc import Iterator
 from dataclasses import dataclass
 
 from failoverd import clock
@@ -31,16 +29,31 @@ from failoverd.probe.node import Attention
 from failoverd.transport.ssh import SshConnectionPool
 
 HOST_LOOK_EVERY_S = 10.0
-STANDBY_FRESH_EVERY_S = 10.0
-"""A new connection costs a server ten times as much as a look in the one that is open."""
 
-SURVEY_EVERY_S, SURVEY_AGAIN_S = 120.0, 45.0
+SURVEY_EVERY_S, SURVEY_AGAIN_S = 300.0, 45.0
 """For readiness, which costs as much as ten other looks; the latter while something fails."""
 
 HOST_LOOKS_A_SECOND = 10.0
 SURVEYS_A_SECOND = 5.0
 BURST = 20.0
 """Looks at hosts that may begin at once after a quiet time."""
+
+CLUSTERS_A_BEAT, BEATS_APART_S = 10, 0.05
+"""Calm clusters are looked at in groups. A process that has slept finds the processor's caches
+cold: ten rounds in one go cost about half as much as ten that each wake it."""
+
+
+def next_beat(now: Instant, interval_s: float, phase_s: float = 0.0) -> Instant:
+    """The first moment after now that is a whole number of intervals from `phase_s`."""
+    return Instant(phase_s + (math.floor((now - phase_s) / interval_s + 1e-6) + 1) * interval_s)
+
+
+async def sleep_until_beat(interval_s: float) -> Instant:
+    """For what is done each second, say: the daemon wakes once for all of it. Returns the beat."""
+    now = clock.monotonic()
+    beat = next_beat(now, interval_s)
+    await asyncio.sleep(beat - now)
+    return beat
 
 
 class PollBudget:
@@ -51,6 +64,11 @@ class PollBudget:
         self._looks = BURST
         self._counted_at = Instant(0.0)
         self._survey_at = Instant(0.0)
+        self._clusters = itertools.count()
+
+    def next_phase_s(self) -> float:
+        """For the beat of one more cluster."""
+        return next(self._clusters) // CLUSTERS_A_BEAT * BEATS_APART_S
 
     @property
     def host_look_every_s(self) -> float:
@@ -98,19 +116,22 @@ class PollSchedule:
     ) -> Attention:
         """What the round that begins now looks at."""
         primary = machine.memory.primary
-        calm = _is_calm(machine.state)
+        calm = is_calm(machine.state)
+        soon = now + BEATS_APART_S  # the last round may have begun later on its beat than this one
         due = (
-            now - self._host_at >= self._budget.host_look_every_s
+            soon - self._host_at >= self._budget.host_look_every_s
             or name not in machine.memory.calibrations
             or _is_back(machine, name)
         )
         host = not calm or (due and self._budget.may_look(now))
         in_doubt, is_primary = doubt or not calm, name == primary
         write_every_s = 0.0 if in_doubt else policy.write_check_interval_s
-        write = policy.write_check and is_primary and now - self._wrote_at >= write_every_s
+        write = policy.write_check and is_primary and soon - self._wrote_at >= write_every_s
         fresh_every_s = policy.fresh_interval_s
-        if not is_primary:
-            fresh_every_s = max(fresh_every_s, STANDBY_FRESH_EVERY_S)
+        if not is_primary:  # a new connection costs ten times as much as a look in the open one
+            fresh_every_s = max(fresh_every_s, self._budget.host_look_every_s)
+        elif not all(one.heard for one in machine.view.daemons.values()):
+            fresh_every_s = 0.0  # another daemon doubts it, and waits for our word
         # A round that begins a little early on its beat is not one too few.
         fresh = now - self._fresh_at >= fresh_every_s - policy.interval_s / 2
         self._host_at = now if host else self._host_at
@@ -127,7 +148,7 @@ class PollSchedule:
         )
 
 
-def _is_calm(state: State) -> bool:
+def is_calm(state: State) -> bool:
     """Nothing is wrong: a switchover that is being prepared doesn't hurry, either."""
     if isinstance(state, Fencing):
         return state.preparation is not Preparation.DONE
@@ -176,8 +197,8 @@ REMEMBERED_S = 120.0
 class LoopLag:
     """How late the event loop is: whatever a timer is late by, everything else was late by, too.
 
-    Measured only while a node is looked at: to wake up twenty times a second costs as much as all
-    looks at a calm pair.
+    Measured only within `with`, while a node is looked at: to wake up twenty times a second costs
+    as much as all looks at a calm pair.
     """
 
     def __init__(self) -> None:
@@ -186,23 +207,25 @@ class LoopLag:
         self._looks = 0
         self._timer: asyncio.TimerHandle | None = None
 
-    @contextlib.contextmanager
-    def measured(self) -> Iterator[None]:
+    def __enter__(self) -> None:
         self._looks += 1
         if self._timer is None:
             self._wait()
-        try:
-            yield
-        finally:
-            self._looks -= 1
-            if not self._looks and self._timer is not None:
-                self._timer.cancel()
-                self._timer, self._expected = None, Instant(math.inf)
+
+    def __exit__(self, *_: object) -> None:
+        self._looks -= 1
+        if not self._looks and self._timer is not None:
+            self._timer.cancel()
+            self._timer, self._expected = None, Instant(math.inf)
 
     def worst_since(self, began: Instant) -> float:
         """In seconds; counts a delay that is just ending, too."""
-        since = itertools.takewhile(lambda one: one[0] >= began, reversed(self._late))
-        return max(0.0, monotonic() - self._expected, *(lag for _, lag in since))
+        worst = max(0.0, monotonic() - self._expected)
+        for at, lag in reversed(self._late):
+            if at < began:
+                break
+            worst = max(worst, lag)
+        return worst
 
     def _wait(self) -> None:
         self._expected = Instant(monotonic() + TICK_S)

@@ -13,7 +13,6 @@ from failoverd import clock
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import (
     Cause,
-    ClusterView,
     Instant,
     NodeName,
     NodeReport,
@@ -26,7 +25,9 @@ from failoverd.daemon.leadership import Leadership
 from failoverd.daemon.poll_schedule import (
     PollSchedule,
     SharedResources,
+    is_calm,
     keeps_beat,
+    next_beat,
     next_look_at,
 )
 from failoverd.effects.context import EffectContext, Node
@@ -35,6 +36,10 @@ from failoverd.probe.node import NodeProbe
 from failoverd.transport.postgres import SqlSession
 
 LOOK_EVERY_S = 30.0
+
+TOGETHER_S = 0.02
+"""In a calm cluster a good report waits so long for those of the other nodes: one step decides on
+all of them."""
 
 
 class WatchedCluster(Protocol):
@@ -102,13 +107,20 @@ class Polling:
         self,
         watched: WatchedCluster,
         shared: SharedResources,
-        looked: Callable[[NodeReport, ClusterView], None],
+        looked: Callable[[NodeReport], None],
+        observed: Callable[[Mapping[NodeName, NodeReport]], None],
         late: Callable[[float], None],
     ) -> None:
+        """`looked` is told each report; `observed` the latest of all nodes, to decide on."""
         self._watched = watched
         self._late = late
         self._shared = shared
         self._looked = looked
+        self._observed = observed
+        self._phase_s = shared.pace.next_phase_s()
+        self._under_way: set[NodeName] = set()
+        self._untold: set[NodeName] = set()
+        self._telling: asyncio.TimerHandle | None = None
         self._reports: dict[NodeName, NodeReport] = {}
         self._watches: dict[NodeName, _Watch] = {}
         self._doubt = False
@@ -132,6 +144,9 @@ class Polling:
         return [group.create_task(self._watch(name)) for name in self._watches]
 
     async def close(self) -> None:
+        if self._untold:
+            self._tell()
+        self._under_way.clear()
         watches, self._watches = self._watches, {}
         await asyncio.gather(*(watch.probe.close() for watch in watches.values()))
 
@@ -146,12 +161,15 @@ class Polling:
 
     def hasten(self) -> None:
         """Make the second of two conclusive looks at once, and see a crash to its end."""
-        due = next_look_at(self._watched.machine, self._watched.policy)
+        machine, policy = self._watched.machine, self._watched.policy
+        due = next_look_at(machine, policy)
         if due is None or self._hastened == due:
             return
         self._hastened = due
         delay = max(0.0, due - clock.monotonic())
         asyncio.get_running_loop().call_later(delay, self._look_again)
+        if delay and machine.memory.primary in self._watches:
+            self._watches[machine.memory.primary].probe.open_ahead(policy.timeout_s)
 
     def _look_again(self) -> None:
         machine = self._watched.machine
@@ -163,42 +181,64 @@ class Polling:
 
     async def _watch(self, name: NodeName) -> None:
         """At its interval, and whenever it is hurried."""
-        watch = self._watches[name]
-        beat = clock.monotonic()
+        watch, lag, loop = self._watches[name], self._shared.lag, asyncio.get_running_loop()
+        now = beat = clock.monotonic()
         while True:
             watch.hurry.clear()
             cause, watch.cause = watch.cause, Cause.BEAT
             machine, policy = self._watched.machine, self._watched.policy
             primary = machine.memory.primary
-            if clock.monotonic() >= beat or not keeps_beat(cause, is_primary=name == primary):
-                beat = Instant(clock.monotonic() + policy.interval_s)
+            if self._is_calm:
+                beat = next_beat(now, policy.interval_s, self._phase_s)
+            elif now >= beat or not keeps_beat(cause, is_primary=name == primary):
+                beat = Instant(now + policy.interval_s)
             node = self._watched.nodes.get(primary) if primary is not None else None
             attention = watch.looked.attention(
-                name, clock.monotonic(), machine, policy, doubt=self._doubt,
+                name, now, machine, policy, doubt=self._doubt,
                 primary_address=None if node is None else (node.address.host, node.address.port),
             )  # fmt: skip
-            lag = self._shared.lag
-            with lag.measured():
+            self._under_way.add(name)
+            with lag:
                 report = await watch.probe.round(
                     attention, self._raise_doubt, lag.worst_since, cause
                 )
-            self._reports[name] = report
-            if name == self._watched.machine.memory.primary:
-                self._doubt = not (report.held.ok and report.fresh.ok) and not report.our_fault
-            self._looked(report, self._view())
-            now = clock.monotonic()
-            due = max(beat, now)
-            on_beat = asyncio.get_running_loop().call_later(due - now, watch.hurry.set)
+            self._under_way.discard(name)
+            self._take(report)
+            due = max(beat, clock.monotonic())
+            on_beat = loop.call_at(due, watch.hurry.set)
             try:
                 await watch.hurry.wait()
             finally:
                 on_beat.cancel()
+            now = clock.monotonic()
             if watch.cause is Cause.BEAT:
-                self._late(max(0.0, clock.monotonic() - due))
+                self._late(max(0.0, now - due))
 
-    def _view(self) -> ClusterView:
-        ours = [report.our_fault for report in self._reports.values()]
-        return ClusterView(dict(self._reports), bool(ours) and all(ours))
+    @property
+    def _is_calm(self) -> bool:
+        return not self._doubt and is_calm(self._watched.machine.state)
+
+    def _take(self, report: NodeReport) -> None:
+        """Every report is decided on, and a bad one at once."""
+        if report.name in self._untold:
+            self._tell()
+        self._reports[report.name] = report
+        self._untold.add(report.name)
+        answers = report.held.ok and report.fresh.ok
+        if report.name == self._watched.machine.memory.primary:
+            self._doubt = not answers and not report.our_fault
+        self._looked(report)
+        if not (self._under_way and answers and self._is_calm):
+            self._tell()
+        elif self._telling is None:
+            self._telling = asyncio.get_running_loop().call_later(TOGETHER_S, self._tell)
+
+    def _tell(self) -> None:
+        if self._telling is not None:
+            self._telling.cancel()
+        self._telling = None
+        self._untold.clear()
+        self._observed(dict(self._reports))
 
     def _raise_doubt(self) -> None:
         """The primary doesn't answer at once: ask the standbys and their hosts."""

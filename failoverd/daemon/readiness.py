@@ -6,6 +6,7 @@ It never changes the machine, and makes no look while an incident is open.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -242,6 +243,7 @@ def situation_of(machine: Machine, now: Now, policy: Policy) -> Situation:
 
 AGAIN_AFTER_FAULT_S = 45.0
 RUNGS_EVERY_S = 300.0
+JUDGE_EVERY_S = 60.0
 AGAIN_AFTER_CHANGE_S = 3.0
 """Where one thing happens after the other, they aren't each a reason to log in everywhere."""
 PAUSED_S = 1.0
@@ -284,6 +286,7 @@ class ReadinessMonitor:
         self.objectives: tuple[Objective, ...] = ()
         self.judged_at: Instant | None = None
         self._judged = Situation()
+        self._outdated = asyncio.Event()
 
     @property
     def is_of_now(self) -> bool:
@@ -336,13 +339,22 @@ class ReadinessMonitor:
                 await self._try_rungs(BY_ITSELF_S)
 
     async def _rest(self, seconds: float) -> None:
-        """Until something has happened."""
-        until = clock.monotonic() + seconds
-        while self.is_of_now:
-            left = until - clock.monotonic()
-            if left <= 0:
+        """Until something has happened. What needs no login is judged anew meanwhile."""
+        rests = math.ceil(seconds / JUDGE_EVERY_S)
+        for left in reversed(range(rests)):
+            self._outdated.clear()
+            self.stepped()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds / rests):
+                    await self._outdated.wait()
+            if not left or not self.is_of_now or self._must_wait():
                 return
-            await asyncio.sleep(min(left, PAUSED_S))
+            await self._look((), BY_ITSELF_S)
+
+    def stepped(self) -> None:
+        """The watch has taken a step, which may have made the last findings wrong."""
+        if not self.is_of_now:
+            self._outdated.set()
 
     async def look_now(self) -> tuple[Check, ...]:
         """At everything; whoever asks meanwhile gets the same answer."""

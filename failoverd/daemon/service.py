@@ -24,6 +24,7 @@ from failoverd.config.models import Daemon
 from failoverd.core.state.events import OperatorFailover, OperatorPause, OperatorResume, Trigger
 from failoverd.daemon.cluster_tasks import end_when_out_of_memory
 from failoverd.daemon.clusters import Clusters
+from failoverd.daemon.poll_schedule import sleep_until_beat
 from failoverd.daemon.single_instance import WatchedAlready
 from failoverd.journal.pruning import Bounds
 from failoverd.journal.schema import JournalError
@@ -34,6 +35,10 @@ from failoverd.observability.metrics import Metrics
 EX_CONFIG = 78
 LISTEN_AGAIN_S = 5.0
 STATUS_EVERY_S = 1.0
+
+COLLECT_AFTER = 20_000
+"""New objects. At Python's 700 the reports of each second count as old, and all memory is searched
+for garbage every few seconds: a tenth of the work for 200 clusters, in pauses of 0.1 s."""
 
 
 def notify(message: str) -> None:
@@ -72,6 +77,7 @@ def run(path: Path) -> int:
     try:
         fleet = Clusters(configuration, path, journal, Metrics())
         gc.freeze()  # what a start has made stays: no later collection need look through it
+        gc.set_threshold(COLLECT_AFTER)
         asyncio.run(end_when_out_of_memory(Service(fleet, configuration.daemon).run()))
     except (JournalError, ControlSocketFailed) as error:
         log.logger().error(str(error))
@@ -205,7 +211,7 @@ class Service:
                 lines = [*lines, "finishing the failover before it stops"]
                 notify("EXTEND_TIMEOUT_USEC=30000000")
             notify(f"STATUS={'; '.join(lines)}".replace("\n", " "))
-            await asyncio.sleep(pause)
+            await sleep_until_beat(pause)
 
     def _begin(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)

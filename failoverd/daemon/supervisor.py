@@ -117,7 +117,7 @@ class Supervisor:
         self._queue: asyncio.Queue[Event | _SubmittedCommand | Reload | LeadershipChange | None] = (
             asyncio.Queue()
         )
-        self._rounds = Polling(self, shared, self._looked, observer.began_late)
+        self._rounds = Polling(self, shared, self._looked, self._observed, observer.began_late)
         self._under_way = EffectRunner(
             lambda: replace(self._world(), may_act=leadership.may_act), self._queue.put_nowait
         )
@@ -337,9 +337,8 @@ class Supervisor:
             log.logger().warning("the journal can be written again", cluster=self.name)
         return JournalWritten("", clock.monotonic())
 
-    def _looked(self, report: NodeReport, view: ClusterView) -> None:
+    def _looked(self, report: NodeReport) -> None:
         self._observer.probed(self.name, report)
-        failing = self._course.journal_failing
         before = self.machine.view.report(report.name)
         if (report.heard, report.host.look.ok) > (before.heard, before.host.look.ok):
             # Whoever is back may have brought an address along.
@@ -347,7 +346,10 @@ class Supervisor:
         if report.name == self.machine.memory.primary:
             blind = self.machine.diagnosis is Diagnosis.BLIND
             self.leadership.looked(report, blind=blind)
-        view = replace(view, journal_failing=failing, daemons=self.leadership.others)
+
+    def _observed(self, reports: Mapping[NodeName, NodeReport]) -> None:
+        ours = all(report.our_fault for report in reports.values())
+        view = ClusterView(reports, ours, self._course.journal_failing, self.leadership.others)
         self._queue.put_nowait(Observed(view, self._target_looks.seen))
 
     def _world(self) -> EffectContext:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import Epoch, Instant, NodeName, NodeReport, Outcome
+import pytest
+
+from failoverd.core.facts.cluster import DaemonReport, Epoch, Instant, NodeName, NodeReport, Outcome
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.states import Suspect
 from failoverd.core.transitions import TWO_LOOKS_APART_S
-from failoverd.daemon.poll_schedule import PollBudget, PollSchedule, next_look_at
+from failoverd.daemon.poll_schedule import PollBudget, PollSchedule, next_beat, next_look_at
 from tests.unit.vocabulary import (
     PAIR,
     PG1,
@@ -91,3 +94,32 @@ def test_a_crash_that_is_not_over_yet_is_looked_at_again_and_again_within_a_seco
     daemon.sees(dead(), cut_off(), after=0.1)
     began_at = daemon.machine.primary_report.began_at
     assert next_look_at(daemon.machine, PAIR) == began_at + TWO_LOOKS_APART_S
+
+
+@pytest.mark.parametrize(("heard", "expected"), [(True, [0, 10]), (False, list(range(11)))])
+def test_while_another_daemon_does_not_reach_the_primary_each_round_connects_anew(heard, expected):
+    machine, looked = watching().machine, PollSchedule(PollBudget())
+    others = {"b": DaemonReport("b", PG1, heard, Instant(99.0))}
+    machine = replace(machine, view=replace(machine.view, daemons=others))
+    policy = replace(PAIR, fresh_interval_s=10.0)
+
+    def connects(at):
+        return looked.attention(PG1, at, machine, policy, doubt=False, primary_address=None).fresh
+
+    assert [after for after in range(11) if connects(100.0 + after)] == expected
+
+
+@pytest.mark.parametrize("interval_s", [0.1, 0.3, 1.0, 7.0])
+@pytest.mark.parametrize("late_s", [0.0, 0.04])
+def test_beats_are_an_interval_apart_however_late_each_round_begins(interval_s, late_s):
+    beat = next_beat(Instant(31_536_000.123), interval_s, 0.35)
+    for _ in range(1000):
+        before, beat = beat, next_beat(beat + late_s, interval_s, 0.35)
+        assert beat - before == pytest.approx(interval_s, abs=1e-6)
+
+
+def test_many_clusters_are_looked_at_in_groups_all_over_the_second():
+    budget = PollBudget()
+    beats = Counter(next_beat(Instant(100.0), 1.0, budget.next_phase_s()) for _ in range(200))
+    assert set(beats.values()) == {10}
+    assert 100.0 < min(beats) < max(beats) <= 101.0

@@ -33,7 +33,7 @@ async def test_a_stall_that_is_not_over_counts(monkeypatch):
     now = [0.0]
     monkeypatch.setattr(loop_lag, "monotonic", lambda: now[0])
     lag = LoopLag()
-    with lag.measured():
+    with lag:
         now[0] = 5.0
         assert lag.worst_since(4.0) == pytest.approx(5.0 - TICK_S)
     assert lag.worst_since(4.0) == 0.0
@@ -44,7 +44,7 @@ async def test_it_is_measured_while_any_look_is_under_way_and_wakes_nobody_else(
 
     async def look(seconds):
         began = monotonic()
-        with lag.measured():
+        with lag:
             await asyncio.sleep(seconds)
             return lag.worst_since(began)
 

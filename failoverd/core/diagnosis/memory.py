@@ -81,7 +81,7 @@ def _calibration(report: NodeReport) -> Calibration | None:
     server, facts = report.server, report.host.facts
     if server is None or facts is None:
         return None
-    pids = {pid for pid, _ in facts.processes}
+    pids = dict(facts.processes)
     if (
         server.system_identifier != facts.system_identifier
         or server.backend_pid not in pids
@@ -113,7 +113,7 @@ def same_start(by_sql: str, by_host: str) -> bool:
 MIB = 1024 * 1024
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Replay:
     position: Lsn
     since: Instant

@@ -76,7 +76,7 @@ class Sender:
         return self.state == STREAMING
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Slot:
     """A row of `pg_replication_slots`; `retained_bytes` is the WAL that it holds back."""
 
