@@ -118,6 +118,7 @@ def by_daemon(lab: Lab, fault: str) -> Trial:
     w = FAULTS[fault].watch(lab)
     computed_s = _computed_s(w, FAULTS[fault].kind)
     began = strike(lab, w.pg1, fault)
+    w.ledger.wait_for_node("pg2", 60)  # as for the others: questions to the daemon would slow it
     w.wait_until_failed_over(60)
     outage_s = _outage_s(w.ledger, w.pg2, may_lose=False)
     return Trial(outage_s, _fencing_at(w) - began, computed_s)

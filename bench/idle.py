@@ -2,7 +2,7 @@
 
 The pair alone, with failoverd, and with Patroni and its store, one after the other.
 
-    python -m bench.idle [--seconds 60]
+    python -m bench.idle [--seconds 300]
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ def nobody(lab: Lab) -> Sequence[Host]:
     return lab.pair(synchronous=False)
 
 
-def by_failoverd(lab: Lab) -> Sequence[Host]:
+def by_failoverd(lab: Lab, **detection: str) -> Sequence[Host]:
     servers = lab.pair(synchronous=False)
-    lab.monitor.write_config(servers)
+    lab.monitor.write_config(servers, detection=detection)
     lab.monitor.start_daemon()
     wait_until_it_would_work(lab)
     return [lab.monitor, *servers]
@@ -40,6 +40,7 @@ def by_failoverd(lab: Lab) -> Sequence[Host]:
 WAYS: Mapping[str, Callable[[Lab], Sequence[Host]]] = {
     "nobody": nobody,
     "failoverd": by_failoverd,
+    "failoverd, `fresh_interval: 10s`": lambda lab: by_failoverd(lab, fresh_interval="10s"),
     "Patroni, with one etcd": patroni.managed_pair,
 }
 
@@ -67,14 +68,19 @@ def row(watcher: str, seconds: float) -> str:
         took = cpu_s(hosts) - before
         share = 100 / (time.monotonic() - began)
     each = ", ".join(f"{name} {cpu * share:.1f}" for name, cpu in took.most_common(4))
-    return f"| {watcher} | {took.total() * share:.1f} % | {each} |"
+    own = took.total() - took["postgres"]
+    return f"| {watcher} | {own * share:.1f} % | {took.total() * share:.1f} % | {each} |"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=60)
+    parser.add_argument(
+        "--seconds", type=float, default=300, help="readiness is checked once in 300"
+    )
     given = parser.parse_args()
-    print("| watched by | of one core | by program |\n|---|---|---|", flush=True)
+    print(
+        "| watched by | of one core | with PostgreSQL | by program |\n|---|---|---|---|", flush=True
+    )
     for watcher in WAYS:
         if not watcher.startswith("Patroni") or patroni.is_installed():
             print(row(watcher, given.seconds), flush=True)

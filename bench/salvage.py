@@ -49,6 +49,7 @@ def trials(megabytes: int, count: int) -> Iterator[Trial]:
                 fill(w.pg1, megabytes)
                 w.ledger.wait_for(COMMITS_A_SECOND, 30)
             w.pg1.kill9_all()
+            w.ledger.wait_for_node("pg2", LIMIT_S)
             w.wait_until_failed_over(LIMIT_S)
             w.ledger.wait_for(COMMITS_A_SECOND, 30)
             account = w.ledger.check(w.pg2, enough=100)
