@@ -75,7 +75,7 @@ def test_more_than_the_limit_are_closed_as_soon_as_they_may_be(now):
 def test_few_nodes_are_looked_at_as_ever_and_many_never_more_often_than_so_many_a_second(now):
     assert PollBudget(100).host_look_every_s == 10.0
     assert PollBudget(2000).host_look_every_s == 2000 / HOST_LOOKS_A_SECOND
-    assert PollBudget(2).survey_every_s(ready=True) == 120.0
+    assert PollBudget(2).survey_every_s(ready=True) == 300.0
     assert PollBudget(2).survey_every_s(ready=False) == 45.0
     assert PollBudget(2000).survey_every_s(ready=False) == 2000 / SURVEYS_A_SECOND
     pace, looks = PollBudget(2000), 0
