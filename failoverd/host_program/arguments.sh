@@ -1,13 +1,13 @@
-# What an argument may be made of, whoever has sent it: some were told by other hosts and by
-# databases, and they end in SQL, in arithmetic and in names of files here.
+# Validate the characters of the arguments, regardless of the sender. Some values originate from
+# other hosts or from databases, and they end up in SQL, shell arithmetic and file names.
 
-# made_of CHARACTERS NAME...
+# made_of CHARACTERS NAME...: exit unless each named argument consists of these characters only.
 made_of() {
 	characters=$1
 	shift
 	for name in "$@"; do
 		eval "value=\${FD_$name-}"
-		# shellcheck disable=SC2254 # a class of characters
+		# shellcheck disable=SC2254 # used as a character class
 		case $value in *[!$characters]*) cannot "$name has a character that it may not have" ;; esac
 	done
 }

@@ -34,7 +34,7 @@ configured() {
 	[ -n "${CONFIG_FILE-}" ] || find_configuration
 	directory=${2:-$DATA} file=$CONFIG_FILE
 	case $file in "$DATA"/*) file=$directory/${file#"$DATA"/} ;; esac
-	# shellcheck disable=SC2086 # a prefix of words
+	# shellcheck disable=SC2086 # split the command prefix into words
 	timeout -k 1 5 $FD_become "$FD_bin_dir/postgres" -C "$1" -D "$CONFIG_DIR" -c config_file="$file" \
 		-c data_directory="$directory" 2>/dev/null </dev/null
 }

@@ -1,15 +1,19 @@
-# The dead-man: what arms, renews, disarms and looks at the watcher (dead_man_watcher.sh) on a primary's host.
+# The dead-man switch: verbs that arm, renew, disarm and inspect the watcher process
+# (dead_man_watcher.sh) on a primary's host.
 #
-# One folder a server, on tmpfs where there is one. Each arming has an ID, the nonce of its call:
-#   arming        what is armed, key=value; replaced as a whole by whoever arms
-#   renewed       ID and centiseconds since boot; replaced as a whole by whoever renews
-#   beat.ID       written by the watcher at every look, in place: a full tmpfs does not stop it
-#   claim.ID      empty; the arming ended, and only one could make it: disarmed, or about to fire
-#   disarmed.ID, fired.ID   empty, made right after the claim: which of the two it was
-#   fired         what the watcher did, key=value
-# The folder may vanish (logind removes those of a user who has logged out). That is never taken
-# for a disarming: what can be neither renewed nor disarmed asks, and fires if nobody answers. It is
-# found by its process then, and said not to be disarmed.
+# Each server has one state directory, on tmpfs if possible. The ID of an arming is the nonce of the
+# call that armed the switch. The directory contains:
+#   arming       the current arming, as key=value lines; replaced atomically
+#   renewed      the ID and the last renewal in centiseconds since boot; replaced atomically
+#   beat.ID      the watcher's heartbeat; overwritten in place, which works on a full tmpfs
+#   claim.ID     empty; created exclusively to end the arming, by disarming or by firing
+#   disarmed.ID  empty; created right after the claim if the switch was disarmed
+#   fired.ID     empty; created right after the claim if the switch fired
+#   fired        what the watcher did when it fired, as key=value lines
+#
+# The directory can disappear, because logind cleans up after a user logs out. That never counts as
+# disarming. The watcher can then be neither renewed nor disarmed, so it probes the standbys and
+# fires if none responds. The verbs find it in the process list and report that it is still armed.
 
 BEAT_LIMIT=200 # centiseconds; the watcher looks every 0.2 s
 
@@ -18,8 +22,9 @@ is_private() {
 	[ -d "$1" ] && [ ! -L "$1" ] && [ -O "$1" ]
 }
 
-# dead_man_places COMMAND...: call it with the root of each folder that could be ours; stops where it
-# succeeds. Not first in /run/user: it ends with the last session, so just when the daemon is cut off.
+# dead_man_places COMMAND...: call COMMAND with each possible parent of the state directory, until
+# it succeeds. /run/user is not the first choice because it is removed when the last session ends,
+# which is exactly when the daemon is cut off.
 dead_man_places() {
 	for place in /dev/shm "/run/user/$ME" "${FD_state_dir:-${HOME:-/}/.failoverd}"; do
 		! "$@" "$place/failoverd-dead-man.$ME" || return 0
@@ -27,7 +32,7 @@ dead_man_places() {
 	return 1
 }
 
-# DEAD_MAN: the folder; empty where there is none.
+# Set DEAD_MAN to the state directory. If there is none, leave it empty and fail.
 find_dead_man() {
 	DEAD_MAN=
 	server=${SYSTEM_IDENTIFIER:-$FD_system_identifier}
@@ -47,7 +52,8 @@ make_dead_man() {
 	DEAD_MAN=$1/$server.$FD_port
 }
 
-# ARMING, its facts and ENDED (how it ended; empty: it has not). Of this boot only.
+# Load ARMING and the ARMED_* variables. Set ENDED to how the arming ended, or leave it empty if it
+# is active. Fail unless the switch was armed in the current boot.
 read_arming() {
 	ARMING='' ARMED_EPOCH=0 ARMED_BOOT='' ARMED_PID='' ARMED_STARTED='' ENDED=''
 	[ -n "$DEAD_MAN" ] || return 1
@@ -63,7 +69,7 @@ read_arming() {
 	done
 }
 
-# claim ID WORD: end that arming. Succeeds for one caller only, ever.
+# claim ID OUTCOME: end that arming. Only one caller can ever succeed.
 claim() {
 	set -C # made only if it is not there: O_EXCL
 	{ printf '' >"$DEAD_MAN/claim.$1"; } 2>/dev/null
@@ -73,7 +79,8 @@ claim() {
 	{ printf '' >"$DEAD_MAN/$2.$1"; } 2>/dev/null || :
 }
 
-# WATCHER, SESSION and BEAT_AGE of the arming; fails where nobody watches, with WHY_NOT.
+# Set WATCHER, SESSION and BEAT_AGE from the heartbeat. If the watcher is not working, fail and set
+# WHY_NOT.
 watcher_lives() {
 	WATCHER='' SESSION=no BEAT_AGE='' WHY_NOT='it has not begun to watch'
 	{ read -r WATCHER began beat SESSION _ <"$DEAD_MAN/beat.$ARMING"; } 2>/dev/null || return 1
@@ -88,7 +95,8 @@ watcher_lives() {
 	WHY_NOT=
 }
 
-# LOST: the PID of a watcher of this server whose folder has vanished; fails where there is none.
+# Set LOST to the PID of a watcher of this server whose state directory has disappeared. Fail if
+# there is none.
 find_lost_watcher() {
 	set +f
 	for process in /proc/[0-9]*; do
@@ -105,7 +113,8 @@ find_lost_watcher() {
 	return 1
 }
 
-# Of which server, and ended so that no port is the beginning of another.
+# Print the name that identifies this server's watcher in the process list. The final dot keeps one
+# port from matching as a prefix of another.
 watcher_name() { printf 'failoverd-dead-man %s.%s.' "${SYSTEM_IDENTIFIER:-$FD_system_identifier}" "$FD_port"; }
 
 say_armed() {
@@ -121,7 +130,7 @@ say_armed() {
 	say ended "$ENDED"
 }
 
-# Two who arm or disarm take turns; this is never held by a watcher, and no act waits for it.
+# Serialize arming and disarming. Neither the watcher nor other actions use this lock.
 lock_dead_man() {
 	exec 7<"$DEAD_MAN"
 	flock -w 4 7 || not_done busy "somebody else is switching it on or off"
@@ -133,8 +142,9 @@ refuse_older_epoch() {
 		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has switched it on (incident $ARMED_EPOCH, this is $FD_epoch)"
 }
 
-# Times are centiseconds: FD_ttl, FD_hold, and FD_sent since boot. FD_standbys: their application
-# names, one a line. FD_program: this text, for the watcher to run.
+# Arm the switch and start its watcher. FD_ttl and FD_hold are durations in centiseconds, and
+# FD_sent is in centiseconds since boot. FD_standbys has one application name per line. FD_program
+# is the script that the watcher runs.
 verb_dead_man_arm() {
 	need setsid mkfifo flock
 	for number in "$FD_sent" "$FD_ttl" "$FD_hold"; do
@@ -168,7 +178,7 @@ verb_dead_man_arm() {
 	finish 0 armed ""
 }
 
-# From the watcher of an earlier arming, unless that one is just firing.
+# Disarm the previous arming, if any. Exit if its watcher is firing at this moment.
 take_over() {
 	read_arming || return 0
 	refuse_older_epoch
@@ -189,7 +199,8 @@ keep_arming() {
 
 in_quotes() { printf "'%s'" "$(printf '%s' "$1" | sed "s/'/'\\\\''/g")"; }
 
-# Away from this session, and without its streams and locks, which it would hold for ever.
+# Start the watcher detached from this session. It must not inherit our streams and locks, which it
+# would hold forever.
 start_watcher() {
 	{
 		for name in data_dir bin_dir port system_identifier socket_dir superuser become state_dir epoch \
@@ -203,8 +214,8 @@ start_watcher() {
 
 watches_in_session() { watcher_lives && [ "$SESSION" = yes ]; }
 
-# Cheap: it looks at nothing but the dead-man's own folder, so that a disk that hangs is no
-# missed renewal. What is renewed and whose watcher does not look is said not to be.
+# Renew the switch. This touches only the state directory, so a hung data disk cannot cause a missed
+# renewal. The renewal is reported as failed if the watcher is not working.
 verb_dead_man_renew() {
 	check_expiry
 	is_number "$FD_sent" || cannot "sent is a number of centiseconds"
@@ -223,7 +234,8 @@ verb_dead_man_renew() {
 	finish 0 renewed ""
 }
 
-# Once this is answered with status 0 it does not fire. Without FD_arming: whichever is armed.
+# Disarm the switch. Exit status 0 guarantees that it will not fire. Without FD_arming, disarm
+# whichever arming is current.
 verb_dead_man_disarm() {
 	check_expiry
 	need flock
@@ -255,7 +267,7 @@ of_the_lost() {
 		" if none answers, and else ends a minute after its last renewal"
 }
 
-# Needs no right, and changes nothing.
+# Report the state of the switch. This needs no epoch and changes nothing.
 verb_dead_man_status() {
 	read_boot
 	WATCHER='' SESSION='' BEAT_AGE=''
@@ -276,7 +288,7 @@ say_not_armed() {
 	finish 0 lost "$(of_the_lost)"
 }
 
-# For every look at this host: one line, and what happened where it has fired.
+# Add the switch's state to a `status` reply, with details if it has fired.
 say_dead_man() {
 	{ find_dead_man && read_arming; } || return 0
 	say dead_man "${ENDED:-armed}"

@@ -1,11 +1,12 @@
-# The watcher of the dead-man: a process of its own that has no streams, ignores the signals of a
-# session that ends, and needs nobody. Looks every 0.2 s. Its clock is /proc/uptime, which goes on
-# while the host sleeps.
+# The watcher of the dead-man switch. It is an independent process without standard streams, and it
+# ignores the signals of a closing session. It polls every 0.2 s. Its clock is /proc/uptime, which
+# keeps counting while the host is suspended.
 #
-# Renewed: it keeps its SQL session open. Not renewed for its TTL: it asks, at every look anew: a
-# WAL message now, and what a named standby has flushed by now. It fires when the newest message
-# that a standby is known to have was sent a second ago; so a standby that was frozen keeps it from
-# firing for one second, and no longer. Nothing here ends it but itself.
+# While it is being renewed, the watcher only keeps its SQL session open. Once the TTL passes
+# without a renewal, it probes the standbys on every poll: it emits a WAL message and reads how far
+# the named standbys have flushed. It fires when the newest message that a standby has confirmed is
+# one second old. A standby that was frozen therefore delays firing by at most one second. No code
+# here kills the watcher; it always exits by itself.
 
 ASKED_FOR=100 # centiseconds without an answer
 LOOKS_OWED=3
@@ -17,7 +18,7 @@ verb_dead_man_watch() {
 	find_dead_man || exit 1
 	read_started "$$" || exit 1
 	BEGAN=$STARTED
-	# shellcheck disable=SC2317 # a scan that cannot look into a process goes on: nobody is there to tell
+	# shellcheck disable=SC2317 # there is no caller to report to, so continue after a scan error
 	cannot() { return 1; }
 	exec 6<>"$DEAD_MAN/answers.$FD_arming"
 	rm -f "$DEAD_MAN/answers.$FD_arming"
@@ -49,7 +50,7 @@ watch() {
 	done
 }
 
-# Disarmed, or armed anew by somebody else.
+# Succeed if this arming was disarmed or replaced by another.
 is_over() {
 	[ ! -e "$DEAD_MAN/claim.$FD_arming" ] || return 0
 	read_arming && [ "$ARMING" != "$FD_arming" ]
@@ -60,16 +61,18 @@ read_renewed() {
 	if [ "$id" = "$FD_arming" ] && is_number "$sent" && [ "$sent" -gt "$RENEWED" ]; then RENEWED=$sent; fi
 }
 
-# In place, and of one length: it needs no space that it has not, and is never seen half written.
+# Write the heartbeat in place and with a fixed length, so that it needs no new space and is never
+# seen half written.
 beat() {
 	session=no
 	[ "$ANSWERED" = 0 ] || [ "$((NOW - ANSWERED))" -gt 300 ] || session=yes
 	{ printf '%-12s %-20s %-16s %-3s .\n' "$$" "$BEGAN" "$NOW" "$session" 1<>"$DEAD_MAN/beat.$FD_arming"; } 2>/dev/null || :
 }
 
-# ---- asking
+# ---- probing the standbys
 
-# Fails when there is nothing more to do.
+# Run one round of probing. Fail if the watcher should exit: either it has fired, or it has disarmed
+# itself because FD_hold has passed and a standby still responds.
 ask() {
 	if [ "$ASKING" = no ]; then
 		WOKE=no
@@ -86,15 +89,17 @@ ask() {
 		return 1
 	fi
 	if [ "$LOOKS" -gt "$LOOKS_OWED" ] && [ "$((NOW - known))" -ge "$ASKED_FOR" ]; then
-		# Whoever disarms it makes the same file; without its folder it cannot be disarmed.
+		# Disarming competes for the same claim file. If the directory is gone, nothing has disarmed the
+		# switch, so fire.
 		if claim "$FD_arming" fired || [ ! -e "$DEAD_MAN/claim.$FD_arming" ]; then fire; fi
 		return 1
 	fi
 	send_question
 }
 
-# It was stopped, or the host was: what was asked before that says nothing of now. But a host that is
-# so busy that every look comes late must not put it off for ever: looks owed are not owed again.
+# Succeed if the watcher or the host was suspended, which makes earlier probes stale. On an
+# overloaded host every poll is late, and that must not postpone firing forever. So after one such
+# restart, the minimum number of polls must pass before the next.
 overslept() {
 	[ "$((NOW - LAST_LOOK))" -gt "$ASKED_FOR" ] && { [ "$WOKE" = no ] || [ "$LOOKS" -gt "$LOOKS_OWED" ]; }
 }
@@ -105,8 +110,8 @@ begin_asking() {
 	[ "$((NOW - SINCE))" -le 50 ] || SINCE=$NOW
 }
 
-# The answer to a question: when it was sent, the end of its WAL message (0: in recovery, so nothing
-# is committed here), and what the furthest of the named standbys had flushed.
+# Send one probe. Its result row holds the time it was sent, the end LSN of its WAL message (0 in
+# recovery, where nothing can commit), and the highest flush LSN of the named standbys.
 send_question() {
 	if has_ended; then open_session; fi
 	printf "select %s, case when pg_is_in_recovery() then 0 else
@@ -116,8 +121,8 @@ send_question() {
 	SENT=$NOW
 }
 
-# Each answer once, in the order of the questions. PROVED: when the newest message that a standby
-# has was sent.
+# Process each result once, in the order sent. Set PROVED to the send time of the newest message
+# that a standby has flushed.
 read_answers() {
 	while read -r sent lsn flushed; do
 		for number in "$sent" "$lsn" "$flushed"; do is_number "$number" || continue 2; done
@@ -125,7 +130,7 @@ read_answers() {
 		ANSWERED=$sent
 		if [ "$ASKING" = yes ] && [ "$sent" -ge "$FIRST" ]; then prove; fi
 	done <"$ANSWERS"
-	# Nothing is under way that could be lost; psql appends.
+	# Truncate the file when no query is pending, so that no result is lost. psql appends to it.
 	[ "$ANSWERED" != "$SENT" ] || printf '' >"$ANSWERS"
 }
 
@@ -137,9 +142,9 @@ prove() {
 	PENDING=$left
 }
 
-# ---- the session
+# ---- the SQL session
 
-# psql reads from a pipe that this process alone holds open, so that it ends with it.
+# Start psql. It reads from a pipe that only this process holds open, so it exits with the watcher.
 open_session() {
 	close_session
 	OPENED=$NOW
@@ -152,14 +157,14 @@ open_session() {
 	set_session >&8
 }
 
-# Nothing that it does waits for a standby, or is logged.
+# Configure the session so that its statements are not logged and never wait for a standby.
 set_session() {
 	printf 'set %s;\n' 'application_name = failoverd_dead_man' 'synchronous_commit = local' 'log_statement = none' \
 		'log_min_duration_statement = -1'
 	printf '%s\n' "$SET_SESSION"
 }
 
-# One small question a second: a session that has died is known before it is needed.
+# Send a trivial query once a second, to detect a dead session before it is needed.
 keep_session() {
 	if has_ended; then
 		[ "$((NOW - OPENED))" -lt 100 ] || open_session
@@ -171,7 +176,7 @@ keep_session() {
 	fi
 }
 
-# Our own child: the PID of one that has ended may be a stranger's by now.
+# Succeed if psql has exited. Check the parent too, because the PID may have been reused.
 has_ended() { ! { [ -n "$PSQL" ] && read_stat "/proc/$PSQL" && [ "$PARENT" = "$$" ]; }; }
 
 close_session() {
@@ -182,8 +187,9 @@ close_session() {
 
 # ---- firing
 
-# First the guard, for 0.3 s at most: a disk that hangs must not keep the server alive. Then SIGKILL
-# to every process of the data directory, at first without a look at that disk.
+# Fence the server. First create the guard, but wait at most 0.3 s, because a hung disk must not
+# keep the server alive. Then send SIGKILL to all of the server's processes. The first round of
+# signals does not read from that disk.
 fire() {
 	read_boot
 	fired_at=$UPTIME killed_at='' killed=0
@@ -197,7 +203,7 @@ fire() {
 	tell_fired
 }
 
-# In a process of its own, which may hang; GUARDED says that it is done, and how.
+# Create the guard in a background process, which may hang. It writes its outcome to GUARDED.
 lay_guard_aside() {
 	GUARDED=$DEAD_MAN/guarded.$FD_arming
 	rm -f "$GUARDED"
@@ -207,8 +213,8 @@ lay_guard_aside() {
 	) &
 }
 
-# Until nothing is left, and whoever starts it gets a standby. Where the guard cannot be laid, for
-# as long as it would have watched.
+# Keep killing until no writable server remains and the guard is in place. If the guard cannot be
+# created, continue until FD_hold has passed since the last renewal.
 keep_down() {
 	quiet=0
 	while [ "$quiet" -lt 2 ]; do

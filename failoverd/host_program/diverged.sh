@@ -26,7 +26,7 @@ find_oldest() {
 	is_number "$WAL_SEGMENT" || cannot "pg_controldata tells no segment size"
 	read_position "$FD_start"
 	segment_name "$FD_timeline" "$((BYTES / WAL_SEGMENT))"
-	# shellcheck disable=SC2153 # of wal_read.sh
+	# shellcheck disable=SC2153 # assigned in wal_read.sh
 	FIRST=$SEGMENT OLDEST=''
 	set +f
 	for segment in "$DATA/pg_wal/$(printf '%08X' "$FD_timeline")"????????????????; do

@@ -1,7 +1,8 @@
-# The guard: standby.signal, so that whoever starts this server gets it read-only, and beside it
-# our marker. The marker comes first and goes last: a standby.signal alone is somebody else's.
-# Durable before anything is stopped.
-# lay_guard [LOOK]: LOOK runs once it is there, while the disk writes.
+# The guard is a standby.signal file, which makes the server start read-only, plus our marker file
+# failoverd.guard. The marker is created first and removed last, so a standby.signal without it is
+# never ours. The guard is on disk before any process is stopped.
+#
+# lay_guard [COMMAND]: create the guard. COMMAND runs once the files exist, while they are synced.
 lay_guard() {
 	look=${1-:}
 	read_guard
@@ -23,10 +24,10 @@ lay_guard() {
 	[ -n "$GUARD_LAID_AT" ] || note_laid
 }
 
-# hold_at_target DIRECTORY: a recovery target that a restore to a point in time has left in the
-# settings promotes a standby by itself, once it receives what lies behind it. It is made to pause
-# there: postgresql.auto.conf is read last. The line stays when the guard goes; to a primary it says
-# nothing. Source: PostgreSQL documentation, "Recovery Target".
+# hold_at_target DIRECTORY: set recovery_target_action to pause. Otherwise a recovery target left
+# over from a point-in-time restore could promote the standby as soon as it receives WAL beyond that
+# target. The line goes into postgresql.auto.conf, which is read last. It stays when the guard is
+# removed, because a primary ignores it. Source: PostgreSQL documentation, "Recovery Target".
 hold_at_target() {
 	[ "$(configured recovery_target_action "$1")" != pause ] || return 0
 	[ -e "$1/postgresql.auto.conf" ] || : >"$1/postgresql.auto.conf" || return 1
@@ -35,8 +36,8 @@ hold_at_target() {
 		>>"$1/postgresql.auto.conf" && sync "$1/postgresql.auto.conf"
 }
 
-# Since when it has been there, after it is: a server started since then is a standby. Nothing is
-# lost with it: unwritten, or gone with a crash of the host, nobody is taken for one by it.
+# Record the time once the guard is in place: a server that started later is a standby. The time
+# need not be durable. If it is missing, no server is assumed to be a standby because of it.
 note_laid() {
 	[ "$GUARD_BOOT_ID" = "$BOOT_ID" ] || return 0
 	read_boot
@@ -59,7 +60,7 @@ write_marker() {
 		mv -f "$DATA/failoverd.guard.new" "$DATA/failoverd.guard"
 }
 
-# On a full disk.
+# Write the marker as a symbolic link, which works on a full disk.
 link_marker() {
 	link "$FD_epoch,$FD_incident,$GUARD_LAID_AT,$GUARD_LAID_AT_UPTIME,${GUARD_BOOT_ID%%-*}" "$DATA/failoverd.guard"
 }
@@ -75,9 +76,10 @@ verb_guard() {
 	finish 0 guarded ""
 }
 
-# Ours only, and only where no server runs as a standby: it might be one by right by now, and
-# would start its next life as a primary. With mode=fast what runs under this very guard (a unit
-# with Restart= has started it) is stopped first: it is to be a primary again.
+# Remove the guard, but only if it is ours and no standby is running. A running standby may have
+# become a legitimate one, and would then come up as a primary at its next start. With mode=fast,
+# first stop a server that was started under this guard (by a unit with Restart=, for example),
+# because it is meant to become the primary again.
 verb_unguard() {
 	may_act
 	read_guard

@@ -1,8 +1,8 @@
-# Installed as the only command that failoverd's key may run here:
+# The entry point of the installed program, which is the only command that failoverd's key may run:
 #   restrict,command="/usr/local/libexec/failoverd-host" ssh-ed25519 AAAA... failoverd
-# It runs the program below, never the one that was sent: of what arrives it takes the arguments,
-# and of those the ones that it knows, made of what they may be made of. Where this server lies and
-# how it is started was said when this file was made: whoever has the key cannot say otherwise.
+# It runs the program below, never the one that was sent. From the request it takes only known
+# arguments with valid characters. The server's paths and start and stop commands were fixed when
+# this file was generated, so the holder of the key cannot override them.
 
 refuse() {
 	printf 'failoverd: refused: %s\n' "$1" >&2
@@ -13,7 +13,8 @@ is_count() {
 	case $1 in '' | *[!0-9]* | ????????*) return 1 ;; esac
 }
 
-# LIMIT and LENGTH of what the daemon asks sshd for; LENGTH is empty where no data follows.
+# Parse the command that the daemon sent to sshd. Set LIMIT to its timeout and LENGTH to the size of
+# the script. LENGTH is empty if no data follows the script.
 read_request() {
 	request=$1
 	[ -z "$BECOME" ] || case $request in "$BECOME "*) request=${request#"$BECOME "} ;; *) refuse "not by $BECOME" ;; esac
@@ -29,11 +30,12 @@ read_request() {
 		refuse "not a request of the daemon"
 }
 
-# As whom the key opens; as the owner, who alone may end what runs too long; and within its time.
+# This file runs in three stages: as the SSH user, then as the data directory's owner, and finally
+# under the timeout. The timeout must run as the owner to be allowed to kill the owner's processes.
 case ${1-} in
 '')
 	read_request "${SSH_ORIGINAL_COMMAND-}"
-	# shellcheck disable=SC2086 # words, or none
+	# shellcheck disable=SC2086 # may be empty
 	exec $BECOME "$0" as_owner "$LIMIT" "$LENGTH"
 	;;
 as_owner)
@@ -47,7 +49,7 @@ esac
 LINE_BREAK='
 '
 
-# read_value REST: VALUE, as the daemon has quoted it, over as many lines as it has.
+# read_value REST: unquote a value that the daemon quoted, which may span lines, and set VALUE.
 read_value() {
 	VALUE=
 	case $1 in
@@ -124,12 +126,14 @@ END
 text=
 case " $VERBS " in *" ${FD_verb-} "*) ;; *) refuse "a verb that this host does not do" ;; esac
 
-# A look at another node's port is none at a server of this host; an address has none.
+# Replace the pinned arguments with their installed values, and refuse a request that differs. The
+# port is exempt for `reach`, which probes another node, and for `virtual_ip`, which involves no
+# server.
 for name in $PINNED; do
 	case "$name $FD_verb" in 'port reach' | 'port virtual_ip') continue ;; esac
 	eval "told=\${FD_$name-} pinned=\$PINNED_$name"
-	# shellcheck disable=SC2154 # by eval
-	# By what it was started the daemon finds out anew each time. Here counts what was said.
+	# shellcheck disable=SC2154 # assigned by eval
+	# The daemon detects these two again each time, so ignore its values instead of refusing.
 	case $name in debian_cluster | service) told= ;; esac
 	[ "$told" = "$pinned" ] || [ -z "$told" ] || refuse "$name is another than this host was told"
 	eval "FD_$name=\$pinned"
@@ -140,7 +144,7 @@ for name in address interface; do
 	# shellcheck disable=SC2154
 	case " $among " in *" $told "*) ;; *) [ -z "$told" ] || refuse "$name is another than this host was told" ;; esac
 done
-# These become lines of postgresql.auto.conf.
+# These lines are written to postgresql.auto.conf, so allow only the two expected settings.
 while IFS= read -r line; do
 	case $line in
 	'' | "primary_conninfo = '"*"'" | "primary_slot_name = '"*"'") ;;

@@ -1,8 +1,10 @@
-# After the promotion: an old primary under our guard is stopped by its service, and stays down over
-# a start of its unit and a boot of its host. The guard holds without it; nobody reads stale rows.
-# Not before the promotion: it would cost time, and prove nothing, since pg_ctl starts it all the same.
+# After the promotion, stop a guarded old primary through its service manager, and keep it down even
+# if its unit is started or its host reboots. The guard alone prevents writes; this also prevents
+# stale reads. Doing it before the promotion would cost time and prove nothing, because pg_ctl can
+# still start the server.
 
-# What was changed, so that it can be put back: outside the data directory, which may be made anew.
+# Set KEPT_DOWN to the file that records our change, so that it can be undone. The file is outside
+# the data directory, which a rejoin may replace.
 kept_down_file() { KEPT_DOWN=$HOST_STATE/$SYSTEM_IDENTIFIER.kept_down; }
 
 note_kept_down() {
@@ -10,7 +12,8 @@ note_kept_down() {
 	{ printf '%s\n' "$*" >"$KEPT_DOWN" && sync "$KEPT_DOWN"; } 2>/dev/null
 }
 
-# BY: how it is kept down; LACK: or what stood in the way. Source: pg_createcluster(1), start.conf; systemctl(1), mask.
+# Disable the service. Set BY to the method that worked, or LACK to the reason why none did. Source:
+# pg_createcluster(1), start.conf; systemctl(1), mask.
 keep_service_down() {
 	BY='' LACK=''
 	find_unit
@@ -37,7 +40,8 @@ write_start_conf() {
 	{ printf '%s\n' "# failoverd keeps an old primary down; it was: $word" "$1" >"$START_CONF" && sync "$START_CONF"; } 2>/dev/null
 }
 
-# A unit file in /etc/systemd/system cannot be masked; without its links it is not started at boot.
+# Mask the unit. A unit file in /etc/systemd/system cannot be masked, so fall back to disabling it,
+# which at least prevents a start at boot.
 keep_unit_down() {
 	enabled=$(systemctl is-enabled "$UNIT" 2>/dev/null </dev/null 9<&-)
 	if [ "$enabled" = masked ] || { note_kept_down unmask && LACK=$(unit mask 10); }; then
@@ -53,7 +57,7 @@ keep_unit_down() {
 	fi
 }
 
-# Put back what was changed here, and nothing that somebody else has.
+# Undo the change recorded in KEPT_DOWN. Leave changes made by others alone.
 release_service() {
 	kept_down_file
 	[ -r "$KEPT_DOWN" ] || return 0
@@ -82,14 +86,14 @@ is_guarded_standby() {
 	runs_under_guard
 }
 
-# Only under our guard: what runs there is a standby of nobody.
+# Require our guard, which means that a server running here is a standby without an upstream.
 verb_keep_down() {
 	may_act
 	scan
 	read_guard
 	[ "$GUARD" = ours ] ||
 		finish "$EXIT_FOREIGN_GUARD" foreign_guard "somebody has started it properly since"
-	# It may just be starting, and have told nobody yet.
+	# Wait, because the server may be starting and not yet show that it is in recovery.
 	[ -z "$PROCESSES" ] || wait_for 300 0.2 is_guarded_standby || finish "$EXIT_ALIVE" alive "a server runs there that is no standby"
 	keep_service_down
 	scan

@@ -1,4 +1,5 @@
-# Whether an act may be done here and now: of this cluster, by this epoch, not too late, alone.
+# Checks that precede every action: it is the right cluster, no other action is running, the request
+# has not expired, and its epoch is current.
 
 check_identity() {
 	find_data_dir
@@ -14,7 +15,8 @@ check_expiry() {
 	[ "$NOW" -le "$FD_expires" ] || finish "$EXIT_EXPIRED" expired "the order came too late, and was not carried out"
 }
 
-# One act at a time on a data directory: an act whose answer was lost may still be under way.
+# Allow one action at a time per data directory. An action whose reply was lost may still be
+# running.
 take_lock() {
 	need flock
 	[ -r "$DATA" ] || cannot "$DATA is not readable as $(id -un)"
@@ -22,13 +24,15 @@ take_lock() {
 	flock -w 2 9 || not_done busy "another act on $DATA is under way"
 }
 
-# An owner is a daemon, GROUP, or the holder of a lease, GROUP.TERM: TERM_OF is its term.
+# Set TERM_OF to an owner's leadership term. An owner is either a single daemon, written GROUP (term
+# 0), or the holder of a lease, written GROUP.TERM.
 term_of() {
 	TERM_OF=${1##*.}
 	case $1 in *.*) is_number "$TERM_OF" || TERM_OF=0 ;; *) TERM_OF=0 ;; esac
 }
 
-# outranks OWNER OTHER: of the same group, and by a later term. Terms have up to 18 digits.
+# outranks OWNER OTHER: succeed if both are in the same group and OWNER has the later term. Terms
+# have up to 18 digits.
 outranks() {
 	[ "${1%%.*}" = "${2%%.*}" ] || return 1
 	term_of "$2"
@@ -37,18 +41,19 @@ outranks() {
 	[ "$TERM_OF" -gt "$other" ]
 }
 
-# What a frozen standby of this epoch and owner is told by.
+# Set FROZEN_SLOT to the slot name that marks a standby as frozen by this epoch and owner.
 name_frozen_slot() {
 	FROZEN_SLOT=failoverd_frozen_$FD_epoch
 	term_of "$FD_owner"
 	[ "$TERM_OF" -eq 0 ] || FROZEN_SLOT=${FROZEN_SLOT}_$TERM_OF
 }
 
-# HOST_STATE: the folder for what this host is to remember, outside the data directory.
+# Set HOST_STATE to the directory for this host's persistent state, outside the data directory.
 find_host_state() { HOST_STATE=${FD_state_dir:-${HOME:-/}/.failoverd}; }
 
-# SEEN_EPOCH: the highest that this host has acted for; what cannot be read is not 0. SEEN_OWNER:
-# the daemon that it belongs to, for two that know nothing of each other may count alike.
+# Set SEEN_EPOCH to the highest epoch that this host has acted on. An unreadable file is an error,
+# not epoch 0. Set SEEN_OWNER to the daemon that used that epoch, because two unrelated daemons can
+# reach the same number.
 read_epoch() {
 	find_host_state
 	EPOCH_FILE=$HOST_STATE/$SYSTEM_IDENTIFIER.epoch
@@ -74,8 +79,8 @@ read_epoch_in() {
 	fi
 }
 
-# take_epoch [LOOK]: refuse an older epoch, and an older term of the same one; keep a newer one, on disk, outside
-# the data directory. LOOK runs while the disk writes.
+# take_epoch [COMMAND]: refuse an older epoch, or an older term of the same epoch. Store a newer one
+# durably outside the data directory. COMMAND runs concurrently with the disk write.
 take_epoch() {
 	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "no epoch was given"
 	read_epoch
@@ -96,21 +101,21 @@ take_epoch() {
 	wait "$keeps" || keep_epoch_on_a_full_disk 2>/dev/null || cannot "$EPOCH_FILE cannot be written"
 }
 
-# link TEXT FILE: text of less than 60 bytes, which has its place in the inode of a symbolic link:
-# it needs no block of a disk that has none left. Source: ext4(5), xfs: inline symbolic links.
+# link TEXT FILE: store TEXT as the target of a symbolic link. Text shorter than 60 bytes fits in
+# the inode, so this works on a full disk. Source: ext4(5), xfs: inline symbolic links.
 link() {
 	rm -f "$2.new"
 	ln -s "$1" "$2.new" && mv -f "$2.new" "$2" && sync "${2%/*}"
 }
 
-# Where its folder cannot be made, either, beside it.
+# Store the epoch in a symbolic link, next to the state directory if that could not be created.
 keep_epoch_on_a_full_disk() {
 	file=$EPOCH_FILE
 	[ -d "$HOST_STATE" ] || file=$HOST_STATE.$SYSTEM_IDENTIFIER.epoch
 	link "$FD_epoch,$FD_owner" "$file"
 }
 
-# may_act [LOOK]
+# may_act [COMMAND]: exit unless the action is allowed. COMMAND is passed to take_epoch.
 may_act() {
 	need sync mkdir mv rm chown date sleep kill
 	check_identity

@@ -1,6 +1,7 @@
-# What is there: the data directory, its control file, its processes, its port and its guard.
+# Inspect the server: its data directory, control file, processes, port and guard.
 
-# The data directory, resolved: /proc/PID/cwd knows no symbolic links.
+# Set DATA to the data directory, with symbolic links resolved as they are in /proc/PID/cwd. Also
+# read its owner and its control file.
 find_data_dir() {
 	DATA=
 	! cd -P "${FD_data_dir:-/nowhere}" 2>/dev/null || DATA=$PWD
@@ -17,7 +18,7 @@ find_data_dir() {
 	read_control
 }
 
-# A running server may be writing the control file, so that its checksum seems wrong.
+# Read the control file. Retry on a checksum warning, because a running server may be writing it.
 read_control() {
 	for _ in 1 2 3; do
 		said=$(timeout -k 1 5 "$FD_bin_dir/pg_controldata" -D "$DATA" 2>&1) ||
@@ -49,7 +50,7 @@ parse_control() {
 	{ [ -n "$SYSTEM_IDENTIFIER" ] && [ -n "$CONTROL_STATE" ]; } || cannot "pg_controldata was not understood"
 }
 
-# STATE of /proc/PID/stat and PARENT; fails where the process has ended, also where its parent has not heard of it.
+# Set STATE and PARENT from /proc/PID/stat. Fail if the process has exited or is a zombie.
 read_stat() {
 	STATE=
 	{ read -r stat <"$1/stat"; } 2>/dev/null && parse_stat
@@ -65,16 +66,19 @@ parse_stat() {
 
 WATCHED_NAMES='postgres|postmaster|patroni|repmgrd|pg_autoctl|pacemakerd|stolon-keeper|python[^)]*'
 
-# PROCESSES: those of PostgreSQL whose working directory is the data directory, PID:STATE:PARENT a
-# line; and OTHER_MANAGER of this server, which would undo a fence or be undone by it. Zombies are nobody. Where a
-# process of the owner cannot be looked into there is no answer: what is not seen is not absent.
-# A shell takes a system call for each byte that it reads, and there may be thousands of them: grep reads them all.
+# Set PROCESSES to the PostgreSQL processes whose working directory is the data directory, one
+# PID:STATE:PARENT per line, without zombies. Set OTHER_MANAGER to any other failover manager of
+# this server, because it and failoverd would undo each other's actions.
+#
+# Exit with an error if one of the owner's processes cannot be inspected, because it might belong to
+# this server. grep reads the stat files: there may be thousands, and a shell makes one system call
+# per byte.
 scan() {
 	PROCESSES='' OTHER_MANAGER='' pythons='' elsewhere=''
 	set +f
 	seen=$(grep -h -s -o -E "^($$ \\([^)]*|[0-9]+ \\(($WATCHED_NAMES))\\) . [0-9]+" /proc/[0-9]*/stat "/proc/$$/stat")
 	set -f
-	# This shell comes once among the others and once behind them: else grep has not read them all.
+	# This shell must appear twice, in the glob and as the last file. Otherwise grep stopped early.
 	case $LINE_END$seen in *"$LINE_END$$ ("*"$LINE_END$$ ("*) ;; *) cannot "/proc does not tell which processes run" ;; esac
 	IFS=$LINE_END
 	for stat in $seen; do
@@ -105,10 +109,12 @@ scan() {
 
 add_process() { PROCESSES=$PROCESSES${PROCESSES:+$LINE_END}${1#/proc/}:$STATE:$PARENT; }
 
-# Those whose directory is another one than DATA, which may have been removed and made anew under a running server, or
-# is not told. There may be thousands, of other servers: one look at all of them. Its own comes last, if it gets there.
+# Check the remaining PostgreSQL processes by the path of their working directory. The data
+# directory may have been deleted and recreated under a running server, or the link may be
+# unreadable. Other servers can have thousands of processes, so a single ls lists them all. Its own
+# link comes last and shows that it finished.
 scan_by_name() {
-	# shellcheck disable=SC2012,SC2086 # links, by their text; a file a word
+	# shellcheck disable=SC2012,SC2086 # ls prints the link targets; one file per word
 	links=$(ls -n $elsewhere /proc/self/cwd 2>/dev/null)
 	case $links in *' /proc/self/cwd -> '*) ;; *) cannot "/proc does not tell where processes run" ;; esac
 	IFS=$LINE_END
@@ -126,17 +132,18 @@ scan_by_name() {
 	unset IFS
 }
 
-# As a script that was given to the interpreter. There may be many such processes: grep looks at all at once.
+# Detect Patroni running as a script of a Python interpreter. There may be many Python processes, so
+# a single grep filters them first.
 find_patroni() {
-	# shellcheck disable=SC2013,SC2086 # a file a word
+	# shellcheck disable=SC2013,SC2086 # one file per word
 	for file in $(grep -l -s patroni $pythons); do
 		! tr '\0' '\n' 2>/dev/null <"$file" | grep -q -x -E '(.*/)?patroni(\.py)?' ||
 			manages_another patroni "${file%/cmdline}" || OTHER_MANAGER=patroni
 	done
 }
 
-# manages_another MANAGER PROCESS: it is there for something else than this server, as we were told or as its own
-# configuration says. One that does not tell may be this server's.
+# manages_another MANAGER PROCESS: succeed if this manager is unrelated to this server, according to
+# our configuration or its own. If that cannot be determined, assume that it manages this server.
 manages_another() {
 	case " $FD_unrelated_managers " in *" $1 "*) return 0 ;; esac
 	case $1 in
@@ -162,7 +169,8 @@ END
 	esac
 }
 
-# A process that is just ending has no working directory any more, for a moment.
+# Succeed if the process's working directory is the data directory. Retry, because an exiting
+# process briefly has no working directory.
 works_here() {
 	for _ in 1 2 3 4 5 6 7 8 9 10; do
 		# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
@@ -183,7 +191,7 @@ is_gone_or_foreign() {
 	[ "$owner" != "$OWNER" ]
 }
 
-# each_process COMMAND...: call it with PID STATE PARENT of every process; stops where it fails.
+# each_process COMMAND...: call COMMAND with PID STATE PARENT for each process, until it fails.
 each_process() {
 	for found in $PROCESSES; do
 		pid=${found%%:*} state=${found#*:}
@@ -201,9 +209,9 @@ is_in_scan() {
 	case $LINE_END$PROCESSES in *"$LINE_END$1:"*) ;; *) return 1 ;; esac
 }
 
-# Lines 1, 3 and 8 of postmaster.pid: PID_FILE_PID; PID_FILE_STARTED, in seconds since 1970; and
-# PID_FILE_STATUS: starting, stopping, ready or standby (not consistent yet, or not to be asked).
-# Source: src/include/utils/pidfile.h
+# Read lines 1, 3 and 8 of postmaster.pid into PID_FILE_PID, PID_FILE_STARTED (Unix time) and
+# PID_FILE_STATUS. The status is starting, stopping, ready or standby (in recovery and not accepting
+# connections). Source: src/include/utils/pidfile.h
 read_pid_file() {
 	PID_FILE_PID='' PID_FILE_STARTED='' PID_FILE_STATUS=''
 	[ -r "$DATA/postmaster.pid" ] || return 0
@@ -215,8 +223,9 @@ read_pid_file() {
 	} 2>/dev/null || :
 }
 
-# What this host remembers of the server while it runs: REMEMBERED_START, when it started as it tells by SQL, of
-# REMEMBERED_LIFE; and REMEMBERED_ADDRESSES, where it listens, as /proc/net/tcp has them.
+# Load the facts that were cached while the server was running. REMEMBERED_LIFE identifies the
+# postmaster by boot ID, PID and start time. REMEMBERED_START is its start time according to SQL.
+# REMEMBERED_ADDRESSES are its listen addresses, in the format of /proc/net/tcp.
 read_remembered() {
 	find_host_state
 	MEMORY=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.server
@@ -225,8 +234,9 @@ read_remembered() {
 	REMEMBERED_LIFE="$boot $pid $began"
 }
 
-# SERVER_STARTED: as the server itself tells it, where it does. It writes postmaster.pid first, and then looks up
-# names and loads libraries, which may take a minute. Asked once in its life. After listens.
+# Set SERVER_STARTED to pg_postmaster_start_time() if available, or else to the time in
+# postmaster.pid. They can differ by a minute, because the server writes that file before it
+# resolves names and loads libraries. The result is cached per postmaster. Call `listens` first.
 read_server_started() {
 	SERVER_STARTED=$PID_FILE_STARTED life="$BOOT_ID $PID_FILE_PID $PID_FILE_STARTED"
 	read_remembered
@@ -239,15 +249,16 @@ read_server_started() {
 	fi
 }
 
-# POSTMASTER: the PID in postmaster.pid, if the scan has it too: a stale file may name a stranger.
+# Set POSTMASTER to the PID in postmaster.pid. Fail unless the scan found that PID too, because a
+# stale file may name an unrelated process.
 find_postmaster() {
 	read_pid_file
 	POSTMASTER=$PID_FILE_PID
 	is_number "$POSTMASTER" && is_in_scan "$POSTMASTER"
 }
 
-# A child of the postmaster gives itself the title "postgres: ..."; the postmaster keeps the
-# command line it was started with. Source: src/backend/utils/misc/ps_status.c.
+# A child of the postmaster sets its title to "postgres: ...", while the postmaster keeps its
+# original command line. Source: src/backend/utils/misc/ps_status.c.
 is_child() {
 	title=$(head -c 10 "/proc/$1/cmdline" 2>/dev/null) || {
 		[ ! -d "/proc/$1" ]
@@ -256,12 +267,12 @@ is_child() {
 	case $title in 'postgres: ' | '') ;; *) return 1 ;; esac # it has none while it exits
 }
 
-# RECOVERING: the WAL file that the startup process is reading, from its title, while there is one.
-# Source: src/backend/access/transam/xlogrecovery.c, "recovering %s"; PostgreSQL 13 has it, too.
+# Set RECOVERING to the WAL file named in the startup process's title, if any. Source:
+# src/backend/access/transam/xlogrecovery.c, "recovering %s"; PostgreSQL 13 also has it.
 read_progress() {
 	titles=''
 	each_process add_title
-	# shellcheck disable=SC2086 # a file a word
+	# shellcheck disable=SC2086 # one file per word
 	RECOVERING=$(grep -h -s -a -o 'startup .*recovering [0-9A-F]*' /dev/null $titles)
 	RECOVERING=${RECOVERING%%"$LINE_END"*}
 	RECOVERING=${RECOVERING##* }
@@ -269,19 +280,20 @@ read_progress() {
 
 add_title() { titles="$titles /proc/$1/cmdline"; }
 
-# A postmaster lives, named in postmaster.pid or not; orphaned backends alone are not that.
+# Succeed if a postmaster is running, even without postmaster.pid. Orphaned backends do not count.
 postmaster_lives() { find_postmaster || ! each_process is_child; }
 
-# Whether this server listens on its port, or somebody else does where it has listened: who knows where that
-# leads. Others may have that port at another address: a pooler, a balancer. OWN_ADDRESSES: where it does.
-# Source: proc(5), /proc/net/tcp: local address, state 0A, inode.
+# Succeed if this server listens on its port, or if an unknown process listens on an address that
+# the server used. The same port on another address, such as a pooler's or a load balancer's, does
+# not count. Set OWN_ADDRESSES to the server's listen addresses. Source: proc(5), /proc/net/tcp:
+# local address, state 0A, inode.
 listens() {
 	[ -r /proc/net/tcp ] || cannot "/proc/net/tcp is not readable"
 	OWN_ADDRESSES=''
 	! is_port_free || return 1
 	sockets=$(grep -h -s "^ *[0-9]*: [0-9A-F]*:$(printf '%04X' "$FD_port") [0-9A-F]*:[0-9A-F]* 0A " /proc/net/tcp /proc/net/tcp6)
 	[ -n "$sockets" ] || return 1
-	# shellcheck disable=SC2012 # links, by their text
+	# shellcheck disable=SC2012 # ls prints the link targets
 	held=$(ls -n "/proc/${PID_FILE_PID:-0}/fd" 2>/dev/null)
 	others=''
 	while read -r _ at _ _ _ _ _ _ _ inode _; do
@@ -299,10 +311,12 @@ END
 	return 1
 }
 
-# For /proc/net/tcp the kernel goes through its whole table of connections, which grows with the host's memory:
-# that takes as long as all the rest of a look. So the two usual cases do without it.
+# Reading /proc/net/tcp makes the kernel walk its whole connection table, whose size grows with the
+# host's memory. That takes as long as the rest of a probe, so the next two functions handle the
+# common cases without it.
 
-# A postmaster keeps its sockets as long as it lives. After read_boot and read_pid_file.
+# Succeed if the cached postmaster is still running, because it keeps its sockets until it exits.
+# Call read_boot and read_pid_file first.
 listens_as_remembered() {
 	read_remembered
 	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
@@ -310,11 +324,12 @@ listens_as_remembered() {
 		is_in_scan "$PID_FILE_PID" && [ /proc/self/ns/net -ef "/proc/$PID_FILE_PID/ns/net" ]
 }
 
-# ss asks for the listeners alone. It is believed only where it lists some, such as sshd, and says nothing else.
+# Succeed if ss, which queries only listening sockets, shows none on the port. Trust it only if it
+# lists at least one socket (sshd's, for example) and prints nothing unexpected.
 is_port_free() {
 	command -v ss >/dev/null && sockets=$(ss -H -t -n state listening 2>&1) && [ -n "$sockets" ] || return 1
 	IFS=$LINE_END
-	# shellcheck disable=SC2086 # a line a word
+	# shellcheck disable=SC2086 # split into lines
 	set -- $sockets
 	unset IFS
 	for socket in "$@"; do
@@ -322,8 +337,8 @@ is_port_free() {
 	done
 }
 
-# GUARD: none, ours, or foreign: a standby.signal without our marker, so a standby by right. And
-# what our marker says.
+# Set GUARD to none, ours or foreign, and load the fields of our marker. Foreign means a
+# standby.signal without our marker, as on a regular standby.
 read_guard() {
 	GUARD_EPOCH='' GUARD_INCIDENT='' GUARD_LAID_AT='' GUARD_LAID_AT_UPTIME='' GUARD_BOOT_ID=''
 	if [ ! -e "$DATA/standby.signal" ]; then
@@ -343,28 +358,30 @@ read_guard() {
 	fi
 }
 
-# As it was laid on a full disk; the first part of the boot id does.
+# Parse a marker that was written as a symbolic link on a full disk. It holds only the first part of
+# the boot ID, which is enough.
 read_linked_marker() {
 	marker=$(readlink "$DATA/failoverd.guard")
 	IFS=,
-	# shellcheck disable=SC2086 # a word a field
+	# shellcheck disable=SC2086 # split into fields
 	set -- $marker
 	unset IFS
 	GUARD_EPOCH=${1-} GUARD_INCIDENT=${2-} GUARD_LAID_AT=${3-} GUARD_LAID_AT_UPTIME=${4-} GUARD_BOOT_ID=${5-}
 }
 
-# STARTED: centiseconds since boot at which a process began. A PID comes back, with another one. Source: proc(5),
-# stat, starttime.
+# Set STARTED to a process's start time, in centiseconds since boot. It distinguishes processes that
+# reuse a PID. Source: proc(5), stat, starttime.
 read_started() {
 	{ read -r stat <"/proc/$1/stat"; } 2>/dev/null || return 1
-	# shellcheck disable=SC2086 # its fields
+	# shellcheck disable=SC2086 # split into fields
 	set -- ${stat##*) }
 	STARTED=${20-}
 	is_number "$STARTED"
 }
 
-# In a later boot than the guard; else by the clock of the boot, which nobody sets; where the two
-# files of /proc do not count from the same boot (a container), by the wall clock, to the second.
+# Succeed if the postmaster started after the guard was created. That is true if the host has
+# rebooted since. Otherwise compare times since boot, which cannot be adjusted. If /proc/uptime and
+# /proc/PID/stat count from different origins, as in a container, compare wall-clock seconds.
 started_after_guard() {
 	find_postmaster || return 1
 	read_boot
@@ -380,9 +397,10 @@ started_after_guard() {
 
 belongs_to_postmaster() { [ "$1" = "$POSTMASTER" ] || [ "$3" = "$POSTMASTER" ]; }
 
-# Somebody (a unit with Restart=) started it again after the guard was laid: it is a standby, and
-# no process of an earlier life is left beside it. While it replays what a crash left it answers
-# nobody; a promotion would have taken standby.signal away.
+# Succeed if the server was restarted after the guard was created (by a unit with Restart=, for
+# example), is a standby, and no process of the previous postmaster remains. During crash recovery
+# the server rejects connections, so fall back to the control file. A promotion would have removed
+# standby.signal.
 runs_under_guard() {
 	read_guard
 	{ [ "$GUARD" = ours ] && started_after_guard && each_process belongs_to_postmaster; } || return 1

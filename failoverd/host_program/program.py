@@ -1,8 +1,9 @@
-"""The shell program that runs on a database host, put together from the *.sh files here.
+"""Assemble the shell program that runs on a database host from the *.sh files in this folder.
 
-It is sent over SSH with its arguments as shell assignments, and with no more of it than the verb
-needs: a shell takes 10 ms to read the whole, and one that reads byte by byte takes 80. Or it is
-installed as a file, and is then the only command that the daemon's key may run there.
+The program is normally sent over SSH, preceded by its arguments as shell assignments. Only the
+functions that the verb needs are sent: a shell takes 10 ms to read the whole program, or 80 ms if
+it reads byte by byte. Alternatively, the program is installed as a file, and is then the only
+command that the daemon's SSH key may run on that host.
 """
 
 from __future__ import annotations
@@ -15,25 +16,25 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 _FIRST = ("prologue", "arguments", "observe", "may_act", "dead_man", "status", "reach")
-"""What is asked most, and all that it needs; then the rest."""
+"""The files that come first in the program: the most frequent verbs and their dependencies."""
 
 LEAVING_A_PROCESS = {"dead_man_arm": "dead_man_watch", "rejoin_start": "rejoin_run"}
-"""The verbs that are given a program, too: for the process that they leave behind, and its verb."""
+"""Each verb that starts a background process, mapped to the verb that this process runs."""
 
 _NAME = re.compile(r"[a-z][a-z0-9_]*")
 
 
 NEWER_ARGUMENTS = frozenset({"packer", "unrelated_managers"})
-"""Those that the installed program of release 0.1.0 doesn't know: it would refuse the whole call.
+"""Arguments that the installed program of release 0.1.0 does not know, and would refuse.
 
-They come behind an empty FD_program, where that one takes the program to begin, and reads no
-further. Later ones pass over what they don't know there: write what is done without.
+They are sent after an empty FD_program, where that release stops reading arguments. Later releases
+skip unknown arguments after that line, so a verb must also work without them.
 """
 
 
 @functools.cache
 def source() -> str:
-    """Without arguments."""
+    """Return the whole program, without arguments."""
     prologue, *rest = _texts()
     return "".join((prologue, f"DIGEST={digest()}\n", *rest))
 
@@ -45,7 +46,11 @@ _COMMENT = re.compile(r"^[ \t]*#(?!!).*\n", re.MULTILINE)
 
 @functools.cache
 def source_for(verb: str) -> str:
-    """What runs at once, and each function whose name stands in what this verb may come to."""
+    """Return the top-level code and the functions that this verb can reach.
+
+    A function counts as reachable if its name occurs as a word in reachable code. That includes
+    messages and trailing comments, but not comments on lines of their own.
+    """
     pieces, named = _pieces()
     needed: set[str] = {""}
     found = {f"verb_{verb}", "made_of", *named[""]} & named.keys()
@@ -57,9 +62,10 @@ def source_for(verb: str) -> str:
 
 @functools.cache
 def _pieces() -> tuple[Sequence[tuple[str, str]], Mapping[str, frozenset[str]]]:
-    """Its functions by name and, without one, what stands between them; and the words in each.
+    """Split the program into (function name, text) pieces, and index the words in each function.
 
-    Of what runs at once, only those of the prologue: the dispatch names every verb.
+    Top-level code has the empty name. Only the prologue's top-level words are indexed, because the
+    dispatch code would make other verbs reachable.
     """
     text, end = _COMMENT.sub("", source()), 0
     pieces: list[tuple[str, str]] = []
@@ -83,12 +89,15 @@ def _texts() -> tuple[str, ...]:
 
 @functools.cache
 def digest() -> str:
-    """By it the program says of which release it is."""
+    """Return a short hash of the program, by which an installed copy reports its version."""
     return hashlib.sha256("".join(_texts()).encode()).hexdigest()[:16]
 
 
 def program(arguments: Mapping[str, str]) -> bytes:
-    """The text for `sh -s`. Raises ValueError for a name that the shell wouldn't take."""
+    """Return the script for `sh -s`: the arguments, then the code that their verb needs.
+
+    Raises ValueError if a name is not a valid shell variable name or a value contains a NUL.
+    """
     lines: list[str] = []
     newer = {name: arguments[name] for name in sorted(NEWER_ARGUMENTS & arguments.keys())}
     ordered = {name: arguments[name] for name in sorted(arguments.keys() - newer.keys())}
@@ -109,7 +118,7 @@ PINNED = (
     "socket_dir", "start_command", "state_dir", "stop_command", "superuser",
     "unrelated_managers",
 )  # fmt: skip
-"""What a host is told once, when the file is made: it leads to what is run there, and where."""
+"""Arguments that are fixed at installation, because they decide what is run and where."""
 
 NOT_OF_DATABASES = frozenset({"databases", "virtual_ip"})
 
@@ -123,12 +132,12 @@ export PATH LC_ALL=C
 
 
 def verbs() -> frozenset[str]:
-    """Every verb that it knows."""
+    """Return the names of all verbs that the program implements."""
     return frozenset(re.findall(r"^verb_(\w+)\(\)", source(), re.MULTILINE))
 
 
 def names() -> frozenset[str]:
-    """Every argument that it reads."""
+    """Return the names of the arguments that an installed program accepts."""
     found = {name for name in re.findall(r"FD_([a-z][a-z0-9_]*)", source()) if name[-1] != "_"}
     for setting in re.findall(r"\b(restore_\w+)_b64\b", source()):
         found |= {f"{setting}_b64", f"{setting}_unset"}
@@ -141,9 +150,9 @@ def installed(
     addresses: Sequence[str] = (),
     interfaces: Sequence[str] = (),
 ) -> str:
-    """The text of the installed file.
+    """Return the text of the file to install as the SSH key's forced command.
 
-    `become`: the command by which the SSH user becomes the owner.
+    `become` is the command with which the SSH user switches to the owner of the data directory.
     """
     allowed = verbs() - NOT_OF_DATABASES - frozenset(LEAVING_A_PROCESS.values())
     if addresses:

@@ -1,12 +1,13 @@
 #!/bin/sh
-# What every verb uses. Arguments come as shell assignments FD_<name> before this text, never in
-# an argument list: some of them are secrets. Answers are key=value lines; the nonce comes last.
+# Definitions shared by all verbs. Arguments arrive as shell assignments (FD_<name>) before this
+# text, never on a command line, because some are secrets. The reply consists of key=value lines and
+# ends with the nonce. Functions return their results in upper-case variables.
 set -uf
 export LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export PATH
 umask 077
-# What would lead psql elsewhere, or have it speak otherwise, whoever logged in here set it.
+# Ignore login settings that could point psql at another server or change its output.
 unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE PGSERVICEFILE PGSYSCONFDIR \
 	PGOPTIONS PGSSLMODE PGSSLNEGOTIATION PGGSSENCMODE PGREQUIREAUTH PGREQUIREPEER PGREQUIRESSL PGCHANNELBINDING \
 	PGMINPROTOCOLVERSION PGMAXPROTOCOLVERSION PGTARGETSESSIONATTRS PGLOADBALANCEHOSTS PGCLIENTENCODING PGTZ \
@@ -39,10 +40,12 @@ EXIT_OTHER_MANAGER=18
 LINE_END='
 '
 
-# say KEY VALUE...: each call becomes a packet of its own, so what belongs together is said at once.
+# say KEY VALUE...: print key=value lines. Each call becomes a separate network packet, so print
+# related values in one call.
 say() { printf '%s=%s\n' "$@"; }
 
-# finish STATUS VERDICT REASON. Not from within $(...), which it would not leave.
+# finish STATUS VERDICT REASON: end the reply and exit. Do not call this inside $(...), where it
+# would only exit the subshell.
 finish() {
 	if [ -z "$3" ]; then say verdict "$2" nonce "$FD_nonce"; else say verdict "$2" reason "$3" nonce "$FD_nonce"; fi
 	exit "$1"
@@ -70,30 +73,31 @@ cd / || cannot "there is no root directory"
 is_number "$FD_fast_seconds" || cannot "fast_seconds is not a number"
 need timeout readlink stat sed id grep head tr sleep
 
-# As /proc has it, and without a process of its own: this program is the fast path.
+# Set ME to our user ID. Read it from /proc, because starting `id` would slow down a failover.
 while read -r key value _; do
 	case $key in Uid:) ME=$value && break ;; esac # each byte that is read costs a system call
 done </proc/self/status
 is_number "${ME=}" || cannot "/proc does not tell who we are"
 
-# BOOT_ID, and UPTIME in seconds as /proc/uptime has it.
+# Set BOOT_ID, and set UPTIME to the seconds since boot in the format of /proc/uptime.
 read_boot() {
 	{ read -r BOOT_ID </proc/sys/kernel/random/boot_id && read -r UPTIME _ </proc/uptime; } 2>/dev/null ||
 		cannot "/proc tells neither the boot id nor the uptime"
 }
 
-# read_keys KEY:NAME...: of lines KEY=VALUE from standard input, each value into the variable NAME.
+# read_keys KEY:NAME...: read KEY=VALUE lines from standard input, and store the value of each KEY
+# in the variable NAME.
 read_keys() {
 	while IFS='=' read -r key value; do
 		for field in "$@"; do [ "${field%:*}" != "$key" ] || eval "${field#*:}=\$value"; done
 	done
 }
 
-# As it was read: the daemon reckons with it until when an act may be done.
+# Report the values from read_boot. The daemon uses them to compute when an action expires.
 say_boot() { say boot_id "$BOOT_ID" uptime "$UPTIME"; }
 
-# centiseconds SECONDS, with two decimals as /proc/uptime has them. NUMBER: without leading zeros,
-# which the shell would read as octal.
+# centiseconds SECONDS: convert seconds with two decimals, as in /proc/uptime, and set NUMBER.
+# Leading zeros are removed, because the shell would read the number as octal.
 centiseconds() {
 	NUMBER=${1%.*}${1#*.}
 	while :; do
@@ -101,14 +105,14 @@ centiseconds() {
 	done
 }
 
-# NOW: centiseconds since boot.
+# Set NOW to the centiseconds since boot.
 read_now() {
 	read -r NOW _ </proc/uptime
 	centiseconds "$NOW"
 	NOW=$NUMBER
 }
 
-# wait_for CENTISECONDS PAUSE COMMAND...: until it succeeds; fails where it does not in time.
+# wait_for CENTISECONDS PAUSE COMMAND...: retry COMMAND until it succeeds. Fail on timeout.
 wait_for() {
 	read_now
 	wait_until=$((NOW + $1)) pause=$2
@@ -120,29 +124,29 @@ wait_for() {
 	done
 }
 
-# What our sessions have, whatever the role, the database and the files have for a default: PostgreSQL's
-# own functions and operators alone, since anybody may have made others of the same name; and all that a
-# statement needs to run on any server and to be read as it is written here.
+# Settings for our SQL sessions, overriding the defaults of the role, the database and the server.
+# The search path allows only built-in functions and operators, because any user could have created
+# others with the same names. The rest makes a statement parse and run the same way on every server.
 SESSION='-c search_path=pg_catalog,pg_temp -c client_min_messages=error -c standard_conforming_strings=on'
 SESSION="$SESSION -c default_transaction_isolation=read\\\\ committed -c default_transaction_read_only=off"
 SESSION="$SESSION -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
-# Those that not every version has, or not every role may set.
+# These settings are applied conditionally: some versions lack them, and some need a superuser.
 SET_SESSION="select count(set_config(name, value, false)) as own from (values ('transaction_timeout', '0'),
 	('idle_session_timeout', '0'), ('lc_messages', 'C')) as own(name, value) where current_setting(name, true) is not null
 	and (name <> 'lc_messages' or current_setting('is_superuser') = 'on') \\gset"
 
-# run_psql WORDS SECONDS ARGUMENT...: psql as the owner over the Unix socket, with WORDS before it.
-# The server ends a statement after SECONDS; 0: never.
+# run_psql PREFIX SECONDS ARGUMENT...: run psql as the data directory's owner over the Unix socket.
+# PREFIX is a wrapper command such as `timeout`. SECONDS is the statement timeout; 0 disables it.
 run_psql() {
 	words=$1 session="dbname=postgres connect_timeout=2 options='$SESSION -c statement_timeout=${2}s'"
 	shift 2
-	# shellcheck disable=SC2086 # prefixes of words
+	# shellcheck disable=SC2086 # split the command prefix into words
 	$words $FD_become "$FD_bin_dir/psql" -X -q -A -t -h "$FD_socket_dir" -p "$FD_port" -U "$FD_superuser" -d "$session" "$@"
 }
 
-# sql [SECONDS]: SQL from standard input, 10 s at most. Its rows are all that it prints; where it fails,
-# what psql complained of comes last. Whoever answers on that port must be of the cluster of the data
-# directory.
+# sql [SECONDS]: run the SQL on standard input, for at most 10 s by default. Print only the result
+# rows, followed by psql's error output on failure. Fail if the server on that port has a different
+# system identifier than the data directory.
 sql() {
 	limit=${1:-10}
 	{
@@ -158,10 +162,10 @@ sql() {
 	return "$answered"
 }
 
-# query VERDICT SQL: `said` is what the server answers; without an answer the verb is not done.
+# query VERDICT SQL: run SQL and store its output in `said`. On failure, exit with VERDICT.
 query() { said=$(printf '%s\n' "$2" | sql 10) || not_done "$1" "$(complaint "$said")"; }
 
-# complaint TEXT: of what sql has printed, the first error, else the last line.
+# complaint TEXT: print the first error in the output of `sql`, or else its last line.
 complaint() {
 	said=$(printf '%s\n' "$1" | grep -m 1 -E '^psql:.*(ERROR|FATAL|error)') || said=$(printf '%s\n' "$1" | tail -n 1)
 	case $said in 'psql:<stdin>:'* | 'psql: '*) said=${said#*: } ;; esac

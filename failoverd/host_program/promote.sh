@@ -15,7 +15,7 @@ verb_promote() {
 	name_frozen_slot
 	query not_promoted "select pg_is_in_recovery() and current_setting('primary_slot_name') = '$FROZEN_SLOT'"
 	[ "$said" = t ] || not_done not_promoted "it was not prepared for this failover"
-	# shellcheck disable=SC2086 # a prefix of words
+	# shellcheck disable=SC2086 # split the command prefix into words
 	said=$(timeout -k 1 10 $FD_become "$FD_bin_dir/pg_ctl" -D "$DATA" -W promote 2>&1 </dev/null) ||
 		not_done maybe_asked "pg_ctl: $(first_line "$said")"
 	finish 0 asked ""

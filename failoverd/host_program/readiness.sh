@@ -1,7 +1,7 @@
-# What readiness is judged by: programs, disks and rights. Changes nothing.
+# Collect the facts for the readiness checks: programs, disk space and privileges. Changes nothing.
 READINESS_TOOLS='pg_ctl pg_controldata pg_isready psql pg_waldump pg_rewind pg_basebackup'
 
-# Bytes, of the disk of the data and of that of the WAL. Source: df(1), -P.
+# Report the free bytes on the data and WAL file systems. Source: df(1), -P.
 say_free() {
 	names='data_free wal_free'
 	timeout -k 1 2 df -Pk "$FD_data_dir" "$FD_data_dir/pg_wal" 2>/dev/null | while read -r _ _ _ free _; do
@@ -12,14 +12,15 @@ say_free() {
 }
 
 say_tools() {
-	# shellcheck disable=SC2016,SC2086 # its own words; a tool a word
+	# shellcheck disable=SC2016,SC2086 # the inner shell expands the script; one tool per word
 	timeout -k 1 5 sh -c 'for tool; do
 		printf "tool_%s=" "$tool"
 		"$0/$tool" -V 2>/dev/null || echo
 	done' "$FD_bin_dir" $READINESS_TOOLS
 }
 
-# As the daemon would stop it, by sudo; without sudo nobody knows before it is tried.
+# Report the systemd unit and whether sudo allows stopping it. Without sudo, that cannot be checked
+# in advance.
 say_unit() {
 	find_unit
 	if [ -n "$SHARED_UNIT" ]; then
@@ -41,13 +42,14 @@ say_unit() {
 	if timeout -k 1 3 sudo -n -l systemctl stop "$UNIT" >/dev/null 2>&1; then say sudo yes; else say sudo no; fi
 }
 
-# Source: logind.conf(5), RemoveIPC; whoever lingers never logs out.
+# Report whether systemd removes the server's shared memory when its owner logs out. Lingering users
+# are exempt. Source: logind.conf(5), RemoveIPC.
 say_shared_memory() {
 	loses_shared_memory "$identity" || return 0
 	case $(timeout -k 1 2 loginctl show-user -p RemoveIPC 2>/dev/null) in *=yes) say loses_memory_of "$OWNER_NAME" ;; esac
 }
 
-# Without making anything: the epoch is kept there when a failover begins.
+# Report if the epoch could not be stored at the start of a failover. This creates no files.
 say_epoch_kept() {
 	state=${FD_state_dir:-${HOME:-/}/.failoverd}
 	while [ ! -e "$state" ] && [ "$state" != / ] && [ -n "$state" ]; do state=${state%/*}; done
@@ -62,9 +64,10 @@ say_local_sql() {
 	[ "$said" = 1 ] || say local_sql "$(complaint "$said")"
 }
 
-# What keeps it from taking settings anew; and how the restore_command of a standby ends for a file that no
-# archive has: above 125 PostgreSQL ends itself, once its stream has ended. Tried as the server would, in
-# the data directory. Source: PostgreSQL documentation, "Archive Recovery".
+# Report a configuration error that would block a reload. On a standby, also report the exit status
+# of restore_command for a file that no archive has: above 125, PostgreSQL shuts down once streaming
+# ends. The command runs in the data directory, as it would under the server. Source: PostgreSQL
+# documentation, "Archive Recovery".
 say_settings() {
 	said=$(printf '%s\n' "$FIND_MISTAKE" \
 		"select current_setting('restore_command') where pg_is_in_recovery() and current_setting('restore_command') <> ''" |
@@ -80,7 +83,7 @@ say_settings() {
 	path=$(tr '\0' '\n' <"/proc/$pid/environ" 2>/dev/null | sed -n 's/^PATH=//p')
 	(
 		cd "$FD_data_dir" || exit 0
-		# shellcheck disable=SC2086 # a prefix of words
+		# shellcheck disable=SC2086 # split the command prefix into words
 		timeout -k 1 3 $FD_become env PATH="${path:-$PATH}" sh -c "$said" >/dev/null 2>&1 </dev/null
 		ended=$?
 		rm -f failoverd.tried
@@ -88,14 +91,15 @@ say_settings() {
 	)
 }
 
-# At what the server can't read, pg_basebackup and pg_rewind give up, whoever copies from it.
+# Report files that the server cannot read. They make pg_basebackup and pg_rewind fail when this
+# server is the source.
 say_unreadable() {
-	# shellcheck disable=SC2086,SC2016 # a prefix of words, before a program
+	# shellcheck disable=SC2086,SC2016 # the inner shell expands the script; split the prefix
 	timeout -k 1 2 $FD_become sh -c 'for file in "$1"/* "$1"/.[!.]*; do
 		[ -r "$file" ] || [ ! -e "$file" ] || printf "unreadable=%s\n" "$file"; done' sh "$FD_data_dir"
 }
 
-# Extensions in use whose files are not on this host, as DATABASE.NAME.
+# Report installed extensions whose files are missing on this host, as DATABASE.NAME.
 say_missing_extensions() {
 	script=$(
 		sql <<'END'

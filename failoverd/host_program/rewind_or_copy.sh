@@ -9,11 +9,11 @@
 verb_rejoin_run() {
 	trap '' HUP PIPE
 	find_work
-	# shellcheck disable=SC2153 # of rejoin.sh
+	# shellcheck disable=SC2153 # assigned in rejoin.sh
 	exec 8<"$WORK/lock"
 	flock -w 5 8 || exit 1
 	read_rejoin
-	# shellcheck disable=SC2317 # nobody is there to tell: the state file is
+	# shellcheck disable=SC2317 # there is no caller, so errors go to the state file
 	finish() { rejoin_failed "$3"; }
 	# shellcheck disable=SC2317
 	cannot() { rejoin_failed "$1"; }
@@ -148,7 +148,7 @@ put_back() {
 }
 
 as_owner() {
-	# shellcheck disable=SC2086 # a prefix of words
+	# shellcheck disable=SC2086 # split the command prefix into words
 	timeout -k 5 "$FD_limit" $FD_become "$@" 9<&- </dev/null
 }
 

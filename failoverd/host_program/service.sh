@@ -1,8 +1,9 @@
-# How this server is run: by commands of the operator's own, by its systemd unit, by Debian's
-# pg_ctlcluster, or by pg_ctl. None of it is on the fast path of a crash.
+# Start and stop the server the way this host does: with the operator's commands, a systemd unit,
+# Debian's pg_ctlcluster, or directly. None of this is on the fast path of a crash failover.
 
-# UNIT: of systemd, where that runs here; empty: none. One that runs other servers is SHARED_UNIT: to stop it
-# would stop them. Source: sd_booted(3); postgresql@.service.
+# Set UNIT to the server's systemd unit. It is empty if there is none or systemd is not running. A
+# unit that controls other servers goes into SHARED_UNIT instead, because stopping it would stop
+# them. Source: sd_booted(3); postgresql@.service.
 find_unit() {
 	UNIT=$FD_service SHARED_UNIT=
 	[ -n "$UNIT" ] || [ -z "$FD_debian_cluster" ] ||
@@ -11,7 +12,8 @@ find_unit() {
 	[ -z "$UNIT" ] || ! runs_others || SHARED_UNIT=$UNIT UNIT=
 }
 
-# A unit that others are part of and that runs nothing itself, as Debian's postgresql; or that of another server.
+# Succeed if UNIT is an umbrella for other units, like Debian's postgresql.service, or if it runs a
+# different server.
 runs_others() {
 	told=$(timeout -k 1 3 systemctl show -p Type -p ConsistsOf -p MainPID "$UNIT" 2>/dev/null </dev/null 9<&-)
 	case $told in *Type=oneshot*) case $told in *ConsistsOf=[a-zA-Z0-9]*) return 0 ;; esac ;; esac
@@ -22,33 +24,35 @@ runs_others() {
 	case $name in postgres | postmaster) [ ! "/proc/$pid/cwd" -ef "$FD_data_dir" ] ;; *) return 1 ;; esac
 }
 
-# unit VERB SECONDS. What it complains of goes to standard output.
+# unit VERB SECONDS: run systemctl VERB on UNIT with a timeout. Errors go to standard output.
 unit() {
 	as_root=
 	{ [ "$ME" = 0 ] || ! command -v sudo >/dev/null 2>&1; } || as_root='sudo -n'
-	# shellcheck disable=SC2086 # a prefix of words
+	# shellcheck disable=SC2086 # split the command prefix into words
 	timeout -k 1 "$2" $as_root systemctl "$1" "$UNIT" 2>&1 </dev/null 9<&-
 }
 
-# of_ones_own SECONDS LINES [setsid]: a command whose words are lines. Its output goes to a file:
-# what it starts must not hold our pipe. The lock is not handed down, either.
+# run_command SECONDS LINES [setsid]: run a command that is given as one word per line. Its output
+# goes to a file, so that a server that it starts does not hold our pipe open. It does not inherit
+# the lock either.
 of_ones_own() {
 	said_file=$HOST_STATE/said
 	seconds=$1 away=${3-}
 	IFS=$LINE_END
-	# shellcheck disable=SC2086 # a word a line
+	# shellcheck disable=SC2086 # one word per line
 	set -- $2
 	unset IFS
 	{ true >"$said_file"; } 2>/dev/null || said_file=/dev/null
-	# shellcheck disable=SC2086 # a word, or none
+	# shellcheck disable=SC2086 # may be empty
 	timeout -k 1 "$seconds" $away "$@" >"$said_file" 2>&1 </dev/null 9<&-
 	ended=$?
 	[ "$ended" = 0 ] || SAID="$1 ended with $ended: $(tail -n 1 "$said_file" 2>/dev/null)"
 	return "$ended"
 }
 
-# Whether the service has been told to stop; else signals must do it. With a unit, by it: otherwise
-# systemd would take the stop for a failure and start it again.
+# Stop the server with the stop command or the unit. If this fails, the caller must use signals. The
+# unit is preferred to signals because systemd would treat those as a failure and restart the
+# server.
 service_stops() {
 	find_unit
 	if [ -n "$FD_stop_command" ]; then
@@ -60,7 +64,7 @@ service_stops() {
 	fi
 }
 
-# SAID: what stood in the way.
+# Start the server. On failure, SAID holds the reason if one is known.
 start_service() {
 	SAID=
 	find_unit
@@ -73,7 +77,7 @@ start_service() {
 		SAID="systemctl start $UNIT: $(first_line "$SAID")"
 		return 1
 	elif [ -n "$FD_debian_cluster" ]; then
-		# Its configuration is in /etc/postgresql, which pg_ctl does not know of.
+		# Debian keeps the configuration in /etc/postgresql, where pg_ctl would not find it.
 		words="pg_ctlcluster --skip-systemctl-redirect ${FD_debian_cluster%%/*} ${FD_debian_cluster#*/} start"
 		of_ones_own "$FD_start_seconds" "$(printf '%s' "$words" | tr ' ' '\n')" setsid
 	else
@@ -88,15 +92,16 @@ start_by_itself() {
 
 has_begun_to_serve() { case $PID_FILE_STATUS in ready | standby) ;; *) return 1 ;; esac; }
 
-# start_postgres LOG ARGUMENT...: a postmaster of its own session, with the configuration that it had and
-# with these settings beside; not waited for. Not by pg_ctl, which has a shell read every path. In a copy
-# the folder of LOG is made; where it cannot be written, the server starts all the same.
+# start_postgres LOG ARGUMENT...: start a postmaster in a new session, with its previous
+# configuration plus these arguments, and do not wait for it. pg_ctl is avoided because it passes
+# every path through a shell. LOG's directory is created if needed, as in a fresh copy. The server
+# starts even if LOG is not writable.
 start_postgres() {
 	[ -n "$CONFIG_FILE" ] || find_configuration
 	log=$1
 	shift
 	[ "$CONFIG_FILE" = "$CONFIG_DIR/postgresql.conf" ] || set -- -c config_file="$CONFIG_FILE" "$@"
-	# shellcheck disable=SC2016,SC2086 # for the other shell; a prefix of words
+	# shellcheck disable=SC2016,SC2086 # the inner shell expands the script; split the prefix
 	setsid $FD_become sh -c 'for log in "$1" "$2" /dev/null; do
 			{ { [ -d "${log%/*}" ] || mkdir "${log%/*}"; } && true >>"$log"; } 2>/dev/null && break
 		done
@@ -105,7 +110,8 @@ start_postgres() {
 	STARTING=$!
 }
 
-# comes_up SECONDS COMMAND...: until COMMAND succeeds; fails where what start_postgres has begun ends before.
+# comes_up SECONDS COMMAND...: wait until COMMAND succeeds. Fail on timeout, or if the process from
+# start_postgres exits first.
 comes_up() {
 	read_now
 	until=$((NOW + $1 * 100))
@@ -119,7 +125,8 @@ comes_up() {
 	return 1
 }
 
-# LOG: where the server has written last, and how much. It names its files in current_logfiles.
+# Set LOG to the most recently written server log and LOG_SIZE to its size. The server lists its log
+# files in current_logfiles.
 note_log() {
 	LOG=$(newest_log)
 	LOG_SIZE=$(stat -L -c %s "$LOG" 2>/dev/null) || LOG_SIZE=0
@@ -134,12 +141,12 @@ newest_log() {
 		done 2>/dev/null <"$DATA/current_logfiles"
 	)
 	IFS=$LINE_END
-	# shellcheck disable=SC2086,SC2012 # a file a line
+	# shellcheck disable=SC2086,SC2012 # one file per line
 	ls -t $logs 2>/dev/null | head -n 1
 }
 
-# Of a log, from standard input: the last reason that the server gave for its end, with its detail; not what
-# it has told its clients meanwhile.
+# Read a server log from standard input and print the last fatal error with its detail. Skip the
+# "the database system is ..." errors, which only reject clients.
 last_words() {
 	grep -E 'FATAL|PANIC|DETAIL' | grep -v 'the database system is' | tail -n 2 |
 		sed -E 's/^.*(FATAL|PANIC|DETAIL)(: *)?/\1: /' | tr '\n' ' '

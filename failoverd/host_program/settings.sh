@@ -115,7 +115,7 @@ lend_configuration() {
 		rm -f "$lent.new" 2>/dev/null
 		return 1
 	}
-	# shellcheck disable=SC2016 # its own $1
+	# shellcheck disable=SC2016 # the inner shell expands $1
 	setsid sh -c 'sleep 1.5; exec mv -f "$1.failoverd" "$1"' sh "$lent" </dev/null >/dev/null 2>&1 9<&- &
 	RETURNS=$!
 	mv -f "$lent.new" "$lent"

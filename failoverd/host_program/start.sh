@@ -3,7 +3,7 @@ has_postmaster() {
 	find_postmaster
 }
 
-# Start the server the way it is run here, away from this session.
+# Start the server with this host's usual method, detached from the SSH session.
 verb_start() {
 	need setsid
 	is_number "$FD_start_seconds" || cannot "start_seconds is not a number"
@@ -12,7 +12,7 @@ verb_start() {
 	SAID=
 	if [ -z "$PROCESSES" ]; then
 		note_log
-		# A unit may say that it has started before its postmaster has told its number.
+		# A unit can report success before the postmaster has written its PID file.
 		! start_service || wait_for 1000 0.05 has_postmaster
 		scan
 		read_control

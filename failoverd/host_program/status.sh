@@ -20,7 +20,7 @@ facts() {
 
 say_processes() {
 	IFS=:$LINE_END
-	# shellcheck disable=SC2086,SC2183 # three words each; the parent isn't told
+	# shellcheck disable=SC2086,SC2183 # three fields per process; the parent is not printed
 	[ -z "$PROCESSES" ] || printf 'process=%s %s\n%.0s' $PROCESSES
 	unset IFS
 }

@@ -1,6 +1,6 @@
-# Stop the server by signals to processes seen in the scan, and look that none is left.
+# Stop the server by signaling the processes that `scan` found, and verify that none remain.
 
-# The exit status of kill says only that a process was gone already.
+# Ignore the exit status of kill: a failure only means that the process had already exited.
 kill_one() { kill "-$1" "$2" 2>/dev/null || :; }
 
 is_empty() {
@@ -8,7 +8,8 @@ is_empty() {
 	[ -z "$PROCESSES" ]
 }
 
-# Whoever runs it first, then the postmaster itself: its unit may never have started this one.
+# Do a fast shutdown. Ask the service manager first, then signal the postmaster, because it may have
+# been started outside its unit.
 stop_fast() {
 	read_now
 	fast_until=$((NOW + FD_fast_seconds * 100))
@@ -20,7 +21,8 @@ stop_fast() {
 	wait_for "$((fast_until - NOW))" 0.02 is_empty
 }
 
-# To a stopped process SIGQUIT would stay pending.
+# Do an immediate shutdown. Fail at once if a process is suspended, because SIGQUIT would stay
+# pending.
 stop_immediately() {
 	some_are_stopped && return 1
 	find_postmaster || return 1
@@ -28,7 +30,8 @@ stop_immediately() {
 	wait_for "$((FD_immediate_seconds * 100))" 0.02 is_empty
 }
 
-# A unit may start it anew, each time; once that is after the guard, it is a standby: no more of it.
+# Send SIGKILL until no process remains. A unit may restart the server each time. Stop killing once
+# the server has started after the guard was created, because it is then a standby.
 kill_all() {
 	read_now
 	give_up=$((NOW + 300))
@@ -78,7 +81,7 @@ verb_stop() {
 	exit
 }
 
-# Nothing is left of it. Passes on what is told of its WAL.
+# Finish the reply after all processes have exited. Copy the WAL report from standard input.
 say_stopped() {
 	facts
 	[ "$listener" = no ] || not_done not_stopped "something still listens on port $FD_port"

@@ -1,7 +1,7 @@
 # An address that only one host may have: looked at, added and told to the neighbours, removed.
 
 as_root() {
-	# shellcheck disable=SC2086 # a prefix of words
+	# shellcheck disable=SC2086 # split the command prefix into words
 	if [ "$ME" = 0 ]; then timeout -k 1 4 "$@"; else timeout -k 1 4 $FD_root "$@"; fi 2>&1
 }
 

@@ -118,7 +118,7 @@ is_before() { [ "$1" \< "$2" ]; }
 find_last() {
 	name_timeline
 	set +f
-	# shellcheck disable=SC2086 # a pattern
+	# shellcheck disable=SC2086 # a glob pattern
 	set -- "$DATA/pg_wal/$TIMELINE_NAME"$SIXTEEN_DIGITS
 	set -f
 	eval "LAST_NAME=\${$###*/}"
