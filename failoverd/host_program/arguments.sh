@@ -8,7 +8,7 @@ made_of() {
 	for name in "$@"; do
 		eval "value=\${FD_$name-}"
 		# shellcheck disable=SC2254 # used as a character class
-		case $value in *[!$characters]*) cannot "$name has a character that it may not have" ;; esac
+		case $value in *[!$characters]*) cannot "$name contains an invalid character" ;; esac
 	done
 }
 

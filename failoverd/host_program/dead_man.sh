@@ -15,7 +15,7 @@
 # disarming. The watcher can then be neither renewed nor disarmed, so it probes the standbys and
 # fires if none responds. The verbs find it in the process list and report that it is still armed.
 
-BEAT_LIMIT=200 # centiseconds; the watcher looks every 0.2 s
+BEAT_LIMIT=200 # centiseconds; the watcher polls every 0.2 s
 
 is_private() {
 	# shellcheck disable=SC3067 # dash, bash, ksh and busybox have -O
@@ -63,7 +63,7 @@ read_arming() {
 	} 2>/dev/null
 	[ -n "$ARMING" ] && [ "$ARMED_BOOT" = "$BOOT_ID" ] && is_number "$ARMED_EPOCH" || return 1
 	[ -e "$DEAD_MAN/claim.$ARMING" ] || return 0
-	ENDED=claimed # by somebody who is just saying what for
+	ENDED=claimed # the outcome file is about to be created
 	for how in fired disarmed; do
 		[ ! -e "$DEAD_MAN/$how.$ARMING" ] || { ENDED=$how && break; }
 	done
@@ -71,7 +71,7 @@ read_arming() {
 
 # claim ID OUTCOME: end that arming. Only one caller can ever succeed.
 claim() {
-	set -C # made only if it is not there: O_EXCL
+	set -C # noclobber: create the file with O_EXCL
 	{ printf '' >"$DEAD_MAN/claim.$1"; } 2>/dev/null
 	claimed=$?
 	set +C
@@ -82,15 +82,15 @@ claim() {
 # Set WATCHER, SESSION and BEAT_AGE from the heartbeat. If the watcher is not working, fail and set
 # WHY_NOT.
 watcher_lives() {
-	WATCHER='' SESSION=no BEAT_AGE='' WHY_NOT='it has not begun to watch'
+	WATCHER='' SESSION=no BEAT_AGE='' WHY_NOT='its process has not started'
 	{ read -r WATCHER began beat SESSION _ <"$DEAD_MAN/beat.$ARMING"; } 2>/dev/null || return 1
-	WHY_NOT="its process $WATCHER has ended"
+	WHY_NOT="its process $WATCHER has exited"
 	is_number "$WATCHER" && is_number "$beat" && read_stat "/proc/$WATCHER" || return 1
-	case $STATE in T | t) WHY_NOT="its process $WATCHER is stopped" && return 1 ;; esac
+	case $STATE in T | t) WHY_NOT="its process $WATCHER is suspended" && return 1 ;; esac
 	read_started "$WATCHER" && [ "$began" = "$STARTED" ] || return 1
 	read_now
 	BEAT_AGE=$((NOW - beat))
-	WHY_NOT="its process $WATCHER has not looked for $BEAT_AGE hundredths of a second"
+	WHY_NOT="its process $WATCHER has written no heartbeat for $BEAT_AGE centiseconds"
 	[ "$BEAT_AGE" -le "$BEAT_LIMIT" ] || return 1
 	WHY_NOT=
 }
@@ -133,13 +133,13 @@ say_armed() {
 # Serialize arming and disarming. Neither the watcher nor other actions use this lock.
 lock_dead_man() {
 	exec 7<"$DEAD_MAN"
-	flock -w 4 7 || not_done busy "somebody else is switching it on or off"
+	flock -w 4 7 || not_done busy "another request is arming or disarming the dead-man switch"
 }
 
 refuse_older_epoch() {
 	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "no epoch was given"
 	[ "$FD_epoch" -ge "$ARMED_EPOCH" ] ||
-		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has switched it on (incident $ARMED_EPOCH, this is $FD_epoch)"
+		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has armed the dead-man switch (incident $ARMED_EPOCH; this is incident $FD_epoch)"
 }
 
 # Arm the switch and start its watcher. FD_ttl and FD_hold are durations in centiseconds, and
@@ -148,31 +148,31 @@ refuse_older_epoch() {
 verb_dead_man_arm() {
 	need setsid mkfifo flock
 	for number in "$FD_sent" "$FD_ttl" "$FD_hold"; do
-		is_number "$number" || cannot "sent, ttl and hold are numbers of centiseconds"
+		is_number "$number" || cannot "sent, ttl and hold must be numbers of centiseconds"
 	done
-	case $FD_nonce in '' | *[!0-9A-Za-z]*) cannot "the nonce is no name of a file" ;; esac
-	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "no standby was named, or no program given"
+	case $FD_nonce in '' | *[!0-9A-Za-z]*) cannot "the nonce is not a valid file name" ;; esac
+	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "the standby names or the program are missing"
 	may_act
 	scan
-	find_postmaster || not_done not_armed "no postmaster runs there"
+	find_postmaster || not_done not_armed "no postmaster is running"
 	kill -0 "$POSTMASTER" 2>/dev/null || not_done not_armed "$(id -un) may not signal the server's processes"
 	read_guard
-	[ "$GUARD" = none ] || not_done not_armed "a standby.signal lies in $DATA: no primary by right"
+	[ "$GUARD" = none ] || not_done not_armed "$DATA contains standby.signal, so the server is not a regular primary"
 	query not_armed 'select pg_is_in_recovery()'
 	[ "$said" = f ] || not_done not_armed "the server is in recovery"
-	exec 9<&- # an act on the data directory need not wait for what follows
-	open_dead_man || cannot "no folder for the dead-man can be made in /dev/shm, /run/user or the state directory"
+	exec 9<&- # unlock the data directory for other actions
+	open_dead_man || cannot "cannot create a directory for the dead-man switch in /dev/shm, /run/user or the state directory"
 	lock_dead_man
 	take_over
 	listens || :
 	read_server_started
-	keep_arming || cannot "cannot write in $DEAD_MAN"
+	keep_arming || cannot "cannot write to $DEAD_MAN"
 	[ "$FD_sent" -le "$NOW" ] || FD_sent=$NOW
-	[ -n "$FD_incident" ] || FD_incident=dead_man # whose guard it is
+	[ -n "$FD_incident" ] || FD_incident=dead_man # the incident recorded in the guard
 	start_watcher
 	wait_for 300 0.05 watches_in_session || {
 		claim "$ARMING" disarmed || :
-		not_done not_armed "it does not watch: ${WHY_NOT:-it has no session with the server}"
+		not_done not_armed "the dead-man switch is not working: ${WHY_NOT:-it has no connection to the server}"
 	}
 	say_armed
 	finish 0 armed ""
@@ -183,7 +183,7 @@ take_over() {
 	read_arming || return 0
 	refuse_older_epoch
 	if [ -z "$ENDED" ] && ! claim "$ARMING" disarmed; then
-		not_done fired "the dead-man of an earlier arming has just fired"
+		not_done fired "the previously armed dead-man switch has just fired"
 	fi
 	rm -f "$DEAD_MAN/beat.$ARMING" "$DEAD_MAN/fired"
 }
@@ -218,19 +218,19 @@ watches_in_session() { watcher_lives && [ "$SESSION" = yes ]; }
 # renewal. The renewal is reported as failed if the watcher is not working.
 verb_dead_man_renew() {
 	check_expiry
-	is_number "$FD_sent" || cannot "sent is a number of centiseconds"
-	{ find_dead_man && read_arming; } || not_done not_armed "nothing is armed there"
+	is_number "$FD_sent" || cannot "sent must be a number of centiseconds"
+	{ find_dead_man && read_arming; } || not_done not_armed "the dead-man switch is not armed"
 	refuse_older_epoch
-	[ "$FD_arming" = "$ARMING" ] || not_done not_armed "that arming was taken over by another one"
+	[ "$FD_arming" = "$ARMING" ] || not_done not_armed "the dead-man switch has since been armed by another request"
 	[ "$FD_sent" -le "$NOW" ] || FD_sent=$NOW
 	{ printf '%s %s\n' "$ARMING" "$FD_sent" >"$DEAD_MAN/renewed.$$" && mv -f "$DEAD_MAN/renewed.$$" "$DEAD_MAN/renewed"; } \
-		2>/dev/null || cannot "cannot write in $DEAD_MAN"
+		2>/dev/null || cannot "cannot write to $DEAD_MAN"
 	lives=yes
 	watcher_lives || lives=no
-	read_arming || : # once more: it may have ended before this renewal was there
+	read_arming || : # reread: it may have ended before the renewal was written
 	say_armed
-	[ -z "$ENDED" ] || not_done "$ENDED" "the dead-man has $ENDED"
-	[ "$lives" = yes ] || not_done not_watching "the dead-man does not watch: $WHY_NOT"
+	[ -z "$ENDED" ] || not_done "$ENDED" "the dead-man switch is no longer armed ($ENDED)"
+	[ "$lives" = yes ] || not_done not_watching "the dead-man switch is not working: $WHY_NOT"
 	finish 0 renewed ""
 }
 
@@ -243,7 +243,7 @@ verb_dead_man_disarm() {
 	lock_dead_man
 	read_arming || nothing_to_disarm
 	refuse_older_epoch
-	[ "${FD_arming:-$ARMING}" = "$ARMING" ] || not_done not_disarmed "that arming was taken over by another one"
+	[ "${FD_arming:-$ARMING}" = "$ARMING" ] || not_done not_disarmed "the dead-man switch has since been armed by another request"
 	[ -n "$ENDED" ] || claim "$ARMING" disarmed || :
 	for _ in 1 2 3 4 5; do
 		read_arming || :
@@ -252,19 +252,19 @@ verb_dead_man_disarm() {
 	done
 	case $ENDED in
 	disarmed) finish 0 disarmed "" ;;
-	'') not_done not_disarmed "cannot write in $DEAD_MAN" ;;
-	*) not_done fired "the dead-man has fired" ;;
+	'') not_done not_disarmed "cannot write to $DEAD_MAN" ;;
+	*) not_done fired "the dead-man switch has fired" ;;
 	esac
 }
 
 nothing_to_disarm() {
-	! find_lost_watcher || not_done not_disarmed "$(of_the_lost)"
+	! find_lost_watcher || not_done not_disarmed "$(describe_lost_watcher)"
 	finish 0 disarmed ""
 }
 
-of_the_lost() {
-	printf "%s%s" "its folder has vanished, and its process $LOST watches on: not renewed it asks the standbys, fires" \
-		" if none answers, and else ends a minute after its last renewal"
+describe_lost_watcher() {
+	printf "%s%s" "the dead-man switch lost its state directory, but its process $LOST is still running: it fires" \
+		" if no standby responds, and otherwise exits a minute after its last renewal"
 }
 
 # Report the state of the switch. This needs no epoch and changes nothing.
@@ -285,7 +285,7 @@ say_not_armed() {
 	say_boot
 	say watcher_pid "$LOST"
 	say watching yes
-	finish 0 lost "$(of_the_lost)"
+	finish 0 lost "$(describe_lost_watcher)"
 }
 
 # Add the switch's state to a `status` reply, with details if it has fired.

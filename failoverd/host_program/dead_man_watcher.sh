@@ -8,8 +8,8 @@
 # one second old. A standby that was frozen therefore delays firing by at most one second. No code
 # here kills the watcher; it always exits by itself.
 
-ASKED_FOR=100 # centiseconds without an answer
-LOOKS_OWED=3
+ASKED_FOR=100 # centiseconds without a confirmation before firing
+LOOKS_OWED=3 # minimum number of polls before firing
 
 verb_dead_man_watch() {
 	trap '' HUP INT QUIT TERM PIPE ALRM USR1 USR2
@@ -22,7 +22,7 @@ verb_dead_man_watch() {
 	cannot() { return 1; }
 	exec 6<>"$DEAD_MAN/answers.$FD_arming"
 	rm -f "$DEAD_MAN/answers.$FD_arming"
-	ANSWERS=/proc/$$/fd/6 # so that it outlives its folder
+	ANSWERS=/proc/$$/fd/6 # usable even if the directory is removed
 	NAMES=$(printf '%s\n' "$FD_standbys" | sed "s/'/''/g; s/.*/'&'/" | tr '\n' ',')
 	NAMES=${NAMES%,}
 	read_now
@@ -137,7 +137,8 @@ read_answers() {
 prove() {
 	left=
 	for message in $PENDING $sent:$lsn; do
-		if [ "${message#*:}" -le "$flushed" ]; then PROVED=${message%:*}; else left="$left $message"; fi # in order: the last is the newest
+		# The messages are in order, so the last one that was flushed is the newest.
+		if [ "${message#*:}" -le "$flushed" ]; then PROVED=${message%:*}; else left="$left $message"; fi
 	done
 	PENDING=$left
 }
@@ -153,7 +154,7 @@ open_session() {
 	rm -f "$DEAD_MAN/questions.$FD_arming"
 	run_psql exec 0 -F ' ' <"/proc/$$/fd/8" >>"$ANSWERS" 2>/dev/null 6>&- 8>&- &
 	PSQL=$!
-	SENT=$ANSWERED # what the one before it did not answer nobody will
+	SENT=$ANSWERED # the previous session's pending queries are lost
 	set_session >&8
 }
 

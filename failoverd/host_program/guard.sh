@@ -7,7 +7,7 @@ lay_guard() {
 	look=${1-:}
 	read_guard
 	case $GUARD in
-	foreign) finish "$EXIT_FOREIGN_GUARD" foreign_guard "it is a standby by its own standby.signal in $DATA" ;;
+	foreign) finish "$EXIT_FOREIGN_GUARD" foreign_guard "the server is a standby: $DATA has a standby.signal that failoverd did not create" ;;
 	none) GUARD_LAID_AT='' GUARD_LAID_AT_UPTIME='' GUARD_BOOT_ID=$BOOT_ID ;;
 	esac
 	if [ "$GUARD" != ours ] || [ "$GUARD_EPOCH/$GUARD_INCIDENT" != "$FD_epoch/$FD_incident" ]; then
@@ -84,22 +84,22 @@ verb_unguard() {
 	may_act
 	read_guard
 	case $GUARD in
-	foreign) finish "$EXIT_FOREIGN_GUARD" foreign_guard "the standby.signal in $DATA is not ours" ;;
+	foreign) finish "$EXIT_FOREIGN_GUARD" foreign_guard "the standby.signal in $DATA was not created by failoverd" ;;
 	none)
 		rm -f "$DATA/failoverd.guard"
 		finish 0 unguarded ""
 		;;
 	esac
 	[ -z "$FD_incident" ] || [ "$GUARD_INCIDENT" = "$FD_incident" ] ||
-		finish "$EXIT_FOREIGN_GUARD" foreign_guard "another failover (number $GUARD_INCIDENT) holds it back"
+		finish "$EXIT_FOREIGN_GUARD" foreign_guard "the server was fenced by another failover (incident $GUARD_INCIDENT)"
 	scan
 	if [ -n "$PROCESSES" ] && [ "$FD_mode" = fast ] && runs_under_guard; then
-		stop_fast || not_done not_stopped "the server that was started there did not stop"
+		stop_fast || not_done not_stopped "the restarted server did not stop"
 	fi
 	if [ -n "$PROCESSES" ]; then
 		recovering=$(echo 'select pg_is_in_recovery()' | sql)
 		[ "$recovering" = f ] ||
-			finish "$EXIT_ALIVE" alive "a server runs there as a standby, and must be stopped first"
+			finish "$EXIT_ALIVE" alive "the server is running as a standby and must be stopped first"
 	fi
 	{ rm -f "$DATA/standby.signal" && sync "$DATA" && rm -f "$DATA/failoverd.guard" && sync "$DATA"; } ||
 		not_done not_unguarded "standby.signal could not be removed from $DATA"

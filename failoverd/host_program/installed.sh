@@ -17,17 +17,17 @@ is_count() {
 # the script. LENGTH is empty if no data follows the script.
 read_request() {
 	request=$1
-	[ -z "$BECOME" ] || case $request in "$BECOME "*) request=${request#"$BECOME "} ;; *) refuse "not by $BECOME" ;; esac
-	case $request in 'timeout -k 2 '*' sh -'*) ;; *) refuse "not a request of the daemon" ;; esac
+	[ -z "$BECOME" ] || case $request in "$BECOME "*) request=${request#"$BECOME "} ;; *) refuse "the request does not start with $BECOME" ;; esac
+	case $request in 'timeout -k 2 '*' sh -'*) ;; *) refuse "not a failoverd request" ;; esac
 	request=${request#timeout -k 2 }
 	LIMIT=${request%% *} LENGTH=
 	request=${request#"$LIMIT "}
-	is_count "$LIMIT" || refuse "no time limit"
+	is_count "$LIMIT" || refuse "the request has no timeout"
 	[ "$request" != 'sh -s' ] || return 0
 	LENGTH=${request#"sh -c 'exec 3<&0; eval \"\$(head -c "}
 	LENGTH=${LENGTH%")\"'"}
 	{ [ "$request" = "sh -c 'exec 3<&0; eval \"\$(head -c $LENGTH)\"'" ] && is_count "$LENGTH"; } ||
-		refuse "not a request of the daemon"
+		refuse "not a failoverd request"
 }
 
 # This file runs in three stages: as the SSH user, then as the data directory's owner, and finally
@@ -39,11 +39,11 @@ case ${1-} in
 	exec $BECOME "$0" as_owner "$LIMIT" "$LENGTH"
 	;;
 as_owner)
-	is_count "${2-}" || refuse "no time limit"
+	is_count "${2-}" || refuse "the request has no timeout"
 	exec timeout -k 2 "$2" "$0" run "${3-}"
 	;;
 run) ;;
-*) refuse "not a request of the daemon" ;;
+*) refuse "not a failoverd request" ;;
 esac
 
 LINE_BREAK='
@@ -54,7 +54,7 @@ read_value() {
 	VALUE=
 	case $1 in
 	\'*) rest=${1#\'} ;;
-	'' | *[!A-Za-z0-9@%+=:,./_-]*) refuse "a value that is not quoted" ;;
+	'' | *[!A-Za-z0-9@%+=:,./_-]*) refuse "a value is not quoted" ;;
 	*)
 		VALUE=$1
 		return 0
@@ -71,12 +71,12 @@ read_value() {
 				VALUE="$VALUE'"
 				rest=${rest#\"\'\"\'}
 				;;
-			*) refuse "something behind a value" ;;
+			*) refuse "unexpected text after a value" ;;
 			esac
 			;;
 		*)
 			VALUE=$VALUE$rest$LINE_BREAK
-			IFS= read -r rest || refuse "a value without an end"
+			IFS= read -r rest || refuse "a value has no closing quote"
 			;;
 		esac
 	done
@@ -86,16 +86,16 @@ read_arguments() {
 	WHOLE='' newer=
 	while IFS= read -r line; do
 		case $line in
-		"FD_program=''") # arguments that an earlier release may not know
+		"FD_program=''") # the arguments after this line may be unknown to this release
 			newer=yes
 			continue
 			;;
-		'#!/bin/sh' | FD_program=*) # the program: its own, not this one
+		'#!/bin/sh' | FD_program=*) # the program that was sent starts here, and is ignored
 			WHOLE=yes
 			return 0
 			;;
 		FD_*=*) ;;
-		*) refuse "a line that is no argument" ;;
+		*) refuse "a line is not an argument" ;;
 		esac
 		name=${line%%=*}
 		name=${name#FD_}
@@ -103,7 +103,7 @@ read_arguments() {
 		case " $NAMES " in
 		*" $name "*) ;;
 		*)
-			[ "$newer" = yes ] || refuse "an argument that is not known"
+			[ "$newer" = yes ] || refuse "unknown argument"
 			continue
 			;;
 		esac
@@ -114,7 +114,7 @@ read_arguments() {
 case ${2-} in
 '') text=$(cat) ;;
 *)
-	is_count "$2" || refuse "not a request of the daemon"
+	is_count "$2" || refuse "not a failoverd request"
 	exec 3<&0
 	text=$(head -c "$2")
 	;;
@@ -122,9 +122,9 @@ esac
 read_arguments <<END
 $text
 END
-[ "$WHOLE" = yes ] || refuse "half a request"
+[ "$WHOLE" = yes ] || refuse "incomplete request"
 text=
-case " $VERBS " in *" ${FD_verb-} "*) ;; *) refuse "a verb that this host does not do" ;; esac
+case " $VERBS " in *" ${FD_verb-} "*) ;; *) refuse "this verb is not allowed on this host" ;; esac
 
 # Replace the pinned arguments with their installed values, and refuse a request that differs. The
 # port is exempt for `reach`, which probes another node, and for `virtual_ip`, which involves no
@@ -135,20 +135,20 @@ for name in $PINNED; do
 	# shellcheck disable=SC2154 # assigned by eval
 	# The daemon detects these two again each time, so ignore its values instead of refusing.
 	case $name in debian_cluster | service) told= ;; esac
-	[ "$told" = "$pinned" ] || [ -z "$told" ] || refuse "$name is another than this host was told"
+	[ "$told" = "$pinned" ] || [ -z "$told" ] || refuse "$name differs from the value installed on this host"
 	eval "FD_$name=\$pinned"
 done
 for name in address interface; do
-	[ "$FD_verb" = virtual_ip ] || break # `readiness` only looks whose its address is
+	[ "$FD_verb" = virtual_ip ] || break # `readiness` only inspects the address
 	eval "told=\${FD_$name-} among=\$AMONG_$name"
 	# shellcheck disable=SC2154
-	case " $among " in *" $told "*) ;; *) [ -z "$told" ] || refuse "$name is another than this host was told" ;; esac
+	case " $among " in *" $told "*) ;; *) [ -z "$told" ] || refuse "$name differs from the value installed on this host" ;; esac
 done
 # These lines are written to postgresql.auto.conf, so allow only the two expected settings.
 while IFS= read -r line; do
 	case $line in
 	'' | "primary_conninfo = '"*"'" | "primary_slot_name = '"*"'") ;;
-	*) refuse "a setting that is not for the daemon" ;;
+	*) refuse "only primary_conninfo and primary_slot_name may be set" ;;
 	esac
 done <<END
 ${FD_secret_settings-}

@@ -23,7 +23,7 @@ keep_service_down() {
 	elif [ -n "$UNIT" ]; then
 		keep_unit_down
 	else
-		LACK="it has neither a unit nor a start.conf here: the guard alone keeps it read-only"
+		LACK="the server has no systemd service or writable start.conf: it can still be started, but only as a standby"
 	fi
 }
 
@@ -73,7 +73,7 @@ release_service() {
 		START_CONF=/etc/postgresql/$FD_debian_cluster/start.conf
 		! grep -q '^disabled' "$START_CONF" 2>/dev/null ||
 			{ printf '%s\n' "$word" >"$START_CONF"; } 2>/dev/null || {
-			SAID="$START_CONF says disabled, and cannot be written"
+			SAID="$START_CONF is set to disabled and cannot be written"
 			return 1
 		}
 		;;
@@ -92,14 +92,14 @@ verb_keep_down() {
 	scan
 	read_guard
 	[ "$GUARD" = ours ] ||
-		finish "$EXIT_FOREIGN_GUARD" foreign_guard "somebody has started it properly since"
+		finish "$EXIT_FOREIGN_GUARD" foreign_guard "the server is no longer fenced by failoverd"
 	# Wait, because the server may be starting and not yet show that it is in recovery.
-	[ -z "$PROCESSES" ] || wait_for 300 0.2 is_guarded_standby || finish "$EXIT_ALIVE" alive "a server runs there that is no standby"
+	[ -z "$PROCESSES" ] || wait_for 300 0.2 is_guarded_standby || finish "$EXIT_ALIVE" alive "the server is running and is not confirmed to be a standby"
 	keep_service_down
 	scan
 	[ -z "$PROCESSES" ] || stop_fast || stop_immediately || :
 	facts
-	[ -z "$PROCESSES" ] || not_done not_stopped "some of its processes are left"
+	[ -z "$PROCESSES" ] || not_done not_stopped "some server processes are still running"
 	say kept_down "$BY"
 	finish 0 stopped "$LACK"
 }

@@ -10,9 +10,9 @@ check_identity() {
 check_expiry() {
 	read_boot
 	read_now
-	[ "$FD_boot_id" = "$BOOT_ID" ] || finish "$EXIT_EXPIRED" expired "its host was rebooted a moment ago"
+	[ "$FD_boot_id" = "$BOOT_ID" ] || finish "$EXIT_EXPIRED" expired "the host has rebooted since it was last probed"
 	is_number "$FD_expires" || finish "$EXIT_EXPIRED" expired "no expiry was given"
-	[ "$NOW" -le "$FD_expires" ] || finish "$EXIT_EXPIRED" expired "the order came too late, and was not carried out"
+	[ "$NOW" -le "$FD_expires" ] || finish "$EXIT_EXPIRED" expired "the request arrived too late and was not executed"
 }
 
 # Allow one action at a time per data directory. An action whose reply was lost may still be
@@ -21,7 +21,7 @@ take_lock() {
 	need flock
 	[ -r "$DATA" ] || cannot "$DATA is not readable as $(id -un)"
 	exec 9<"$DATA"
-	flock -w 2 9 || not_done busy "another act on $DATA is under way"
+	flock -w 2 9 || not_done busy "another action on $DATA is in progress"
 }
 
 # Set TERM_OF to an owner's leadership term. An owner is either a single daemon, written GROUP (term
@@ -72,7 +72,7 @@ read_epoch_in() {
 	else
 		return 0
 	fi
-	is_number "$epoch" || cannot "$1 is not readable, or holds no number"
+	is_number "$epoch" || cannot "$1 is not readable or does not contain a number"
 	[ "$epoch" -ge "$SEEN_EPOCH" ] || return 0
 	if [ "$epoch" -gt "$SEEN_EPOCH" ] || ! outranks "$SEEN_OWNER" "$owner"; then
 		SEEN_EPOCH=$epoch SEEN_OWNER=$owner
@@ -85,10 +85,10 @@ take_epoch() {
 	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "no epoch was given"
 	read_epoch
 	[ "$FD_epoch" -ge "$SEEN_EPOCH" ] ||
-		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has acted there since (incident $SEEN_EPOCH, this is $FD_epoch)"
+		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has since acted on this host (incident $SEEN_EPOCH; this is incident $FD_epoch)"
 	if [ "$FD_epoch" -eq "$SEEN_EPOCH" ] && ! outranks "$FD_owner" "$SEEN_OWNER"; then
 		[ -z "$SEEN_OWNER" ] || [ "$SEEN_OWNER" = "$FD_owner" ] ||
-			finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has acted there in incident $FD_epoch"
+			finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has already acted on this host in incident $FD_epoch"
 		"$@"
 		return 0
 	fi

@@ -5,9 +5,9 @@
 find_data_dir() {
 	DATA=
 	! cd -P "${FD_data_dir:-/nowhere}" 2>/dev/null || DATA=$PWD
-	cd / || cannot "there is no root directory"
+	cd / || cannot "cannot change to the root directory"
 	{ [ -n "$DATA" ] && [ -f "$DATA/PG_VERSION" ]; } ||
-		finish "$EXIT_NO_DATA_DIR" no_data_dir "${FD_data_dir:+no data directory at }${FD_data_dir:-where its data lies is not known}"
+		finish "$EXIT_NO_DATA_DIR" no_data_dir "${FD_data_dir:+no data directory at }${FD_data_dir:-the location of the data directory is unknown}"
 	identity=$(stat -c '%u %g %d:%i %U' "$DATA") || cannot "cannot stat $DATA"
 	OWNER=${identity%% *}
 	identity=${identity#* }
@@ -23,7 +23,7 @@ read_control() {
 	for _ in 1 2 3; do
 		said=$(timeout -k 1 5 "$FD_bin_dir/pg_controldata" -D "$DATA" 2>&1) ||
 			cannot "pg_controldata: $(first_line "$said")"
-		case $said in *WARNING* | *' warning: '*) continue ;; esac # the latter since PostgreSQL 17
+		case $said in *WARNING* | *' warning: '*) continue ;; esac # lower case since PostgreSQL 17
 		parse_control
 		return 0
 	done
@@ -47,7 +47,7 @@ parse_control() {
 		esac
 	done
 	unset IFS
-	{ [ -n "$SYSTEM_IDENTIFIER" ] && [ -n "$CONTROL_STATE" ]; } || cannot "pg_controldata was not understood"
+	{ [ -n "$SYSTEM_IDENTIFIER" ] && [ -n "$CONTROL_STATE" ]; } || cannot "cannot parse the output of pg_controldata"
 }
 
 # Set STATE and PARENT from /proc/PID/stat. Fail if the process has exited or is a zombie.
@@ -79,7 +79,7 @@ scan() {
 	seen=$(grep -h -s -o -E "^($$ \\([^)]*|[0-9]+ \\(($WATCHED_NAMES))\\) . [0-9]+" /proc/[0-9]*/stat "/proc/$$/stat")
 	set -f
 	# This shell must appear twice, in the glob and as the last file. Otherwise grep stopped early.
-	case $LINE_END$seen in *"$LINE_END$$ ("*"$LINE_END$$ ("*) ;; *) cannot "/proc does not tell which processes run" ;; esac
+	case $LINE_END$seen in *"$LINE_END$$ ("*"$LINE_END$$ ("*) ;; *) cannot "cannot list the processes in /proc" ;; esac
 	IFS=$LINE_END
 	for stat in $seen; do
 		unset IFS
@@ -116,7 +116,7 @@ add_process() { PROCESSES=$PROCESSES${PROCESSES:+$LINE_END}${1#/proc/}:$STATE:$P
 scan_by_name() {
 	# shellcheck disable=SC2012,SC2086 # ls prints the link targets; one file per word
 	links=$(ls -n $elsewhere /proc/self/cwd 2>/dev/null)
-	case $links in *' /proc/self/cwd -> '*) ;; *) cannot "/proc does not tell where processes run" ;; esac
+	case $links in *' /proc/self/cwd -> '*) ;; *) cannot "cannot read the working directories of processes from /proc" ;; esac
 	IFS=$LINE_END
 	for link in $links; do
 		unset IFS
@@ -182,7 +182,7 @@ works_here() {
 		! is_gone_or_foreign "$1" || return 1
 		sleep 0.02
 	done
-	cannot "the PostgreSQL process ${1#/proc/} cannot be looked into as $(id -un)"
+	cannot "the PostgreSQL process ${1#/proc/} cannot be inspected as $(id -un)"
 }
 
 is_gone_or_foreign() {
@@ -264,7 +264,7 @@ is_child() {
 		[ ! -d "/proc/$1" ]
 		return
 	}
-	case $title in 'postgres: ' | '') ;; *) return 1 ;; esac # it has none while it exits
+	case $title in 'postgres: ' | '') ;; *) return 1 ;; esac # empty while it exits
 }
 
 # Set RECOVERING to the WAL file named in the startup process's title, if any. Source:

@@ -51,12 +51,12 @@ def source_for(verb: str) -> str:
     A function counts as reachable if its name occurs as a word in reachable code. That includes
     messages and trailing comments, but not comments on lines of their own.
     """
-    pieces, named = _pieces()
+    pieces, words_in = _pieces()
     needed: set[str] = {""}
-    found = {f"verb_{verb}", "made_of", *named[""]} & named.keys()
-    while found - needed:
-        needed |= found
-        found = {word for name in found for word in named[name]} & named.keys()
+    reachable = {f"verb_{verb}", "made_of", *words_in[""]} & words_in.keys()
+    while reachable - needed:
+        needed |= reachable
+        reachable = {word for name in reachable for word in words_in[name]} & words_in.keys()
     return "".join(text for name, text in pieces if name in needed)
 
 
@@ -69,13 +69,13 @@ def _pieces() -> tuple[Sequence[tuple[str, str]], Mapping[str, frozenset[str]]]:
     """
     text, end = _COMMENT.sub("", source()), 0
     pieces: list[tuple[str, str]] = []
-    for found in _FUNCTION.finditer(text):
-        pieces += [("", text[end : found.start()]), (found[1], found[0])]
-        end = found.end()
+    for function in _FUNCTION.finditer(text):
+        pieces += [("", text[end : function.start()]), (function[1], function[0])]
+        end = function.end()
     pieces.append(("", text[end:]))
-    words = {name: frozenset(_WORD.findall(each)) for name, each in pieces if name}
-    at_once = _FUNCTION.sub("", _COMMENT.sub("", _texts()[0]))
-    return pieces, {**words, "": frozenset(_WORD.findall(at_once))}
+    words = {name: frozenset(_WORD.findall(body)) for name, body in pieces if name}
+    top_level = _FUNCTION.sub("", _COMMENT.sub("", _texts()[0]))
+    return pieces, {**words, "": frozenset(_WORD.findall(top_level))}
 
 
 @functools.cache
@@ -105,7 +105,7 @@ def program(arguments: Mapping[str, str]) -> bytes:
         ordered |= {"program": "", **newer}
     for name, value in ordered.items():
         if not _NAME.fullmatch(name) or "\0" in value:
-            raise ValueError(f"not an argument of the host program: {name!r}")
+            raise ValueError(f"invalid argument for the host program: {name!r}")
         lines.append(f"FD_{name}={shlex.quote(value)}\n")
     verb = arguments.get("verb", "")
     if verb in LEAVING_A_PROCESS:
@@ -138,10 +138,10 @@ def verbs() -> frozenset[str]:
 
 def names() -> frozenset[str]:
     """Return the names of the arguments that an installed program accepts."""
-    found = {name for name in re.findall(r"FD_([a-z][a-z0-9_]*)", source()) if name[-1] != "_"}
+    arguments = {name for name in re.findall(r"FD_([a-z][a-z0-9_]*)", source()) if name[-1] != "_"}
     for setting in re.findall(r"\b(restore_\w+)_b64\b", source()):
-        found |= {f"{setting}_b64", f"{setting}_unset"}
-    return frozenset(found) - {"program", "file", "lines", "name"}
+        arguments |= {f"{setting}_b64", f"{setting}_unset"}
+    return frozenset(arguments) - {"program", "file", "lines", "name"}
 
 
 def installed(
@@ -157,7 +157,7 @@ def installed(
     allowed = verbs() - NOT_OF_DATABASES - frozenset(LEAVING_A_PROCESS.values())
     if addresses:
         allowed |= {"virtual_ip"}
-    told = {
+    constants = {
         "BECOME": " ".join(become),
         "VERBS": " ".join(sorted(allowed)),
         "NAMES": " ".join(sorted(names())),
@@ -167,5 +167,5 @@ def installed(
         "AMONG_interface": " ".join(interfaces),
     }
     gate = (Path(__file__).parent / "installed.sh").read_text()
-    lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in told.items())
+    lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in constants.items())
     return _HEAD + lines + gate + source()

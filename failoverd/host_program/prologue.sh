@@ -67,22 +67,22 @@ is_number() {
 	case $1 in '' | *[!0-9]*) return 1 ;; esac
 }
 
-say begin "$FD_nonce" # what a login shell has said before is not ours
-cd / || cannot "there is no root directory"
+say begin "$FD_nonce" # the daemon ignores any login shell output before this line
+cd / || cannot "cannot change to the root directory"
 [ "$FD_verb" = installation ] || is_number "$FD_port" || cannot "no port was given"
 is_number "$FD_fast_seconds" || cannot "fast_seconds is not a number"
 need timeout readlink stat sed id grep head tr sleep
 
 # Set ME to our user ID. Read it from /proc, because starting `id` would slow down a failover.
 while read -r key value _; do
-	case $key in Uid:) ME=$value && break ;; esac # each byte that is read costs a system call
+	case $key in Uid:) ME=$value && break ;; esac # stop early: each byte costs a system call
 done </proc/self/status
-is_number "${ME=}" || cannot "/proc does not tell who we are"
+is_number "${ME=}" || cannot "cannot read the user ID from /proc"
 
 # Set BOOT_ID, and set UPTIME to the seconds since boot in the format of /proc/uptime.
 read_boot() {
 	{ read -r BOOT_ID </proc/sys/kernel/random/boot_id && read -r UPTIME _ </proc/uptime; } 2>/dev/null ||
-		cannot "/proc tells neither the boot id nor the uptime"
+		cannot "cannot read the boot ID or the uptime from /proc"
 }
 
 # read_keys KEY:NAME...: read KEY=VALUE lines from standard input, and store the value of each KEY

@@ -5,7 +5,7 @@ READINESS_TOOLS='pg_ctl pg_controldata pg_isready psql pg_waldump pg_rewind pg_b
 say_free() {
 	names='data_free wal_free'
 	timeout -k 1 2 df -Pk "$FD_data_dir" "$FD_data_dir/pg_wal" 2>/dev/null | while read -r _ _ _ free _; do
-		is_number "$free" || continue # the head
+		is_number "$free" || continue # skip the header line
 		say "${names%% *}" "$((free * 1024))"
 		names=${names#* }
 	done

@@ -99,12 +99,12 @@ verb_rejoin_start() {
 	make_work || cannot "the folder $WORK cannot be made as $(id -un)"
 	scan
 	[ -z "$OTHER_MANAGER" ] ||
-		finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages it, and the two would undo each other's acts"
+		finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server and would conflict with failoverd"
 	if [ -n "$PROCESSES" ] && [ "$(echo 'select pg_is_in_recovery()' | sql)" = f ]; then
 		finish "$EXIT_ALIVE" alive "it takes writes, and must be stopped first (failoverd fence)"
 	fi
 	METHOD='' REJOIN_SOURCE=$FD_source REJOIN_REASON='' REJOIN_TOTAL=''
-	enter begun || cannot "cannot write in $WORK"
+	enter begun || cannot "cannot write to $WORK"
 	exec 9<&-
 	start_rejoining
 	read_rejoin

@@ -7,7 +7,7 @@ verb_retire() {
 	need ls
 	may_act
 	scan
-	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages it"
+	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
 	read_guard
 	[ "$GUARD" != none ] || guard_or_finish
 	sync "$DATA/standby.signal" "$DATA" || not_done not_guarded "its standby.signal could not be written"
@@ -15,8 +15,8 @@ verb_retire() {
 	[ -z "$PROCESSES" ] || kill_all
 	read_guard
 	facts
-	[ -z "$PROCESSES" ] || not_done not_stopped "some of its processes are left, or were started again"
-	! listens || not_done not_stopped "something still listens on port $FD_port"
+	[ -z "$PROCESSES" ] || not_done not_stopped "some server processes are still running or were restarted"
+	! listens || not_done not_stopped "a process is still listening on port $FD_port"
 	[ "$GUARD" != none ] || not_done not_guarded "it was promoted meanwhile"
 	# A WAL directory without a segment is not the one that the server wrote in.
 	names=$(ls "$DATA/pg_wal" 2>/dev/null)

@@ -23,7 +23,7 @@ verb_rejoin_run() {
 	keep_guard
 	stop_what_runs
 	exec 9<&-
-	keep_passfile || rejoin_failed "cannot write in $WORK"
+	keep_passfile || rejoin_failed "cannot write to $WORK"
 	find_configuration
 	# It was ended before a rewind began.
 	[ -e "$WORK/spoiled" ] || [ -e "$WORK/rewound" ] || put_back "$DATA"
@@ -56,7 +56,7 @@ rejoin_failed() {
 with_right() {
 	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || rejoin_failed "$DATA belongs to another cluster ($SYSTEM_IDENTIFIER)"
 	exec 9<"$DATA"
-	flock -w 30 9 || rejoin_failed "another act on $DATA is under way"
+	flock -w 30 9 || rejoin_failed "another action on $DATA is in progress"
 	read_epoch
 	# Before the first incident nobody has written an owner.
 	{ [ "$SEEN_EPOCH" = "$FD_epoch" ] && { [ -z "$SEEN_OWNER" ] || [ "$SEEN_OWNER" = "$FD_owner" ]; }; } ||
@@ -262,13 +262,13 @@ rewind() {
 	with_right
 	enter rewinding
 	{ : >"$WORK/spoiled" && sync "$WORK/spoiled" "$WORK" && chmod o+x "$DATA" && sync "$DATA"; } ||
-		rejoin_failed "cannot write in $WORK"
+		rejoin_failed "cannot write to $WORK"
 	exec 9<&-
 	run_rewind --progress || rejoin_failed "pg_rewind failed half way: $(complaint_of_log)"
 	{ : >"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
 		rejoin_failed "standby.signal could not be written in $DATA"
 	each_own_file "$DATA" rm -rf # the other's
-	{ : >"$WORK/rewound" && sync "$WORK/rewound" && rm -f "$WORK/spoiled" && sync "$WORK"; } || rejoin_failed "cannot write in $WORK"
+	{ : >"$WORK/rewound" && sync "$WORK/rewound" && rm -f "$WORK/spoiled" && sync "$WORK"; } || rejoin_failed "cannot write to $WORK"
 }
 
 complaint_of_log() {
@@ -291,7 +291,7 @@ copy() {
 	with_right
 	enter copying
 	exec 9<&-
-	{ mkdir -m 701 "$WORK/new" && chmod 701 "$WORK/new" && owned "$WORK/new"; } || rejoin_failed "cannot write in $WORK"
+	{ mkdir -m 701 "$WORK/new" && chmod 701 "$WORK/new" && owned "$WORK/new"; } || rejoin_failed "cannot write to $WORK"
 	: >"$WORK/log"
 	owned "$WORK/log"
 	as_owner "$FD_bin_dir/pg_basebackup" -D "$WORK/new" -X stream -c fast --no-password -d \

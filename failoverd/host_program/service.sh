@@ -35,7 +35,7 @@ unit() {
 # run_command SECONDS LINES [setsid]: run a command that is given as one word per line. Its output
 # goes to a file, so that a server that it starts does not hold our pipe open. It does not inherit
 # the lock either.
-of_ones_own() {
+run_command() {
 	said_file=$HOST_STATE/said
 	seconds=$1 away=${3-}
 	IFS=$LINE_END
@@ -46,7 +46,7 @@ of_ones_own() {
 	# shellcheck disable=SC2086 # may be empty
 	timeout -k 1 "$seconds" $away "$@" >"$said_file" 2>&1 </dev/null 9<&-
 	ended=$?
-	[ "$ended" = 0 ] || SAID="$1 ended with $ended: $(tail -n 1 "$said_file" 2>/dev/null)"
+	[ "$ended" = 0 ] || SAID="$1 exited with status $ended: $(tail -n 1 "$said_file" 2>/dev/null)"
 	return "$ended"
 }
 
@@ -56,7 +56,7 @@ of_ones_own() {
 service_stops() {
 	find_unit
 	if [ -n "$FD_stop_command" ]; then
-		of_ones_own "$FD_command_seconds" "$FD_stop_command"
+		run_command "$FD_command_seconds" "$FD_stop_command"
 	elif [ -n "$UNIT" ]; then
 		SAID=$(unit stop "$FD_fast_seconds")
 	else
@@ -70,7 +70,7 @@ start_service() {
 	find_unit
 	release_service || return 1
 	if [ -n "$FD_start_command" ]; then
-		of_ones_own "$FD_command_seconds" "$FD_start_command" setsid
+		run_command "$FD_command_seconds" "$FD_start_command" setsid
 	elif [ -n "$UNIT" ] && SAID=$(unit start "$FD_start_seconds"); then
 		return 0
 	elif [ -n "$FD_service" ] && [ -n "$UNIT" ]; then
@@ -79,7 +79,7 @@ start_service() {
 	elif [ -n "$FD_debian_cluster" ]; then
 		# Debian keeps the configuration in /etc/postgresql, where pg_ctl would not find it.
 		words="pg_ctlcluster --skip-systemctl-redirect ${FD_debian_cluster%%/*} ${FD_debian_cluster#*/} start"
-		of_ones_own "$FD_start_seconds" "$(printf '%s' "$words" | tr ' ' '\n')" setsid
+		run_command "$FD_start_seconds" "$(printf '%s' "$words" | tr ' ' '\n')" setsid
 	else
 		start_by_itself
 	fi

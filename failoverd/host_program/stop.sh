@@ -54,19 +54,19 @@ stopped_under_guard() {
 }
 
 verb_stop() {
-	case $FD_mode in fast | immediate | dead_only) ;; *) cannot "no such mode of stop: $FD_mode" ;; esac
+	case $FD_mode in fast | immediate | dead_only) ;; *) cannot "unknown stop mode: $FD_mode" ;; esac
 	is_number "$FD_immediate_seconds" || cannot "immediate_seconds is not a number"
 	may_act scan
 	[ -z "$OTHER_MANAGER" ] ||
-		finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages it, and the two would undo each other's acts"
+		finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server and would conflict with failoverd"
 	under_guard=no
 	if runs_under_guard; then
 		under_guard=yes
 	elif [ "$FD_mode" = dead_only ] && postmaster_lives; then
 		facts
-		finish "$EXIT_ALIVE" alive "PostgreSQL runs there again"
+		finish "$EXIT_ALIVE" alive "PostgreSQL is running again"
 	fi
-	guard_or_finish scan # again: what started before the guard was there may write
+	guard_or_finish scan # scan again: a server started before the guard existed can write
 	[ "$under_guard" = no ] || stopped_under_guard
 	if [ -n "$PROCESSES" ] && [ "$FD_mode" = fast ] && ! some_are_stopped; then stop_fast; fi
 	[ -z "$PROCESSES" ] || [ "$FD_mode" = dead_only ] || stop_immediately
@@ -75,17 +75,17 @@ verb_stop() {
 	[ -z "$PROCESSES" ] || ! runs_under_guard || stopped_under_guard
 	if [ -n "$PROCESSES" ]; then
 		facts
-		not_done not_stopped "some of its processes do not end even by SIGKILL"
+		not_done not_stopped "some server processes are still running after SIGKILL"
 	fi
-	say_wal_beside | say_stopped # both at once
+	say_wal_beside | say_stopped # run both concurrently
 	exit
 }
 
 # Finish the reply after all processes have exited. Copy the WAL report from standard input.
 say_stopped() {
 	facts
-	[ "$listener" = no ] || not_done not_stopped "something still listens on port $FD_port"
-	[ "$GUARD" = ours ] || not_done not_stopped "somebody removed its standby.signal meanwhile"
+	[ "$listener" = no ] || not_done not_stopped "a process is still listening on port $FD_port"
+	[ "$GUARD" = ours ] || not_done not_stopped "standby.signal or failoverd's marker was removed while the server was stopping"
 	cat
 	finish 0 stopped ""
 }
