@@ -20,6 +20,7 @@ from failoverd import __version__
 from failoverd.observability.headline import (
     HISTORY,
     NODES,
+    RUNNING,
     history_row,
     is_in_trouble,
     is_well,
@@ -77,7 +78,7 @@ def _note(node: Document, diagnosis: str | None) -> str:
     if node["expected_primary"] and not node["up"]:
         return what_happened_to("", diagnosis or "").strip()
     state = node_state(node)
-    return "" if state in ("running", "streaming") else state
+    return "" if state in (RUNNING, "streaming") else state
 
 
 def _svg(said: str, height: int, parts: Sequence[str]) -> str:

@@ -503,14 +503,26 @@ def _tell_pause(status: dict[str, Any]) -> None:
 
 def _wait_until_it_may_stop(obj: Context, node: str) -> None:
     """Ends with 1 where it would hurt, and only a person can change that."""
-    managed = _waits(obj.status(), node)
-    if "would hang" in managed:
-        fail(f"{node} is in maintenance, but don't stop it yet: {managed}")
-    after = obj.follow(lambda now: not _waits(now, node), READY_S)
+
+    def is_decided(status: Status) -> bool:
+        return not _waits(status, node) or _commits_would_hang(status, node)
+
+    before = obj.status()
+    if not is_decided(before):
+        click.echo(f"Do not stop {node} yet: {_waits(before, node)}. Waiting.")
+    after = before if is_decided(before) else obj.follow(is_decided, READY_S)
+    if _commits_would_hang(after, node):
+        fail(f"{node} is in maintenance, but don't stop it yet: {_waits(after, node)}")
     until = clock_time(after["nodes"][node]["maintenance"]["until"])
     click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
     click.echo(after["headline"][1])
     click.echo(f"To end it before: failoverd maintenance off {node}")
+
+
+def _commits_would_hang(status: Status, node: str) -> bool:
+    """Return whether stopping the node would block commits. An older daemon does not report it."""
+    window = status["nodes"][node]["maintenance"]
+    return window is not None and window.get("commits_would_hang", False)
 
 
 def _waits(status: dict[str, Any], node: str) -> str:

@@ -45,21 +45,9 @@ def _to_do(blocked: dict[str, Any] | None) -> str:
     """With what the command does, as a comment of the shell, so that the line can be pasted."""
     if blocked is None or not blocked["advice"]:
         return ""
-    advice = str(blocked["advice"])
-    does = next((does for name, does in _DOES.items() if f"failoverd {name}" in advice), "")
-    ends = advice.endswith(blocked.get("command") or "\n")
-    return f"To do: {advice}{f'   # {does}' if does and ends else ''}"
-
-
-_DOES = {
-    "ack": "lets a standby take over",
-    "confirm-fenced": "lets failoverd go on without it",
-    "failover": "lets a standby take over",
-    "maintenance off": "lets it take over",
-    "unfence": "starts it again as the primary",
-    "fence": "stops it, and keeps it out",
-    "adopt": "takes it for the primary",
-}
+    advice, effect = blocked["advice"], blocked.get("command_effect")
+    ends_with_command = advice.endswith(blocked.get("command") or "\n")
+    return f"To do: {advice}{f'   # {effect}' if effect and ends_with_command else ''}"
 
 
 def _trouble(status: dict[str, Any]) -> list[str]:

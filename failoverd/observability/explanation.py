@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Any
 
 from failoverd.clock import iso_time
+from failoverd.core.facts.cluster import Instant
+from failoverd.core.reporting.sentences import observation_lines
 from failoverd.core.state.events import Observed
 from failoverd.journal.codec import encode
 from failoverd.journal.records import Replayed
@@ -46,7 +49,7 @@ def _decision(one: Replayed) -> dict[str, Any]:
 def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
     """For people. What was seen is told where it differs from the step before."""
     lines = [f"Why failoverd did what it did in {cluster}, incident {number}. {_verdict(replayed)}"]
-    diagnosis, seen = "", list[str]()
+    diagnosis, seen = "", tuple[str, ...]()
     for one in replayed:
         entry, why = one.record.entry, one.explanation
         state = f"{entry.from_state} -> {entry.to_state}"
@@ -59,8 +62,8 @@ def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
         if looked and why.diagnosis not in (None, diagnosis):
             diagnosis = str(why.diagnosis)
             lines.append(f"  primary:  {why.row} ({diagnosis})")
-        if entry.observations and seen != [_without_age(one) for one in entry.observations]:
-            seen = [_without_age(one) for one in entry.observations]
+        if entry.observations and seen != _observations_without_age(one):
+            seen = _observations_without_age(one)
             lines += [f"  seen:     {one}" for one in entry.observations]
         if one.differs:
             differs = ", ".join(one.differs)
@@ -68,8 +71,13 @@ def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
     return "\n".join(lines)
 
 
-def _without_age(observation: str) -> str:
-    return observation.rpartition(", ")[0]
+def _observations_without_age(step: Replayed) -> tuple[str, ...]:
+    """Return the probe results of a step with every age zero, so that steps can be compared."""
+    basis = step.record.basis
+    if basis is None:
+        return step.record.entry.observations
+    view = basis.before.with_view(basis.event, basis.policy).view
+    return observation_lines(view, Instant(-math.inf))
 
 
 def _verdict(replayed: Sequence[Replayed]) -> str:

@@ -79,13 +79,8 @@ def what_happened(incident: Document) -> str:
     """In a sentence or two."""
     if incident["new_primary"]:
         return account(incident)
-    said = str(incident["sentence"])
-    return said if incident["outcome"] == "under_way" else without_advice(said)
-
-
-def without_advice(sentence: str) -> str:
-    """What was to be done then may be wrong by now."""
-    return sentence.partition(" To do: ")[0]
+    under_way = incident["outcome"] == "under_way"
+    return incident["sentence"] if under_way else incident["statement"]
 
 
 def cause(incident: Document) -> str:
@@ -134,6 +129,7 @@ def is_in_trouble(status: Document) -> bool:
     return bool(status["blocked"] or status["split_brain"])
 
 
+RUNNING = "running"
 NODES = ("NODE", "HOST", "ROLE", "STATE", "LAG", "SYNC")
 
 
@@ -169,7 +165,7 @@ def node_state(node: Document) -> str:
         return f"no answer ({_words(node['fresh'])})"
     if node["host"] not in ("ok", "not_tried"):
         return f"no SSH ({_words(node['host'])})"
-    return "running" if node["role"] == "primary" else node["receiver"] or "not streaming"
+    return RUNNING if node["role"] == "primary" else node["receiver"] or "not streaming"
 
 
 def _words(outcome: str) -> str:
@@ -217,7 +213,8 @@ _ENDED = {
 
 def history_row(incident: Document) -> tuple[str, ...]:
     """One incident in the columns of `HISTORY`."""
-    old, new = incident["old_primary"] or "the old primary", incident["new_primary"]
+    new = incident["new_primary"]
+    old = incident["old_primary"] or ("the old primary" if new else "the primary")
     ended = _ENDED.get(str(incident["outcome"]), str(incident["outcome"]))
     happened = ended.format(old=old, cause=cause(incident))
     if incident["trigger"] == "switchover":

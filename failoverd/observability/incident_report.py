@@ -28,7 +28,6 @@ from failoverd.observability.headline import (
     lost_text,
     what_happened,
     what_happened_to,
-    without_advice,
 )
 from failoverd.observability.timeline_picture import timeline_svg
 from failoverd.text import listed, on_one_line, shell_word, size, visible
@@ -159,13 +158,17 @@ def _salvaged(told: Told) -> StepDone:
 
 def _not_configured(told: Told, state: StateName, section: str, otherwise: StepDone) -> StepDone:
     """Where nothing was asked for, the report names the section of the configuration."""
-    lacking = any(entry.from_state is state for entry in _answers(told, results.NotConfigured))
-    if not lacking:
+    if not _is_unconfigured(told, state):
         return otherwise
     return otherwise._replace(evidence=NOT_CONFIGURED.format(section))
 
 
 NOT_CONFIGURED = "{}: not configured"
+
+
+def _is_unconfigured(told: Told, state: StateName) -> bool:
+    """Return whether the effect of that state was skipped because it is not configured."""
+    return any(entry.from_state is state for entry in _answers(told, results.NotConfigured))
 
 
 def _redirected(told: Told) -> StepDone:
@@ -249,7 +252,7 @@ def _left(one: StepDone, old: str, new: str, told: Told) -> str:
     """What a person does for a step that wasn't done; empty: nothing."""
     match one.step:
         case ProcedureStep.REDIRECT:
-            if one.evidence == NOT_CONFIGURED.format("redirect"):
+            if _is_unconfigured(told, StateName.SETTLING):
                 return (
                     f"See that applications find {new}, where no `redirect` leads them: libpq does"
                     " with `target_session_attrs=read-write`."
@@ -324,7 +327,7 @@ def _words(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iterator[
     if first and entry.to_state is StateName.SUSPECT:
         yield f"{old} doesn't answer as it should"
     elif first or (moved and entry.to_state in _NEEDS_WORDS):
-        yield without_advice(on_one_line(entry.sentence))
+        yield on_one_line(entry.statement)
     elif moved and entry.from_state is StateName.SUSPECT and entry.to_state is StateName.FENCING:
         yield f"The failover begins: {what_happened_to(old, entry.diagnosis)}"
     elif entry.answer == ANSWERS[results.Fenced]:
@@ -387,6 +390,7 @@ def summary(cluster: str, number: Number, told: Told) -> dict[str, Any]:
         "ended": iso_time(ended_at),
         "duration_s": round(ended_at - told[0][0], 3),
         "sentence": on_one_line(ended.sentence),
+        "statement": on_one_line(ended.statement),
         **_takeover(told),
     }
 
@@ -412,11 +416,13 @@ def _takeover(told: Told) -> dict[str, Any]:
 
 
 def _old_primary(told: Told) -> str | None:
-    """Whom it is about; a mere suspicion names it in its sentence alone."""
-    known = next((entry.old_primary for _, entry in told if entry.old_primary), None)
-    first = told[0][1]
-    nodes = dict.fromkeys(line.partition(":")[0] for line in first.observations)
-    return known or next((one for one in nodes if first.sentence.startswith(f"{one} ")), None)
+    """Return the node that the incident is about, or None if an older journal does not name it.
+
+    The suspected primary comes last: in a split brain another node may be the stale one.
+    """
+    named = [entry for _, entry in told if entry.old_primary]
+    named.sort(key=lambda entry: entry.to_state is StateName.SUSPECT)
+    return named[0].old_primary if named else None
 
 
 def _decided(told: Told) -> tuple[WallTime, JournalEntry]:

@@ -19,6 +19,8 @@ from failoverd.core.reconcile.dead_man import why_not_armed
 from failoverd.core.reporting.advice import (
     advice_to_unblock,
     command_to_unblock,
+    commits_would_hang,
+    effect_of_unblocking,
     expectation,
     why_not_to_stop_yet,
 )
@@ -160,6 +162,7 @@ def _blocked(machine: Machine, now: Now, policy: Policy, *, leads: bool) -> dict
         **_named(state, "reason", "why"),
         "advice": advice_to_unblock(machine, policy) if leads else "",
         "command": command_to_unblock(machine, policy) if leads else "",
+        "command_effect": effect_of_unblocking(machine, policy) if leads else "",
         "retry_in_s": round(max(0.0, state.retry_at - now.monotonic), 1),
     }
 
@@ -249,8 +252,13 @@ def _maintenance(node: NodeName, machine: Machine, policy: Policy) -> dict[str, 
     known = machine.memory.maintenance.get(node)
     if known is None:
         return None
-    wait = why_not_to_stop_yet(machine, node, policy)
-    return {**_named(known, "by", "reason", "until"), "wait": wait}
+    return {
+        "by": known.by,
+        "reason": known.reason,
+        "until": known.until,
+        "wait": why_not_to_stop_yet(machine, node, policy),
+        "commits_would_hang": commits_would_hang(machine, node, policy),
+    }
 
 
 def _is_synchronous(name: NodeName, machine: Machine) -> bool:

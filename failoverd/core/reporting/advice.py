@@ -8,7 +8,8 @@ node is back. And before somebody stops a standby: what would go wrong.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, FailsOver
@@ -86,46 +87,95 @@ def _left_to_people(calls: FailsOver, machine: Machine, policy: Policy) -> str:
 
 
 def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str:
-    """What would go wrong if a node in maintenance went down this moment; empty: nothing."""
+    """Return why a node in maintenance must not be stopped yet, or "" if it may be.
+
+    A reason that only an operator can remove comes before those that pass by themselves.
+    """
     job, primary = machine.jobs.get(node), machine.memory.primary
-    if job is not None and job.job is Job.REJOINING:
-        return f"{node} is being brought back as a standby"
     server = machine.view.server(primary)
+    if server is not None and commits_would_hang(machine, node, policy):
+        setting = f"synchronous_standby_names = '{server.synchronous_standby_names}'"
+        return (
+            f"commits on {primary} wait for {node} ({setting}) and would hang. Change that setting"
+            " first, or set synchronous: managed"
+        )
+    if job is not None and job.job is Job.REJOINING:
+        return f"{node} is rejoining as a standby"
     if server is None:
         return ""
     dead_man = machine.dead_man
     if dead_man is not None and node in dead_man.standbys:
-        return f"the dead-man on {primary} still counts on the answers of {node}"
-    names = server.synchronous_standby_names
-    required, own_name = parse_setting(names), machine.memory.name_on_primary(node)
-    if required is None or not required.covers(own_name):
-        return ""
-    if policy.synchronous_managed:
+        return f"the dead-man switch on {primary} still depends on replies from {node}"
+    if policy.synchronous_managed and _is_synchronous_candidate(machine, node):
         return f"{node} is being taken out of synchronous_standby_names"
-    in_maintenance = {machine.memory.name_on_primary(one) for one in machine.memory.maintenance}
+    return ""
+
+
+def _is_synchronous_candidate(machine: Machine, node: NodeName) -> bool:
+    """Return whether the primary's `synchronous_standby_names` covers the node."""
+    server = machine.view.server(machine.memory.primary)
+    required = None if server is None else parse_setting(server.synchronous_standby_names)
+    return required is not None and required.covers(machine.memory.name_on_primary(node))
+
+
+def commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether stopping a node in maintenance would leave too few synchronous standbys.
+
+    With `synchronous: managed` it would not, because failoverd changes the setting itself.
+    """
+    server = machine.view.server(machine.memory.primary)
+    if server is None or policy.synchronous_managed:
+        return False
+    required = parse_setting(server.synchronous_standby_names)
+    if required is None or not _is_synchronous_candidate(machine, node):
+        return False
+    in_maintenance = {machine.memory.name_on_primary(name) for name in machine.memory.maintenance}
     staying = [
-        one
-        for one in server.senders
-        if one.streams
-        and one.sync_state in {*SYNCHRONOUS, "potential"}
-        and one.application_name not in in_maintenance
+        sender
+        for sender in server.senders
+        if sender.streams
+        and sender.sync_state in {*SYNCHRONOUS, "potential"}
+        and sender.application_name not in in_maintenance
     ]
-    if len(staying) >= required.count:
-        return ""
-    return (
-        f"commits on {primary} wait for {node} (synchronous_standby_names = '{names}') and would"
-        f" hang: change that setting first, or write synchronous: managed"
-    )
+    return len(staying) < required.count
+
+
+def _accepted_command(machine: Machine, policy: Policy) -> events.Command | None:
+    """Return the preferred command that would be accepted now and ends the blocked state."""
+    if not isinstance(machine.state, Blocked):
+        return None
+    commands = _commands(machine.state, machine, policy)
+    return next((c for c in commands if command_refusal(machine, c, policy) is None), None)
 
 
 def command_to_unblock(machine: Machine, policy: Policy) -> str:
-    """Empty: nothing is blocked, or no command helps."""
+    """Return the command line that ends the blocked state, or "" if there is none."""
     if not isinstance(machine.state, Blocked):
         return ""
-    for command in _commands(machine.state, machine, policy):
-        if command_refusal(machine, command, policy) is None:
-            return as_command(command)
-    return _on_a_server(machine, policy)
+    command = _accepted_command(machine, policy)
+    return _on_a_server(machine, policy) if command is None else as_command(command)
+
+
+_COMMAND_EFFECTS: Mapping[type, str] = {
+    events.OperatorAcknowledges: "lets a standby take over",
+    events.OperatorVouches: "lets the failover continue without that node",
+    events.OperatorFailover: "lets a standby take over",
+    events.OperatorMaintains: "lets that standby take over",
+    events.OperatorUnfences: "restarts it as the primary",
+    events.OperatorFences: "stops it and keeps it fenced",
+    events.OperatorAdopts: "accepts it as the primary",
+}
+
+
+def effect_of_unblocking(machine: Machine, policy: Policy) -> str:
+    """Describe what `command_to_unblock` does, or return "" if it is not a failoverd command."""
+    return _COMMAND_EFFECTS.get(type(_accepted_command(machine, policy)), "")
+
+
+_OPERATOR_COMMAND = re.compile(
+    r"failoverd (accept|adopt|check|fence|host-program|rejoin|reload|setup|status|unfence)\b"
+)
+"""Matches a command in a blocked state's advice, which is stored as text only."""
 
 
 def advice_to_unblock(machine: Machine, policy: Policy) -> str:
@@ -135,16 +185,20 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
         return ""
     if state.reason is BlockReason.SPLIT_BRAIN:
         return split_brain_text(machine)[1]
-    command = command_to_unblock(machine, policy)
-    if "--accept-loss" in command and state.returns_to is None and machine.memory.primary:
+    command, event = command_to_unblock(machine, policy), _accepted_command(machine, policy)
+    loses_data = (
+        isinstance(event, (events.OperatorFailover, events.OperatorVouches))
+        and event.accept_loss_bytes is not None
+    )
+    if loses_data and state.returns_to is None and machine.memory.primary:
         old = events.OperatorUnfences("", machine.memory.primary)
         if machine.primary_report.host.look.ok and command_refusal(machine, old, policy) is None:
             return f"{as_command(old)}, which loses nothing; or: {command}"
     untouched = state.returns_to is None and not machine.frozen_elsewhere
     if untouched or not command or not state.advice:
         return command or state.advice
-    confirms = " confirm-fenced " in command
-    comes_first = confirms and "failoverd " not in state.advice
+    confirms = isinstance(event, events.OperatorVouches)
+    comes_first = confirms and not _OPERATOR_COMMAND.search(state.advice)
     if machine.frozen_elsewhere or (comes_first and state.reason is BlockReason.NO_FENCE_PROOF):
         return f"{state.advice}, then: {command}"
     way = "or make sure that it is off for good, then" if confirms else "or"

@@ -29,12 +29,14 @@ from failoverd.core.reconcile.dead_man import dead_man_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.sentences import (
+    ADVICE_SEPARATOR,
     diagnosis_text,
     event_text,
     learnt_text,
     misdirected_text,
     observation_lines,
     state_change_text,
+    with_advice,
 )
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.machine import Machine
@@ -155,7 +157,15 @@ class JournalEntry:
     repeated_until: WallTime | None = None
     """And when it did last."""
     old_primary: NodeName | None = None
-    """Where this step begins a failover from it, or ends one; of two primaries, the wrong one."""
+    """The primary that this step suspects, or begins or ends a failover from.
+
+    In a split brain it is the stale primary.
+    """
+
+    @property
+    def statement(self) -> str:
+        """The sentence without its advice, which may be out of date when a report is read."""
+        return self.sentence.partition(ADVICE_SEPARATOR)[0]
 
     @property
     def is_news(self) -> bool:
@@ -182,11 +192,9 @@ def journal_entry(
         moved = moved and not (commanded and before.state.why == after.state.why)
     parts = [event_text(event)]
     if moved:
-        parts.append(state_change_text(before, after, election))
+        advice = as_sentence(advice_to_unblock(after, policy))
+        parts.append(with_advice(state_change_text(before, after, election), advice))
         parts = parts[1:] if _reason_is_answer(event, after) else parts
-        advice = advice_to_unblock(after, policy)
-        if advice:
-            parts.append(f"To do: {as_sentence(advice)}")
     elif before.diagnosis is not after.diagnosis:
         parts.append(diagnosis_text(after))
     if isinstance(event, events.Observed):
@@ -240,7 +248,10 @@ def _old_primary(
     if after.split_brain and not before.split_brain:
         return min(stale_writers(after), default=None)
     begins = isinstance(after.state, states.Fencing) and before.incident is None
-    return before.memory.primary if begins or outcome is not None else None
+    suspects = isinstance(after.state, states.Suspect) and before.visit != after.visit
+    if begins or outcome is not None:
+        return before.memory.primary
+    return after.memory.primary if suspects else None
 
 
 def _maintenance_over(before: Machine, after: Machine) -> str:

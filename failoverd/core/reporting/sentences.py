@@ -27,6 +27,18 @@ from failoverd.core.state.jobs import Job, start_by_hand_advice
 from failoverd.core.state.machine import Machine
 from failoverd.text import as_sentence, capital, listed, on_one_line, size, span, they
 
+ADVICE_SEPARATOR = " To do: "
+"""Separates the statement from the advice in a journal entry.
+
+This is part of the stored format and must not be reworded. The advice has no stored field of its
+own, because an older daemon refuses a record with a field that it does not know.
+"""
+
+
+def with_advice(statement: str, advice: str) -> str:
+    """Append the operator's next step, if there is one, to a statement."""
+    return f"{statement}{ADVICE_SEPARATOR}{advice}" if advice else statement
+
 
 # What was heard.
 def event_text(event: events.Event) -> str:
@@ -110,8 +122,7 @@ def _answered(reply: events.Replied) -> str:
             return ""  # dead_man_change_text says it
         case results.EffectFailed(advice=advice):
             wanted = effects.WANTED[type(reply.effect)].format(node=node)
-            to_do = f" To do: {as_sentence(advice)}" if advice else ""
-            return f"Could not {wanted}: {as_sentence(said)}{to_do}"
+            return with_advice(f"Could not {wanted}: {as_sentence(said)}", as_sentence(advice))
         case _:
             return as_sentence(said)
 
@@ -246,7 +257,7 @@ def _taken_back(state: states.Reverting, after: Machine) -> str:
     """What could not be is said: an old primary to start is an operator's, the rest is retried."""
     if state.restart and state.guard_owed and state.retry_at is not None:
         advice = start_by_hand_advice(state.primary)
-        return f"{state.primary} could not be started again. To do: {advice}"
+        return with_advice(f"{state.primary} could not be started again.", advice)
     job = after.jobs.get(state.primary)
     left = [state.primary] if job is not None and job.job is Job.OWED_UNGUARD else []
     left += sorted(after.saved)
