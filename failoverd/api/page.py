@@ -13,10 +13,21 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from html import escape
 from importlib.resources import files
-from typing import Any
+from typing import Any, cast
 from urllib.parse import quote
 
 from failoverd import __version__
+from failoverd.observability.documents import (
+    CheckResult,
+    IncidentSummary,
+    IncidentWithTimeline,
+    LeadershipSummary,
+    NodeStatus,
+    Readiness,
+    RecentSeries,
+    Status,
+    TargetStatus,
+)
 from failoverd.observability.headline import (
     HISTORY,
     NODES,
@@ -44,7 +55,7 @@ Document = Mapping[str, Any]
 @dataclass(frozen=True, slots=True)
 class _Card:
     name: str
-    node: Document
+    node: NodeStatus
     note: str
     """What is wrong, or being done."""
     x: int
@@ -56,7 +67,7 @@ class _Card:
         return CARD + (NOTE if self.note else 0)
 
 
-def topology(status: Document) -> str:
+def topology(status: Status) -> str:
     """The primary, under it who follows it; who follows nobody stands alone."""
     ways = status["targets"]
     cards = _placed(status, top=44 if ways else 1)
@@ -67,12 +78,12 @@ def topology(status: Document) -> str:
     return _svg(said, height, [*_applications(ways, cards, right, status["primary"]), *parts])
 
 
-def _is_known(node: Document) -> bool:
+def _is_known(node: NodeStatus) -> bool:
     """It was looked at, or something is owed to it."""
     return node["seen_s_ago"] is not None or node["job"] != "ok"
 
 
-def _note(node: Document, diagnosis: str | None) -> str:
+def _note(node: NodeStatus, diagnosis: str | None) -> str:
     if not _is_known(node):
         return ""
     if node["expected_primary"] and not node["up"]:
@@ -88,8 +99,8 @@ def _svg(said: str, height: int, parts: Sequence[str]) -> str:
     )
 
 
-def _placed(status: Document, top: int) -> list[_Card]:
-    nodes: Mapping[str, Document] = status["nodes"]
+def _placed(status: Status, top: int) -> list[_Card]:
+    nodes = status["nodes"]
     cards: dict[str, _Card] = {}
 
     def place(name: str, above: _Card | None, depth: int) -> None:
@@ -152,7 +163,7 @@ def _text(kind: str, x: float, y: int, words: str, room: float = WIDTH) -> str:
 
 
 def _applications(
-    ways: Mapping[str, Document], cards: Sequence[_Card], right: int, primary: str | None
+    ways: Mapping[str, TargetStatus], cards: Sequence[_Card], right: int, primary: str | None
 ) -> Iterator[str]:
     """Where they are led, by which ways."""
     if not ways:
@@ -173,7 +184,7 @@ def _applications(
 ROW, PLOT, LABEL = 58, 26, 18
 
 
-def last_hours(recent: Document, status: Document, incidents: Sequence[Document]) -> str:
+def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[IncidentSummary]) -> str:
     """One row for the write check, one for the lag of each standby, one for who was the primary."""
     series: Mapping[str, Sequence[float | None]] = recent["series"]
     write = ("Write check", series.get(WRITE, ()), 20.0, lambda ms: f"{ms:.0f} ms")
@@ -212,7 +223,7 @@ def _row(
 
 
 def _primaries(
-    recent: Document, status: Document, incidents: Sequence[Document], top: int
+    recent: RecentSeries, status: Status, incidents: Sequence[IncidentSummary], top: int
 ) -> Iterator[str]:
     """A band for each: newest first, back to where the curves begin."""
     yield _text("small", 1, top + 12, "Primary")
@@ -265,9 +276,14 @@ POLICY = (
 class ClusterOnPage:
     """One cluster, with its incidents, newest first, and its last hours."""
 
-    status: Document
-    incidents: Sequence[Document] = ()
+    served: Document
+    """The status document as the API serves it."""
+    incidents: Sequence[IncidentWithTimeline] = ()
     recent: Document | None = None
+
+    @property
+    def status(self) -> Status:
+        return cast("Status", self.served)
 
 
 def page(clusters: Sequence[ClusterOnPage], events: Sequence[Document]) -> str:
@@ -279,15 +295,16 @@ def page(clusters: Sequence[ClusterOnPage], events: Sequence[Document]) -> str:
     return _document(_title(clusters), f"{body}{_events(events)}")
 
 
-def incident_page(incident: Document, evidence: str) -> str:
+def incident_page(report: Document, evidence: str) -> str:
     """What happened, what it cost and what to do next; the evidence on request."""
+    incident = cast("IncidentWithTimeline", report)
     cluster, (_, what, *_) = incident["cluster"], history_row(incident)
     figures = "".join(
         f"<div><dt>{name}</dt><dd>{escape(value)}</dd></div>"
         for name, value in zip(HISTORY, history_row(incident), strict=True)
         if value and name in ("WHEN (UTC)", "OUTAGE", "LOST", "ID")
     )
-    steps = "".join(f"<li>{_with_commands(step)}</li>" for step in incident["next"])
+    steps = "".join(f"<li>{_with_commands(step)}</li>" for step in report["next"])
     body = (
         f'<article><p class="name"><a href="{_address(cluster)}">{escape(cluster)}</a></p>'
         f"<h2>{escape(what_happened(incident))}</h2><dl>{figures}</dl>"
@@ -320,12 +337,12 @@ def _title(clusters: Sequence[ClusterOnPage]) -> str:
     return f"{', '.join(bad[:3])}{' ...' if len(bad) > 3 else ''}: see what is wrong - failoverd"
 
 
-def _urgency(status: Document) -> tuple[int, str]:
+def _urgency(status: Status) -> tuple[int, str]:
     """Those that need somebody come first, then those that are not well."""
     return 0 if is_in_trouble(status) else 2 if is_well(status) else 1, status["cluster"]
 
 
-def _mark(status: Document) -> str:
+def _mark(status: Status) -> str:
     """Beside the words, which say the same."""
     kind, sign = ("bad", "!") if is_in_trouble(status) else ("", "…")
     kind, sign = ("well", "✓") if is_well(status) else (kind, sign)
@@ -348,7 +365,7 @@ def _overview(clusters: Sequence[ClusterOnPage]) -> str:
     )
 
 
-def _in_short(status: Document, *, drawn: bool) -> str:
+def _in_short(status: Status, *, drawn: bool) -> str:
     name = escape(status["cluster"])
     now, forecast = map(escape, status["headline"])
     more = "" if is_well(status) else f" {forecast}"
@@ -368,7 +385,7 @@ def _cluster(one: ClusterOnPage) -> str:
             f'<article id="cluster-{name}" data-live aria-labelledby="heading-{name}">',
             f'<p class="name">{name}</p>',
             f'<h2 id="heading-{name}">{_mark(status)}<span>{now}</span></h2><p>{forecast}</p>',
-            *_leadership(status.get("leadership") or {}),
+            *_leadership(status.get("leadership")),
             *_trouble(status),
             f'<div class="pictures"><figure>{topology(status)}</figure>{_last_hours(one)}</div>',
             *_last_incident(one),
@@ -380,13 +397,13 @@ def _cluster(one: ClusterOnPage) -> str:
     )
 
 
-def _leadership(known: Document) -> Iterator[str]:
+def _leadership(known: LeadershipSummary | None) -> Iterator[str]:
     """Which of several daemons acts; nothing where there is but one."""
-    if known.get("sentence"):
+    if known is not None and known["sentence"]:
         yield f'<p data-name="leadership">{escape(known["sentence"])}</p>'
 
 
-def _trouble(status: Document) -> Iterator[str]:
+def _trouble(status: Status) -> Iterator[str]:
     """What keeps it from going on, and the command that ends it."""
     blocked = status["blocked"]
     if blocked is not None and blocked["advice"]:
@@ -412,10 +429,11 @@ def _last_hours(one: ClusterOnPage) -> str:
         if one.recent["whole"]
         else "<figcaption>The curves begin anew when failoverd is started.</figcaption>"
     )
-    return f"<figure>{last_hours(one.recent, one.status, one.incidents)}{since}</figure>"
+    recent = cast("RecentSeries", one.recent)
+    return f"<figure>{last_hours(recent, one.status, one.incidents)}{since}</figure>"
 
 
-def _course(incident: Document) -> str:
+def _course(incident: IncidentWithTimeline) -> str:
     steps = "".join(
         f'<li><time datetime="{one["at"]}">+{one["after_s"]:.2f} s</time>'
         f"<span>{escape(one['what'])}</span></li>"
@@ -466,7 +484,7 @@ def _details(kind: str, summary: str, content: str) -> str:
     )
 
 
-def _readiness(readiness: Document | None) -> Iterator[str]:
+def _readiness(readiness: Readiness | None) -> Iterator[str]:
     """What does not pass, with its fix; and how long an outage may be at worst."""
     if readiness is None or readiness["ready"] is None:
         return
@@ -480,7 +498,7 @@ def _readiness(readiness: Document | None) -> Iterator[str]:
         yield _details("outages", "How long an outage may be", f"<ul>{longest}</ul>")
 
 
-def _failed_check(check: Document) -> str:
+def _failed_check(check: CheckResult) -> str:
     where = f"{check['node']}: " if check["node"] else ""
     fix = f"<pre>{escape(check['fix'])}</pre>" if check["fix"] else ""
     return f"<li>{escape(where + check['sentence'])}{fix}</li>"

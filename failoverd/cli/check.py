@@ -10,12 +10,12 @@ import json
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import click
 
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_REFUSED, HTTP_FAILED, Context, fail
+from failoverd.observability.documents import CheckResult, Readiness, Status
 
 CHECK_S = 30.0
 """The daemon ends within ten, where it gets the processor."""
@@ -40,7 +40,7 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
         fail(f"no cluster is called {obj.wanted}")
     running = {} if direct else _status_of_daemon(obj.daemon)
 
-    def look_at(name: str) -> tuple[list[str], dict[str, Any]]:
+    def look_at(name: str) -> tuple[list[str], Readiness]:
         status = running.get(name)
         if status is not None and set(status["nodes"]) == set(configuration.clusters[name].nodes):
             return _fresh_status(obj, name)
@@ -49,7 +49,7 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
         found = asyncio.run(check_without_daemon(name, configuration))
         return [f"{name}: as seen from here, once"], found
 
-    documents: dict[str, Any] = {}
+    documents: dict[str, Readiness] = {}
     names = [name for name in configuration.clusters if obj.wanted in (None, name)]
     with ThreadPoolExecutor(AT_ONCE) as pool:
         for name, (said, document) in zip(names, pool.map(look_at, names), strict=True):
@@ -65,17 +65,17 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
     sys.exit(EXIT_REFUSED if unready else 0)
 
 
-def _fresh_status(obj: Context, name: str) -> tuple[list[str], dict[str, Any]]:
+def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness]:
     """The daemon looks at everything now; then its status agrees with what it has found."""
     found, document = ask(obj.daemon, "POST", f"/api/v1/clusters/{name}/check", timeout_s=CHECK_S)
     if found != 200:
         fail(f"the daemon could not check it, its log says why ({found})")
     _, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{name}")
     said = f"{name}: as the running daemon sees it (--direct: as seen from here)"
-    return [said, *filter(None, status.get("headline", ()))], dict(document)
+    return [said, *filter(None, status.get("headline", ()))], document
 
 
-def _status_of_daemon(daemon: str | Remote) -> dict[str, dict[str, Any]]:
+def _status_of_daemon(daemon: str | Remote) -> dict[str, Status]:
     """What a running daemon says of its clusters; empty if none answers."""
     try:
         status, body = ask(daemon, "GET", "/api/v1/clusters")
@@ -87,7 +87,7 @@ def _status_of_daemon(daemon: str | Remote) -> dict[str, dict[str, Any]]:
 WORDS = {"fail": "FAIL", "warn": "warn"}
 
 
-def check_lines(cluster: str, document: dict[str, Any], *, everything: bool) -> Iterator[str]:
+def check_lines(cluster: str, document: Readiness, *, everything: bool) -> Iterator[str]:
     """First what fails, each with its fix, and each fix once; what passes in one line."""
     told: set[str] = set()
     for verdict, word in WORDS.items():
@@ -106,7 +106,7 @@ def check_lines(cluster: str, document: dict[str, Any], *, everything: bool) -> 
         yield f"pass  {cluster}: {passed} checks (--all lists them)"
 
 
-def _passes(cluster: str, checks: list[dict[str, Any]]) -> Iterator[str]:
+def _passes(cluster: str, checks: list[CheckResult]) -> Iterator[str]:
     names = dict.fromkeys(one["check"] for one in checks if one["verdict"] == "pass")
     for name in names:
         found = [one for one in checks if one["check"] == name and one["verdict"] == "pass"]
@@ -114,7 +114,7 @@ def _passes(cluster: str, checks: list[dict[str, Any]]) -> Iterator[str]:
         yield f"pass  {cluster}/{nodes}: {name}" if nodes else f"pass  {cluster}: {name}"
 
 
-def _unknown(cluster: str, checks: list[dict[str, Any]], *, everything: bool) -> Iterator[str]:
+def _unknown(cluster: str, checks: list[CheckResult], *, everything: bool) -> Iterator[str]:
     """What another check says more about: counted, or a line for each reason."""
     found = [one for one in checks if one["verdict"] == "unknown"]
     if found and not everything:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import Any
+from typing import cast
 
 from failoverd import clock
 from failoverd.config.models import Cluster, Configuration
@@ -26,6 +26,7 @@ from failoverd.daemon.leadership import seen_in_etcd
 from failoverd.daemon.readiness import ReadinessFindings, survey_of
 from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.redirect.redirect import look_at
+from failoverd.observability.documents import Readiness
 from failoverd.observability.status_document import readiness_document
 from failoverd.probe.node import Attention, NodeProbe, find_server
 from failoverd.probe.readiness import daemon_host_readiness
@@ -33,7 +34,7 @@ from failoverd.probe.readiness import daemon_host_readiness
 NODES_S = 3.0
 
 
-async def check_without_daemon(name: str, configuration: Configuration) -> dict[str, Any]:
+async def check_without_daemon(name: str, configuration: Configuration) -> Readiness:
     """The readiness of a cluster, as the daemon would tell it."""
     cluster = configuration.clusters[name]
     known = await find_installations(name, cluster)
@@ -72,7 +73,7 @@ async def check_without_daemon(name: str, configuration: Configuration) -> dict[
     machine = replace(machine, targets_seen=seen)
     survey = survey_of(found, machine, clock.now(), policy, means)
     survey = replace(survey, dead_man=None, shared=shared.result())
-    return readiness_document(run_checks(survey), survey.objectives, 0.0)
+    return cast("Readiness", readiness_document(run_checks(survey), survey.objectives, 0.0))
 
 
 def with_found_servers(name: str, cluster: Cluster) -> Cluster:

@@ -7,11 +7,12 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 import click
 
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask, config_path, socket_path
+from failoverd.observability.documents import Status
 from failoverd.text import as_sentence
 
 if TYPE_CHECKING:
@@ -21,7 +22,6 @@ EXIT_REFUSED, EXIT_USAGE, EXIT_UNREACHABLE, EXIT_TIMED_OUT, EXIT_CONFIG = 1, 2, 
 HTTP_FAILED = 500
 NO_ACTS = (404, 405)
 POLL_S = 0.2
-Status = dict[str, Any]
 
 
 class Context:
@@ -54,10 +54,10 @@ class Context:
             fail(f"the daemon could not answer, its log says why ({status})")
         return status, answer
 
-    def statuses(self) -> list[dict[str, Any]]:
+    def statuses(self) -> list[Status]:
         """Of the named cluster, or of all. Ends with status 1 if there is no such cluster."""
         _, body = self.ask("GET", "/api/v1/clusters")
-        found: list[dict[str, Any]] = body["clusters"]
+        found: list[Status] = body["clusters"]
         if self.wanted is None:
             return found
         wanted = [one for one in found if one["cluster"] == self.wanted]
@@ -76,14 +76,14 @@ class Context:
         return str(found[0]["cluster"])
 
     def status(self) -> Status:
-        return dict(self.ask("GET", f"/api/v1/clusters/{self.cluster}")[1])
+        return cast("Status", self.ask("GET", f"/api/v1/clusters/{self.cluster}")[1])
 
-    def with_primary(self) -> Status:
+    def with_primary(self) -> tuple[Status, str]:
         """Its status. Ends with status 1 if its primary isn't known."""
         found = self.status()
         if found["primary"] is None:
             fail(f"refused: it is not known yet which server is the primary. {found['sentence']}")
-        return found
+        return found, found["primary"]
 
     def act(self, verb: str, body: dict[str, Any], accepted: str = "") -> None:
         """POST, and say what was accepted; ends with 1 where it was refused."""
@@ -115,7 +115,7 @@ class Context:
         while True:
             now = self.status()
             details = (node["job_detail"] for node in now["nodes"].values() if node["job_detail"])
-            advice = (now["blocked"] or {}).get("advice")
+            advice = now["blocked"]["advice"] if now["blocked"] else ""
             words = " ".join([now["sentence"], *map(as_sentence, details)])
             words += f" To do: {advice}" if advice else ""
             if words != said:

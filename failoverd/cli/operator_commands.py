@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from datetime import time as time_of_day
 from typing import Any, NoReturn
@@ -22,9 +22,9 @@ from failoverd.cli.context import (
     EXIT_USAGE,
     POLL_S,
     Context,
-    Status,
     fail,
 )
+from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time, node_state
 from failoverd.text import as_sentence, capital, listed, shell_word
 
@@ -59,7 +59,7 @@ def current_state(primary: str, now: Status) -> str:
     """Whether a primary that wasn't replaced serves."""
     if now["diagnosis"] in SERVES:
         return f"{primary} is the primary as before."
-    advice = (now["blocked"] or {}).get("advice") or "failoverd status"
+    advice = (now["blocked"] and now["blocked"]["advice"]) or "failoverd status"
     return f"Nobody has replaced {primary}, and it does not work. To do: {advice}"
 
 
@@ -222,15 +222,15 @@ def failover(obj: Context, *, to: str | None, accept_loss: str | None, dry_run: 
     """Replace the primary by a standby now, also if it is down."""
     accepted = _bytes_of(accept_loss)
     body: dict[str, Any] = {"to": to, "accept_loss_bytes": accepted}
-    before = obj.with_primary()
+    before, old = obj.with_primary()
     _say_what_would_be_done(before, to)
     if dry_run:
         tell_dry_run(obj, body)
     target = to or "the best standby"
-    obj.confirm(f"About to stop {before['primary']} of {obj.cluster} and to promote {target}.")
+    obj.confirm(f"About to stop {old} of {obj.cluster} and to promote {target}.")
     accepted_at = time.monotonic()  # noqa: TID251 - a person waits at this end
     obj.act("failover", body, f"Accepted: {target} is to take over.")
-    _follow(obj, before["primary"], over_since(accepted_at))
+    _follow(obj, old, over_since(accepted_at))
 
 
 def _bytes_of(accept_loss: str | None) -> int | None:
@@ -244,7 +244,7 @@ def _bytes_of(accept_loss: str | None) -> int | None:
         fail(f"--accept-loss: {error}", EXIT_USAGE)
 
 
-def _say_what_would_be_done(status: dict[str, Any], to: str | None) -> None:
+def _say_what_would_be_done(status: Status, to: str | None) -> None:
     """How it is, and what a failover would do. Ends with 1 where TO cannot be meant."""
     outlook = status["outlook"]
     said = str(status["diagnosis_sentence"] or "It has not been looked at yet.")
@@ -300,7 +300,7 @@ def switchover(
     if cancel:
         obj.act("cancel", {}, "Cancelled: nothing is scheduled any more.")
         return
-    before = obj.with_primary()
+    _, old = obj.with_primary()
     if dry_run:
         tell_dry_run(obj, {"to": to, "switchover": True})
     body: dict[str, Any] = {"to": to}
@@ -308,12 +308,12 @@ def switchover(
         body["at"] = _seconds(at)
     target = to or "the best standby"
     when = "" if at is None else f", to begin at {at}"
-    obj.confirm(f"About to stop {before['primary']} of {obj.cluster} and promote {target}{when}.")
+    obj.confirm(f"About to stop {old} of {obj.cluster} and promote {target}{when}.")
     if at is not None:
         obj.act("switchover", body, "Scheduled. To cancel it: failoverd switchover --cancel")
         return
     obj.act("switchover", body, f"Accepted: {target} is to take over.")
-    _follow_switchover(obj, before)
+    _follow_switchover(obj, old)
 
 
 @click.command()
@@ -323,8 +323,7 @@ def switchover(
 @click.pass_obj
 def drill(obj: Context, *, to: str | None) -> None:
     """Switch over and back again, and say how long nobody could write."""
-    before = obj.with_primary()
-    home = before["primary"]
+    before, home = obj.with_primary()
     obj.confirm(f"About to switch {obj.cluster} over from {home}, and back again.")
     obj.act("switchover", {"to": to, "drill": True}, f"Accepted: {home} will be the primary again.")
     after = obj.follow(lambda now: now["scheduled"] is None)
@@ -362,18 +361,15 @@ def _seconds(at: str) -> float:
         fail("--at: write a time such as 2026-05-01T03:00 or 2026-05-01T03:00+02:00", EXIT_USAGE)
 
 
-def switch_over(obj: Context, before: dict[str, Any]) -> None:
+def switch_over(obj: Context, old: str) -> None:
     """To the best standby, followed to its end. Ends with 1 where it comes to nothing."""
     obj.act("switchover", {"to": None})
-    _follow_switchover(obj, before, SWITCHOVER_S)
+    _follow_switchover(obj, old, SWITCHOVER_S)
 
 
-def _follow_switchover(
-    obj: Context, before: dict[str, Any], timeout_s: float | None = None
-) -> None:
-    old = before["primary"]
+def _follow_switchover(obj: Context, old: str, timeout_s: float | None = None) -> None:
 
-    def over(now: dict[str, Any]) -> bool:
+    def over(now: Status) -> bool:
         settled = now["state"] in ("watching", "blocked") and now["incident"] is None
         back = now["primary"] == old or now["nodes"][old]["job"] != "rejoining"
         return bool(settled and back)
@@ -467,7 +463,7 @@ def maintenance(
         fail(f"--for: {error}", EXIT_USAGE)
     if node is not None and node == status["primary"]:
         if switchover or _wants_switchover(status):
-            switch_over(obj, status)
+            switch_over(obj, node)
         else:
             click.echo(f"{node} stays the primary: while it is down, nobody can write.")
             node = None
@@ -479,7 +475,7 @@ def maintenance(
     _wait_until_it_may_stop(obj, node)
 
 
-def _wants_switchover(status: dict[str, Any]) -> bool:
+def _wants_switchover(status: Status) -> bool:
     """Asked where somebody is there to answer, and where it could be done."""
     node, obstacles = status["primary"], status["switchover_obstacles"]
     click.echo(f"{node} is the primary.")
@@ -492,7 +488,7 @@ def _wants_switchover(status: dict[str, Any]) -> bool:
     return click.confirm("Move it to another node first, without loss?", default=True)
 
 
-def _tell_pause(status: dict[str, Any]) -> None:
+def _tell_pause(status: Status) -> None:
     if status["paused_until"] is None:  # over already, or a failover goes on before it
         click.echo(status["sentence"])
         return
@@ -513,7 +509,10 @@ def _wait_until_it_may_stop(obj: Context, node: str) -> None:
     after = before if is_decided(before) else obj.follow(is_decided, READY_S)
     if _commits_would_hang(after, node):
         fail(f"{node} is in maintenance, but don't stop it yet: {_waits(after, node)}")
-    until = clock_time(after["nodes"][node]["maintenance"]["until"])
+    window = after["nodes"][node]["maintenance"]
+    if window is None:
+        fail(f"The maintenance of {node} has already ended.")
+    until = clock_time(window["until"])
     click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
     click.echo(after["headline"][1])
     click.echo(f"To end it before: failoverd maintenance off {node}")
@@ -525,12 +524,12 @@ def _commits_would_hang(status: Status, node: str) -> bool:
     return window is not None and window.get("commits_would_hang", False)
 
 
-def _waits(status: dict[str, Any], node: str) -> str:
+def _waits(status: Status, node: str) -> str:
     found = status["nodes"][node]["maintenance"]
     return str(found["wait"]) if found else ""
 
 
-def _end(obj: Context, status: dict[str, Any], node: str | None) -> None:
+def _end(obj: Context, status: Status, node: str | None) -> None:
     """Of one node, or of everything."""
     named = [name for name, one in status["nodes"].items() if one["maintenance"]]
     nodes = named if node is None else [node]
@@ -574,7 +573,7 @@ def accept(obj: Context, node: str) -> None:
     click.echo(f"{node} is accepted as it is now. To see whether all is well: failoverd check")
 
 
-def _accept_server(obj: Context, node: str, changed: dict[str, str]) -> None:
+def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
     """A cluster that is known anew has no directories from before."""
     if SYSTEM_IDENTIFIER not in changed:
         obj.confirm(f"From now on that is the data directory of {node}.")

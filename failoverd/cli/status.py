@@ -19,13 +19,14 @@ import click
 
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import Context
+from failoverd.observability.documents import BlockedStatus, Readiness, Status
 from failoverd.observability.headline import NODES, WELL, node_row
 from failoverd.text import shell_word, visible
 
 
-def status_screen(status: dict[str, Any]) -> str:
+def status_screen(status: Status) -> str:
     """The answer first, in two lines; then a table; then what is wrong, and what is planned."""
-    several = (status.get("leadership") or {}).get("sentence")
+    several = status["leadership"]["sentence"] if "leadership" in status else ""
     now, forecast = status.get("headline") or (status["sentence"], "")
     then = _to_do(status["blocked"]) or forecast
     nodes = table([NODES, *(node_row(*known) for known in status["nodes"].items())])
@@ -41,7 +42,7 @@ def status_screen(status: dict[str, Any]) -> str:
     return visible("\n".join([*lines, several] if several else lines))
 
 
-def _to_do(blocked: dict[str, Any] | None) -> str:
+def _to_do(blocked: BlockedStatus | None) -> str:
     """With what the command does, as a comment of the shell, so that the line can be pasted."""
     if blocked is None or not blocked["advice"]:
         return ""
@@ -50,7 +51,7 @@ def _to_do(blocked: dict[str, Any] | None) -> str:
     return f"To do: {advice}{f'   # {effect}' if effect and ends_with_command else ''}"
 
 
-def _trouble(status: dict[str, Any]) -> list[str]:
+def _trouble(status: Status) -> list[str]:
     """What is wrong with the primary, and what a failover waits for: with the words of the docs."""
     lines = []
     if status["diagnosis"] not in (None, WELL):
@@ -65,7 +66,7 @@ def _trouble(status: dict[str, Any]) -> list[str]:
     return lines
 
 
-def _readiness(known: dict[str, Any] | None) -> list[str]:
+def _readiness(known: Readiness | None) -> list[str]:
     """What fails and warns."""
     if known is None or known["ready"] is None:
         return []
@@ -77,7 +78,7 @@ def _readiness(known: dict[str, Any] | None) -> list[str]:
     return [f"failoverd check: {'; '.join(told)}"] if told else []
 
 
-def node_table(statuses: Sequence[dict[str, Any]]) -> list[str]:
+def node_table(statuses: Sequence[Status]) -> list[str]:
     """Of several clusters."""
     rows: list[tuple[str, ...]] = [("CLUSTER", *NODES)]
     for status in statuses:
@@ -92,7 +93,7 @@ def table(rows: Sequence[Sequence[str]]) -> list[str]:
     return ["  ".join(cells).rstrip() for cells in lines]
 
 
-def _targets(status: dict[str, Any]) -> list[str]:
+def _targets(status: Status) -> list[str]:
     """The applications' ways, as soon as there are any."""
     lines = []
     for name, one in status.get("targets", {}).items():
@@ -105,7 +106,7 @@ def _targets(status: dict[str, Any]) -> list[str]:
     return ["", "applications:", *lines] if lines else []
 
 
-def _changed(status: dict[str, Any]) -> list[str]:
+def _changed(status: Status) -> list[str]:
     """Nodes that are others than before, perhaps."""
     return [
         f"  {name}: {' and '.join(changed.values())}. Nothing is done to it until you accept that:"
@@ -115,7 +116,7 @@ def _changed(status: dict[str, Any]) -> list[str]:
     ]
 
 
-def _planned(status: dict[str, Any]) -> list[str]:
+def _planned(status: Status) -> list[str]:
     plan = status["scheduled"]
     if plan is None:
         return [status["plan_ended"]] if status["plan_ended"] else []
@@ -146,7 +147,7 @@ RESTLESS = frozenset(
 )
 """What changes by itself; a pipe is told only of what somebody would want to know."""
 
-Seen = tuple[list[dict[str, Any]], list[dict[str, Any]]]
+Seen = tuple[list[Status], list[dict[str, Any]]]
 """Statuses, and the last events, oldest first."""
 
 

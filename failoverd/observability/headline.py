@@ -7,25 +7,24 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 
 from failoverd.core.facts.cluster import WallTime
+from failoverd.observability.documents import IncidentSummary, NodeStatus, Status
 from failoverd.text import as_sentence, size, span
-
-Document = Mapping[str, Any]
 
 WELL = "healthy"
 RECENT_S = 7 * 86400.0
 """So long the last failover is told of; later `failoverd history` has it."""
 
 
-def headline(status: Document, now: WallTime) -> tuple[str, str]:
+def headline(status: Status, now: WallTime) -> tuple[str, str]:
     """How it is and what happened last; and what would happen if the primary died now."""
     last = "" if status["split_brain"] else _last_failover(status.get("last_incident"), now)
     return f"{_situation(status, now)} {last}".rstrip(), _forecast(status)
 
 
-def _situation(status: Document, now: WallTime) -> str:
+def _situation(status: Status, now: WallTime) -> str:
     primary = status["primary"]
     if status["state"] == "paused":
         fault = f"{status['fault']}; " if status["fault"] else ""
@@ -47,7 +46,7 @@ def _situation(status: Document, now: WallTime) -> str:
     return f"{primary} is the primary. {status['diagnosis_sentence'] or ''}".rstrip()
 
 
-def _last_failover(incident: Document | None, now: WallTime) -> str:
+def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
     """Empty where it was none, or one of long ago."""
     if incident is None:
         return ""
@@ -67,7 +66,7 @@ def _last_failover(incident: Document | None, now: WallTime) -> str:
     return f"{done} {span(max(0.0, ago_s))} ago: {account(incident)}"
 
 
-def account(incident: Document) -> str:
+def account(incident: IncidentSummary) -> str:
     """Of a failover that succeeded: who replaced whom, the outage, and the loss."""
     took_over = f"{incident['new_primary']} took over in {incident['outage_s']:.1f} s"
     if incident["trigger"] == "switchover":
@@ -75,7 +74,7 @@ def account(incident: Document) -> str:
     return f"{cause(incident)}, {took_over}, {_lost(incident)}."
 
 
-def what_happened(incident: Document) -> str:
+def what_happened(incident: IncidentSummary) -> str:
     """In a sentence or two."""
     if incident["new_primary"]:
         return account(incident)
@@ -83,7 +82,7 @@ def what_happened(incident: Document) -> str:
     return incident["sentence"] if under_way else incident["statement"]
 
 
-def cause(incident: Document) -> str:
+def cause(incident: IncidentSummary) -> str:
     return what_happened_to(incident["old_primary"] or "the old primary", incident["diagnosis"])
 
 
@@ -105,7 +104,7 @@ _HAPPENED = {
 }
 
 
-def _lost(incident: Document) -> str:
+def _lost(incident: IncidentSummary) -> str:
     lost, proven = incident["lost_bytes"], incident["loss_proven"]
     if lost is None:
         return "and what was lost isn't known yet"
@@ -114,17 +113,17 @@ def _lost(incident: Document) -> str:
     return f"and at most {size(lost)} of WAL may be lost" if lost else UNPROVEN
 
 
-def is_well(status: Document) -> bool:
+def is_well(status: Status) -> bool:
     """Its primary takes writes, somebody could take over, and no check fails."""
     watched = status["state"] == "watching" and status["diagnosis"] == WELL
     return watched and not status["outlook"]["obstacles"] and not _fails(status)
 
 
-def _fails(status: Document) -> bool:
-    return (status.get("readiness") or {}).get("ready") is False
+def _fails(status: Status) -> bool:
+    return "readiness" in status and status["readiness"]["ready"] is False
 
 
-def is_in_trouble(status: Document) -> bool:
+def is_in_trouble(status: Status) -> bool:
     """Nothing goes on without a person."""
     return bool(status["blocked"] or status["split_brain"])
 
@@ -133,7 +132,7 @@ RUNNING = "running"
 NODES = ("NODE", "HOST", "ROLE", "STATE", "LAG", "SYNC")
 
 
-def node_row(name: str, node: Document) -> tuple[str, ...]:
+def node_row(name: str, node: NodeStatus) -> tuple[str, ...]:
     """One node in the columns of `NODES`; the star is at the primary."""
     marked = f"{name}*" if node["expected_primary"] else name
     address = node.get("address", "").removesuffix(":5432")
@@ -147,8 +146,12 @@ def clock_time(at: float) -> str:
     return f"{then:%H:%M %Z}" if then.date() == now.date() else f"{then:%Y-%m-%d %H:%M %Z}"
 
 
-def node_state(node: Document) -> str:
-    """What it is about, or what keeps it from that."""
+def node_state(fields: Mapping[str, Any]) -> str:
+    """Describe what a node is doing, or what is wrong with it.
+
+    `fields` is a `NodeStatus`. For a node with a pending job, the key `job` alone is enough.
+    """
+    node = cast("NodeStatus", fields)
     worked_on = node.get("maintenance")
     if worked_on:
         return f"maintenance until {clock_time(worked_on['until'])}"
@@ -156,8 +159,8 @@ def node_state(node: Document) -> str:
         return "changed: not accepted yet"
     if node.get("role") == "primary" and not node["expected_primary"]:
         return "takes writes, too"
-    if node.get("rejoin_in_s") is not None:
-        return f"a standby again in {span(node['rejoin_in_s'])}"
+    if (rejoin_in_s := node.get("rejoin_in_s")) is not None:
+        return f"a standby again in {span(rejoin_in_s)}"
     silent = node.get("fresh") not in ("ok", None) or node.get("being_replaced")
     if node["job"] != "ok" and not (silent and node["job"] in _WAITING_JOBS):
         return _JOBS.get(node["job"], str(node["job"]))
@@ -190,7 +193,7 @@ _JOBS = {
 }
 
 
-def node_lag(node: Document) -> str:
+def node_lag(node: NodeStatus) -> str:
     """Empty for the primary, and where it isn't known."""
     if node["lag_bytes"] is None:
         return ""
@@ -211,7 +214,7 @@ _ENDED = {
 }
 
 
-def history_row(incident: Document) -> tuple[str, ...]:
+def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     """One incident in the columns of `HISTORY`."""
     new = incident["new_primary"]
     old = incident["old_primary"] or ("the old primary" if new else "the primary")
@@ -231,7 +234,7 @@ def history_row(incident: Document) -> tuple[str, ...]:
     )
 
 
-def lost_text(incident: Document) -> str:
+def lost_text(incident: IncidentSummary) -> str:
     """In a cell of a table; empty where nobody took over."""
     lost, proven = incident["lost_bytes"], incident["loss_proven"]
     if incident["new_primary"] is None:
@@ -243,7 +246,7 @@ def lost_text(incident: Document) -> str:
     return f"at most {size(lost)}" if lost else "probably nothing"
 
 
-def _forecast(status: Document) -> str:
+def _forecast(status: Status) -> str:
     if status["incident"] or status["blocked"]:
         return ""  # it has died, or somebody has to see to something first
     outlook = status["outlook"]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -24,6 +24,12 @@ from failoverd.core.state.states import StateName
 from failoverd.durable_file import write_file
 from failoverd.journal.codec import encode
 from failoverd.journal.records import Told
+from failoverd.observability.documents import (
+    IncidentSummary,
+    IncidentWithTimeline,
+    Milestone,
+    Takeover,
+)
 from failoverd.observability.headline import (
     lost_text,
     what_happened,
@@ -222,7 +228,7 @@ ACKNOWLEDGE = (
 )
 
 
-def next_steps(head: Mapping[str, Any], told: Told) -> list[str]:
+def next_steps(head: IncidentSummary, told: Told) -> list[str]:
     """Never empty. `head`: its summary. They hold whenever it is read: `status` knows of today."""
     old, new = head["old_primary"] or "the primary", head["new_primary"] or "the new primary"
     match head["outcome"]:
@@ -309,9 +315,9 @@ MOST_STEPS = 24
 """Of one that went on for days: its beginning and its end."""
 
 
-def course(told: Told, old: str | None, new: str | None) -> list[dict[str, Any]]:
+def course(told: Told, old: str | None, new: str | None) -> list[Milestone]:
     """Each with its time, the seconds since the first one, and what happened."""
-    steps: dict[str, dict[str, Any]] = {}
+    steps: dict[str, Milestone] = {}
     for at, entry in told:
         words = _words(entry, old or "the primary", new or "the new primary", first=not steps)
         for what in (f"T{one[1:]}" if one.startswith("the ") else one for one in words):
@@ -375,7 +381,7 @@ def outcome(told: Told) -> str:
     return UNDER_WAY if begun or told[-1][1].to_state is StateName.SUSPECT else FALSE_ALARM
 
 
-def summary(cluster: str, number: Number, told: Told) -> dict[str, Any]:
+def summary(cluster: str, number: Number, told: Told) -> IncidentSummary:
     """One line of `failoverd history`; times are UTC, durations seconds."""
     decided_at, decided = _decided(told)
     ended_at, ended = _ended(told)
@@ -395,13 +401,13 @@ def summary(cluster: str, number: Number, told: Told) -> dict[str, Any]:
     }
 
 
-def line(cluster: str, number: Number, told: Told) -> dict[str, Any]:
+def line(cluster: str, number: Number, told: Told) -> IncidentWithTimeline:
     """The same with its course."""
     head = summary(cluster, number, told)
     return {**head, "course": course(told, head["old_primary"], head["new_primary"])}
 
 
-def _takeover(told: Told) -> dict[str, Any]:
+def _takeover(told: Told) -> Takeover:
     """Who replaced whom, how long nobody could write, and what was lost."""
     confirmed = next(((a, e) for a, e in told if e.to_state is StateName.SETTLING), None)
     election, loss = last_election(told), last_loss(told)
@@ -498,7 +504,7 @@ def markdown(cluster: str, number: Number, told: Told, *, full: bool = True) -> 
     return "\n".join(lines) + "\n"
 
 
-def _figures(head: dict[str, Any]) -> Iterator[str]:
+def _figures(head: IncidentSummary) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
     yield f"- Began {began} UTC and took {head['duration_s']:.1f} s; {head['trigger']}"
     if head["new_primary"]:
@@ -506,7 +512,7 @@ def _figures(head: dict[str, Any]) -> Iterator[str]:
         yield f"- Lost: {lost_text(head)}"
 
 
-def _first_page(head: dict[str, Any], told: Told) -> Iterator[tuple[str, list[str]]]:
+def _first_page(head: IncidentSummary, told: Told) -> Iterator[tuple[str, list[str]]]:
     yield "What to do next", [f"- {step}" for step in next_steps(head, told)]
     steps = course(told, head["old_primary"], head["new_primary"])
     stale = [one.node for one in latest(told) if one.commits or not one.complete]

@@ -19,6 +19,7 @@ from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import explanation, log
 from failoverd.observability import incident_report as report
+from failoverd.observability.documents import IncidentSummary, IncidentWithTimeline
 from failoverd.observability.incident_report import Number
 
 KEPT_REPORTS = 200
@@ -29,8 +30,8 @@ class Incidents:
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._listed: dict[str, tuple[int, list[dict[str, Any]]]] = {}
-        self._latest: dict[str, dict[str, Any]] = {}
+        self._listed: dict[str, tuple[int, list[IncidentWithTimeline]]] = {}
+        self._latest: dict[str, IncidentSummary] = {}
         self._told_of: Counter[str] = Counter()
         self._guard = threading.Lock()
 
@@ -41,7 +42,7 @@ class Incidents:
         found = (d.told for d in self._journal.doubts(cluster) if f"s{d.number}" == number)
         return next(found, ())
 
-    def listed(self, cluster: str) -> list[dict[str, Any]]:
+    def listed(self, cluster: str) -> list[IncidentWithTimeline]:
         """All of them, newest first."""
         with self._guard:
             now = self._told_of[cluster]
@@ -51,17 +52,17 @@ class Incidents:
                 self._listed[cluster] = (now, found)
             return found
 
-    def latest(self, cluster: str) -> dict[str, Any] | None:
+    def latest(self, cluster: str) -> IncidentSummary | None:
         """The last failover or switchover; None before the first."""
         for epoch in self._journal.incidents(cluster, 1):
             self._latest[cluster] = report.summary(cluster, epoch, self.told(cluster, epoch))
         return self.latest_known(cluster)
 
-    def latest_known(self, cluster: str) -> dict[str, Any] | None:
+    def latest_known(self, cluster: str) -> IncidentSummary | None:
         """The same from memory, without reading."""
         return self._latest.get(cluster)
 
-    def _list(self, cluster: str) -> list[dict[str, Any]]:
+    def _list(self, cluster: str) -> list[IncidentWithTimeline]:
         begun = [
             report.line(cluster, epoch, self.told(cluster, epoch))
             for epoch in self._journal.incidents(cluster)

@@ -11,6 +11,7 @@ from typing import Any
 
 from failoverd.core.facts.cluster import Instant, NodeReport, Now, Outcome
 from failoverd.core.state.machine import Machine
+from failoverd.observability.documents import RecentSeries
 from failoverd.observability.status_document import lag_bytes
 
 EVERY_S = 60.0
@@ -59,7 +60,7 @@ class RecentHours:
         self._forget(last)
         shown = min(MINUTES, max(LEAST_SHOWN, last - self._first + 1))
         minutes = [minute % MINUTES for minute in range(last - shown + 1, last + 1)]
-        return {
+        document: RecentSeries = {
             "until": now.wall,
             "minutes": shown,
             "whole": last - self._first >= MINUTES,
@@ -68,3 +69,4 @@ class RecentHours:
                 for name, line in self._series.items()
             },
         }
+        return dict(document)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, diagnose, fault_text
 from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
@@ -28,27 +28,45 @@ from failoverd.core.reporting.sentences import primary_message, state_sentence
 from failoverd.core.state.jobs import NodeJob
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, Suspect, Watching, name_of
+from failoverd.observability.documents import (
+    ActiveIncident,
+    BlockedStatus,
+    DeadManStatus,
+    DivergenceStatus,
+    IncidentSummary,
+    MaintenanceStatus,
+    NodeStatus,
+    Readiness,
+    ScheduledSwitchover,
+    Status,
+    TargetStatus,
+)
 from failoverd.observability.headline import headline
-
-
-def _named(one: object, *names: str) -> dict[str, Any]:
-    """These of its fields, as they are called there."""
-    return {name: getattr(one, name) for name in names}
 
 
 def readiness_document(
     checks: tuple[Check, ...], objectives: Sequence[Objective], seen_s_ago: float | None
 ) -> dict[str, Any]:
-    """As JSON."""
-    return {
+    """Return the results of the readiness checks in the shape of `Readiness`."""
+    readiness: Readiness = {
         "ready": None if not checks else not failing(checks),
         "seen_s_ago": seen_s_ago,
         "checks": [
-            {"check": one.name, **_named(one, "node", "verdict", "sentence", "fix")}
+            {
+                "check": one.name,
+                "node": one.node,
+                "verdict": one.verdict,
+                "sentence": one.sentence,
+                "fix": one.fix,
+            }
             for one in checks
         ],
-        "objectives": [_named(one, "fault", "worst_s", "by", "sentence") for one in objectives],
+        "objectives": [
+            {"fault": one.fault, "worst_s": one.worst_s, "by": one.by, "sentence": one.sentence}
+            for one in objectives
+        ],
     }
+    return dict(readiness)
 
 
 def changes(before: tuple[Check, ...], after: tuple[Check, ...]) -> list[tuple[Verdict, str]]:
@@ -72,11 +90,11 @@ def status_document(
     machine: Machine,
     now: Now,
     policy: Policy,
-    last_incident: Mapping[str, Any] | None = None,
+    last_incident: IncidentSummary | None = None,
     *,
     leads: bool = True,
     readiness: Mapping[str, Any] | None = None,
-) -> dict[str, Any]:
+) -> Status:
     """As JSON; times are in seconds, positions as PostgreSQL writes them.
 
     A daemon that doesn't lead refuses every command, so it advises none. `readiness`: what the last
@@ -84,8 +102,7 @@ def status_document(
     """
     diagnosis = diagnose(machine.view, machine.memory, policy) if machine.looked_at else None
     view = preview_failover(machine, now, policy)
-    incident = machine.incident
-    document = {
+    document: Status = {
         "cluster": name,
         "state": str(name_of(machine.state)),
         "sentence": state_sentence(machine),
@@ -106,22 +123,39 @@ def status_document(
         "paused_until": machine.paused_until,
         "cooldown_remaining_s": round(cooldown_remaining_s(machine, now, policy), 1),
         "blocked": _blocked(machine, now, policy, leads=leads),
-        "incident": incident and _named(incident, "epoch", "trigger", "diagnosis", "by"),
+        "incident": _incident(machine),
         "split_brain": machine.split_brain or None,
         "scheduled": _scheduled(machine, now),
         "plan_ended": machine.plan_ended,
         "switchover_obstacles": list(obstacles(machine, None, policy)),
         "outlook": {
-            **_named(view, "would", "why", "obstacles", "candidate"),
+            "would": view.would,
+            "why": view.why,
+            "obstacles": view.obstacles,
+            "candidate": view.candidate,
             "expected": expectation(machine, view, policy),
         },
         "dead_man": _dead_man(machine, now, policy),
         "nodes": {n: _node(n, machine, now, policy) for n in sorted(policy.nodes)},
         "targets": {n: _target(n, machine, now) for n in sorted(machine.targets)},
         "last_incident": last_incident,
-        **({} if readiness is None else {"readiness": readiness}),
     }
-    return {**document, "headline": headline(document, now.wall)}
+    if readiness is not None:
+        document["readiness"] = cast("Readiness", readiness)
+    document["headline"] = headline(document, now.wall)
+    return document
+
+
+def _incident(machine: Machine) -> ActiveIncident | None:
+    incident = machine.incident
+    if incident is None:
+        return None
+    return {
+        "epoch": incident.epoch,
+        "trigger": incident.trigger,
+        "diagnosis": incident.diagnosis,
+        "by": incident.by,
+    }
 
 
 def _detail(machine: Machine, now: Now, policy: Policy) -> str:
@@ -140,7 +174,7 @@ def _detail(machine: Machine, now: Now, policy: Policy) -> str:
     return f"{primary_message(machine).strip()}{lasted}".strip()
 
 
-def _dead_man(machine: Machine, now: Now, policy: Policy) -> dict[str, Any] | None:
+def _dead_man(machine: Machine, now: Now, policy: Policy) -> DeadManStatus | None:
     """None where the ladder has none."""
     armed = machine.dead_man
     if policy.dead_man is None and armed is None:
@@ -154,12 +188,13 @@ def _dead_man(machine: Machine, now: Now, policy: Policy) -> dict[str, Any] | No
     }
 
 
-def _blocked(machine: Machine, now: Now, policy: Policy, *, leads: bool) -> dict[str, Any] | None:
+def _blocked(machine: Machine, now: Now, policy: Policy, *, leads: bool) -> BlockedStatus | None:
     state = machine.state
     if not isinstance(state, Blocked):
         return None
     return {
-        **_named(state, "reason", "why"),
+        "reason": state.reason,
+        "why": state.why,
         "advice": advice_to_unblock(machine, policy) if leads else "",
         "command": command_to_unblock(machine, policy) if leads else "",
         "command_effect": effect_of_unblocking(machine, policy) if leads else "",
@@ -167,18 +202,21 @@ def _blocked(machine: Machine, now: Now, policy: Policy, *, leads: bool) -> dict
     }
 
 
-def _scheduled(machine: Machine, now: Now) -> dict[str, Any] | None:
+def _scheduled(machine: Machine, now: Now) -> ScheduledSwitchover | None:
     plan = machine.scheduled
     if plan is None:
         return None
     return {
         "kind": "switchover" if plan.home is None else "drill",
-        **_named(plan, "by", "to", "at", "home"),
+        "by": plan.by,
+        "to": plan.to,
+        "at": plan.at,
+        "home": plan.home,
         "in_s": round(plan.at - now.wall, 1),
     }
 
 
-def _target(name: TargetName, machine: Machine, now: Now) -> dict[str, Any]:
+def _target(name: TargetName, machine: Machine, now: Now) -> TargetStatus:
     """Where a redirect target was last seen to lead, and whether that is right."""
     job, report = machine.targets[name], machine.targets_seen.get(name)
     seen = report is not None and report.look.began_at > job.since
@@ -195,7 +233,7 @@ def _target(name: TargetName, machine: Machine, now: Now) -> dict[str, Any]:
     }
 
 
-def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> dict[str, Any]:
+def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeStatus:
     report = machine.view.report(name)
     server, position = report.server, None
     if server is not None:
@@ -220,7 +258,12 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> dict[st
         "follows": _follows(server, policy),
         "receiver": server.receiver.status if server is not None and server.receiver else None,
         "slots": [
-            _named(slot, "name", "active", "wal_status", "retained_bytes")
+            {
+                "name": slot.name,
+                "active": slot.active,
+                "wal_status": slot.wal_status,
+                "retained_bytes": slot.retained_bytes,
+            }
             for slot in (server.slots if server is not None else ())
         ],
         "seen_s_ago": round(now.monotonic - report.began_at, 3) if report.round else None,
@@ -248,7 +291,7 @@ def _rejoin_in_s(job: NodeJob | None, machine: Machine, now: Now) -> float | Non
     return round(max(0.0, job.rejoin_at - now.monotonic), 1)
 
 
-def _maintenance(node: NodeName, machine: Machine, policy: Policy) -> dict[str, Any] | None:
+def _maintenance(node: NodeName, machine: Machine, policy: Policy) -> MaintenanceStatus | None:
     known = machine.memory.maintenance.get(node)
     if known is None:
         return None
@@ -283,14 +326,23 @@ def _follows(server: ServerFacts | None, policy: Policy) -> str | None:
     return next(named, f"{where[0]}:{where[1]}")
 
 
-def _divergence(machine: Machine, node: NodeName) -> dict[str, Any] | None:
+def _divergence(machine: Machine, node: NodeName) -> DivergenceStatus | None:
     """What only this node has written, as far as it was measured."""
     known = machine.divergences.get(node)
     if known is None or known.divergence is None:
         return None
-    found, measured = known.divergence, ("commits", "wal_bytes", "complete", "running")
-    told = _named(found, "against", "timeline", *measured, "sentence")
-    return {**told, "fork": str(found.fork), "commands": list(found.commands)}
+    found = known.divergence
+    return {
+        "against": found.against,
+        "timeline": found.timeline,
+        "commits": found.commits,
+        "wal_bytes": found.wal_bytes,
+        "complete": found.complete,
+        "running": found.running,
+        "sentence": found.sentence,
+        "fork": str(found.fork),
+        "commands": list(found.commands),
+    }
 
 
 def role_of(report: NodeReport) -> str:

@@ -6,13 +6,13 @@ state has a least width, so that 30 ms beside 3 s can be seen: the bands carry t
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
-from typing import Any
 
 from failoverd.core.state.states import StateName
 from failoverd.journal.records import Told
+from failoverd.observability.documents import Milestone
 from failoverd.text import on_one_line
 
 WIDTH, LEFT, RIGHT = 960, 84, 16
@@ -46,7 +46,7 @@ class _Band:
     width: float
 
 
-def timeline_svg(title: str, told: Told, steps: Sequence[Mapping[str, Any]]) -> str:
+def timeline_svg(title: str, told: Told, steps: Sequence[Milestone]) -> str:
     """The whole file. From the first suspicion to the end of the procedure; later is not drawn.
 
     `steps`: its course in words.
@@ -158,7 +158,7 @@ def _drawn_lanes(
 
 
 def _drawn_marks(
-    marks: Sequence[Mapping[str, Any]], bands: Sequence[_Band], bottom: int, top: int
+    marks: Sequence[Milestone], bands: Sequence[_Band], bottom: int, top: int
 ) -> Iterator[str]:
     for row, mark in enumerate(marks):
         x, y = _x(bands, bands[0].began + mark["after_s"]), top + 18 * row

@@ -1,0 +1,259 @@
+"""Types of the JSON documents that the daemon serves and the CLI and the status page read.
+
+This module imports nothing from the rest of failoverd, so that the CLI starts quickly. Keys that
+end in `_s` are seconds, and numeric times are Unix times. The CLI may talk to an older daemon, so
+it reads recently added keys with `get`.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import NotRequired, TypedDict
+
+
+class CheckResult(TypedDict):
+    """The result of one readiness check, for one node or for the whole cluster."""
+
+    check: str
+    node: str | None
+    verdict: str
+    sentence: str
+    fix: str
+
+
+class WorstCaseOutage(TypedDict):
+    """The longest outage to expect for one kind of fault."""
+
+    fault: str
+    worst_s: float | None
+    by: str
+    sentence: str
+
+
+class Readiness(TypedDict):
+    """The results of `failoverd check`."""
+
+    ready: bool | None
+    """None until the checks have run."""
+    seen_s_ago: float | None
+    checks: list[CheckResult]
+    objectives: list[WorstCaseOutage]
+
+
+class Takeover(TypedDict):
+    """Which node replaced which, the length of the outage, and the WAL that was lost."""
+
+    old_primary: str | None
+    new_primary: str | None
+    outage_s: float | None
+    lost_bytes: int | None
+    loss_proven: bool
+
+
+class IncidentSummary(Takeover):
+    """One row of `failoverd history`. Times are ISO 8601, in UTC."""
+
+    id: int | str
+    cluster: str
+    outcome: str
+    trigger: str
+    diagnosis: str
+    suspected: str
+    began: str
+    ended: str
+    duration_s: float
+    sentence: str
+    statement: str
+    """`sentence` without the advice that applied at the time."""
+
+
+class Milestone(TypedDict):
+    """One step in the timeline of an incident."""
+
+    at: str
+    after_s: float
+    what: str
+
+
+class IncidentWithTimeline(IncidentSummary):
+    course: list[Milestone]
+
+
+class BlockedStatus(TypedDict):
+    """Why failoverd cannot proceed, and what an operator can do about it."""
+
+    reason: str
+    why: str
+    advice: str
+    command: str
+    command_effect: NotRequired[str]
+    retry_in_s: float
+
+
+class ActiveIncident(TypedDict):
+    epoch: int
+    trigger: str
+    diagnosis: str | None
+    by: str
+
+
+class ScheduledSwitchover(TypedDict):
+    kind: str
+    by: str
+    to: str | None
+    at: float
+    home: str | None
+    """The primary that a drill returns to; None for a plain switchover."""
+    in_s: float
+
+
+class Outlook(TypedDict):
+    """What would happen if the primary failed now."""
+
+    would: str
+    why: str
+    obstacles: Sequence[str]
+    candidate: str | None
+    expected: str
+
+
+class DeadManStatus(TypedDict):
+    armed: bool
+    why: str
+    phase: str | None
+    node: str | None
+    standbys: list[str]
+
+
+class SlotStatus(TypedDict):
+    name: str
+    active: bool
+    wal_status: str | None
+    retained_bytes: int | None
+
+
+class DivergenceStatus(TypedDict):
+    """The WAL that only a stale primary has."""
+
+    against: str
+    timeline: int
+    commits: int
+    wal_bytes: int
+    complete: bool
+    running: bool
+    sentence: str
+    fork: str
+    commands: list[str]
+
+
+class MaintenanceStatus(TypedDict):
+    by: str
+    reason: str
+    until: float
+    wait: str
+    """Why the node must not be stopped yet; empty if it may be."""
+    commits_would_hang: NotRequired[bool]
+
+
+class NodeStatus(TypedDict):
+    address: str
+    up: bool
+    role: str
+    expected_primary: bool
+    held: str
+    """The outcome of the probe on the persistent session."""
+    fresh: str
+    """The outcome of the probe on a new connection."""
+    detail: str
+    timeline: int | None
+    lsn: str | None
+    lag_bytes: int | None
+    lag_s: float | None
+    synchronous: bool
+    replay_backlog_bytes: int | None
+    replay: str
+    replay_paused: bool
+    follows: str | None
+    receiver: str | None
+    slots: list[SlotStatus]
+    seen_s_ago: float | None
+    host: str
+    """The outcome of the probe of the node's host."""
+    host_detail: str
+    calibrated: bool
+    recovering: str
+    guard: str | None
+    other_manager: str
+    job: str
+    being_replaced: bool
+    job_detail: str
+    rejoin_in_s: float | None
+    divergence: DivergenceStatus | None
+    maintenance: MaintenanceStatus | None
+    changed: Mapping[str, str]
+    """A description of each part of the node's identity that has changed."""
+
+
+class TargetStatus(TypedDict):
+    """The state of one redirect target."""
+
+    leads_to: list[str]
+    owed: bool
+    """Whether the target has yet to be pointed at the primary."""
+    reached: bool | None
+    sentence: str
+    seen_s_ago: float | None
+    failures: int
+    retry_in_s: float | None
+
+
+class LeadershipSummary(TypedDict):
+    """The part of the daemon's leadership document that the CLI and the page show."""
+
+    sentence: str
+
+
+class Status(TypedDict):
+    """The status of one cluster."""
+
+    cluster: str
+    state: str
+    sentence: str
+    since_s: float
+    diagnosis: str | None
+    diagnosis_sentence: str | None
+    diagnosis_detail: str
+    fault: str
+    journal_failing: str
+    would: str
+    primary: str | None
+    timeline: int
+    system_identifier: str | None
+    epoch: int
+    mode: str
+    consecutive_failures: int
+    paused_by: str | None
+    paused_until: float | None
+    cooldown_remaining_s: float
+    blocked: BlockedStatus | None
+    incident: ActiveIncident | None
+    split_brain: int | None
+    scheduled: ScheduledSwitchover | None
+    plan_ended: str
+    switchover_obstacles: list[str]
+    outlook: Outlook
+    dead_man: DeadManStatus | None
+    nodes: dict[str, NodeStatus]
+    targets: dict[str, TargetStatus]
+    last_incident: IncidentSummary | None
+    readiness: NotRequired[Readiness]
+    headline: NotRequired[tuple[str, str]]
+    """The current situation, and what would happen if the primary failed."""
+    leadership: NotRequired[LeadershipSummary]
+
+
+class RecentSeries(TypedDict):
+    """One value per minute for the write check and for the lag of each standby."""
+
+    until: float
+    minutes: int
+    whole: bool
+    series: dict[str, list[float | None]]
