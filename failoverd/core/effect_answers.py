@@ -1,7 +1,7 @@
-"""What an effect's answer changes: here a job is done, or put off, and asked for again when due.
+"""Record the results of effects, and schedule retries for the jobs that are still pending.
 
-Every answer passes through `record_answer` first. Where the present state has asked for it,
-transitions.py then decides on what is known by now.
+Every reply passes through `record_answer` first. If the current state requested the effect,
+transitions.py then chooses the next state from the updated machine.
 """
 
 from __future__ import annotations
@@ -38,33 +38,37 @@ from failoverd.core.state.machine import Machine, without_known_loss
 RETRY_S = 10.0
 
 CONTACT_RETRY_S = 2.0
-"""Where a host was off: what starts there may take writes. And where commits may hang."""
+"""Retry delay for urgent jobs: guarding an old primary, and setting synchronous standbys.
+
+An old primary whose host was off may accept writes once it boots. Commits may hang until the
+synchronous standbys are set.
+"""
 
 FOLLOWS_WITHIN_S = 12.0
-"""Twice wal_retrieve_retry_interval at its default, and some more."""
+"""Time a repointed standby gets to stream: twice the default wal_retrieve_retry_interval + 2 s."""
 
 LOOK_EVERY_S = 1.0
-"""At a rejoin that is under way."""
+"""Polling interval for a rejoin in progress."""
 
 LONGEST_LOSS_RETRY_S = 600.0
 LONGEST_DIVERGENCE_RETRY_S = 300.0
 
 GIVEN_UP_AFTER = 7
-"""Attempts to disarm: by then the dead-man has disarmed itself, or has fired."""
+"""Maximum attempts to disarm. By then the dead-man switch has disarmed itself or has fired."""
 
 
 def record_answer(machine: Machine, reply: Replied, now: Now) -> Machine:
-    """What the answer says of the job behind the effect, and of the failover that waits for it."""
+    """Update the job that requested the effect, and the failover if it is waiting for the reply."""
     record_job = JOB_BEHIND.get(type(reply.effect), _record_node_job)
     machine = record_job(machine, reply, reply.effect, now)
     return _record_finding(machine, reply, now) if is_awaited(reply, machine) else machine
 
 
 def is_awaited(reply: Replied, machine: Machine) -> bool:
-    """Whether the present state asked for this answer; older answers decide nothing.
+    """Return whether the current state is waiting for this reply; stale replies decide nothing.
 
-    Standbys are detached beside the fence, and their answers still count in the next state. Those
-    that come after the standby was attached again don't.
+    Standbys are frozen concurrently with the fence, so those replies still count in the next state,
+    unless the standby has been thawed in the meantime.
     """
     match reply.effect:
         case effects.MeasureDivergence():
@@ -82,10 +86,10 @@ def is_awaited(reply: Replied, machine: Machine) -> bool:
 
 
 def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
-    """What the effect found, before anything is decided on it."""
+    """Store what the effect discovered, before the next state is chosen."""
     match reply.effect, reply.result:
         case effects.ReadSettings(node=node), results.SettingsRead(saved):
-            # The first reading stands: a later one may have read what the freeze wrote.
+            # Keep the first reading: a later one may contain the values that the freeze wrote.
             foreign = machine.frozen_by_others - {node}
             return replace(machine, saved={node: saved, **machine.saved}, frozen_by_others=foreign)
         case effects.ReadSettings(node=node), results.EffectFailed(reason=reason) if (
@@ -95,11 +99,12 @@ def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
         case effects.Freeze(node=node), results.FrozenAt(frozen):
             return replace(machine, frozen={**machine.frozen, node: frozen})
         case effects.Promote(candidate=node), results.StillAlive():
-            # The last look came before the request.
+            # The final check failed before the promotion request was sent.
             machine = without_known_loss(machine)
             return machine if _may_have_been_asked(machine) else machine.without_request(node)
         case effects.Promote(candidate=node), results.EffectFailed(reason="refused"):
-            # By its own guard: it is not frozen any more, and this time it was not asked.
+            # The promotion's own check refused: the standby is no longer frozen, and this attempt
+            # sent no request.
             machine = machine.without_position(node)
             return machine if _may_have_been_asked(machine) else machine.without_request(node)
         case effects.Retire(node=node), results.Retired():
@@ -109,7 +114,8 @@ def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
             effects.Salvage(source=source),
             (results.Salvaged(end=WalEnd() as end) | results.NotSalvaged(end=WalEnd() as end)),
         ) if source == machine.memory.primary and end.timeline == machine.memory.timeline:
-            # What is lost without it is told in full, should it be given back and fail once more.
+            # Remember the end of its WAL, so that the full loss is reported if this failover is
+            # undone and the primary fails again.
             known = machine.memory.primary_lsn or end.end
             return replace(machine, memory=replace(machine.memory, primary_lsn=max(known, end.end)))
         case effects.Fence(), results.StillAlive():
@@ -122,12 +128,12 @@ def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
 
 
 def _may_have_been_asked(machine: Machine) -> bool:
-    """An earlier state may have asked it to promote, which can't be revoked."""
+    """Return whether an earlier attempt may have requested promotion, which cannot be revoked."""
     return not isinstance(machine.state, states.Promoting) or machine.state.asked_before
 
 
 def _note_loss_to_measure(machine: Machine, reply: Replied, *_: object) -> Machine:
-    """What a confirmed failover lost is measured later, where it is only estimated."""
+    """Schedule a measurement of the data loss if a confirmed failover has only an estimate."""
     match reply.result, machine.state:
         case results.Confirmed(switch_point=at), states.Confirming(loss=loss, end=end) if (
             reply.visit == machine.visit
@@ -168,7 +174,7 @@ def _record_redirection(
     machine: Machine, reply: Replied, effect: effects.Redirect, now: Now
 ) -> Machine:
     job, primary = machine.targets.get(effect.target), machine.memory.primary
-    # An answer to an earlier visit may be older than what was closed since.
+    # A reply to an earlier visit is stale: the target may have been closed since.
     if job is None or reply.visit != machine.visit or effect.primary != primary:
         return machine
     if isinstance(reply.result, (results.Redirected, results.NotConfigured)):
@@ -182,7 +188,7 @@ def _record_redirection(
 def _record_synchronous(
     machine: Machine, reply: Replied, effect: effects.SetSynchronous, now: Now
 ) -> Machine:
-    """Asked again where it is not seen in force after a while."""
+    """Schedule a retry, in case the new setting is not seen in effect by then."""
     change = machine.synchronous
     if change is None or change.names != effect.names:
         return machine
@@ -205,7 +211,8 @@ def _record_dead_man(
         case results.DeadManDisarmed(), Phase.DISARMING:
             return replace(machine, dead_man=None)
         case results.EffectFailed() as failed, Phase.ASKED | Phase.DISARMING as phase:
-            # On the host of an old primary it is over soon in any case, and keeps nobody waiting.
+            # Do not retry on a former primary: its switch expires soon anyway, and retrying would
+            # delay other work.
             enough = GIVEN_UP_AFTER if arming.node == machine.memory.primary else 1
             over = failed.reason in (FIRED, results.STALE_EPOCH) or arming.failed + 1 >= enough
             if phase is Phase.DISARMING and over:
@@ -226,14 +233,14 @@ def _record_fence(machine: Machine, reply: Replied, effect: effects.Fence, now: 
 
 
 def _record_freeze(machine: Machine, reply: Replied, effect: effects.Freeze, _: Now) -> Machine:
-    """Done or not, one that is answered too late is owed a thaw."""
+    """Schedule a thaw for a freeze whose reply arrived late, whether or not it succeeded."""
     late = reply.visit != machine.visit
     saved = {effect.node: effect.saved, **machine.saved}
     return replace(machine, saved=saved) if late else machine
 
 
 def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now) -> Machine:
-    """A job of one node, which `reconcile/nodes.py` or a rejoin has asked for."""
+    """Update the node job that `reconcile/nodes.py` or a rejoin created."""
     node = effects.node_of(effect)
     job = machine.jobs.get(node)
     left = None if job is None else _job_after(reply, job, machine.epoch, now)
@@ -252,7 +259,7 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
 
 
 def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob | None:
-    """What is left to be done; None: nothing. An answer to another job leaves it as it is."""
+    """Return the remaining job, or None if it is done. A reply to another job changes nothing."""
     match reply.effect, job.job, reply.result:
         case (effects.Unguard() | effects.Unfence()) as asked, Job.OWED_UNGUARD, (
             results.Unguarded() | results.Unfenced()
@@ -267,12 +274,12 @@ def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob 
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), results.KeptDown():
             return replace(job, told=True)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), _:
-            # Its own time: a fence of what has come back does not wait for it.
+            # This has its own timer, so that it does not delay fencing a server that has restarted.
             return replace(job, attempt=job.attempt + 1, keep_down_at=in_seconds(now, RETRY_S))
         case effects.Fence(), Job.OWED_FENCE, results.Fenced(proof):
             return NodeJob(job_after_proof(proof), job.epoch)
         case effects.Repoint(), (Job.REPOINTING | Job.DETACHED), results.Repointed():
-            # It was told whom to follow, and has some seconds to do so.
+            # The standby has its new upstream. Give it a few seconds to start streaming.
             return replace(_later(job, now, FOLLOWS_WITHIN_S), job=Job.REPOINTING, told=True)
         case effects.Repoint(), (
             Job.REPOINTING | Job.DETACHED
@@ -282,7 +289,7 @@ def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob 
             return _rejoining_after(job, result, epoch, now)
         case (
             ((effects.Unguard() | effects.Unfence()), _, results.EffectFailed())
-            # Where somebody has started it, whatever kept it down does not any more.
+            # If the server was started again, its service must be kept down again too.
             | (effects.Fence(), (Job.QUARANTINED | Job.OWED_FENCE), _)
             | (effects.PreparePrimary(), Job.EQUIPPING, _)
             | (effects.Repoint(), (Job.REPOINTING | Job.DETACHED), _)
@@ -308,7 +315,7 @@ def _rejoining_after(
 
 
 def _later(job: NodeJob, now: Now, seconds: float = RETRY_S) -> NodeJob:
-    """The same, to be tried again then."""
+    """Return the job with a retry scheduled `seconds` from now."""
     return replace(job, attempt=job.attempt + 1, retry_at=in_seconds(now, seconds), told=False)
 
 
@@ -316,7 +323,7 @@ def _record_thaw(machine: Machine, reply: Replied, effect: effects.Thaw, now: No
     node, job = effect.node, machine.jobs.get(effect.node)
     match reply.result:
         case results.Thawed():
-            # A thaw that was asked for before a freeze may be answered after it.
+            # A thaw that was requested before a freeze may be answered after it.
             in_time = reply.visit >= machine.freezes_from
             if not in_time or machine.saved.get(node) != effect.saved:
                 return machine
@@ -333,7 +340,10 @@ def _record_thaw(machine: Machine, reply: Replied, effect: effects.Thaw, now: No
 
 
 def _mark_attached(machine: Machine, node: NodeName, now: Now) -> Machine:
-    """Note when we attached it: older looks that show it detached don't mean another daemon."""
+    """Record when the standby was reattached.
+
+    Older probes still show it frozen, and must not be taken as the work of another daemon.
+    """
     thawed_at = {**machine.memory.thawed_at, node: now.monotonic}
     memory = replace(machine.memory, thawed_at=thawed_at)
     return replace(machine.without_freeze(node), memory=memory)
@@ -351,15 +361,15 @@ JOB_BEHIND: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now], Machine
     effects.ArmDeadMan: _record_dead_man,
     effects.DisarmDeadMan: _record_dead_man,
 }
-"""What takes down how the job behind an effect goes on: done, or tried again later."""
+"""The function that records the result of each type of effect in the job that requested it."""
 
-# What was put off.
+# Pending work that has a `retry_at` field.
 Retried = TypeVar("Retried", TargetJob, DivergenceCount, SyncChange, LossToMeasure, Arming)
 
 
 def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
-    """The next deadline. The daemon sleeps until then, and the simulator jumps there."""
-    # What was due and could not be done yet is done by a look: it wakes nobody again and again.
+    """Return the next deadline. The daemon sleeps until then, and the simulator jumps there."""
+    # Ignore overdue retries, which would cause a busy loop. The next probe picks them up.
     deadlines = [at for at in _put_off(machine) if at > now.monotonic]
     if machine.scheduled is not None and now.wall < machine.scheduled.at:
         deadlines.append(in_seconds(now, machine.scheduled.at - now.wall))
@@ -386,7 +396,7 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
 
 
 def _put_off(machine: Machine) -> list[Instant]:
-    """Until when each thing that is owed beside the failover was put off."""
+    """Return the retry times of all pending background jobs."""
     jobs = [
         at
         for job in machine.jobs.values()
@@ -404,7 +414,7 @@ def _put_off(machine: Machine) -> list[Instant]:
 
 
 def resume_due(machine: Machine, now: Now) -> Machine:
-    """With what was put off until now asked for again."""
+    """Clear the retry timers that have expired, so that their effects are requested again."""
     if not any(at <= now.monotonic for at in _put_off(machine)):
         return machine
     return replace(
@@ -423,7 +433,7 @@ def _resumed(one: Retried, now: Now) -> Retried:
 
 
 def _resumed_job(job: NodeJob, node: NodeName, machine: Machine, now: Now) -> NodeJob:
-    """A standby that was told whom to follow, and still can't, has diverged."""
+    """Clear the job's expired timers. Mark a repointed standby that cannot follow as diverged."""
     if is_due(job.keep_down_at, now):
         job = replace(job, keep_down_at=None)
     if not is_due(job.retry_at, now):

@@ -1,12 +1,12 @@
-"""Which of several daemons may act, and until when.
+"""Decide which of several daemons may act, and until when.
 
-The daemons share a store that grants a lease to one of them at a time. Its holder counts the lease
-from before it asked for it, and stops before it ends. By then every act that it began has expired
-on its host, too, so the next holder never meets an act of the last one.
+The daemons share a store that grants a lease to one of them at a time. The holder counts the lease
+from before it sent the request, and stops acting before the lease ends. By the time it ends, every
+action that the holder sent has expired on its host, so the actions of two leaders never overlap.
 
-Each holder has a term, which grows. Hosts compare acts by epoch first and by term within it:
-another daemon goes on with an incident under its own number, and the former holder is refused from
-then on.
+Each new leader has a higher term. Hosts order actions by epoch first and by term second. A new
+leader can therefore continue an incident under the same epoch, and hosts refuse the former leader
+from then on.
 """
 
 from __future__ import annotations
@@ -18,93 +18,96 @@ from typing import NewType
 from failoverd.core.facts.cluster import FROZEN_SLOT, DaemonReport, Epoch, Instant
 
 Term = NewType("Term", int)
-"""Of one holding of the leadership; higher than that of each holding before. 0: there is none.
+"""The number of one period of leadership, higher than all earlier ones. 0 means no leadership.
 
-The store's own number alone is no epoch: a store that is set up anew counts from 1, below what
-hosts have seen.
+The term cannot serve as the epoch: a store that is recreated counts from 1 again, which is below
+what the hosts have seen.
 """
 
 ACTS_EXPIRE_S = 2.0
-"""An act that was sent may still be begun on its target for so long after the look before it."""
+"""How long an action may still start on its host after the probe that led to it."""
 
 BEAT_S = 1.0
-"""Between two renewals of a lease, and between two looks at who leads."""
+"""Interval between lease renewals, and between checks of which daemon is the leader."""
 
 SHORTEST_TTL_S = ACTS_EXPIRE_S + 2 * BEAT_S
-"""Of a lease: a renewal may be lost, and the next one is still in time."""
+"""Minimum lease TTL. It allows one renewal to be lost and the next one to arrive in time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """Held by this daemon, as far as it knows."""
+    """The lease that this daemon believes it holds."""
 
     term: Term
     renewed_at: Instant
-    """When the last renewal that was granted was *sent*, by a clock that goes on in sleep."""
+    """When the last successful renewal was *sent*, on a clock that keeps running during suspend."""
     ttl_s: float
 
     @property
     def acts_until(self) -> Instant:
-        """Early enough that no act is still under way when somebody else can hold the lease."""
+        """Return when to stop acting, so that all actions expire before the lease does."""
         return Instant(self.renewed_at + self.ttl_s - ACTS_EXPIRE_S)
 
 
 def may_act(lease: Lease | None, now: Instant) -> bool:
-    """Asked before each act. If nobody knows who holds the lease, the answer is no."""
+    """Return whether this daemon may start an action now. Without a known lease it may not."""
     return lease is not None and now < lease.acts_until
 
 
 BLIND_FOR_S = 5.0
-"""Then a daemon that reaches nothing, or cannot journal, leaves the leadership to one that can."""
+"""How long a leader may be unable to reach any node, or to journal, before it steps down."""
 
 
 def should_step_down(
     blind_since: Instant | None, others: Iterable[DaemonReport], now: Instant
 ) -> bool:
-    """Whether another daemon should lead: it reaches the cluster, and this one doesn't."""
+    """Return whether to step down because only another daemon can reach the cluster."""
     if blind_since is None or now - blind_since < BLIND_FOR_S:
         return False
     return any(not one.blind and one.looked_at >= now - BLIND_FOR_S for one in others)
 
 
 def owner(group: str, term: Term) -> str:
-    """What a daemon calls itself on the hosts; of `[0-9A-Za-z]` alone.
+    """Return the name under which a daemon acts on the hosts. `group` must match `[0-9A-Za-z]+`.
 
-    A group is one daemon by itself (term 0), or all that share a store.
+    A group is either a standalone daemon (term 0) or all daemons that share a store.
     """
     return f"{group}.{term}" if term else group
 
 
 def split_owner(name: str) -> tuple[str, Term]:
-    """The group and the term of an owner."""
+    """Split an owner name into its group and term."""
     group, _, term = name.partition(".")
     return group, Term(int(term)) if term.isdecimal() else Term(0)
 
 
 def frozen_slot(epoch: Epoch, name: str) -> str:
-    """The slot name that marks a standby as detached by this owner; `promote` requires it."""
+    """Return the slot name that marks a standby as frozen by this owner. Promotion checks it."""
     _, term = split_owner(name)
     return f"{FROZEN_SLOT}{epoch}_{term}" if term else f"{FROZEN_SLOT}{epoch}"
 
 
 @dataclass(frozen=True, slots=True)
 class LeadershipStatus:
-    """What is shown of the leadership."""
+    """The leadership as shown in the status output."""
 
     kind: str
     leads: bool
     leader: str = ""
-    """Name of the daemon that leads; empty: none is known."""
+    """The name of the leading daemon, or empty if it is unknown."""
     address: str = ""
-    """Where that one's page is."""
+    """The address of the leader's status page."""
     term: int = 0
     failing: str = ""
-    """Why etcd cannot be used; empty: it can."""
+    """Why etcd is unavailable, or empty if it works."""
     others: tuple[str, ...] = ()
 
     @property
     def sentence(self) -> str:
-        """Empty for a daemon by itself."""
+        """Describe the leadership in one sentence.
+
+        Return an empty string for a standalone daemon.
+        """
         if self.kind == "none":
             return ""
         if self.failing:

@@ -1,4 +1,4 @@
-"""How a cluster is watched and when to act, as plain values; config/policy.py makes them."""
+"""The settings that decisions depend on. config/policy.py builds them from the configuration."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ class Mode(enum.StrEnum):
 
 
 class Choice(enum.StrEnum):
-    """What to do about a diagnosis that an operator may want to weigh."""
+    """The operator's choice for a diagnosis where failing over is a judgment call."""
 
     FAILOVER = "failover"
     WAIT = "wait"
 
 
 class OnSplitBrain(enum.StrEnum):
-    """What to do about an old primary that takes writes beside the present one."""
+    """What to do when an old primary accepts writes alongside the current one."""
 
     ALERT = "alert"
     FENCE = "fence"
-    """Only where the journal records that another took its place."""
+    """Fence the old primary, but only if the journal records that it was replaced."""
 
 
 class RejoinChoice(enum.StrEnum):
-    """Whether a fenced node comes back by itself after a delay, or only by command."""
+    """Whether a fenced node rejoins automatically after a delay, or only on command."""
 
     AUTO = "auto"
     MANUAL = "manual"
@@ -43,33 +43,33 @@ class NodePolicy:
     port: int = 5432
     priority: int = 100
     never: bool = False
-    """Never a candidate."""
+    """Whether the node is excluded from promotion."""
     has_service: bool = False
-    """Something but us starts it (a systemd unit, Debian's pg_ctlcluster): told to stay down."""
+    """Whether systemd or pg_ctlcluster starts the server, and must be told to keep it down."""
 
 
 @dataclass(frozen=True, slots=True)
 class TargetPolicy:
-    """What a redirect target can do beside leading to another node."""
+    """The capabilities of a redirect target, apart from pointing at another node."""
 
     closes: bool = False
-    """It can be closed at once towards a primary that is being fenced."""
+    """Whether it can immediately cut connections to a primary that is being fenced."""
     pauses: bool = False
-    """It can make applications wait, so that a switchover breaks none of their sessions."""
+    """Whether it can pause clients, so that their sessions survive a switchover."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeadManPolicy:
-    """The rung `dead_man` of the ladder."""
+    """Settings of the dead-man switch (`dead_man` in the fencing ladder)."""
 
     ttl_s: float
     standbys: frozenset[NodeName] | None = None
-    """Who may be named to it; None: whoever may take over."""
+    """The standbys that the switch may rely on, or None for all failover candidates."""
 
 
 @dataclass(frozen=True, slots=True)
 class StepLimits:
-    """Seconds until a step counts as failed and is tried again."""
+    """Timeouts in seconds, after which a step counts as failed and is retried."""
 
     fence_s: float = 20.0
     freeze_s: float = 5.0
@@ -81,11 +81,18 @@ class StepLimits:
     rejoin_s: float = 43200.0
     salvage_s: float = 60.0
     salvage_bytes_s: int = 0
-    """On the network, at most so much a second for WAL; 0: as fast as it goes."""
+    """Bandwidth limit for copying WAL in bytes per second, or 0 for no limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
+    """The settings of one cluster: how it is monitored, and when to fail over.
+
+    The policy is journaled together with the machine, so its fields are a stored format. A new
+    field needs a default and an entry in `ADDED` in journal/stored_names.py. A renamed field needs
+    an entry in `FIELDS`. The same applies to the classes nested in it.
+    """
+
     nodes: Mapping[NodeName, NodePolicy]
     interval_s: float = 1.0
     fresh_interval_s: float = 1.0
@@ -107,23 +114,23 @@ class Policy:
     max_per_day: int = 3
     salvage: bool = True
     disk_first: bool = True
-    """The first rung of the ladder is one that reads the old primary's disk."""
+    """Whether the first method in the fencing ladder can read the old primary's disk."""
     fences_without_host: bool = False
-    """A rung of the ladder needs nothing of the old primary's host: an agent, or a command."""
+    """Whether the fencing ladder has a method (agent or command) that works without the host."""
     synchronous_managed: bool = False
     synchronous_count: int = 1
-    """Standbys that a commit waits for, where they are there."""
+    """The number of standbys that a commit waits for, if that many are available."""
     dead_man: DeadManPolicy | None = None
     limits: StepLimits = field(default_factory=StepLimits)
     targets: Mapping[TargetName, TargetPolicy] = field(
         default_factory=dict[TargetName, TargetPolicy]
     )
-    """Ways by which applications reach the primary; each is led to a new one."""
+    """The redirect targets through which applications reach the primary."""
 
     rejoin: RejoinChoice = RejoinChoice.AUTO
     rejoin_delay_s: float = 60.0
     can_rejoin: bool = False
-    """There are replication credentials to come back with."""
+    """Whether replication credentials for a rejoin are configured."""
     switchover_max_lag_bytes: int = 16 * 1024 * 1024
 
     @property
@@ -131,6 +138,6 @@ class Policy:
         return self.failures * self.interval_s
 
     def node_at(self, host: str, port: int) -> NodeName | None:
-        """The node with that address; None: none, or several."""
+        """Return the node with this address, or None if there is not exactly one."""
         found = [n for n, node in self.nodes.items() if (node.host, node.port) == (host, port)]
         return found[0] if len(found) == 1 else None

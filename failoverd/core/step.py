@@ -1,8 +1,8 @@
-"""`step`: the decisions of a failover daemon, one event at a time.
+"""The entry point of the decision logic: `step` processes one event.
 
-It remembers what was seen or answered, updates what remains to be done, decides the next state, and
-says which effects are wanted. Each of the four has a page: effect_answers.py, the duties in
-reconcile/, transitions.py and wanted_effects.py.
+A step has four phases: record the observation or reply (effect_answers.py), update the background
+jobs (reconcile/), choose the next state (transitions.py), and list the effects to run
+(wanted_effects.py).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Step:
 
 
 def step(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Step:
-    """The machine after this event, the effects that it wants, and when to wake it."""
+    """Process one event. Return the new machine, the effects to run and the next deadline."""
     machine = remember(machine, event, now, policy)
     machine = update_duties(machine, event, now, policy)
     machine = decide(machine, event, now, policy)
@@ -43,7 +43,7 @@ def step(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Ste
 
 
 def remember(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Machine:
-    """With what was seen, answered, or changed about the clock."""
+    """Record an observation, the reply of an effect or a clock change in the machine."""
     match event:
         case events.Observed():
             return machine.with_view(event, policy)
@@ -56,7 +56,7 @@ def remember(machine: Machine, event: events.Event, now: Now, policy: Policy) ->
 
 
 def update_duties(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Machine:
-    """What is owed beside the failover: due by now, or called for by a look."""
+    """Update the background jobs for expired timers and new observations."""
     machine = adapt(machine, now, policy)
     machine = resume_due(machine, now)
     if isinstance(event, events.Observed):
@@ -72,7 +72,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
 
 
 def decide(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Machine:
-    """Enter the state that the event leads to; most events change nothing."""
+    """Enter the state that follows from the event. Most events leave the state unchanged."""
     before, state = machine, machine.state
     match event:
         case events.Replied() if not is_awaited(event, machine):

@@ -1,8 +1,8 @@
-"""What happens when a primary fails: start reading here.
+"""The state machine that handles a primary failure. Start reading here.
 
-There is one function for each state. Its return type lists the states that may follow, so the type
-checker refuses any other. The table in docs/design.md is made from these types. Which effects each
-state wants stands in wanted_effects.py; step.py joins the two.
+Each state has one function. Its return type lists the states that may follow, so the type checker
+rejects any other transition. wanted_effects.py lists the effects that each state runs, and step.py
+connects the two.
 """
 
 from __future__ import annotations
@@ -85,20 +85,23 @@ from failoverd.core.state.states import (
 from failoverd.text import they
 
 TWO_LOOKS_APART_S = 0.15
-"""The second of two conclusive looks begins at least this long after the first.
+"""Minimum time between the starts of the two probes that confirm a crash.
 
-By then it is seen where systemd starts a server again at once (RestartSec= is 100 ms). Whatever
-starts after that is seen by the fence, which looks once more before it lays its guard.
+This is long enough to see systemd restart the server (RestartSec= defaults to 100 ms). A later
+restart is caught by the fence, which checks again before it places its guard.
 """
 
 REVERTS = 3
-"""How often a way back is tried before what is left of it is somebody else's duty."""
+"""Maximum retries to undo a failover.
+
+Whatever remains is left to background jobs or an operator.
+"""
 
 
 def starting(
     state: Starting, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Starting | Watching | Fencing | Settling | Reverting | Paused | Blocked:
-    """Wait until every node was looked at; then watch, or go on with an interrupted failover."""
+    """Wait until every node has been probed, then start watching or resume a failover."""
     if not all(machine.view.report(node).round for node in policy.nodes):
         return state
     if state.resuming and machine.incident is not None and machine.memory.primary is not None:
@@ -119,9 +122,10 @@ def starting(
 
 
 def later_primary_missing(machine: Machine) -> str | None:
-    """Why the only writer isn't believed: another node is on a later timeline already.
+    """Explain why the only writable node cannot be trusted as the primary, or return None.
 
-    The primary of that later timeline is out of sight, and may still take writes.
+    If another node is already on a later timeline, the primary of that timeline is out of reach and
+    may still accept writes.
     """
     name = machine.only_writer
     server = machine.view.server(name)
@@ -142,7 +146,7 @@ def later_primary_missing(machine: Machine) -> str | None:
 def watching(
     state: Watching, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Watching | Suspect | Fencing | Starting | Paused | Blocked:
-    """The primary is well, or something is wrong with it."""
+    """Diagnose the primary, and leave this state if something is wrong or a switchover is due."""
     report = machine.primary_report
     if report.began_at <= machine.memory.primary_since:
         return state
@@ -167,10 +171,10 @@ def watching(
 def suspect(
     state: Suspect, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Watching | Suspect | Fencing | Starting | Paused | Blocked:
-    """Wait for the evidence: two conclusive looks, or silence beyond the threshold."""
+    """Start a failover after two conclusive probes, or once the failure has lasted long enough."""
     back = watching(Watching(), machine, event, now, policy)
     if not isinstance(back, Suspect):
-        # Blind is no news of the primary: what was suspected stays suspected.
+        # Being blind says nothing about the primary, so the suspicion remains.
         return state if diagnose(machine.view, machine.memory, policy) is Diagnosis.BLIND else back
     if back.diagnosis is not state.diagnosis:
         return replace(back, counted=state.counted or bool(state.would))
@@ -195,14 +199,14 @@ def _calls_now(state: Suspect, machine: Machine, now: Now, policy: Policy) -> bo
         return True
     if ROW_OF[state.diagnosis].fails_over is not FailsOver.AFTER_TWO_LOOKS or not policy.fast_path:
         return False
-    # The sum that the next look is timed by: a difference of the two may be rounded to just less.
+    # Use the same sum that schedules the next probe. A difference could round to just below.
     return machine.primary_report.began_at >= state.looked_at + TWO_LOOKS_APART_S
 
 
 def fencing(
     state: Fencing, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Fencing | Electing | Promoting | Starting | Reverting | Blocked:
-    """Until the old primary is proved to take no writes, nobody is promoted."""
+    """Wait for proof that the old primary cannot accept writes. No node is promoted before that."""
     if state.preparation is not Preparation.DONE:
         if machine.promoted_by_others:
             return Starting()
@@ -223,16 +227,17 @@ def fencing(
         case Replied(effect=effects.Fence(), result=results.EffectFailed() as failed) if (
             must_go_back(state, failed, machine)
         ):
-            # It was well when it was asked to stop: it runs again, whatever the proof lacks.
+            # The primary was healthy when it was told to stop, so restart it even without a proof.
             return Reverting(state.primary, True, None, failed.evidence.sentence)
         case Replied(effect=effects.Fence(), result=results.EffectFailed() as failed):
             elsewhere = failed.reason == results.STALE_EPOCH
-            # By the time that it can be fenced, its disk may be readable, too.
+            # Allow salvage again: by the time the node can be fenced, its disk may be readable too.
             state = replace(state, incident=replace(state.incident, not_salvaged=()))
             again = replace(state, attempt=state.attempt + 1, refused_by_epoch=elsewhere)
             by_order = state.incident.trigger is not Trigger.AUTOMATIC
             if elsewhere and by_order and not machine.promotion_requested:
-                # Who was told to go on takes a later number; who slept by itself does not.
+                # A failover ordered by an operator retries with a higher epoch. An automatic one
+                # must not, because another daemon may have taken over in the meantime.
                 again = replace(again, incident=replace(state.incident, epoch=machine.next_epoch))
             why, reason = failed.evidence.sentence, BlockReason.NO_FENCE_PROOF
             return block(reason, why, now, failed.advice, again, state.attempt)
@@ -247,7 +252,7 @@ def fencing(
 def electing(
     state: Electing, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Electing | Salvaging | Fencing | Starting | Reverting:
-    """Once the standbys stand still, the one that has received most is chosen."""
+    """Wait until the standbys are frozen, then choose the one that has received the most WAL."""
     disturbed = interruption(state.proof, machine, now, policy)
     if disturbed is not None:
         return disturbed
@@ -278,8 +283,8 @@ def electing(
 def salvaging(
     state: Salvaging, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Salvaging | Promoting | Fencing | Starting | Reverting:
-    """Bring the candidate what it lacks, or know what is lost and that it isn't too much."""
-    # What takes longer than a proof lasts is not cut off: the fence is proved anew after it.
+    """Copy the WAL that the candidate lacks, or establish that the loss is within the limit."""
+    # Do not abort a salvage that outlasts the fence proof. The fence is proved again afterwards.
     disturbed = interruption(state.proof, machine, now, policy, lasting=True)
     if disturbed is not None:
         return disturbed
@@ -294,7 +299,7 @@ def salvaging(
 def promoting(
     state: Promoting, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Promoting | Confirming | Fencing | Blocked:
-    """A request to promote can't be revoked, so this candidate is asked until it is the primary."""
+    """Promote the candidate. The request cannot be revoked, so no other standby is tried yet."""
     match event:
         case Replied(effect=effects.Promote(), result=results.Promoted()):
             return Confirming(state.proof, state.candidate, state.loss, end=state.end)
@@ -313,7 +318,7 @@ def promoting(
 def confirming(
     state: Confirming, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Confirming | Settling | Fencing | Starting | Blocked:
-    """The new primary must be on a new timeline and commit a write before applications follow."""
+    """Verify a new timeline and a committed write before applications are redirected."""
     if machine.promoted_by_others:
         return Starting()
     void = interrupted_by_writable(state.proof, machine, policy, state.attempt + 1)
@@ -339,9 +344,9 @@ def confirming(
 def settling(
     state: Settling, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Settling | Watching:
-    """The failover is done; applications are being led over."""
+    """Wait until applications are redirected to the new primary, or until the timeout."""
     left = machine.targets_to_redirect
-    # Without targets, the answer that says so is waited for.
+    # If no targets are configured, wait for the reply that reports this.
     answered = isinstance(event, Replied) and isinstance(event.effect, effects.Redirect)
     done = not left and (bool(machine.targets) or answered)
     if done or now.monotonic >= state.until:
@@ -352,7 +357,7 @@ def settling(
 def reverting(
     state: Reverting, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Reverting | Watching | Starting | Blocked:
-    """Undo the failover; then watch again, or say what blocks it."""
+    """Undo the failover, then return to watching or report why the cluster is blocked."""
     if machine.promoted_by_others:
         return Starting()
     if not state.restart and state.guard_owed and was_started_under_guard(machine):
@@ -371,24 +376,25 @@ def reverting(
             state = replace(state, retry_at=None, attempt=state.attempt + 1)
         case _:
             pass
-    # Beside a primary of somebody's own making nothing is started, and no guard taken back.
+    # If another node may have been promoted, do not start the old primary or remove its guard.
     barred = bool(machine.unexpected_writers or machine.frozen_elsewhere)
     down = barred or state.stays_down
     if ((state.guard_owed and not down) or pending_thaws(machine)) and state.attempt < REVERTS:
         return state
     at = in_seconds(now, LONGEST_RETRY_S)
     if state.restart and state.guard_owed and machine.incident is not None:
-        # It could not be started again: whoever can take over now is better than nobody.
+        # The old primary cannot be restarted, so resume the failover in case a standby can take
+        # over.
         cause, advice = _why_not_started(state, barred=barred)
         why = f"{state.primary} could not be started again, since {cause}; {state.why}"
         again = resume_fence(state.primary, machine, policy, why)
         return Blocked(BlockReason.NO_FENCE_PROOF, why, now.monotonic, at, advice, again)
-    # What a lost host still owes is retried as upkeep.
+    # Work that is pending on an unreachable host is retried as a background job.
     return Watching() if state.then is None else Blocked(state.then, state.why, now.monotonic, at)
 
 
 def _why_not_started(state: Reverting, *, barred: bool) -> tuple[str, str]:
-    """Why the old primary is still down, and what to do about that."""
+    """Return why the old primary is still down, and advice for the operator."""
     if state.has_successor:
         return "somebody else has promoted a node, which is down now", (
             "start the node that was promoted; if it is lost for good, with all that only it"
@@ -407,7 +413,7 @@ def _why_not_started(state: Reverting, *, barred: bool) -> tuple[str, str]:
 def paused(
     state: Paused, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Paused | Watching | Starting:
-    """Watch and report; act on nothing."""
+    """Keep monitoring without taking any action until the pause ends."""
     if machine.paused_until is None or now.wall < machine.paused_until:
         return state
     return Starting() if machine.memory.primary is None else Watching()
@@ -416,10 +422,7 @@ def paused(
 def blocked(
     state: Blocked, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Blocked | Watching | Suspect | Starting | Fencing | Confirming | Reverting | Paused:
-    """A failover is needed and can't go on.
-
-    It ends when the primary is well or the reason is gone.
-    """
+    """Wait until the primary recovers or the obstacle is gone, and retry when due."""
     due = now.monotonic >= state.retry_at and not needs_newer_look(state, machine, now)
     if due:
         state = replace(state, retry_at=in_seconds(now, RETRY_S))
@@ -443,7 +446,7 @@ def blocked(
 def blocked_before_fence(
     state: Blocked, machine: Machine, event: Event, now: Now, policy: Policy, *, due: bool
 ) -> Blocked | Watching | Suspect | Starting | Fencing | Reverting | Paused:
-    """Nothing was touched yet: decide as in `watching`, and try again when it is due."""
+    """Handle a block in which nothing has been changed yet: diagnose again, and retry when due."""
     if diagnose(machine.view, machine.memory, policy) is Diagnosis.BLIND:
         return state
     back = watching(Watching(), machine, event, now, policy)
@@ -458,7 +461,8 @@ def blocked_before_fence(
     never = ROW_OF[back.diagnosis].fails_over is FailsOver.NEVER
     if never or mode_of(machine, policy) is not Mode.AUTOMATIC:
         return back
-    # What is conclusive may answer all the same: started under our guard, as a standby of nobody.
+    # Reuse the checks of `suspect`, since the threshold alone is not enough: a crashed primary that
+    # was restarted under our guard still answers, as a standby without an upstream.
     suspected = Suspect(back.diagnosis, state.diagnosed_at, state.diagnosed_at)
     again = suspect(suspected, machine, event, now, policy)
     if isinstance(again, Suspect):
@@ -474,7 +478,7 @@ def blocked_before_fence(
 
 
 _SEEN = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
-"""Seen in the view, and over as soon as it is not."""
+"""Block reasons that come directly from observation, and end when they are no longer observed."""
 
 
 def blocked_by_split_brain(machine: Machine, now: Now) -> Blocked:
@@ -496,11 +500,11 @@ SUCCESSOR_OF: Mapping[type[State], Callable[[Any, Machine, Event, Now, Policy], 
     Paused: paused,
     Blocked: blocked,
 }
-"""What decides in each state which one follows."""
+"""The transition function of each state."""
 
 
 def transitions() -> frozenset[tuple[type[State], type[State]]]:
-    """Every declared transition, read from the return types."""
+    """Return every legal transition, taken from the return types and the operator commands."""
     declared = {
         (source, target)
         for source, function in SUCCESSOR_OF.items()
@@ -511,9 +515,9 @@ def transitions() -> frozenset[tuple[type[State], type[State]]]:
 
 
 def declared_transitions() -> Iterator[tuple[str, str, str]]:
-    """The state left, the state entered, and what may trigger that."""
+    """Yield the source state, target state and trigger of every legal transition."""
     for left, entered in transitions():
-        # Outside of a failover only time passes, unless an operator acts.
+        # Outside a failover, a transition is automatic unless an operator command can cause it.
         calm = {left, entered} <= _OUTSIDE and (left, entered) not in COMMANDED
         for trigger in (Trigger.AUTOMATIC,) if calm else Trigger:
             yield name_of(left), name_of(entered), trigger

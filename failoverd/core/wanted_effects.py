@@ -1,7 +1,7 @@
-"""Which effects are wanted in each state.
+"""The effects that each state runs.
 
-They depend on the machine as it is, never on how it came there, so a restart goes on by asking for
-the same again.
+They depend only on the current machine, not on the event that led to it. A restarted daemon
+therefore resumes by requesting the same effects again.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from failoverd.core.state.machine import Machine, mode_of
 
 
 def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...]:
-    """The effects that are wanted now, on configured nodes.
+    """Return the effects to run now, limited to nodes that are in the configuration.
 
-    A daemon that only observes wants none, but disarms what is armed.
+    In observe mode, the daemon only disarms an armed dead-man switch and measures divergence.
     """
     observing = mode_of(machine, policy) is Mode.OBSERVE and not machine.in_procedure
     wanted = (
@@ -43,7 +43,7 @@ def is_allowed(effect: effects.Effect, policy: Policy) -> bool:
 
 
 def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
-    """What the present state wants."""
+    """Return the effects that the current state requires."""
     disarm, redirect = disarm_effects(machine), redirect_effects(machine)
     match machine.state:
         case states.Fencing() as state:
@@ -67,13 +67,14 @@ def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
             )
             return (salvage,)
         case states.Promoting(proof=proof, candidate=candidate, position=position):
-            # The names that it inherits are the dead one's standbys; upkeep names its own.
+            # The candidate's synchronous_standby_names lists the old primary's standbys. Clear it;
+            # a background job sets the new list.
             names = "" if machine.manages_sync_standbys else None
             return (effects.Promote(candidate, proof, position, machine.epoch, names),)
         case states.Confirming(candidate=candidate):
             return (effects.Confirm(candidate, machine.memory.timeline),)
         case states.Settling(primary=primary):
-            # What it needs is made at once: the WAL for those that follow may be gone soon.
+            # Prepare the new primary immediately, before it removes WAL that the standbys need.
             own = (*thaw_effects(machine), *node_job_effects(machine))
             ways = redirect if machine.targets else (effects.Redirect(primary),)
             return (*ways, *(effect for effect in own if effects.node_of(effect) == primary))
@@ -86,7 +87,7 @@ def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
         case states.Blocked(returns_to=states.Fencing() as again) if (
             not machine.promotion_requested
         ):
-            # Nobody knows that it is dead: what reaches it may go on doing so.
+            # The primary may still be alive, so let standbys and applications keep using it.
             thaws = thaw_all(machine, 0) if returns_standbys(again, machine) else ()
             return (*thaws, *redirect, *disarm)
         case states.Starting() | states.Paused() | states.Blocked() | states.Reverting():
@@ -94,16 +95,17 @@ def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
 
 
 def detach_effect(node: NodeName, machine: Machine) -> effects.ReadSettings | effects.Freeze:
-    """Its own settings are read, and so journaled, before they are changed."""
+    """Return the next step in freezing a standby: read and journal its settings, then freeze it."""
     if node not in machine.saved:
         return effects.ReadSettings(node, machine.epoch)
     return effects.Freeze(node, machine.epoch, machine.saved[node])
 
 
 def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...]:
-    """What a failover would ask first, and changes nothing, while a second look is waited for.
+    """Return read-only effects that can run early, while a crash awaits its confirming probe.
 
-    Settings that are just being changed are read only once that is done.
+    They read the standbys' settings. A standby with another effect in progress is skipped, because
+    its settings may be changing.
     """
     state = machine.state
     if not isinstance(state, states.Suspect) or mode_of(machine, policy) is not Mode.AUTOMATIC:
@@ -116,14 +118,14 @@ def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...
 
 
 def upkeep_effects(machine: Machine) -> Iterator[effects.Effect]:
-    """What is due beside the watch."""
+    """Yield the effects of the background jobs that are due."""
     yield from node_job_effects(machine)
     primary, change, loss = machine.memory.primary, machine.synchronous, machine.unmeasured
     if primary is not None and change is not None and change.retry_at is None:
         yield effects.SetSynchronous(primary, change.names, machine.epoch, change.attempt)
     yield from thaw_effects(machine)
     if loss is not None and loss.retry_at is None and machine.view.report(loss.node).host.look.ok:
-        # Of the last failover, as the old primary's disk shows it.
+        # Measure the loss of the last failover from the old primary's disk.
         yield effects.MeasureLoss(
             loss.node, loss.incident, loss.timeline, loss.switch_point, loss.attempt
         )
@@ -131,7 +133,7 @@ def upkeep_effects(machine: Machine) -> Iterator[effects.Effect]:
 
 
 def thaw_all(machine: Machine, attempt: int) -> tuple[effects.Thaw, ...]:
-    """Attach every detached standby again at once."""
+    """Return the effects that reattach every frozen standby immediately."""
     pending = sorted(pending_thaws(machine).items())
     return tuple(effects.Thaw(node, machine.epoch, saved, attempt) for node, saved in pending)
 
@@ -142,10 +144,11 @@ def reverting_effects(
     disarm: tuple[effects.DisarmDeadMan, ...],
     redirect: tuple[effects.Redirect, ...],
 ) -> Iterator[effects.Effect]:
-    """First the standbys; no server is started while a dead-man would end it again.
+    """Yield the effects that undo a failover, starting with the standbys.
 
-    Applications are led back at once to a primary that turned out alive, and to one that was
-    stopped once it runs again.
+    The old primary is not started while an armed dead-man switch could stop it again. Applications
+    are redirected back immediately if it turned out to be alive, and otherwise once it has
+    restarted.
     """
     yield from thaw_all(machine, state.attempt)
     yield from () if state.restart and state.guard_owed else redirect
@@ -157,10 +160,10 @@ def reverting_effects(
 
 
 def returns_standbys(again: states.Fencing, machine: Machine) -> bool:
-    """Whether to attach the standbys again while a failover waits for its fence.
+    """Return whether to reattach the standbys while a failover is blocked on its fence.
 
-    A primary that may still be alive needs them for its synchronous commits, and so does another
-    daemon that acts.
+    A primary that may still be alive needs them for synchronous commits. Another daemon that is
+    acting on the cluster needs them too.
     """
     frozen_as_a_fence = machine.dead_man is not None and again.mode is effects.StopMode.IMMEDIATE
     report = machine.primary_report
@@ -171,14 +174,14 @@ def returns_standbys(again: states.Fencing, machine: Machine) -> bool:
 def fencing_effects(
     state: states.Fencing, machine: Machine, disarm: tuple[effects.DisarmDeadMan, ...]
 ) -> tuple[effects.Effect, ...]:
-    """The fence, and what can be done beside it."""
+    """Return the fence and the effects that can run concurrently with it."""
     unread = tuple(detach_effect(n, machine) for n in state.standbys if n not in machine.saved)
     if state.preparation is states.Preparation.CHECKPOINT:
         return (effects.Checkpoint(state.primary, machine.epoch), *unread)
     if state.preparation is states.Preparation.PAUSE:
         return (*close_effects(state.primary, machine, pausing=True), *unread)
     if state.mode is effects.StopMode.FAST and disarm:
-        # An orderly stop must not be taken for isolation.
+        # Disarm first, or the dead-man switch would mistake a clean shutdown for isolation.
         return disarm
     if state.retires is not None:
         return (
@@ -193,10 +196,10 @@ def fencing_effects(
 
 
 def freezes_beside_fence(state: states.Fencing, machine: Machine) -> tuple[effects.Effect, ...]:
-    """What saves time, and can be undone if the primary turns out alive.
+    """Return the freezes that run during the fence to save time. They can be undone.
 
-    A primary that may be alive keeps its standbys until it is proved fenced. The exception is a
-    fence by the dead-man, which works only once no standby answers it.
+    A primary that may be alive keeps its standbys until it is proved fenced. The exception is the
+    dead-man switch, which fires only when no standby answers it.
     """
     if machine.promotion_requested:
         asked = sorted(machine.promotion_requested)

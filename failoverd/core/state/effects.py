@@ -1,7 +1,8 @@
-"""What can be done: each effect is one action on one host.
+"""The actions that the state machine can request. Each effect is one action on one host.
 
-Effects are data. Whoever carries one out answers exactly once, within its deadline, with a value
-of results.py. Every effect looks before it acts, so repeating it after a crash does no harm.
+Effects are plain data. The executor replies to each one exactly once, within its timeout, with a
+value from results.py. Every effect checks the current state before it acts, so it is safe to repeat
+after a crash.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from failoverd.core.facts.cluster import (
 
 
 class StopMode(enum.StrEnum):
-    """How hard a fence may stop a server; each mode has its own last look."""
+    """How forcefully a fence may stop a server. Each mode has its own final check."""
 
     DEAD_ONLY = "dead_only"
-    """Only what a dead postmaster left behind; refuses if a postmaster runs."""
+    """Kill only the processes left by a dead postmaster. Refuse if a postmaster is running."""
     IMMEDIATE = "immediate"
-    """Refuses if the server answers SQL; else SIGQUIT, then SIGKILL."""
+    """Refuse if the server answers SQL. Otherwise send SIGQUIT, then SIGKILL."""
     FAST = "fast"
-    """A server that may well answer: a clean `fast` stop first, whatever the last look says."""
+    """Try a clean `fast` shutdown first, and proceed even if the server answers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,12 +44,12 @@ class Fence:
     epoch: Epoch
     attempt: int = 0
     wal_from: Lsn | None = None
-    """Of the standby that would take over: the true end of the WAL is told with the answer."""
+    """The likely candidate's WAL position. If it is set, the reply includes where the WAL ends."""
 
 
 @dataclass(frozen=True, slots=True)
 class OnNode:
-    """What needs to be known of the node alone, and of the incident."""
+    """Base class for effects that need only a node and an epoch."""
 
     node: NodeName
     epoch: Epoch
@@ -56,25 +57,25 @@ class OnNode:
 
 @dataclass(frozen=True, slots=True)
 class UntilDone(OnNode):
-    """The same, asked for until it is done."""
+    """Base class for effects on a node that are retried until they succeed."""
 
     attempt: int = 0
 
 
 class ReadSettings(OnNode):
-    """Read what a freeze would overwrite, so that it is journaled before it is changed."""
+    """Read the settings that a freeze overwrites, so that they can be journaled first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Freeze(OnNode):
-    """Detach a standby from its upstream, so that its position stands still."""
+    """Detach a standby from its upstream, so that its WAL position stops advancing."""
 
     saved: SavedSettings
 
 
 @dataclass(frozen=True, slots=True)
 class Thaw(OnNode):
-    """Put back what the freeze changed."""
+    """Restore the settings that a freeze changed."""
 
     saved: SavedSettings
     attempt: int = 0
@@ -82,25 +83,25 @@ class Thaw(OnNode):
 
 @dataclass(frozen=True, slots=True)
 class Salvage:
-    """Bring WAL that the candidate lacks from a disk; it must then end where it does there."""
+    """Copy missing WAL to the candidate, so that its WAL ends where the source's does."""
 
     primary: NodeName
-    """Whose commits are to be saved."""
+    """The old primary, whose commits are being recovered."""
     candidate: NodeName
     source: NodeName | None = None
-    """Whose disk is read: the fenced primary's, or that of a standby which has received more."""
+    """The node whose disk is read: the fenced primary, or a standby that has received more WAL."""
     position: Lsn | None = None
-    """Up to where the candidate has received."""
+    """The position up to which the candidate has received WAL."""
     timeline: Timeline = Timeline(0)
     epoch: Epoch = Epoch(0)
     known_end: WalEnd | None = None
-    """Of the source, where it was read already: whoever is fenced writes no more."""
+    """The end of the source's WAL, if already read. It cannot change once the source is fenced."""
     attempt: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class MeasureLoss:
-    """Read the old primary's disk, to tell what an earlier failover has lost."""
+    """Read the old primary's disk to measure how much an earlier failover lost."""
 
     node: NodeName
     incident: Epoch
@@ -111,19 +112,19 @@ class MeasureLoss:
 
 @dataclass(frozen=True, slots=True)
 class Promote:
-    """Promote a frozen standby, guarded by identity, position, role and epoch."""
+    """Promote a frozen standby after checking its identity, position, role and epoch."""
 
     candidate: NodeName
     proof: FenceProof
     position: Lsn
     epoch: Epoch
     synchronous: str | None = None
-    """What synchronous_standby_names is set to before it is asked; None: it stays as it is."""
+    """The value for synchronous_standby_names before promotion, or None to leave it unchanged."""
 
 
 @dataclass(frozen=True, slots=True)
 class Confirm:
-    """See that the candidate is the primary: identity, a higher timeline, a committed write."""
+    """Verify that the candidate is the primary: identity, a higher timeline, a committed write."""
 
     candidate: NodeName
     old_timeline: Timeline
@@ -131,21 +132,21 @@ class Confirm:
 
 @dataclass(frozen=True, slots=True)
 class Redirect:
-    """Lead one way of the applications to the primary; what leads there is left alone."""
+    """Point one redirect target at the primary, unless it already points there."""
 
     primary: NodeName
     target: TargetName = TargetName("")
-    """Empty: nothing is configured, which is said."""
+    """The target's name. Empty means that none is configured, which the reply then reports."""
     epoch: Epoch = Epoch(0)
     attempt: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class CloseTarget:
-    """Keep applications from a primary by this target, until a `Redirect` opens it again.
+    """Block access to the primary through this target until a `Redirect` reopens it.
 
-    HAProxy refuses connections and ends sessions; PgBouncer lets clients wait for the end of their
-    transactions and keeps them.
+    HAProxy refuses connections and ends sessions. PgBouncer lets running transactions finish, then
+    holds the clients without disconnecting them.
     """
 
     primary: NodeName
@@ -154,38 +155,38 @@ class CloseTarget:
 
 
 class Unguard(UntilDone):
-    """Take our guard back from a data directory; a server that runs there is left as it is."""
+    """Remove our guard from a data directory without touching a server that runs there."""
 
 
 class Unfence(OnNode):
-    """Take the guard back and start the old primary read-write.
+    """Remove our guard and start the old primary read-write.
 
-    Never while a standby may be promoted.
+    This must never run while a standby could still be promoted.
     """
 
 
 class Quarantine(UntilDone):
-    """Guard and stop a node that was fenced otherwise, as soon as its host answers."""
+    """Guard and stop a node that was fenced by another method, as soon as its host answers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Repoint:
-    """Tell a standby whom to follow now; its slot is made on the new upstream first.
+    """Point a standby at a new upstream, after creating its replication slot there.
 
-    Answered once it was told. Whether it streams then is seen by the looks.
+    The reply comes as soon as the standby is reconfigured. Later probes show whether it streams.
     """
 
     node: NodeName
     upstream: NodeName
     epoch: Epoch
     saved: SavedSettings | None
-    """Its settings from before it was frozen; None: it is not frozen."""
+    """The standby's settings from before the freeze, or None if it is not frozen."""
     attempt: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class SetSynchronous:
-    """Which standbys a commit on the primary waits for (`synchronous: managed`)."""
+    """Set `synchronous_standby_names` on the primary (`synchronous: managed`)."""
 
     node: NodeName
     names: str
@@ -195,39 +196,39 @@ class SetSynchronous:
 
 @dataclass(frozen=True, slots=True)
 class Retire(OnNode):
-    """Stop a standby that was asked to promote and didn't, before another one is asked."""
+    """Stop a standby whose promotion failed, so that another one can be promoted."""
 
     timeline: Timeline
-    """Its disk must show no later one: then its promotion was done."""
+    """The old timeline. A later one on the standby's disk means that it was promoted after all."""
     attempt: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Rejoin:
-    """The next step in bringing a fenced node back, or a look at how far it is."""
+    """Run the next step of rejoining a fenced node as a standby, or poll its progress."""
 
     node: NodeName
     primary: NodeName
     epoch: Epoch
     begun: bool = False
-    """It was started, and what is found there belongs to this attempt."""
+    """Whether the rejoin has started, so that any progress on the host belongs to this attempt."""
     attempt: int = 0
     copied: bool = False
-    """By a copy alone: it wrote on a timeline of the same number as the primary's."""
+    """Whether a full copy is needed because its timeline has the same number as the primary's."""
 
 
 @dataclass(frozen=True, slots=True)
 class PreparePrimary(OnNode):
-    """Give a new primary the slots that the old one had, and a checkpoint."""
+    """Create the old primary's replication slots on the new primary, and request a checkpoint."""
 
     slots: tuple[Slot, ...]
-    """Of the old primary, as they were last seen there."""
+    """The old primary's slots, as last observed."""
     attempt: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class ArmDeadMan(OnNode):
-    """Have the primary's host stop its server once nobody renews it and no standby answers."""
+    """Arm the dead-man switch, which stops a primary that loses the daemon and its standbys."""
 
     standbys: frozenset[NodeName]
     ttl_s: float
@@ -236,18 +237,18 @@ class ArmDeadMan(OnNode):
 
 @dataclass(frozen=True, slots=True)
 class DisarmDeadMan(OnNode):
-    """End the dead-man on that host."""
+    """Disarm the dead-man switch on the node's host."""
 
     number: int
 
 
 class KeepDown(UntilDone):
-    """Stop a fenced server by its service, and keep that from starting it again."""
+    """Stop a fenced server through its service manager, and prevent the service from restarting."""
 
 
 @dataclass(frozen=True, slots=True)
 class MeasureDivergence:
-    """Measure what a node has written that another one hasn't. Changes nothing."""
+    """Measure the WAL that `node` has and `against` lacks. This is read-only."""
 
     node: NodeName
     against: NodeName
@@ -257,7 +258,7 @@ class MeasureDivergence:
 
 
 class Checkpoint(OnNode):
-    """Before a clean stop, so that the stop is short. May take minutes; nothing waits for it."""
+    """Run a checkpoint to shorten a clean shutdown. It may take minutes, but blocks no client."""
 
 
 Effect = (
@@ -311,11 +312,11 @@ WANTED: Mapping[type[Effect], str] = {
     Rejoin: "bring {node} back as a standby",
     Checkpoint: "make a checkpoint on {node}",
 }
-"""What was asked for, where it failed: could not ..."""
+"""A description of each effect, worded to follow "could not" in an error message."""
 
 
 def node_of(effect: Effect) -> NodeName:
-    """The node that an effect acts on."""
+    """Return the node that an effect acts on."""
     match effect:
         case Promote(candidate=node) | Confirm(candidate=node) | Salvage(candidate=node):
             return node

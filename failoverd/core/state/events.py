@@ -1,4 +1,4 @@
-"""What can happen: a view of the cluster, a deadline, a reply of an effect, a command."""
+"""The inputs of the state machine: observations, deadlines, replies and operator commands."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class ByOperator:
 
 @dataclass(frozen=True, slots=True)
 class OnNode(ByOperator):
-    """A command about one node."""
+    """Base class for operator commands that name one node."""
 
     node: NodeName
 
@@ -30,7 +30,10 @@ class OperatorRejoins(OnNode):
 
 @dataclass(frozen=True, slots=True)
 class OperatorSwitchover:
-    """Move the primary without loss. `at`: not now. `drill`: there and back, to measure it."""
+    """`failoverd switchover`: move the primary role without data loss.
+
+    `at` schedules it for later. `drill` switches over and back again to measure the outage.
+    """
 
     by: str
     to: NodeName | None = None
@@ -39,7 +42,7 @@ class OperatorSwitchover:
 
 
 class OperatorCancels(ByOperator):
-    """`failoverd switchover --cancel`: drop what is scheduled; a drill ends where it is."""
+    """`failoverd switchover --cancel`: cancel a scheduled switchover, or end a drill in place."""
 
 
 class Trigger(enum.StrEnum):
@@ -49,14 +52,13 @@ class Trigger(enum.StrEnum):
     SWITCHOVER = "switchover"
 
 
-# What can happen.
 @dataclass(frozen=True, slots=True)
 class Observed:
     view: ClusterView
     targets: Mapping[TargetName, TargetReport] = field(
         default_factory=dict[TargetName, TargetReport]
     )
-    """As they were last looked at."""
+    """The latest probe result of each redirect target."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,9 +68,9 @@ class DeadlinePassed:
 
 @dataclass(frozen=True, slots=True)
 class ClockSet:
-    """The wall clock of this machine was set forward by so many seconds; below 0: back.
+    """The local wall clock jumped by `by_s` seconds (negative if it was set back).
 
-    Also where the machine slept: only the wall clock counts that time.
+    A suspend also causes this event, because the monotonic clock does not count that time.
     """
 
     by_s: float
@@ -77,14 +79,14 @@ class ClockSet:
 @dataclass(frozen=True, slots=True)
 class Replied:
     visit: int
-    """Of the state that asked; an answer to an earlier visit is dropped."""
+    """The value of `Machine.visit` when the effect was requested, used to detect stale replies."""
     effect: Effect
     result: Result
 
 
 @dataclass(frozen=True, slots=True)
 class DeadManLost:
-    """The host says that the dead-man of that name doesn't watch any more."""
+    """The host reported that the named dead-man switch is no longer running."""
 
     name: str
     why: str
@@ -92,12 +94,12 @@ class DeadManLost:
 
 @dataclass(frozen=True, slots=True)
 class DaemonStops:
-    """The daemon stops in good order, and its dead-man must not outlive it."""
+    """The daemon is shutting down cleanly, and must disarm its dead-man switch first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Progressed:
-    """How far an effect has come that hasn't answered yet."""
+    """A progress report from an effect that is still running."""
 
     visit: int
     done_bytes: int
@@ -106,7 +108,10 @@ class Progressed:
 
 @dataclass(frozen=True, slots=True)
 class OperatorFailover:
-    """Skips threshold, cooldown and mode; never the fence proof, the identity or guarantees."""
+    """A manual failover. It skips the threshold, the cooldown and the mode.
+
+    It never skips the fence proof, the identity checks or the synchronous guarantee.
+    """
 
     trigger: Trigger
     by: str
@@ -130,7 +135,7 @@ class OperatorResume(ByOperator): ...
 
 @dataclass(frozen=True, slots=True)
 class OperatorMaintains:
-    """`failoverd maintenance on|off NODE`: somebody works on a standby. `until` None: not now."""
+    """`failoverd maintenance on|off NODE`: start maintenance, or end it if `until` is None."""
 
     by: str
     node: NodeName
@@ -147,11 +152,11 @@ class OperatorVouches:
     reason: str
     accept_loss_bytes: int | None = None
     off_since: Instant | None = None
-    """Since when, where that is known."""
+    """When the node went off, if the operator knows."""
 
 
 class OperatorAcknowledges(ByOperator):
-    """`failoverd ack`: ends the cooldown and begins the daily limit anew."""
+    """`failoverd ack`: end the cooldown and reset the daily failover limit."""
 
 
 class OperatorFences(OnNode):
@@ -159,15 +164,15 @@ class OperatorFences(OnNode):
 
 
 class OperatorUnfences(OnNode):
-    """`failoverd unfence NODE`: give a failover up, and start the old primary read-write."""
+    """`failoverd unfence NODE`: abandon a failover and start the old primary read-write."""
 
 
 class OperatorAdopts(OnNode):
-    """`failoverd adopt NODE`: this writable node is the primary, whatever the journal says."""
+    """`failoverd adopt NODE`: treat this writable node as the primary, overriding the journal."""
 
 
 class OperatorAccepts(OnNode):
-    """`failoverd accept NODE`: its data directory is right where it is now."""
+    """`failoverd accept NODE`: accept the new location of the node's data directory."""
 
 
 Command = (

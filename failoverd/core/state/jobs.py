@@ -1,8 +1,8 @@
-"""What remains to be done for each node and each redirect target, and is retried until it is done.
+"""Background jobs for nodes and redirect targets, which are retried until they succeed.
 
-These jobs run beside whatever state the cluster is in. A target (HAProxy, PgBouncer, a virtual IP,
-a DNS name, a command) has one until it was seen, or made, to lead to the primary: after a
-failover, after it was down, after somebody changed it, or after it was closed beside a fence.
+Jobs run alongside the cluster's state. A redirect target (HAProxy, PgBouncer, a virtual IP, a DNS
+name or a command) has pending work until it is known to point at the primary. That happens after a
+failover, after the target was down or changed externally, and after it was closed during a fence.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from failoverd.core.facts.cluster import (
 
 @dataclass(frozen=True, slots=True)
 class TargetReport:
-    """What a look at a target found. `look.ok`: the target answered."""
+    """The result of probing a redirect target. `look.ok` is true if the target answered."""
 
     name: TargetName
     look: Look = Look()
     points_at: frozenset[NodeName] = frozenset()
-    """The nodes that it leads to right now; empty: closed, or somewhere that is no node."""
+    """The nodes that the target points at. Empty if it is closed or points at no known node."""
     sentence: str = ""
     paused: bool = False
-    """Applications wait there: by us, or by an operator, whose pause is left alone."""
+    """Whether clients are paused, by failoverd or by an operator (whose pause is left alone)."""
 
     def leads_to(self, primary: NodeName | None) -> bool:
         return self.look.ok and primary is not None and self.points_at == frozenset({primary})
@@ -44,23 +44,23 @@ class TargetReport:
 @dataclass(frozen=True, slots=True)
 class TargetJob:
     points_at: NodeName | None = None
-    """Where it was last made to lead and verified; None: not known, or closed by us."""
+    """The last verified destination, or None if it is unknown or failoverd closed the target."""
     closes: bool = False
     pauses: bool = False
     attempt: int = 0
-    """Grows each time it is to be asked anew, so that no two asks are the same."""
+    """A counter that makes each retry a distinct effect."""
     failures: int = 0
-    """In a row."""
+    """The number of consecutive failures."""
     retry_at: Instant | None = None
     since: Instant = Instant(0.0)
-    """When that was verified: looks that began before say nothing of it."""
+    """When `points_at` was verified. Probes that began earlier are ignored."""
 
 
 Targets = Mapping[TargetName, TargetJob]
 
 
 def after_closing(targets: Targets, *, pausing: bool = False) -> Targets:
-    """Before targets are closed: each of them must be led to a primary again."""
+    """Mark the targets that are about to be closed or paused as needing a redirect."""
     return {
         name: restart_job(job) if job.closes or (pausing and job.pauses) else job
         for name, job in targets.items()
@@ -72,7 +72,7 @@ def restart_job(job: TargetJob) -> TargetJob:
 
 
 def leads_to_primary(job: TargetJob, report: TargetReport | None, primary: NodeName | None) -> bool:
-    """Whether it was last seen to lead to the primary and to no other node."""
+    """Return whether the target was last seen pointing at the primary and at no other node."""
     if primary is None or job.points_at != primary:
         return False
     old = report is None or report.look.began_at <= job.since
@@ -81,55 +81,59 @@ def leads_to_primary(job: TargetJob, report: TargetReport | None, primary: NodeN
 
 @dataclass(frozen=True, slots=True)
 class Scheduled:
-    """A switchover at a later time, or a drill that is under way."""
+    """A switchover that is scheduled for later, or a drill in progress."""
 
     by: str
     to: NodeName | None = None
     at: WallTime = WallTime(0.0)
     home: NodeName | None = None
-    """Of a drill: who was the primary before it, and is again after it."""
+    """For a drill, the original primary, to which the drill switches back."""
 
 
 class Job(enum.StrEnum):
-    """What remains to be done for one node. It may take hours, so it is no state of the cluster."""
+    """The kind of work pending for one node. It can take hours, so it is not a cluster state."""
 
     OWED_UNGUARD = "owed_unguard"
     OWED_FENCE = "owed_fence"
-    """An operator asked for its fence."""
+    """An operator has requested that the node be fenced."""
     OWED_GUARD = "owed_guard"
-    """Fenced without a guard (its host was off): guarded and stopped at the first contact."""
+    """The node was fenced without a guard. It is guarded and stopped once its host answers."""
     QUARANTINED = "quarantined"
-    """Fenced and superseded; it must not come back as a primary."""
+    """The node is fenced and has been replaced. It must not come back as a primary."""
     SUPERSEDED = "superseded"
-    """It was a primary, another has taken its place, and nobody has fenced it."""
+    """The node is a former primary that has been replaced but not fenced."""
     REJOINING = "rejoining"
-    """On its way back as a standby; it starts as one or not at all."""
+    """The node is rejoining, and can only start as a standby."""
     DETACHED = "frozen"
-    """As older journals have it: frozen, and not yet told whom to follow."""
+    """The standby is frozen and not yet repointed. Only older journals contain this value."""
     REPOINTING = "repointing"
-    """A standby that must follow the present primary, and is not seen to do so yet."""
+    """The standby must replicate from the current primary, and has not been seen doing so yet."""
     DIVERGED = "diverged"
-    """A standby that is ahead of where the new timeline forked off, or whose WAL the new primary
-    does not have any more: it must be rewound, or copied anew."""
+    """The standby must be rewound or copied again.
+
+    It is either ahead of the point where the new timeline forked, or needs WAL that the new primary
+    no longer has.
+    """
     EQUIPPING = "equipping"
-    """The new primary: the old one's slots are to be made there, and a checkpoint asked for."""
+    """The node is the new primary, and still needs the old primary's slots and a checkpoint."""
     OWED_THAW = "owed_thaw"
-    """What a freeze changed could not be put back yet."""
+    """The settings that a freeze changed have not been restored yet."""
 
 
 KEPT_OUT = frozenset({Job.OWED_FENCE, Job.OWED_GUARD, Job.QUARANTINED, Job.REJOINING})
 RECORDED = KEPT_OUT | {Job.SUPERSEDED}
-"""Of these nodes the journal says that their writes count no more."""
+"""Jobs that mark a node as fenced or replaced, so that its writes no longer count."""
 
 TO_FOLLOW = frozenset({Job.DETACHED, Job.REPOINTING, Job.DIVERGED})
-"""Frozen or misled, and to follow the present primary: never thawed to what it had before."""
+"""Jobs of standbys that must follow the current primary, and never get their old upstream back."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeJob:
-    """One shape for every job, since all are retried, shown and journaled alike.
+    """A pending job for one node.
 
-    Fields that a job doesn't use keep their defaults.
+    All kinds share one class because they are retried, displayed and journaled alike. Fields that a
+    kind does not use keep their defaults.
     """
 
     job: Job
@@ -137,41 +141,41 @@ class NodeJob:
     attempt: int = 0
     retry_at: Instant | None = None
     told: bool = False
-    """It was done as far as it can be; what is left is to see that it worked."""
+    """Whether the action has been carried out, so that only its result remains to be observed."""
     keep_down_at: Instant | None = None
-    """When a service that could not be told to stay down is told again."""
+    """When to retry a failed attempt to keep the node's service stopped."""
     timeline: Timeline = Timeline(0)
-    """On which it was superseded."""
+    """The timeline that the node was on when it was replaced."""
     begun: bool = False
-    """What does it was started on its host."""
+    """Whether the rejoin process has been started on the host."""
     failures: int = 0
-    """Ways back that were tried and came to nothing."""
+    """The number of failed rejoin attempts."""
     rejoin_at: Instant | None = None
-    """When it is to come back by itself."""
+    """When the node rejoins automatically."""
     said: str = ""
-    """How far it is, or why it failed."""
+    """A message with the job's progress or the reason for its failure."""
 
 
 def start_by_hand_advice(primary: NodeName) -> str:
-    """Of an old primary that was stopped and couldn't be started again."""
+    """Return the advice for an old primary that was stopped and failed to restart."""
     return f"see in its log why it does not start, then: failoverd unfence {primary}"
 
 
 def job_after_proof(proof: FenceProof | None) -> Job:
-    """Only a server that was stopped by us has our guard."""
+    """Return the job for a fenced node. It still needs a guard unless failoverd stopped it."""
     stopped = proof is not None and proof.kind is ProofKind.STOPPED
     return Job.QUARANTINED if stopped else Job.OWED_GUARD
 
 
 @dataclass(frozen=True, slots=True)
 class LossToMeasure:
-    """What a failover lost, as long as that is only estimated."""
+    """A failover whose data loss is only an estimate, and still has to be measured."""
 
     node: NodeName
     """The old primary."""
     incident: Epoch
     timeline: Timeline
-    """On which it wrote."""
+    """The timeline on which the old primary wrote."""
     switch_point: Lsn
     attempt: int = 0
     retry_at: Instant | None = None

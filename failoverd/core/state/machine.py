@@ -1,7 +1,7 @@
-"""The machine: the present state, and what is carried from one state to the next.
+"""The machine: the current state of one cluster, plus everything carried between states.
 
-Everything here but the view and the instants is durable: it is journaled before an effect is
-carried out, and a restart begins from it (restart.py).
+Everything except the view and the monotonic timestamps is durable. It is journaled before any
+effect runs, and a restarted daemon resumes from it (restart.py).
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ from failoverd.values import replace
 class Machine:
     state: State = field(default_factory=Starting)
     visit: int = 0
-    """Grows with each entry into a state; a reply to an earlier visit is dropped."""
+    """A counter that increases on every entry into a state, used to detect stale replies."""
     entered_at: Instant = Instant(0.0)
     epoch: Epoch = Epoch(0)
     memory: Memory = field(default_factory=Memory)
@@ -85,58 +85,61 @@ class Machine:
     saved: Mapping[NodeName, SavedSettings] = field(default_factory=dict[NodeName, SavedSettings])
     frozen: Mapping[NodeName, Frozen] = field(default_factory=dict[NodeName, Frozen])
     freezes_from: int = 0
-    """Visit: of what was asked before it, a freeze may have been thawed since, or the reverse."""
+    """The first visit whose freeze and thaw replies count. Earlier ones may have been reversed."""
     promotion_requested: frozenset[NodeName] = frozenset()
-    """Every node that was ever asked to promote in this incident."""
+    """The nodes that may have received a promotion request in this incident."""
     requested_position: Lsn | None = None
     requested_loss: WalLoss | None = None
-    """What it was asked at, for as long as the old primary has stood still under our guard."""
+    """The data loss at the promotion request. It holds while the old primary stays guarded."""
     requested_wal_end: WalEnd | None = None
-    """Of the old primary's WAL, where it was read by then."""
+    """The end of the old primary's WAL, if it was known at the promotion request."""
     frozen_by_others: frozenset[NodeName] = frozenset()
-    """Another daemon has frozen them, and may have asked them to promote."""
+    """Standbys that another daemon has frozen, and may have asked to promote."""
     jobs: Mapping[NodeName, NodeJob] = field(default_factory=dict[NodeName, NodeJob])
     dead_man: Arming | None = None
-    """What is armed, or may be; None: nothing."""
+    """The dead-man switch that is or may be armed, or None."""
     dead_man_number: int = 0
-    """Of the last thing that was asked of one."""
+    """The sequence number of the last request to arm or disarm."""
     dead_man_unlike_since: Instant | None = None
-    """Since when what is armed is not what should be. Not journaled."""
+    """Since when the armed switch has differed from the desired one. This is not journaled."""
     divergences: Mapping[NodeName, DivergenceCount] = field(
         default_factory=dict[NodeName, DivergenceCount]
     )
-    """What only a stale node has written."""
+    """For each stale node, the WAL that only it has."""
     split_brain: Epoch = Epoch(0)
-    """Number of the split brain that is on; 0: none."""
+    """The number of the current split brain, or 0 if there is none."""
     paused_by: str | None = None
     paused_until: WallTime | None = None
     last_confirmed: WallTime | None = None
     failovers: tuple[WallTime, ...] = ()
-    """Confirmed automatic failovers of the last day."""
+    """The times of the confirmed automatic failovers in the last 24 hours."""
     manages_sync_standbys: bool = False
-    """synchronous_standby_names is ours to set."""
+    """Whether failoverd sets synchronous_standby_names."""
     synchronous: SyncChange | None = None
-    """Decided, and not seen in force yet."""
+    """A change of synchronous standbys that has been decided but not yet seen in effect."""
     unmeasured: LossToMeasure | None = None
-    """What the last failover lost is an estimate."""
+    """The last failover, if its data loss is still only an estimate."""
     diagnosis: Diagnosis | None = None
-    """Of the primary, as the latest view has it."""
+    """The diagnosis of the primary in the latest view."""
     scheduled: Scheduled | None = None
     plan_ended: str = ""
-    """What became of the last that was scheduled, where it was not simply begun."""
+    """How the last scheduled switchover ended, unless it simply started as planned."""
     stopping_since: Instant | None = None
-    """Of a switchover: since when the old primary takes no more writes, at the earliest."""
+    """In a switchover, the earliest time at which the old primary stopped accepting writes."""
     unproved_since: Instant | None = None
-    """Since when, in this incident, `failoverd status` asks for somebody's word that the old
-    primary is off, and tells what may be lost."""
+    """When this incident first blocked for lack of a fence proof.
+
+    From then on, `failoverd status` asks the operator to confirm that the old primary is off, and
+    shows how much may be lost.
+    """
     targets: Targets = field(default_factory=dict[TargetName, TargetJob])
-    """Where the applications' ways lead, and what is owed to them."""
+    """Where each redirect target points, and its pending work."""
     targets_seen: Mapping[TargetName, TargetReport] = field(
         default_factory=dict[TargetName, TargetReport]
     )
 
     def with_view(self, event: Event, policy: Policy) -> Machine:
-        """With an observation folded in."""
+        """Return the machine updated with an observation."""
         if not isinstance(event, Observed):
             return self
         view = seen_since(event.view, self.memory.primary_since)
@@ -159,17 +162,17 @@ class Machine:
 
     @property
     def looked_at(self) -> bool:
-        """Whether the primary is known and was looked at since it became the primary."""
+        """Return whether the primary is known and has been probed since it became the primary."""
         return self.memory.primary is not None and self.primary_report.round > 0
 
     @property
     def next_epoch(self) -> Epoch:
-        """One more than the highest epoch in the journal and on the hosts."""
+        """Return one more than the highest epoch in the journal and on the hosts."""
         return Epoch(max(self.epoch, self.memory.highest_epoch) + 1)
 
     @property
     def in_procedure(self) -> bool:
-        """Between the guard and the confirmation, where a failover must go on or be undone."""
+        """Return whether a failover has started and must be either completed or undone."""
         match self.state:
             case Starting(resuming=resuming):
                 return resuming
@@ -182,47 +185,50 @@ class Machine:
 
     @property
     def is_redirecting(self) -> bool:
-        """Whether applications are being led to a new primary, or soon will be."""
+        """Return whether applications are being redirected to a new primary, or soon will be."""
         if isinstance(self.state, Starting):
             return self.state.settling is not None
         return isinstance(self.state, Settling)
 
     @property
     def targets_to_redirect(self) -> list[TargetName]:
-        """Ways of the applications that don't lead to the primary yet, as far as we know."""
+        """Return the redirect targets that are not yet known to point at the primary."""
         primary = self.memory.primary
         return sorted(name for name, job in self.targets.items() if job.points_at != primary)
 
     @property
     def writers(self) -> list[NodeName]:
-        """The nodes that took writes when they were last looked at."""
+        """Return the nodes that accepted writes when they were last probed."""
         return sorted(writable_servers(self.view, self.memory))
 
     @property
     def several_write(self) -> bool:
-        """Whether two nodes look writable: enough to wait, not yet a split brain."""
+        """Return whether several nodes appear writable. This alone does not prove a split brain."""
         return len(self.writers) > 1
 
     @property
     def only_writer(self) -> NodeName | None:
-        """The only node that takes writes, if it is on the latest timeline known."""
+        """Return the only writable node on the latest known timeline, or None."""
         servers = writable_servers(self.view, self.memory).items()
         latest = [node for node, server in servers if server.timeline >= self.memory.timeline]
         return latest[0] if len(latest) == 1 else None
 
     @property
     def other_writers(self) -> list[NodeName]:
-        """Other nodes than the primary that take writes; meanwhile no server is started."""
+        """Return the writable nodes other than the primary.
+
+        No server is started while any exist.
+        """
         return [node for node in self.writers if node != self.memory.primary]
 
     @property
     def unexpected_writers(self) -> list[NodeName]:
-        """Nodes that take writes, and are neither the primary nor were asked to promote."""
+        """Return the writable nodes that are not the primary and were not asked to promote."""
         return [node for node in self.other_writers if node not in self.promotion_requested]
 
     @property
     def promoted_by_others(self) -> bool:
-        """Whether the only writer is on a later timeline, and wasn't promoted by us."""
+        """Return whether the only writable node is on a later timeline and not promoted by us."""
         found = self.only_writer
         if found is None or found in self.promotion_requested or self.several_write:
             return False
@@ -231,7 +237,7 @@ class Machine:
 
     @property
     def on_later_timeline(self) -> list[NodeName]:
-        """Standbys of a node that somebody else has promoted, even if that one is down now."""
+        """Return the standbys that follow an externally promoted node, even if it is now down."""
         found = {node: frozen.timeline for node, frozen in self.frozen.items()}
         for report in self.view.nodes.values():
             if report.server is not None and report.server.in_recovery:
@@ -242,7 +248,7 @@ class Machine:
 
     @property
     def frozen_elsewhere(self) -> list[NodeName]:
-        """Standbys that another daemon has detached from their upstream."""
+        """Return the standbys that another daemon has frozen."""
         seen = {
             report.name
             for report in self.view.nodes.values()
@@ -256,18 +262,18 @@ class Machine:
 
     @property
     def other_managers_text(self) -> str:
-        """The other failover managers that were found, as a sentence; empty: none."""
+        """Describe the other failover managers that were detected, or return an empty string."""
         found = sorted(self.memory.other_managers.items())
         of = {program: [node for node, one in found if one == program] for _, program in found}
         return listed((f"{program} also manages {listed(n)}" for program, n in of.items()), "")
 
     def standbys(self, policy: Policy) -> tuple[NodeName, ...]:
-        """Every standby that answers, also those that may not take over."""
+        """Return every standby that answers, including those that cannot be promoted."""
         others = sorted(policy.nodes.keys() - {self.memory.primary})
         return tuple(n for n in others if self.view.report(n).answers and not self.kept_out(n))
 
     def kept_out(self, node: NodeName) -> bool:
-        """Whether it is fenced, or is to be."""
+        """Return whether the node is fenced or about to be."""
         return node in self.jobs and self.jobs[node].job in KEPT_OUT
 
     def with_job(self, node: NodeName, job: NodeJob) -> Machine:
@@ -280,23 +286,23 @@ class Machine:
         return replace(self, targets={**self.targets, name: job})
 
     def without_request(self, node: NodeName) -> Machine:
-        """Without its request to promote, which wasn't made or can't take effect any more."""
+        """Forget a promotion request that was never sent or can no longer take effect."""
         return replace(self, promotion_requested=self.promotion_requested - {node})
 
     def without_position(self, node: NodeName) -> Machine:
-        """Without its position: the standby receives WAL again."""
+        """Forget the frozen position of a standby that may be receiving WAL again."""
         return replace(self, frozen={n: f for n, f in self.frozen.items() if n != node})
 
     def without_freeze(self, node: NodeName) -> Machine:
-        """Without its saved settings, which are in force again or aren't needed any more."""
+        """Forget a standby's freeze, because its saved settings are restored or obsolete."""
         saved = {n: s for n, s in self.saved.items() if n != node}
         return replace(self.without_position(node), saved=saved)
 
 
 def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
-    """Without what is over by the clock, or void by a changed clock or configuration."""
+    """Drop whatever has expired, or has been invalidated by a clock or configuration change."""
     known, managed = machine.targets, policy.synchronous_managed
-    # One that is new is looked at first.
+    # A new target starts with an unknown destination, so it is probed first.
     targets = {
         name: replace(known.get(name, TargetJob()), closes=one.closes, pauses=one.pauses)
         for name, one in policy.targets.items()
@@ -304,10 +310,10 @@ def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
     if targets != known or managed != machine.manages_sync_standbys:
         machine = replace(machine, targets=targets, manages_sync_standbys=managed)
     if machine.last_confirmed is not None and machine.last_confirmed > now.wall:
-        # By the clock of another daemon, say: the cooldown starts anew, in full and once.
+        # The time is in the future, perhaps from another daemon's clock. Restart the cooldown once.
         failovers = tuple(min(at, now.wall) for at in machine.failovers)
         machine = replace(machine, last_confirmed=now.wall, failovers=failovers)
-    # A primary that was taken out of the configuration isn't waited for.
+    # Stop waiting for a primary that was removed from the configuration.
     touched = machine.in_procedure and not isinstance(machine.state, (Starting, Blocked))
     if machine.memory.primary not in (None, *policy.nodes) and not touched:
         machine = replace(
@@ -329,9 +335,9 @@ def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
 
 
 def after_clock_was_set(machine: Machine, by_s: float) -> Machine:
-    """With what goes by the wall clock moved along: a pause of ten minutes lasts ten minutes.
+    """Shift wall-clock times after a clock change, so that a ten-minute pause lasts ten minutes.
 
-    Not so a switchover that was scheduled for a time of day.
+    A switchover that was scheduled for a time of day is not shifted.
     """
 
     def moved(at: WallTime) -> WallTime:
@@ -353,7 +359,7 @@ def after_clock_was_set(machine: Machine, by_s: float) -> Machine:
 
 
 def enter_state(before: Machine, state: State, now: Now) -> Machine:
-    """The machine in its next state, with everything that entering it implies."""
+    """Return the machine in its next state, with the bookkeeping for entering that state."""
     if state == before.state:
         return before
     after = before
@@ -371,7 +377,7 @@ def _record_entry(machine: Machine, left: State, state: State, now: Now) -> Mach
     begins = isinstance(state, Fencing) and state.incident.epoch != machine.epoch
     goes_on = isinstance(state, (Fencing, Electing)) and isinstance(left, Blocked)
     if begins or (goes_on and not machine.promotion_requested):
-        # Who was blocked may have asked for thaws: whoever goes on freezes anew.
+        # Standbys may have been thawed while the failover was blocked, so freeze them again.
         machine = replace(machine, frozen={}, freezes_from=machine.visit)
     match state:
         case Fencing(incident=incident, primary=primary, closes_targets=closes):
@@ -382,7 +388,8 @@ def _record_entry(machine: Machine, left: State, state: State, now: Now) -> Mach
                 targets=after_closing(machine.targets) if closes else machine.targets,
             )
         case Promoting(candidate=candidate, position=position) as asking:
-            # No other fence leaves a guard: what is turned on again may write.
+            # Only `stop` leaves a guard. After any other fence, the node may write again once it is
+            # on.
             is_guarded = asking.proof.kind is ProofKind.STOPPED
             return replace(
                 machine,
@@ -410,7 +417,7 @@ def _record_entry(machine: Machine, left: State, state: State, now: Now) -> Mach
 def _after_promotion(
     machine: Machine, proof: FenceProof | None, state: Settling, now: Now
 ) -> Machine:
-    """The candidate is the primary now; the old one is kept out, and the standbys are repointed."""
+    """Make the candidate the primary, keep the old one fenced, and repoint the standbys."""
     old, primary = machine.memory.primary, state.primary
     trigger = "" if machine.incident is None else machine.incident.trigger
     jobs = {n: j for n, j in machine.jobs.items() if n != primary}
@@ -437,17 +444,17 @@ def _after_promotion(
         view=seen_since(machine.view, now.monotonic),
         memory=memory,
         jobs=jobs,
-        # Each is tried at once, however often it failed before.
+        # Try every target immediately, regardless of earlier failures.
         targets={name: restart_job(job) for name, job in machine.targets.items()},
         synchronous=None,
-        # What was planned and lost nothing is no reason to wait with the next failover.
+        # A planned switchover loses no data, so it does not start the cooldown.
         last_confirmed=machine.last_confirmed if trigger == "switchover" else now.wall,
         failovers=(*recent, now.wall) if trigger == "automatic" else recent,
     )
 
 
 def _explain_stopped_candidates(machine: Machine) -> Machine:
-    """Note why a standby stays down that was stopped because it didn't promote."""
+    """Record why a standby is down if it was stopped after a failed promotion."""
     for node in () if machine.incident is None else machine.incident.given_up:
         if node in machine.saved and node not in machine.jobs:
             job = NodeJob(Job.OWED_THAW, machine.epoch, said=_why_down(machine, node))
@@ -477,14 +484,14 @@ def incident_over(machine: Machine) -> Machine:
 
 
 def without_known_loss(machine: Machine) -> Machine:
-    """Forget the proven loss: the old primary may have written since the request to promote."""
+    """Forget the proven loss: the old primary may have written since the promotion request."""
     if machine.requested_loss is None:
         return machine
     return replace(machine, requested_loss=None, requested_wal_end=None)
 
 
 def _after_foreign_promotion(machine: Machine) -> Machine:
-    """Somebody else has made another node the primary: ours, fenced or asked, isn't it any more."""
+    """Forget the primary after an external promotion, and mark our former nodes as replaced."""
     fenced = {
         n for n, j in machine.jobs.items() if j.job is Job.OWED_UNGUARD
     } | machine.promotion_requested
@@ -497,20 +504,21 @@ def _after_foreign_promotion(machine: Machine) -> Machine:
     memory, found = replace(machine.memory, primary=None), machine.only_writer
     server = machine.view.server(found)
     if server is not None:
-        # Remembered also where the new one is out of sight before it was adopted.
+        # Remember the timeline now, in case the new primary becomes unreachable before it is
+        # adopted.
         memory = replace(memory, timeline=server.timeline)
     return replace(machine, memory=memory, jobs=jobs)
 
 
 def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
-    """Take this node as the primary, on its own timeline, whatever was known before."""
+    """Make this node the primary on its current timeline, overriding what was known before."""
     report = machine.view.report(name)
     server = report.server
     if server is None:
         return machine
     known = machine.memory
     if known.is_of_another_cluster(server):
-        # By an operator's word alone. What was owed to the nodes was owed to the cluster before.
+        # Only an operator can adopt another cluster. Pending jobs belong to the old one: drop them.
         known = Memory(
             system_identifier=server.system_identifier,
             highest_epoch=known.highest_epoch,
@@ -534,14 +542,14 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
 
 
 def _superseded_job(machine: Machine, node: NodeName) -> NodeJob:
-    """Its former job, else a note of the timeline on which it was replaced."""
+    """Return the node's existing job, or a job that records the timeline where it was replaced."""
     server = machine.view.server(node)
     on = machine.memory.timeline if server is None or server.in_recovery else server.timeline
     return machine.jobs.get(node) or NodeJob(Job.SUPERSEDED, machine.epoch, timeline=on)
 
 
 def seen_since(view: ClusterView, instant: Instant) -> ClusterView:
-    """Without reports from before that instant."""
+    """Return the view without the reports that began before `instant`."""
     if all(report.began_at >= instant for report in view.nodes.values()):
         return view
     nodes = {name: report for name, report in view.nodes.items() if report.began_at >= instant}
@@ -549,5 +557,8 @@ def seen_since(view: ClusterView, instant: Instant) -> ClusterView:
 
 
 def mode_of(machine: Machine, policy: Policy) -> Mode:
-    """Only observe beside another failover manager: the two would undo each other's acts."""
+    """Return the effective mode, which is `observe` if another failover manager is running.
+
+    Two active managers would undo each other's actions.
+    """
     return Mode.OBSERVE if machine.memory.other_managers else policy.mode

@@ -1,4 +1,4 @@
-"""What a restart begins from, and what another daemon takes over."""
+"""Rebuild the machine after a daemon restart or a change of leader."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ from failoverd.core.state.states import Blocked, Settling, Starting, State, Susp
 
 
 def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -> Machine:
-    """The machine as journaled `ago_s` seconds ago: look at every node first, then go on.
+    """Restore a machine journaled `ago_s` seconds ago. It probes every node before it resumes.
 
-    `ago_s` is None where the wall clock can't tell. Below 0, it was set back by at least as much.
+    `ago_s` is None if the age is unknown. A negative value means that the wall clock was set back
+    by at least that much.
     """
     if ago_s is not None and ago_s < 0.0:
         machine, ago_s = after_clock_was_set(machine, ago_s), None
@@ -46,7 +47,8 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
         entered_at=now,
         view=ClusterView({}),
         diagnosis=None,
-        # Somebody may have thawed them since: whoever resumes freezes anew.
+        # The standbys may have been thawed in the meantime, so a resumed failover freezes them
+        # again.
         frozen={},
         freezes_from=machine.visit + 1,
         memory=memory,
@@ -70,9 +72,10 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
 
 
 def take_over_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
-    """Go on from what another daemon has journaled, as after a restart.
+    """Resume from another daemon's journaled machine, as after a restart.
 
-    Its clocks aren't ours: the primary's position and write rate count as seen from here.
+    That daemon's timestamps are meaningless here, so the primary's position and write rate are
+    combined with this daemon's own observations.
     """
     resumed = restore_machine(shared, now, None)
     memory = replace(resumed.memory, primary_lsn_at=None)
@@ -88,7 +91,7 @@ def take_over_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
 
 
 def follower_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
-    """The leader's machine, as a daemon that doesn't lead shows it, with its own looks."""
+    """Return the machine that a follower displays: the leader's state with local observations."""
     kept = take_over_machine(shared, own, now)
     same = own.visit == shared.visit and type(own.state) is type(shared.state)
     since = own.entered_at if same else now
@@ -112,7 +115,7 @@ def follower_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
 
 
 SEEN_FROM_HERE = frozenset(OF_ONE_PROCESS) - {"primary_lsn", "primary_lsn_at"}
-"""Of what is remembered, what this daemon has seen by itself."""
+"""The fields of `Memory` for which a follower keeps its own observations."""
 
 
 def _with_own_clock(state: State, since: Instant) -> State:
@@ -126,10 +129,10 @@ def _with_own_clock(state: State, since: Instant) -> State:
 
 
 def _unseen_since(machine: Machine, now: Instant, ago_s: float | None) -> Instant | None:
-    """Since when the primary may have gone on writing unseen; None if it was seen dead.
+    """Return since when the primary may have been writing unobserved, or None if it was seen dead.
 
-    Of the two clocks the one that says longer is believed: the wall clock may have been set back,
-    and the other one begins with each boot.
+    The earlier result of the two clocks is used, because the wall clock may have been set back and
+    the monotonic clock restarts at every boot.
     """
     seen_at = machine.memory.primary_lsn_at
     if seen_at is None or _last_diagnosis(machine) in SEEN_DEAD:
@@ -142,7 +145,7 @@ def _unseen_since(machine: Machine, now: Instant, ago_s: float | None) -> Instan
 
 
 def _last_diagnosis(machine: Machine) -> Diagnosis | None:
-    """What was last diagnosed. A primary that is only out of our reach may write on."""
+    """Return the last diagnosis. A primary that was only unreachable may have kept writing."""
     match machine.state:
         case Suspect(diagnosis=diagnosis) | Blocked(diagnosis=diagnosis, returns_to=None):
             return diagnosis
@@ -151,7 +154,7 @@ def _last_diagnosis(machine: Machine) -> Diagnosis | None:
 
 
 def _rearmed_dead_man(machine: Machine) -> Arming | None:
-    """It must be armed anew: what another process had acknowledged proves nothing here."""
+    """Reset the dead-man switch to be armed again: another process's arming proves nothing here."""
     a = machine.dead_man
     if a is None:
         return None

@@ -1,4 +1,4 @@
-"""What each effect may answer."""
+"""The results that effects can return."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ from failoverd.core.facts.divergence import Divergence
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What came of an effect, and what shows it."""
+    """Base class for results that carry only their evidence."""
 
     evidence: Evidence
 
 
 @dataclass(frozen=True, slots=True)
 class Rejoining:
-    """How far it is; `begun`: its process was started on the host."""
+    """A rejoin is in progress. `begun` is true once its process has started on the host."""
 
     begun: bool
     evidence: Evidence
 
 
 class Rejoined(Answer):
-    """It streams from the primary on its timeline, as both ends say."""
+    """The node streams from the primary on the primary's timeline, as confirmed by both ends."""
 
 
 class Checkpointed(Answer): ...
@@ -43,13 +43,13 @@ class Checkpointed(Answer): ...
 
 @dataclass(frozen=True, slots=True)
 class Salvaged:
-    """The candidate's WAL reaches as far as the source's."""
+    """The candidate now has all the WAL that the source has."""
 
     loss: WalLoss
-    """What is lost against the source: nothing."""
+    """The loss relative to the source, which is zero."""
     evidence: Evidence
     end: WalEnd | None = None
-    """Of the source, and now of the candidate, too."""
+    """The end of the source's WAL, and now also of the candidate's."""
     carried_bytes: int = 0
 
 
@@ -59,14 +59,14 @@ class NotSalvaged:
 
     evidence: Evidence
     end: WalEnd | None = None
-    """Of the source, where it could be read: what is lost is known then."""
+    """The end of the source's WAL if it could be read, in which case the loss is known."""
     may_retry: bool = False
-    """It was cut off in the middle: what has arrived is there, and the rest may follow."""
+    """Whether the copy was interrupted. The WAL that arrived is kept, and a retry may finish it."""
 
 
 @dataclass(frozen=True, slots=True)
 class LossMeasured:
-    """Of an earlier failover, by the old primary's own disk."""
+    """The data loss of an earlier failover, measured on the old primary's disk."""
 
     loss: WalLoss
     evidence: Evidence
@@ -82,7 +82,7 @@ class Fenced:
 
 
 class StillAlive(Answer):
-    """The last look before an irreversible act saw the old primary alive: nothing was done."""
+    """The final check found the old primary alive, so the irreversible action was skipped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +101,7 @@ class Thawed(Answer): ...
 
 
 class NotConfigured(Answer):
-    """The configuration has nothing that could do this."""
+    """Nothing is configured that could carry out this effect."""
 
 
 class Promoted(Answer): ...
@@ -112,20 +112,20 @@ class Confirmed:
     timeline: Timeline
     written_lsn: Lsn
     sync_blocked: bool
-    """A default commit hangs for want of a synchronous standby."""
+    """Whether a normal commit hangs because no synchronous standby is available."""
     server_log: tuple[str, ...]
-    """The new primary's own lines about its promotion; empty where `server_log_unreadable`."""
+    """The new primary's log lines about its promotion. Empty if `server_log_unreadable` is set."""
     server_log_unreadable: str
     evidence: Evidence
     switch_point: Lsn | None = None
-    """Where its timeline left the old one, by its history file; None where that was not read."""
+    """Where the new timeline forked from the old one, or None if the history file was not read."""
 
 
 class Redirected(Answer): ...
 
 
 class TargetClosed(Answer):
-    """No application reaches the old primary by this way."""
+    """Applications can no longer reach the old primary through this target."""
 
 
 class Unguarded(Answer): ...
@@ -135,7 +135,7 @@ class Unfenced(Answer): ...
 
 
 class Quarantined(Answer):
-    """Our guard is in place, and only a standby can run there."""
+    """Our guard is in place, so the node can only start as a standby."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,69 +145,69 @@ class DivergenceMeasured:
 
 
 class KeptDown(Answer):
-    """No server runs there; the evidence says what keeps it down beside our guard, if anything."""
+    """The server is stopped. The evidence says what keeps it down in addition to our guard."""
 
 
 class Repointed(Answer):
-    """The standby was told whom to follow, and its slot is there.
+    """The standby is configured for its new upstream, and its slot exists there.
 
-    Whether it streams isn't known yet.
+    It is not yet known whether it streams.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class DeadManArmed:
-    """The dead-man watches, and its own session with the server answers."""
+    """The dead-man switch is running, and its own session with the server works."""
 
     name: str
     armed_for: ServerRun
     reading: HostClockReading
-    """Which the arming claimed."""
+    """The host clock reading that was sent with the arming request."""
     evidence: Evidence
 
 
 class SynchronousSet(Answer):
-    """Written and reloaded; not seen in force yet."""
+    """The setting was written and reloaded, but has not yet been seen in effect."""
 
 
 class Retired(Answer):
-    """Stopped and guarded, and its disk shows no promotion."""
+    """The standby is stopped and guarded, and its disk shows that it was not promoted."""
 
 
 class PrimaryPrepared(Answer):
-    """The new primary has the slots that it can have, and a checkpoint was asked for."""
+    """All slots that could be created exist on the new primary, and a checkpoint was requested."""
 
 
 class DeadManDisarmed(Answer): ...
 
 
 STALE_EPOCH = "stale_epoch"
-"""Why a fence was refused: the host has acted for another daemon, or for a later incident."""
+"""A fence was refused because the host has acted for another daemon or a later incident."""
 
 DEAD_MAN_VOID = "dead_man_void"
-"""Why a fence failed: the dead-man is no proof any more, however long it is waited for."""
+"""A fence failed because the dead-man switch can no longer prove anything, even after waiting."""
 
 REPLAYING = "replaying"
-"""Why a candidate is not out of recovery yet: it replays what it has, and gets on with it."""
+"""The candidate is still in recovery because it is replaying WAL, and is making progress."""
 
 WAL_GONE = "wal_gone"
-"""Why a standby was not told whom to follow: what it would go on with is not there any more."""
+"""A standby was not repointed because the WAL that it needs is no longer available."""
 
 REJOIN_FAILED = "rejoin_failed"
-"""It was tried and cannot be done as things are; any other reason is asked again."""
+"""A rejoin was attempted and cannot succeed as things are. Any other failure is retried."""
 
 FROZEN_ALREADY = "frozen_already"
-"""Why settings were not read: by another daemon, which may have asked it to promote."""
+"""The settings were not read because another daemon froze the standby and may be promoting it."""
 
 
 @dataclass(frozen=True, slots=True)
 class EffectFailed:
-    """It wasn't done, or nobody knows whether it was; either way it is tried again."""
+    """The effect failed, or its outcome is unknown. In both cases it is retried."""
 
     reason: str
     evidence: Evidence
     advice: str = ""
-    """The exact command that a human can run."""
+    """The exact command that an operator can run."""
 
 
 Result = (
@@ -271,4 +271,4 @@ ANSWERS: Mapping[type[Result], str] = {
     Checkpointed: "Checkpointed",
     EffectFailed: "EffectFailed",
 }
-"""What `answer` of a journal entry says, for ever: one that is renamed keeps its word here."""
+"""The `answer` stored in journal entries for each result. It must not change on a class rename."""

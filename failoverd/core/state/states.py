@@ -1,7 +1,7 @@
-"""One frozen dataclass for each state, with exactly what is known in it.
+"""One frozen dataclass per state, holding exactly what is known in that state.
 
-`Promoting` holds a `FenceProof`, so a promotion without a proof can't be written. Deadlines are
-instants of this process, and begin anew after a restart.
+For example, `Promoting` requires a `FenceProof`, so a promotion without a proof cannot be
+expressed. Deadlines use this process's monotonic clock, and are reset by a restart.
 """
 
 from __future__ import annotations
@@ -47,28 +47,28 @@ class Incident:
     """One failover, from the decision until it is confirmed or undone."""
 
     epoch: Epoch
-    """Its number, which every act on a host carries."""
+    """The incident's number, which is sent with every action on a host."""
     trigger: Trigger
     diagnosis: Diagnosis
     by: str = ""
     wanted: NodeName | None = None
     accept_loss_bytes: int | None = None
     timeline: Timeline = Timeline(0)
-    """On which the primary wrote when it began; whoever writes on a later one came after."""
+    """The primary's timeline when the incident began. A writer on a later one is a successor."""
     given_up: tuple[NodeName, ...] = ()
-    """Asked to promote and failed; proved stopped before another was asked."""
+    """Standbys whose promotion failed. Each is proved stopped before another one is promoted."""
     not_salvaged: tuple[NodeName, ...] = ()
-    """Their disks were just tried in vain, for so long that the fence is proved anew."""
+    """Nodes whose disks were just tried without success, for so long that the proof expired."""
 
 
 @dataclass(frozen=True, slots=True)
 class Starting:
-    """Nothing is decided before every node has been looked at."""
+    """Every node is probed once before any decision is made."""
 
     resuming: bool = False
-    """An incident was cut short: its procedure is taken up again, with the fence proved anew."""
+    """Whether an interrupted incident must be resumed, starting with a new fence proof."""
     settling: Settling | None = None
-    """A confirmed failover was cut short: applications are still to be sent over."""
+    """A confirmed failover that was interrupted before applications were redirected."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,21 +81,21 @@ class Suspect:
     diagnosis: Diagnosis
     since: Instant
     looked_at: Instant
-    """When the first of two conclusive looks began; for other diagnoses, `since`."""
+    """When the first of two conclusive probes began. For other diagnoses, the same as `since`."""
     would: str = ""
-    """What it called for, where the mode does not act by itself."""
+    """What failoverd would do if the mode were automatic. Empty until a failover is due."""
     counted: bool = False
-    """So did an earlier diagnosis of the same failure."""
+    """Whether an earlier diagnosis of the same failure has already called for a failover."""
     overdue: bool = False
-    """It has only refused for longer than `busy_limit`: somebody must look."""
+    """Whether the primary has refused sessions for over `busy_limit`, and needs an operator."""
 
 
 class Preparation(enum.StrEnum):
-    """How far a switchover is while the primary still serves."""
+    """The preparation phase of a switchover, during which the primary is still running."""
 
     CHECKPOINT = "checkpoint"
     PAUSE = "pause"
-    """Applications are made to wait, where their way can do that."""
+    """Clients are paused on the redirect targets that support it."""
     DONE = "done"
 
 
@@ -108,18 +108,21 @@ class Fencing:
     why: str
     attempt: int = 0
     refused_by_epoch: bool = False
-    """Its host refused it: another daemon acts, and what we froze is thawed for it."""
+    """Whether the host refused the fence because another daemon is acting. We then thaw for it."""
     retires: NodeName | None = None
-    """It was asked to promote and did not: stopped first, so that another may be asked."""
+    """A standby whose promotion failed. It is stopped first, so that another can be promoted."""
     wal_from: Lsn | None = None
-    """Up to where the standby that would take over had received."""
+    """The position up to which the likely candidate had received WAL."""
     preparation: Preparation = Preparation.DONE
     paused: frozenset[TargetName] = frozenset()
-    """Targets that have answered whether they make applications wait."""
+    """The targets that have replied to the request to pause clients."""
 
     @property
     def closes_targets(self) -> bool:
-        """Only at the first attempt, and not if the server is dead, which closes them by itself."""
+        """Return whether to close the redirect targets, which only the first attempt does.
+
+        A dead server has no connections to close.
+        """
         return self.mode is not StopMode.DEAD_ONLY and self.attempt == 0
 
 
@@ -130,7 +133,7 @@ class Electing:
     frozen: Mapping[NodeName, Frozen] = field(default_factory=dict[NodeName, Frozen])
     failed: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     attempt: int = 0
-    """Grows where one is asked again that could not be frozen, and has more than the others."""
+    """Increases when a standby that failed to freeze is retried because it has the most WAL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,14 +142,14 @@ class Salvaging:
     candidate: NodeName
     position: Lsn
     loss: WalLoss
-    """What is known of it now; salvage proves it, or lowers it."""
+    """The data loss as currently known. Salvage either proves or reduces it."""
     source: NodeName | None = None
-    """Whose disk is read; None: nobody's."""
+    """The node whose disk is being read, or None."""
     tried: tuple[NodeName, ...] = ()
-    """Whose disk was read in vain."""
+    """The nodes whose disks were tried without success."""
     done_bytes: int = 0
     of_bytes: int = 0
-    """0: nothing was carried yet."""
+    """The total number of bytes to copy, or 0 if copying has not started."""
     attempt: int = 0
 
 
@@ -158,9 +161,9 @@ class Promoting:
     loss: WalLoss
     attempt: int = 0
     asked_before: bool = False
-    """In an earlier visit: a refusal of now proves nothing about that one."""
+    """Whether an earlier visit requested promotion. A refusal now says nothing about that one."""
     end: WalEnd | None = None
-    """Of the old primary's WAL, where it was read."""
+    """The end of the old primary's WAL, if it was read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,37 +173,40 @@ class Confirming:
     loss: WalLoss
     attempt: int = 0
     end: WalEnd | None = None
-    """Of the old primary's WAL, where it was read: what the switch point is compared with."""
+    """The end of the old primary's WAL, if it was read. It is compared with the switch point."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settling:
-    """Applications are being led to the new primary; the failover itself is done."""
+    """The failover is complete, and applications are being redirected to the new primary."""
 
     primary: NodeName
     confirmed: Confirmed
     done: frozenset[str] = frozenset()
-    """Targets that lead there."""
+    """The targets that already point at the new primary."""
     until: Instant = Instant(0.0)
-    """Then the watch goes on; what is not done by then is retried beside it."""
+    """When watching resumes.
+
+    Redirects that are still pending are then retried in the background.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Reverting:
-    """Undo the failover: attach the standbys again, take the guard back, start the old primary."""
+    """The failover is being undone: thaw the standbys, remove the guard, start the old primary."""
 
     primary: NodeName
     restart: bool
-    """True where the old primary was stopped by our fence and must run again."""
+    """Whether our fence stopped the old primary, so that it must be restarted."""
     then: BlockReason | None
     why: str
     guard_owed: bool = True
     attempt: int = 0
     retry_at: Instant | None = None
     has_successor: bool = False
-    """Somebody else promoted a node, which is down now: the old primary stays down, too."""
+    """Whether another node was promoted externally and is now down. The old primary stays down."""
     lacks_wal: bool = False
-    """It would start, and go on without what is missing on its disk: so it stays down, too."""
+    """Whether WAL is missing from the old primary's disk. Starting it would lose that WAL."""
 
     @property
     def stays_down(self) -> bool:
@@ -220,10 +226,10 @@ class Blocked:
     retry_at: Instant
     advice: str = ""
     returns_to: Fencing | Confirming | None = None
-    """What is asked again at `retry_at`; None: nothing was touched."""
+    """The state to retry at `retry_at`, or None if nothing has been changed yet."""
     diagnosis: Diagnosis | None = None
     diagnosed_at: Instant = Instant(0.0)
-    """Since when that is seen: what was seen before does not count for it."""
+    """When `diagnosis` was first seen. Time spent in an earlier diagnosis does not count."""
 
 
 State = (
