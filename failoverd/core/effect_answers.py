@@ -116,8 +116,10 @@ def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
         ) if source == machine.memory.primary and end.timeline == machine.memory.timeline:
             # Remember the end of its WAL, so that the full loss is reported if this failover is
             # undone and the primary fails again.
-            known = machine.memory.primary_lsn or end.end
-            return replace(machine, memory=replace(machine.memory, primary_lsn=max(known, end.end)))
+            primary_lsn = machine.memory.primary_lsn or end.end
+            return replace(
+                machine, memory=replace(machine.memory, primary_lsn=max(primary_lsn, end.end))
+            )
         case effects.Fence(), results.StillAlive():
             memory = replace(
                 machine.memory, last_alive_at=now.monotonic, failed_rounds=0, doubt=None
@@ -138,10 +140,10 @@ def _note_loss_to_measure(machine: Machine, reply: Replied, *_: object) -> Machi
         case results.Confirmed(switch_point=at), states.Confirming(loss=loss, end=end) if (
             reply.visit == machine.visit
         ):
-            old, owed = machine.memory.primary, None
+            old, pending = machine.memory.primary, None
             if old is not None and at is not None and end is None and not loss.proven:
-                owed = LossToMeasure(old, machine.epoch, machine.memory.timeline, at)
-            return replace(machine, unmeasured=owed)
+                pending = LossToMeasure(old, machine.epoch, machine.memory.timeline, at)
+            return replace(machine, unmeasured=pending)
         case _:
             return machine
 
@@ -149,25 +151,25 @@ def _note_loss_to_measure(machine: Machine, reply: Replied, *_: object) -> Machi
 def _record_measured_loss(
     machine: Machine, reply: Replied, _: effects.MeasureLoss, now: Now
 ) -> Machine:
-    owed, result = machine.unmeasured, reply.result
-    if owed is None:
+    pending, result = machine.unmeasured, reply.result
+    if pending is None:
         return machine
-    again = isinstance(result, results.EffectFailed) and result.reason != GONE
-    at = next_retry(now, owed.attempt, RETRY_S, LONGEST_LOSS_RETRY_S)
-    later = replace(owed, attempt=owed.attempt + 1, retry_at=at)
-    return replace(machine, unmeasured=later if again else None)
+    should_retry = isinstance(result, results.EffectFailed) and result.reason != GONE
+    at = next_retry(now, pending.attempt, RETRY_S, LONGEST_LOSS_RETRY_S)
+    later = replace(pending, attempt=pending.attempt + 1, retry_at=at)
+    return replace(machine, unmeasured=later if should_retry else None)
 
 
 def _record_divergence(
     machine: Machine, reply: Replied, effect: effects.MeasureDivergence, now: Now
 ) -> Machine:
     if isinstance(reply.result, results.DivergenceMeasured):
-        found = DivergenceCount(reply.result.divergence, now.monotonic)
+        count = DivergenceCount(reply.result.divergence, now.monotonic)
     else:
         at = next_retry(now, effect.attempt, RETRY_S, LONGEST_DIVERGENCE_RETRY_S)
-        known = machine.divergences.get(effect.node, DivergenceCount())
-        found = replace(known, attempt=effect.attempt + 1, retry_at=at)
-    return replace(machine, divergences={**machine.divergences, effect.node: found})
+        previous = machine.divergences.get(effect.node, DivergenceCount())
+        count = replace(previous, attempt=effect.attempt + 1, retry_at=at)
+    return replace(machine, divergences={**machine.divergences, effect.node: count})
 
 
 def _record_redirection(
@@ -213,12 +215,14 @@ def _record_dead_man(
         case results.EffectFailed() as failed, Phase.ASKED | Phase.DISARMING as phase:
             # Do not retry on a former primary: its switch expires soon anyway, and retrying would
             # delay other work.
-            enough = GIVEN_UP_AFTER if arming.node == machine.memory.primary else 1
-            over = failed.reason in (FIRED, results.STALE_EPOCH) or arming.failed + 1 >= enough
-            if phase is Phase.DISARMING and over:
+            max_attempts = GIVEN_UP_AFTER if arming.node == machine.memory.primary else 1
+            finished = (
+                failed.reason in (FIRED, results.STALE_EPOCH) or arming.failed + 1 >= max_attempts
+            )
+            if phase is Phase.DISARMING and finished:
                 return replace(machine, dead_man=None)
-            again = replace(arming, failed=arming.failed + 1, why=failed.evidence.sentence)
-            return request_anew(machine, again, in_seconds(now, RETRY_S))
+            failed_arming = replace(arming, failed=arming.failed + 1, why=failed.evidence.sentence)
+            return request_anew(machine, failed_arming, in_seconds(now, RETRY_S))
         case _:
             return machine
 
@@ -243,8 +247,8 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
     """Update the node job that `reconcile/nodes.py` or a rejoin created."""
     node = effects.node_of(effect)
     job = machine.jobs.get(node)
-    left = None if job is None else _job_after(reply, job, machine.epoch, now)
-    if left is job:
+    remaining = None if job is None else _job_after(reply, job, machine.epoch, now)
+    if remaining is job:
         return machine
     match reply.result:
         case results.Repointed():
@@ -255,7 +259,7 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
             machine = replace(machine, memory=replace(machine.memory, slots_owed=()))
         case _:
             pass
-    return machine.without_job(node) if left is None else machine.with_job(node, left)
+    return machine.without_job(node) if remaining is None else machine.with_job(node, remaining)
 
 
 def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob | None:
@@ -270,7 +274,7 @@ def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob 
         case effects.Quarantine(), Job.OWED_GUARD, results.Quarantined():
             return NodeJob(Job.QUARANTINED, job.epoch)
         case effects.Quarantine(), Job.OWED_GUARD, _:
-            return _later(job, now, CONTACT_RETRY_S)
+            return _with_retry(job, now, CONTACT_RETRY_S)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), results.KeptDown():
             return replace(job, told=True)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), _:
@@ -280,7 +284,7 @@ def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob 
             return NodeJob(job_after_proof(proof), job.epoch)
         case effects.Repoint(), (Job.REPOINTING | Job.DETACHED), results.Repointed():
             # The standby has its new upstream. Give it a few seconds to start streaming.
-            return replace(_later(job, now, FOLLOWS_WITHIN_S), job=Job.REPOINTING, told=True)
+            return replace(_with_retry(job, now, FOLLOWS_WITHIN_S), job=Job.REPOINTING, told=True)
         case effects.Repoint(), (
             Job.REPOINTING | Job.DETACHED
         ), results.EffectFailed() as failed if failed.reason == results.WAL_GONE:
@@ -294,7 +298,7 @@ def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob 
             | (effects.PreparePrimary(), Job.EQUIPPING, _)
             | (effects.Repoint(), (Job.REPOINTING | Job.DETACHED), _)
         ):
-            return _later(job, now)
+            return _with_retry(job, now)
         case _:
             return job
 
@@ -302,19 +306,21 @@ def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob 
 def _rejoining_after(
     job: NodeJob, result: results.Result, epoch: Epoch, now: Now
 ) -> NodeJob | None:
-    again = replace(job, attempt=job.attempt + 1, said=result.evidence.sentence)
+    next_attempt = replace(job, attempt=job.attempt + 1, said=result.evidence.sentence)
     match result:
         case results.Rejoining(begun=begun):
-            return replace(again, begun=begun, retry_at=in_seconds(now, LOOK_EVERY_S))
+            return replace(next_attempt, begun=begun, retry_at=in_seconds(now, LOOK_EVERY_S))
         case results.Rejoined():
             return None
         case results.EffectFailed(reason=reason) if reason == results.REJOIN_FAILED:
-            return NodeJob(Job.QUARANTINED, epoch, failures=job.failures + 1, said=again.said)
+            return NodeJob(
+                Job.QUARANTINED, epoch, failures=job.failures + 1, said=next_attempt.said
+            )
         case _:
-            return replace(again, retry_at=in_seconds(now, RETRY_S))
+            return replace(next_attempt, retry_at=in_seconds(now, RETRY_S))
 
 
-def _later(job: NodeJob, now: Now, seconds: float = RETRY_S) -> NodeJob:
+def _with_retry(job: NodeJob, now: Now, seconds: float = RETRY_S) -> NodeJob:
     """Return the job with a retry scheduled `seconds` from now."""
     return replace(job, attempt=job.attempt + 1, retry_at=in_seconds(now, seconds), told=False)
 
@@ -334,7 +340,7 @@ def _record_thaw(machine: Machine, reply: Replied, effect: effects.Thaw, now: No
             machine.state, states.Reverting
         ):
             job = job or NodeJob(Job.OWED_THAW, machine.epoch)
-            return machine.with_job(node, _later(job, now))
+            return machine.with_job(node, _with_retry(job, now))
         case _:
             return machine
 
@@ -370,10 +376,10 @@ Retried = TypeVar("Retried", TargetJob, DivergenceCount, SyncChange, LossToMeasu
 def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
     """Return the next deadline. The daemon sleeps until then, and the simulator jumps there."""
     # Ignore overdue retries, which would cause a busy loop. The next probe picks them up.
-    deadlines = [at for at in _put_off(machine) if at > now.monotonic]
+    deadlines = [at for at in _retry_times(machine) if at > now.monotonic]
     if machine.scheduled is not None and now.wall < machine.scheduled.at:
         deadlines.append(in_seconds(now, machine.scheduled.at - now.wall))
-    ends = (one.until for one in machine.memory.maintenance.values())
+    ends = (maintenance.until for maintenance in machine.memory.maintenance.values())
     deadlines += [in_seconds(now, max(0.0, until - now.wall)) for until in ends]
     match machine.state:
         case states.Suspect():
@@ -387,7 +393,7 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
         case states.Reverting(retry_at=at) if at is not None:
             deadlines.append(at)
         case states.Electing(standbys=standbys) if all(n in machine.frozen for n in standbys):
-            deadlines.append(now.monotonic)  # they were frozen beside the fence
+            deadlines.append(now.monotonic)  # All were frozen during the fence.
         case states.Paused() if machine.paused_until is not None:
             deadlines.append(in_seconds(now, max(0.0, machine.paused_until - now.wall)))
         case _:
@@ -395,9 +401,9 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
     return min(deadlines, default=None)
 
 
-def _put_off(machine: Machine) -> list[Instant]:
+def _retry_times(machine: Machine) -> list[Instant]:
     """Return the retry times of all pending background jobs."""
-    jobs = [
+    times = [
         at
         for job in machine.jobs.values()
         for at in (job.retry_at, job.keep_down_at, job.rejoin_at)
@@ -409,27 +415,27 @@ def _put_off(machine: Machine) -> list[Instant]:
         machine.unmeasured,
         machine.dead_man,
     )
-    jobs += [one.retry_at for one in others if one is not None]
-    return [at for at in jobs if at is not None]
+    times += [pending.retry_at for pending in others if pending is not None]
+    return [at for at in times if at is not None]
 
 
 def resume_due(machine: Machine, now: Now) -> Machine:
     """Clear the retry timers that have expired, so that their effects are requested again."""
-    if not any(at <= now.monotonic for at in _put_off(machine)):
+    if not any(at <= now.monotonic for at in _retry_times(machine)):
         return machine
     return replace(
         machine,
         jobs={node: _resumed_job(job, node, machine, now) for node, job in machine.jobs.items()},
         targets={name: _resumed(job, now) for name, job in machine.targets.items()},
-        divergences={node: _resumed(one, now) for node, one in machine.divergences.items()},
+        divergences={node: _resumed(pending, now) for node, pending in machine.divergences.items()},
         synchronous=machine.synchronous and _resumed(machine.synchronous, now),
         unmeasured=machine.unmeasured and _resumed(machine.unmeasured, now),
         dead_man=machine.dead_man and _resumed(machine.dead_man, now),
     )
 
 
-def _resumed(one: Retried, now: Now) -> Retried:
-    return replace(one, retry_at=None) if is_due(one.retry_at, now) else one
+def _resumed(pending: Retried, now: Now) -> Retried:
+    return replace(pending, retry_at=None) if is_due(pending.retry_at, now) else pending
 
 
 def _resumed_job(job: NodeJob, node: NodeName, machine: Machine, now: Now) -> NodeJob:
@@ -438,11 +444,11 @@ def _resumed_job(job: NodeJob, node: NodeName, machine: Machine, now: Now) -> No
         job = replace(job, keep_down_at=None)
     if not is_due(job.retry_at, now):
         return job
-    told = job.job is Job.REPOINTING and job.told
-    if told and diverged(machine.view.report(node), machine.memory):
-        said = (
-            f"{node} has WAL that the new primary lacks, and can't follow it: failoverd"
-            f" rejoin {node}"
+    repointed = job.job is Job.REPOINTING and job.told
+    if repointed and diverged(machine.view.report(node), machine.memory):
+        message = (
+            f"{node} has WAL that the new primary lacks, so it cannot replicate from it. To bring"
+            f" it back: failoverd rejoin {node}"
         )
-        return NodeJob(Job.DIVERGED, job.epoch, said=said)
+        return NodeJob(Job.DIVERGED, job.epoch, said=message)
     return replace(job, retry_at=None)

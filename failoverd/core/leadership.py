@@ -64,7 +64,7 @@ def should_step_down(
     """Return whether to step down because only another daemon can reach the cluster."""
     if blind_since is None or now - blind_since < BLIND_FOR_S:
         return False
-    return any(not one.blind and one.looked_at >= now - BLIND_FOR_S for one in others)
+    return any(not daemon.blind and daemon.looked_at >= now - BLIND_FOR_S for daemon in others)
 
 
 def owner(group: str, term: Term) -> str:
@@ -111,12 +111,12 @@ class LeadershipStatus:
         if self.kind == "none":
             return ""
         if self.failing:
-            acts = "nothing is done automatically, and the cluster goes on by itself"
-            return f"etcd cannot be used ({self.failing}): {acts}"
+            effect = "automatic failover is off, and PostgreSQL keeps running"
+            return f"etcd is unavailable ({self.failing}): {effect}"
         if self.leads:
-            beside = f"; beside it watch {', '.join(self.others)}" if self.others else ""
-            return f"this daemon leads (term {self.term}){beside}"
+            others = f"; other daemons: {', '.join(self.others)}" if self.others else ""
+            return f"this daemon is the leader (term {self.term}){others}"
         if not self.leader:
-            return "no daemon leads: nothing is done automatically"
-        where = f" ({self.address})" if self.address else ""
-        return f"{self.leader}{where} leads; this daemon only watches"
+            return "no daemon is the leader: automatic failover is off"
+        address = f" ({self.address})" if self.address else ""
+        return f"{self.leader}{address} is the leader; this daemon only monitors"

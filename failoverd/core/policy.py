@@ -139,5 +139,5 @@ class Policy:
 
     def node_at(self, host: str, port: int) -> NodeName | None:
         """Return the node with this address, or None if there is not exactly one."""
-        found = [n for n, node in self.nodes.items() if (node.host, node.port) == (host, port)]
-        return found[0] if len(found) == 1 else None
+        matches = [n for n, node in self.nodes.items() if (node.host, node.port) == (host, port)]
+        return matches[0] if len(matches) == 1 else None

@@ -114,10 +114,10 @@ def starting(
         return Watching()
     if machine.several_write:
         return blocked_by_split_brain(machine, now)
-    later = later_primary_missing(machine)
-    if later is not None:
-        advice = "start the later primary, or go on without it: failoverd adopt NODE"
-        return block(BlockReason.DEMOTED, later, now, advice)
+    missing_primary = later_primary_missing(machine)
+    if missing_primary is not None:
+        advice = "start the newer primary, or continue without it: failoverd adopt NODE"
+        return block(BlockReason.DEMOTED, missing_primary, now, advice)
     return state if machine.only_writer is None else Watching()
 
 
@@ -137,8 +137,8 @@ def later_primary_missing(machine: Machine) -> str | None:
             continue
         if facts.control_timeline > server.timeline:
             return (
-                f"{name} takes writes on timeline {server.timeline}, and {other.name} has seen"
-                f" timeline {facts.control_timeline}: a later primary is missing"
+                f"{name} accepts writes on timeline {server.timeline}, but {other.name} has seen"
+                f" timeline {facts.control_timeline}: a newer primary may exist"
             )
     return None
 
@@ -172,29 +172,33 @@ def suspect(
     state: Suspect, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Watching | Suspect | Fencing | Starting | Paused | Blocked:
     """Start a failover after two conclusive probes, or once the failure has lasted long enough."""
-    back = watching(Watching(), machine, event, now, policy)
-    if not isinstance(back, Suspect):
+    successor = watching(Watching(), machine, event, now, policy)
+    if not isinstance(successor, Suspect):
         # Being blind says nothing about the primary, so the suspicion remains.
-        return state if diagnose(machine.view, machine.memory, policy) is Diagnosis.BLIND else back
-    if back.diagnosis is not state.diagnosis:
-        return replace(back, counted=state.counted or bool(state.would))
-    if not _calls_now(state, machine, now, policy):
-        refuses = (
+        return (
+            state
+            if diagnose(machine.view, machine.memory, policy) is Diagnosis.BLIND
+            else successor
+        )
+    if successor.diagnosis is not state.diagnosis:
+        return replace(successor, counted=state.counted or bool(state.would))
+    if not _is_failover_due(state, machine, now, policy):
+        busy_too_long = (
             state.diagnosis is Diagnosis.BUSY and now.monotonic - state.since >= policy.busy_limit_s
         )
-        return replace(state, overdue=state.overdue or refuses)
+        return replace(state, overdue=state.overdue or busy_too_long)
     incident = new_incident(machine, Trigger.AUTOMATIC, state.diagnosis)
     if mode_of(machine, policy) is not Mode.AUTOMATIC:
         if state.would:
             return state
         return replace(state, would=describe_would_begin(incident, machine, now, policy))
-    begun = start_failover(incident, machine, now, policy)
-    if isinstance(begun, Blocked):
-        return replace(begun, diagnosis=state.diagnosis, diagnosed_at=state.since)
-    return begun
+    started = start_failover(incident, machine, now, policy)
+    if isinstance(started, Blocked):
+        return replace(started, diagnosis=state.diagnosis, diagnosed_at=state.since)
+    return started
 
 
-def _calls_now(state: Suspect, machine: Machine, now: Now, policy: Policy) -> bool:
+def _is_failover_due(state: Suspect, machine: Machine, now: Now, policy: Policy) -> bool:
     if calls_for_failover(state.diagnosis, machine.memory, policy, state.since, now.monotonic):
         return True
     if ROW_OF[state.diagnosis].fails_over is not FailsOver.AFTER_TWO_LOOKS or not policy.fast_path:
@@ -230,17 +234,17 @@ def fencing(
             # The primary was healthy when it was told to stop, so restart it even without a proof.
             return Reverting(state.primary, True, None, failed.evidence.sentence)
         case Replied(effect=effects.Fence(), result=results.EffectFailed() as failed):
-            elsewhere = failed.reason == results.STALE_EPOCH
+            stale_epoch = failed.reason == results.STALE_EPOCH
             # Allow salvage again: by the time the node can be fenced, its disk may be readable too.
             state = replace(state, incident=replace(state.incident, not_salvaged=()))
-            again = replace(state, attempt=state.attempt + 1, refused_by_epoch=elsewhere)
-            by_order = state.incident.trigger is not Trigger.AUTOMATIC
-            if elsewhere and by_order and not machine.promotion_requested:
+            retry = replace(state, attempt=state.attempt + 1, refused_by_epoch=stale_epoch)
+            by_operator = state.incident.trigger is not Trigger.AUTOMATIC
+            if stale_epoch and by_operator and not machine.promotion_requested:
                 # A failover ordered by an operator retries with a higher epoch. An automatic one
                 # must not, because another daemon may have taken over in the meantime.
-                again = replace(again, incident=replace(state.incident, epoch=machine.next_epoch))
+                retry = replace(retry, incident=replace(state.incident, epoch=machine.next_epoch))
             why, reason = failed.evidence.sentence, BlockReason.NO_FENCE_PROOF
-            return block(reason, why, now, failed.advice, again, state.attempt)
+            return block(reason, why, now, failed.advice, retry, state.attempt)
         case _ if state.retires is not None and machine.view.report(state.retires).writable:
             return replace(state, retires=None, attempt=state.attempt + 1)
         case _ if state.retires is not None and state.retires not in policy.nodes:
@@ -253,9 +257,9 @@ def electing(
     state: Electing, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Electing | Salvaging | Fencing | Starting | Reverting:
     """Wait until the standbys are frozen, then choose the one that has received the most WAL."""
-    disturbed = interruption(state.proof, machine, now, policy)
-    if disturbed is not None:
-        return disturbed
+    interrupted = interruption(state.proof, machine, now, policy)
+    if interrupted is not None:
+        return interrupted
     state = replace(
         state, frozen={n: machine.frozen[n] for n in state.standbys if n in machine.frozen}
     )
@@ -271,9 +275,9 @@ def electing(
     if set(state.standbys) - set(state.frozen) - set(state.failed):
         return state
     election = final_election(machine.incident, machine, policy, state.proof, state.frozen)
-    once_more = more_advanced_standbys(state, election, machine, policy)
-    if once_more:
-        failed = {node: why for node, why in state.failed.items() if node not in once_more}
+    to_retry = more_advanced_standbys(state, election, machine, policy)
+    if to_retry:
+        failed = {node: why for node, why in state.failed.items() if node not in to_retry}
         return replace(state, failed=failed, attempt=state.attempt + 1)
     if election.candidate is None:
         return go_back(state.proof, BlockReason.NO_CANDIDATE, election.sentence, machine)
@@ -285,15 +289,15 @@ def salvaging(
 ) -> Salvaging | Promoting | Fencing | Starting | Reverting:
     """Copy the WAL that the candidate lacks, or establish that the loss is within the limit."""
     # Do not abort a salvage that outlasts the fence proof. The fence is proved again afterwards.
-    disturbed = interruption(state.proof, machine, now, policy, lasting=True)
-    if disturbed is not None:
-        return disturbed
+    interrupted = interruption(state.proof, machine, now, policy, lasting=True)
+    if interrupted is not None:
+        return interrupted
     if not (isinstance(event, Replied) and isinstance(event.effect, effects.Salvage)):
         return state
-    after = salvage.after_salvage(state, event.result, machine, policy)
-    if isinstance(after, Promoting) and is_expired(state.proof, now):
+    successor = salvage.after_salvage(state, event.result, machine, policy)
+    if isinstance(successor, Promoting) and is_expired(state.proof, now):
         return salvage.fence_after_salvage(state, event.result, machine, policy)
-    return after
+    return successor
 
 
 def promoting(
@@ -305,10 +309,10 @@ def promoting(
             return Confirming(state.proof, state.candidate, state.loss, end=state.end)
         case Replied(effect=effects.Promote(), result=results.StillAlive(evidence)):
             why = evidence.sentence
-            again = fence_again(state.proof.node, machine, policy, why, state.attempt + 1)
+            retry = fence_again(state.proof.node, machine, policy, why, state.attempt + 1)
             if state.attempt == 0:
-                return again
-            return block(BlockReason.PROMOTION_PENDING, why, now, "", again, state.attempt)
+                return retry
+            return block(BlockReason.PROMOTION_PENDING, why, now, "", retry, state.attempt)
         case Replied(effect=effects.Promote(), result=results.EffectFailed() as failed):
             return after_failed_promotion(state, failed, machine, now, policy)
         case _:
@@ -321,22 +325,22 @@ def confirming(
     """Verify a new timeline and a committed write before applications are redirected."""
     if machine.promoted_by_others:
         return Starting()
-    void = interrupted_by_writable(state.proof, machine, policy, state.attempt + 1)
-    if void is not None:
-        return void
+    interrupted = interrupted_by_writable(state.proof, machine, policy, state.attempt + 1)
+    if interrupted is not None:
+        return interrupted
     match event:
         case Replied(effect=effects.Confirm(), result=results.Confirmed() as confirmed):
             others = machine.unexpected_writers
             if others:
-                again = replace(state, attempt=state.attempt + 1)
-                also = f"{they(others, 'takes', 'take')} writes, too"
+                retry = replace(state, attempt=state.attempt + 1)
+                also = f"{they(others, 'also accepts', 'also accept')} writes"
                 why = f"{state.candidate} was promoted, but {also}"
-                return block(BlockReason.UNCONFIRMED, why, now, "", again, state.attempt)
+                return block(BlockReason.UNCONFIRMED, why, now, "", retry, state.attempt)
             return Settling(state.candidate, confirmed, until=settling_until(now, policy))
         case Replied(effect=effects.Confirm(), result=results.EffectFailed() as failed):
-            again = replace(state, attempt=state.attempt + 1)
+            retry = replace(state, attempt=state.attempt + 1)
             why, reason = failed.evidence.sentence, BlockReason.UNCONFIRMED
-            return block(reason, why, now, failed.advice, again, state.attempt)
+            return block(reason, why, now, failed.advice, retry, state.attempt)
         case _:
             return state
 
@@ -345,13 +349,13 @@ def settling(
     state: Settling, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Settling | Watching:
     """Wait until applications are redirected to the new primary, or until the timeout."""
-    left = machine.targets_to_redirect
+    pending = machine.targets_to_redirect
     # If no targets are configured, wait for the reply that reports this.
     answered = isinstance(event, Replied) and isinstance(event.effect, effects.Redirect)
-    done = not left and (bool(machine.targets) or answered)
+    done = not pending and (bool(machine.targets) or answered)
     if done or now.monotonic >= state.until:
         return Watching()
-    return replace(state, done=frozenset(machine.targets) - frozenset(left))
+    return replace(state, done=frozenset(machine.targets) - frozenset(pending))
 
 
 def reverting(
@@ -386,7 +390,7 @@ def reverting(
         # The old primary cannot be restarted, so resume the failover in case a standby can take
         # over.
         cause, advice = _why_not_started(state, barred=barred)
-        why = f"{state.primary} could not be started again, since {cause}; {state.why}"
+        why = f"{state.primary} was not restarted because {cause}; {state.why}"
         again = resume_fence(state.primary, machine, policy, why)
         return Blocked(BlockReason.NO_FENCE_PROOF, why, now.monotonic, at, advice, again)
     # Work that is pending on an unreachable host is retried as a background job.
@@ -396,18 +400,18 @@ def reverting(
 def _why_not_started(state: Reverting, *, barred: bool) -> tuple[str, str]:
     """Return why the old primary is still down, and advice for the operator."""
     if state.has_successor:
-        return "somebody else has promoted a node, which is down now", (
-            "start the node that was promoted; if it is lost for good, with all that only it"
+        return "another node was promoted outside this daemon and is now down", (
+            "start the promoted node. If it is permanently lost, give up the data that only it"
             f" had: failoverd unfence {state.primary}"
         )
     if barred:
-        return "another server writes, or may be taking over", ""
+        return "another server accepts writes or may be taking over", ""
     if state.lacks_wal:
-        return "WAL that it had written is missing on its disk", (
-            "put the missing files back into its pg_wal (an archive may have them), then:"
+        return "WAL that it had written is missing from its disk", (
+            "restore the missing files to its pg_wal (the WAL archive may have them), then:"
             f" failoverd unfence {state.primary}"
         )
-    return "it does not start", start_by_hand_advice(state.primary)
+    return "it failed to start", start_by_hand_advice(state.primary)
 
 
 def paused(
@@ -435,9 +439,9 @@ def blocked(
         case Confirming() as again:
             if machine.promoted_by_others:
                 return Starting()
-            void = interrupted_by_writable(again.proof, machine, policy, again.attempt + 1)
-            if void is not None:
-                return void
+            interrupted = interrupted_by_writable(again.proof, machine, policy, again.attempt + 1)
+            if interrupted is not None:
+                return interrupted
             return again if due and again.candidate in policy.nodes else state
         case None:
             return blocked_before_fence(state, machine, event, now, policy, due=due)
@@ -449,35 +453,35 @@ def blocked_before_fence(
     """Handle a block in which nothing has been changed yet: diagnose again, and retry when due."""
     if diagnose(machine.view, machine.memory, policy) is Diagnosis.BLIND:
         return state
-    back = watching(Watching(), machine, event, now, policy)
-    if isinstance(back, Blocked):
-        return state if back.reason is state.reason else back
-    if not isinstance(back, Suspect) or state.reason in _SEEN:
-        return back
-    if back.diagnosis is not state.diagnosis:
-        state = replace(state, diagnosis=back.diagnosis, diagnosed_at=now.monotonic)
+    successor = watching(Watching(), machine, event, now, policy)
+    if isinstance(successor, Blocked):
+        return state if successor.reason is state.reason else successor
+    if not isinstance(successor, Suspect) or state.reason in _OBSERVED_REASONS:
+        return successor
+    if successor.diagnosis is not state.diagnosis:
+        state = replace(state, diagnosis=successor.diagnosis, diagnosed_at=now.monotonic)
     if not due:
         return state
-    never = ROW_OF[back.diagnosis].fails_over is FailsOver.NEVER
-    if never or mode_of(machine, policy) is not Mode.AUTOMATIC:
-        return back
+    never_fails_over = ROW_OF[successor.diagnosis].fails_over is FailsOver.NEVER
+    if never_fails_over or mode_of(machine, policy) is not Mode.AUTOMATIC:
+        return successor
     # Reuse the checks of `suspect`, since the threshold alone is not enough: a crashed primary that
     # was restarted under our guard still answers, as a standby without an upstream.
-    suspected = Suspect(back.diagnosis, state.diagnosed_at, state.diagnosed_at)
-    again = suspect(suspected, machine, event, now, policy)
-    if isinstance(again, Suspect):
+    suspected = Suspect(successor.diagnosis, state.diagnosed_at, state.diagnosed_at)
+    retried = suspect(suspected, machine, event, now, policy)
+    if isinstance(retried, Suspect):
         return state
-    if not isinstance(again, Blocked):
-        return again
-    if again.reason is BlockReason.NO_CANDIDATE and fired_without_successor(machine, policy):
+    if not isinstance(retried, Blocked):
+        return retried
+    if retried.reason is BlockReason.NO_CANDIDATE and fired_without_successor(machine, policy):
         replaced = bool(machine.on_later_timeline)
         name = machine.primary_report.name
-        return Reverting(name, True, again.reason, again.why, has_successor=replaced)
-    since = state.since if again.reason is state.reason else again.since
-    return replace(again, since=since)
+        return Reverting(name, True, retried.reason, retried.why, has_successor=replaced)
+    since = state.since if retried.reason is state.reason else retried.since
+    return replace(retried, since=since)
 
 
-_SEEN = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
+_OBSERVED_REASONS = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
 """Block reasons that come directly from observation, and end when they are no longer observed."""
 
 
@@ -518,9 +522,9 @@ def declared_transitions() -> Iterator[tuple[str, str, str]]:
     """Yield the source state, target state and trigger of every legal transition."""
     for left, entered in transitions():
         # Outside a failover, a transition is automatic unless an operator command can cause it.
-        calm = {left, entered} <= _OUTSIDE and (left, entered) not in COMMANDED
-        for trigger in (Trigger.AUTOMATIC,) if calm else Trigger:
+        always_automatic = {left, entered} <= _OUTSIDE_FAILOVER and (left, entered) not in COMMANDED
+        for trigger in (Trigger.AUTOMATIC,) if always_automatic else Trigger:
             yield name_of(left), name_of(entered), trigger
 
 
-_OUTSIDE = frozenset({Starting, Watching, Suspect, Paused, Blocked})
+_OUTSIDE_FAILOVER = frozenset({Starting, Watching, Suspect, Paused, Blocked})

@@ -75,9 +75,12 @@ def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
             return (effects.Confirm(candidate, machine.memory.timeline),)
         case states.Settling(primary=primary):
             # Prepare the new primary immediately, before it removes WAL that the standbys need.
-            own = (*thaw_effects(machine), *node_job_effects(machine))
-            ways = redirect if machine.targets else (effects.Redirect(primary),)
-            return (*ways, *(effect for effect in own if effects.node_of(effect) == primary))
+            node_effects = (*thaw_effects(machine), *node_job_effects(machine))
+            redirects = redirect if machine.targets else (effects.Redirect(primary),)
+            return (
+                *redirects,
+                *(effect for effect in node_effects if effects.node_of(effect) == primary),
+            )
         case states.Reverting() as state if state.retry_at is None:
             return tuple(reverting_effects(state, machine, disarm, redirect))
         case states.Watching():
@@ -112,8 +115,8 @@ def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...
         return ()
     if ROW_OF[state.diagnosis].fails_over is not FailsOver.AFTER_TWO_LOOKS:
         return ()
-    left_out = {*machine.saved, *map(effects.node_of, wanted_effects(machine, policy))}
-    standbys = (n for n in machine.standbys(policy) if n not in left_out)
+    excluded = {*machine.saved, *map(effects.node_of, wanted_effects(machine, policy))}
+    standbys = (n for n in machine.standbys(policy) if n not in excluded)
     return tuple(effects.ReadSettings(n, machine.next_epoch) for n in standbys)
 
 
@@ -155,8 +158,8 @@ def reverting_effects(
     yield from disarm
     others = machine.other_writers or machine.frozen_elsewhere
     if state.guard_owed and not (disarm or others or state.stays_down):
-        back = effects.Unfence if state.restart else effects.Unguard
-        yield back(state.primary, machine.epoch)
+        undo = effects.Unfence if state.restart else effects.Unguard
+        yield undo(state.primary, machine.epoch)
 
 
 def returns_standbys(again: states.Fencing, machine: Machine) -> bool:
@@ -167,8 +170,8 @@ def returns_standbys(again: states.Fencing, machine: Machine) -> bool:
     """
     frozen_as_a_fence = machine.dead_man is not None and again.mode is effects.StopMode.IMMEDIATE
     report = machine.primary_report
-    stops = Outcome.SHUTTING_DOWN in (report.held.outcome, report.fresh.outcome)
-    return (report.heard and not stops) or again.refused_by_epoch or frozen_as_a_fence
+    shutting_down = Outcome.SHUTTING_DOWN in (report.held.outcome, report.fresh.outcome)
+    return (report.heard and not shutting_down) or again.refused_by_epoch or frozen_as_a_fence
 
 
 def fencing_effects(
@@ -188,11 +191,11 @@ def fencing_effects(
             effects.Retire(state.retires, machine.epoch, machine.memory.timeline, state.attempt),
         )
     fence = effects.Fence(state.primary, state.mode, machine.epoch, 0, state.wal_from)
-    beside = freezes_beside_fence(state, machine)
+    concurrent = freezes_beside_fence(state, machine)
     if not machine.promotion_requested:
-        beside = (*unread, *beside)
+        concurrent = (*unread, *concurrent)
     close = close_effects(state.primary, machine) if state.closes_targets else ()
-    return (fence, *beside, *close)
+    return (fence, *concurrent, *close)
 
 
 def freezes_beside_fence(state: states.Fencing, machine: Machine) -> tuple[effects.Effect, ...]:
@@ -202,13 +205,13 @@ def freezes_beside_fence(state: states.Fencing, machine: Machine) -> tuple[effec
     dead-man switch, which fires only when no standby answers it.
     """
     if machine.promotion_requested:
-        asked = sorted(machine.promotion_requested)
-        wanted = [node for node in asked if machine.view.report(node).is_standby]
+        requested = sorted(machine.promotion_requested)
+        wanted = [node for node in requested if machine.view.report(node).is_standby]
     elif state.refused_by_epoch:
         wanted = []
     else:
         dead_only = state.mode is effects.StopMode.DEAD_ONLY
-        part_of_it = state.standbys if dead_only else standbys_counted_on(state, machine)
-        wanted = [node for node in state.standbys if node in part_of_it]
-    known = machine.saved.keys() - machine.frozen.keys()
-    return tuple(detach_effect(node, machine) for node in wanted if node in known)
+        to_freeze = state.standbys if dead_only else standbys_counted_on(state, machine)
+        wanted = [node for node in state.standbys if node in to_freeze]
+    freezable = machine.saved.keys() - machine.frozen.keys()
+    return tuple(detach_effect(node, machine) for node in wanted if node in freezable)

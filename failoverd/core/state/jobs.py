@@ -75,8 +75,8 @@ def leads_to_primary(job: TargetJob, report: TargetReport | None, primary: NodeN
     """Return whether the target was last seen pointing at the primary and at no other node."""
     if primary is None or job.points_at != primary:
         return False
-    old = report is None or report.look.began_at <= job.since
-    return old or (report is not None and report.leads_to(primary))
+    outdated = report is None or report.look.began_at <= job.since
+    return outdated or (report is not None and report.leads_to(primary))
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +158,7 @@ class NodeJob:
 
 def start_by_hand_advice(primary: NodeName) -> str:
     """Return the advice for an old primary that was stopped and failed to restart."""
-    return f"see in its log why it does not start, then: failoverd unfence {primary}"
+    return f"check its server log for the cause, then: failoverd unfence {primary}"
 
 
 def job_after_proof(proof: FenceProof | None) -> Job:

@@ -145,14 +145,14 @@ class Machine:
         view = seen_since(event.view, self.memory.primary_since)
         memory = observe(self.memory, view, policy)
         report = None if memory.primary is None else view.report(memory.primary)
-        looked_at = report is not None and report.round > 0
-        wrote = report is not None and report.writable
+        probed = report is not None and report.round > 0
+        writable = report is not None and report.writable
         return replace(
-            without_known_loss(self) if wrote else self,
+            without_known_loss(self) if writable else self,
             view=view,
             memory=memory,
             targets_seen=event.targets,
-            diagnosis=diagnose(view, memory, policy) if looked_at else None,
+            diagnosis=diagnose(view, memory, policy) if probed else None,
         )
 
     @property
@@ -229,27 +229,31 @@ class Machine:
     @property
     def promoted_by_others(self) -> bool:
         """Return whether the only writable node is on a later timeline and not promoted by us."""
-        found = self.only_writer
-        if found is None or found in self.promotion_requested or self.several_write:
+        writer = self.only_writer
+        if writer is None or writer in self.promotion_requested or self.several_write:
             return False
-        server = self.view.server(found)
+        server = self.view.server(writer)
         return server is not None and server.timeline > self.memory.timeline
 
     @property
     def on_later_timeline(self) -> list[NodeName]:
         """Return the standbys that follow an externally promoted node, even if it is now down."""
-        found = {node: frozen.timeline for node, frozen in self.frozen.items()}
+        timelines = {node: frozen.timeline for node, frozen in self.frozen.items()}
         for report in self.view.nodes.values():
             if report.server is not None and report.server.in_recovery:
-                at = found.get(report.name, Timeline(0))
-                found[report.name] = max(at, report.server.timeline)
-        ours = {*self.jobs, *self.promotion_requested, self.memory.primary}
-        return sorted(n for n, at in found.items() if at > self.memory.timeline and n not in ours)
+                timeline = timelines.get(report.name, Timeline(0))
+                timelines[report.name] = max(timeline, report.server.timeline)
+        accounted_for = {*self.jobs, *self.promotion_requested, self.memory.primary}
+        return sorted(
+            n
+            for n, timeline in timelines.items()
+            if timeline > self.memory.timeline and n not in accounted_for
+        )
 
     @property
     def frozen_elsewhere(self) -> list[NodeName]:
         """Return the standbys that another daemon has frozen."""
-        seen = {
+        observed = {
             report.name
             for report in self.view.nodes.values()
             if report.server is not None
@@ -258,14 +262,19 @@ class Machine:
             and report.name not in self.saved
             and report.began_at > self.memory.thawed_at.get(report.name, Instant(-1.0))
         }
-        return sorted(seen | self.frozen_by_others)
+        return sorted(observed | self.frozen_by_others)
 
     @property
     def other_managers_text(self) -> str:
         """Describe the other failover managers that were detected, or return an empty string."""
-        found = sorted(self.memory.other_managers.items())
-        of = {program: [node for node, one in found if one == program] for _, program in found}
-        return listed((f"{program} also manages {listed(n)}" for program, n in of.items()), "")
+        managers = sorted(self.memory.other_managers.items())
+        nodes_by_program = {
+            program: [node for node, manager in managers if manager == program]
+            for _, program in managers
+        }
+        return listed(
+            (f"{program} also manages {listed(n)}" for program, n in nodes_by_program.items()), ""
+        )
 
     def standbys(self, policy: Policy) -> tuple[NodeName, ...]:
         """Return every standby that answers, including those that cannot be promoted."""
@@ -301,21 +310,23 @@ class Machine:
 
 def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
     """Drop whatever has expired, or has been invalidated by a clock or configuration change."""
-    known, managed = machine.targets, policy.synchronous_managed
+    old_targets, managed = machine.targets, policy.synchronous_managed
     # A new target starts with an unknown destination, so it is probed first.
     targets = {
-        name: replace(known.get(name, TargetJob()), closes=one.closes, pauses=one.pauses)
-        for name, one in policy.targets.items()
+        name: replace(
+            old_targets.get(name, TargetJob()), closes=target.closes, pauses=target.pauses
+        )
+        for name, target in policy.targets.items()
     }
-    if targets != known or managed != machine.manages_sync_standbys:
+    if targets != old_targets or managed != machine.manages_sync_standbys:
         machine = replace(machine, targets=targets, manages_sync_standbys=managed)
     if machine.last_confirmed is not None and machine.last_confirmed > now.wall:
         # The time is in the future, perhaps from another daemon's clock. Restart the cooldown once.
         failovers = tuple(min(at, now.wall) for at in machine.failovers)
         machine = replace(machine, last_confirmed=now.wall, failovers=failovers)
     # Stop waiting for a primary that was removed from the configuration.
-    touched = machine.in_procedure and not isinstance(machine.state, (Starting, Blocked))
-    if machine.memory.primary not in (None, *policy.nodes) and not touched:
+    acting = machine.in_procedure and not isinstance(machine.state, (Starting, Blocked))
+    if machine.memory.primary not in (None, *policy.nodes) and not acting:
         machine = replace(
             machine,
             state=machine.state if isinstance(machine.state, Paused) else Starting(),
@@ -325,9 +336,9 @@ def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
             promotion_requested=frozenset(),
         )
     maintenance = {
-        node: one
-        for node, one in machine.memory.maintenance.items()
-        if one.until > now.wall and node in policy.nodes and node != machine.memory.primary
+        node: entry
+        for node, entry in machine.memory.maintenance.items()
+        if entry.until > now.wall and node in policy.nodes and node != machine.memory.primary
     }
     if len(maintenance) < len(machine.memory.maintenance):
         machine = replace(machine, memory=replace(machine.memory, maintenance=maintenance))
@@ -340,20 +351,20 @@ def after_clock_was_set(machine: Machine, by_s: float) -> Machine:
     A switchover that was scheduled for a time of day is not shifted.
     """
 
-    def moved(at: WallTime) -> WallTime:
+    def shifted(at: WallTime) -> WallTime:
         return WallTime(at + by_s)
 
     until, confirmed, plan = machine.paused_until, machine.last_confirmed, machine.scheduled
     maintenance = {
-        node: replace(one, until=moved(one.until))
-        for node, one in machine.memory.maintenance.items()
+        node: replace(entry, until=shifted(entry.until))
+        for node, entry in machine.memory.maintenance.items()
     }
     return replace(
         machine,
-        paused_until=None if until is None else moved(until),
-        last_confirmed=None if confirmed is None else moved(confirmed),
-        failovers=tuple(moved(at) for at in machine.failovers),
-        scheduled=replace(plan, at=moved(plan.at)) if plan is not None and plan.home else plan,
+        paused_until=None if until is None else shifted(until),
+        last_confirmed=None if confirmed is None else shifted(confirmed),
+        failovers=tuple(shifted(at) for at in machine.failovers),
+        scheduled=replace(plan, at=shifted(plan.at)) if plan is not None and plan.home else plan,
         memory=replace(machine.memory, maintenance=maintenance) if maintenance else machine.memory,
     )
 
@@ -366,17 +377,17 @@ def enter_state(before: Machine, state: State, now: Now) -> Machine:
     if isinstance(before.state, Paused) and not isinstance(state, Paused):
         after = replace(after, paused_by=None, paused_until=None)
     after = replace(after, state=state)
-    again = getattr(state, "attempt", 0) != getattr(before.state, "attempt", 0)
-    if type(state) is type(before.state) and not again and not isinstance(state, Starting):
+    is_retry = getattr(state, "attempt", 0) != getattr(before.state, "attempt", 0)
+    if type(state) is type(before.state) and not is_retry and not isinstance(state, Starting):
         return after
     after = replace(after, visit=before.visit + 1, entered_at=now.monotonic)
     return _record_entry(after, before.state, state, now)
 
 
-def _record_entry(machine: Machine, left: State, state: State, now: Now) -> Machine:
-    begins = isinstance(state, Fencing) and state.incident.epoch != machine.epoch
-    goes_on = isinstance(state, (Fencing, Electing)) and isinstance(left, Blocked)
-    if begins or (goes_on and not machine.promotion_requested):
+def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> Machine:
+    is_new_incident = isinstance(state, Fencing) and state.incident.epoch != machine.epoch
+    resumes = isinstance(state, (Fencing, Electing)) and isinstance(previous, Blocked)
+    if is_new_incident or (resumes and not machine.promotion_requested):
         # Standbys may have been thawed while the failover was blocked, so freeze them again.
         machine = replace(machine, frozen={}, freezes_from=machine.visit)
     match state:
@@ -399,13 +410,13 @@ def _record_entry(machine: Machine, left: State, state: State, now: Now) -> Mach
                 requested_wal_end=asking.end if is_guarded else None,
             )
         case Settling(primary=primary) if primary != machine.memory.primary:
-            proof = left.proof if isinstance(left, Confirming) else None
+            proof = previous.proof if isinstance(previous, Confirming) else None
             return _after_promotion(machine, proof, state, now)
         case Starting():
             return incident_over(_after_foreign_promotion(machine))
         case Watching() if machine.memory.primary is None:
-            found = machine.only_writer
-            return machine if found is None else adopt_primary(machine, found, Instant(0.0))
+            writer = machine.only_writer
+            return machine if writer is None else adopt_primary(machine, writer, Instant(0.0))
         case Blocked(returns_to=Fencing()) if machine.unproved_since is None:
             return replace(machine, unproved_since=now.monotonic)
         case Watching() | Blocked(returns_to=None):
@@ -466,8 +477,8 @@ def _why_down(machine: Machine, node: NodeName) -> str:
     if machine.incident is None or node not in machine.incident.given_up:
         return ""
     return (
-        f"{node} was told to take over, did not, and was stopped. Its log says why. To bring it"
-        f" back: failoverd rejoin {node}"
+        f"{node} was stopped because its promotion failed. Check its server log for the cause. To"
+        f" bring it back: failoverd rejoin {node}"
     )
 
 
@@ -501,8 +512,8 @@ def _after_foreign_promotion(machine: Machine) -> Machine:
         **{n: NodeJob(Job.QUARANTINED, machine.epoch) for n in fenced},
         **{n: _superseded_job(machine, n) for n in old if n is not None},
     }
-    memory, found = replace(machine.memory, primary=None), machine.only_writer
-    server = machine.view.server(found)
+    memory, writer = replace(machine.memory, primary=None), machine.only_writer
+    server = machine.view.server(writer)
     if server is not None:
         # Remember the timeline now, in case the new primary becomes unreachable before it is
         # adopted.
@@ -516,17 +527,17 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
     server = report.server
     if server is None:
         return machine
-    known = machine.memory
-    if known.is_of_another_cluster(server):
+    previous = machine.memory
+    if previous.is_of_another_cluster(server):
         # Only an operator can adopt another cluster. Pending jobs belong to the old one: drop them.
-        known = Memory(
+        previous = Memory(
             system_identifier=server.system_identifier,
-            highest_epoch=known.highest_epoch,
-            other_managers=known.other_managers,
+            highest_epoch=previous.highest_epoch,
+            other_managers=previous.other_managers,
         )
-        machine = replace(machine, memory=known, jobs={})
+        machine = replace(machine, memory=previous, jobs={})
     memory = replace(
-        without_process_fields(known),
+        without_process_fields(previous),
         primary=name,
         primary_since=since,
         system_identifier=server.system_identifier,
@@ -536,16 +547,16 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
         promise=None,
     )
     others = {*machine.writers, machine.memory.primary} - {name, None}
-    told = {n: _superseded_job(machine, n) for n in others if n is not None}
-    jobs = {n: j for n, j in {**told, **machine.jobs}.items() if n != name}
+    superseded = {n: _superseded_job(machine, n) for n in others if n is not None}
+    jobs = {n: j for n, j in {**superseded, **machine.jobs}.items() if n != name}
     return replace(machine, view=seen_since(machine.view, since), memory=memory, jobs=jobs)
 
 
 def _superseded_job(machine: Machine, node: NodeName) -> NodeJob:
     """Return the node's existing job, or a job that records the timeline where it was replaced."""
     server = machine.view.server(node)
-    on = machine.memory.timeline if server is None or server.in_recovery else server.timeline
-    return machine.jobs.get(node) or NodeJob(Job.SUPERSEDED, machine.epoch, timeline=on)
+    timeline = machine.memory.timeline if server is None or server.in_recovery else server.timeline
+    return machine.jobs.get(node) or NodeJob(Job.SUPERSEDED, machine.epoch, timeline=timeline)
 
 
 def seen_since(view: ClusterView, instant: Instant) -> ClusterView:

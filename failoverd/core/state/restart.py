@@ -28,8 +28,8 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
     if ago_s is not None and ago_s < 0.0:
         machine, ago_s = after_clock_was_set(machine, ago_s), None
     match machine.state:
-        case Starting() as cut_short_again:
-            state = cut_short_again
+        case Starting() as starting:
+            state = starting
         case Settling() as settling:
             state = Starting(settling=settling)
         case _:
@@ -40,7 +40,7 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
         primary_lsn_at=_unseen_since(machine, now, ago_s),
         peak_wal_rate=capped_wal_rate(machine.memory.peak_wal_rate),
     )
-    kept = replace(
+    restored = replace(
         without_known_loss(machine),
         state=state,
         visit=machine.visit + 1,
@@ -60,7 +60,9 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
             n: replace(j, retry_at=None, keep_down_at=None, rejoin_at=None)
             for n, j in machine.jobs.items()
         },
-        divergences={n: DivergenceCount(one.divergence) for n, one in machine.divergences.items()},
+        divergences={
+            n: DivergenceCount(count.divergence) for n, count in machine.divergences.items()
+        },
         targets={
             n: replace(t, retry_at=None, since=Instant(0.0)) for n, t in machine.targets.items()
         },
@@ -68,7 +70,7 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
         stopping_since=None,
         unproved_since=None,
     )
-    return kept if state.resuming else incident_over(kept)
+    return restored if state.resuming else incident_over(restored)
 
 
 def take_over_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
@@ -80,10 +82,10 @@ def take_over_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
     resumed = restore_machine(shared, now, None)
     memory = replace(resumed.memory, primary_lsn_at=None)
     if own.memory.primary == memory.primary:
-        known = [lsn for lsn in (memory.primary_lsn, own.memory.primary_lsn) if lsn is not None]
+        positions = [lsn for lsn in (memory.primary_lsn, own.memory.primary_lsn) if lsn is not None]
         memory = replace(
             memory,
-            primary_lsn=max(known, default=None),
+            primary_lsn=max(positions, default=None),
             primary_lsn_at=own.memory.primary_lsn_at,
             peak_wal_rate=max(memory.peak_wal_rate, own.memory.peak_wal_rate),
         )
@@ -92,17 +94,17 @@ def take_over_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
 
 def follower_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
     """Return the machine that a follower displays: the leader's state with local observations."""
-    kept = take_over_machine(shared, own, now)
-    same = own.visit == shared.visit and type(own.state) is type(shared.state)
-    since = own.entered_at if same else now
-    memory, view = kept.memory, own.view
+    merged = take_over_machine(shared, own, now)
+    same_state = own.visit == shared.visit and type(own.state) is type(shared.state)
+    since = own.entered_at if same_state else now
+    memory, view = merged.memory, own.view
     if own.memory.primary == memory.primary:
         memory = replace(memory, **{name: getattr(own.memory, name) for name in SEEN_FROM_HERE})
     else:
         memory = replace(memory, primary_since=now)
         view = seen_since(view, now)
     return replace(
-        kept,
+        merged,
         state=_with_own_clock(shared.state, since),
         visit=shared.visit,
         entered_at=since,
@@ -155,10 +157,10 @@ def _last_diagnosis(machine: Machine) -> Diagnosis | None:
 
 def _rearmed_dead_man(machine: Machine) -> Arming | None:
     """Reset the dead-man switch to be armed again: another process's arming proves nothing here."""
-    a = machine.dead_man
-    if a is None:
+    arming = machine.dead_man
+    if arming is None:
         return None
-    phase = Phase.DISARMING if a.phase is Phase.DISARMING else Phase.ASKED
+    phase = Phase.DISARMING if arming.phase is Phase.DISARMING else Phase.ASKED
     return replace(
-        a, phase=phase, failed=0, retry_at=None, name="", armed_for=None, reading=None, why=""
+        arming, phase=phase, failed=0, retry_at=None, name="", armed_for=None, reading=None, why=""
     )
