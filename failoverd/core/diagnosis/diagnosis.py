@@ -1,12 +1,12 @@
-"""What is wrong with the primary, by name. Rows of evidence; the first match wins.
+"""Diagnose the primary. `ROWS` is an ordered table of predicates, and the first match wins.
 
 A refused port, a lost connection, a missing postmaster and a standby that has lost its stream are
-different facts, each with a predicate of its own. They read the present view and the memory that
-has folded it. A look counts only in the round that it belongs to: what a host said before the
-primary was last asked says nothing about now.
+different evidence, so each has its own predicate. Predicates read the current view and the memory
+that has already observed it. A probe counts only in its own round: what a host reported before the
+primary was last probed says nothing about the present.
 
-Each row says whether it is conclusive by itself (two looks are enough) and whether it calls for
-failover at all. Its sentence is what the log, the report and the documentation say.
+Each row also states whether and when its diagnosis calls for a failover, and holds the text that
+appears in the log, the reports and the documentation.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from failoverd.core.policy import Policy
 
 @dataclass(frozen=True)
 class PrimaryView:
-    """What a predicate sees: the present view, the memory before it, the policy."""
+    """The input of a predicate: the current view, the memory and the policy."""
 
     view: ClusterView
     memory: Memory
@@ -61,12 +61,12 @@ class PrimaryView:
 
     @functools.cached_property
     def host(self) -> HostFacts | None:
-        """The host's facts, if this round asked for them and the look is calibrated (rule 3)."""
+        """Return the host's facts if they are from this round and it is calibrated (rule 3)."""
         return calibrated_host(self.memory, self.primary)
 
     @property
     def local_socket(self) -> Outcome:
-        """What a connection on the host's own Unix socket came to, in this round."""
+        """Return the outcome of this round's connection attempt on the host's own Unix socket."""
         look = self.primary.host.local_socket
         return look.outcome if look.began_at >= self.primary.began_at else Outcome.NOT_TRIED
 
@@ -82,7 +82,7 @@ REFUSALS = frozenset({Outcome.TOO_MANY_CONNECTIONS, Outcome.SHUTTING_DOWN, Outco
 
 
 def sql_is_silent(view: PrimaryView) -> bool:
-    """Neither the open session nor a new connection gets an answer from PostgreSQL."""
+    """Return whether PostgreSQL answers neither the open session nor a new connection."""
     return not view.primary.heard and view.primary.fresh.outcome in NO_ANSWER
 
 
@@ -93,10 +93,10 @@ def blind(view: PrimaryView) -> bool:
 
 
 def split_brain(view: PrimaryView) -> bool:
-    """Two nodes took writes at one moment: each was seen to after the other had begun.
+    """Return whether two nodes were seen accepting writes during overlapping periods.
 
-    The looks of one round are up to a second apart. A primary that was stopped and a standby that
-    was promoted in between both look writable, and are no split brain.
+    The probes of one round are up to a second apart. If the primary is stopped and a standby is
+    promoted in between, both appear writable although there is no split brain.
     """
     since = view.memory.writable_since
     servers = writable_servers(view.view, view.memory).items()
@@ -107,7 +107,7 @@ def split_brain(view: PrimaryView) -> bool:
 
 
 def demoted(view: PrimaryView) -> bool:
-    """It says that it is a standby; or it is stopped, and its control file says so."""
+    """Return whether the primary is in recovery, or has a standby.signal that is not our guard."""
     if view.primary.held_by_our_guard:
         return False
     if view.primary.server is not None:
@@ -121,7 +121,7 @@ def misconfigured(view: PrimaryView) -> bool:
         return view.memory.system_identifier is not None
     if Outcome.MISCONFIGURED in (view.primary.held.outcome, view.primary.fresh.outcome):
         return True
-    # A permission that our role lacks; of a server that is gone the last write says nothing.
+    # Our role lacks a privilege. Ignore the last write check if the server no longer answers.
     return view.primary.serves and view.primary.write.outcome is Outcome.MISCONFIGURED
 
 
@@ -160,7 +160,7 @@ def somebody_hears(view: PrimaryView) -> bool:
 
 
 def partitioned(view: PrimaryView) -> bool:
-    """New connections fail from here but not from elsewhere, or others still hear it."""
+    """Return whether our new connections fail although others can still reach the primary."""
     if view.primary.fresh.outcome not in SILENT:
         return False
     since = view.doubted_since
@@ -175,7 +175,7 @@ def partitioned(view: PrimaryView) -> bool:
 
 
 def nothing_runs(view: PrimaryView) -> HostFacts | None:
-    """The host's facts, if it shows nothing of the server, and nobody else does either."""
+    """Return the host's facts if neither the host nor any connection shows a running server."""
     facts = view.host
     if facts is None or facts.processes or facts.listener or not sql_is_silent(view):
         return None
@@ -190,7 +190,7 @@ def crashed(view: PrimaryView) -> bool:
     facts, server = nothing_runs(view), view.primary.server
     if facts is not None and facts.control_state not in SHUT_DOWN:
         return True
-    # Or its dead-man has ended it, and nobody has started it read-write since.
+    # Or the dead-man switch stopped it, and it has only been restarted as a standby since.
     fired = view.host is not None and view.host.dead_man == FIRED and view.primary.held_by_our_guard
     return fired and server is not None and server.in_recovery and server.receiver is None
 
@@ -201,7 +201,7 @@ def stopped(view: PrimaryView) -> bool:
 
 
 def connections_hang(view: PrimaryView) -> bool:
-    """New connections wait in vain, from here and on the host's own Unix socket."""
+    """Return whether new connections time out both from here and on the host's Unix socket."""
     return {view.primary.fresh.outcome, view.local_socket} == {Outcome.TIMED_OUT}
 
 
@@ -210,10 +210,10 @@ def half_hung(view: PrimaryView) -> bool:
 
 
 def hung(view: PrimaryView) -> bool:
-    """Every connection waits in vain; or the postmaster is dead, and its backends live on.
+    """Return whether all connections time out, or the postmaster has died and left backends.
 
-    One that is busy goes on committing. A port or socket that refuses while the postmaster lives
-    is no hang: it listens elsewhere.
+    Orphaned backends that are busy keep committing. A refused port or socket while the postmaster
+    is alive is not a hang: the server is listening elsewhere.
     """
     facts = view.host
     if facts is None or not facts.processes or not sql_is_silent(view) or somebody_hears(view):
@@ -223,7 +223,7 @@ def hung(view: PrimaryView) -> bool:
 
 
 def unreachable(view: PrimaryView) -> bool:
-    """Neither the server nor its host answers, whatever the reason of the host's silence."""
+    """Return whether neither the server nor its host answers, whatever the host's reason is."""
     look = view.primary.host.look
     untold = look.outcome in SILENT | {Outcome.MISCONFIGURED, Outcome.REJECTED}
     if not sql_is_silent(view) or not untold or not view.primary.host_of_now:
@@ -242,7 +242,7 @@ def unreachable(view: PrimaryView) -> bool:
 
 
 WAL_RECEIVER_TIMEOUT_S = 60.0
-"""PostgreSQL's default: by then a standby that hears nothing has said so itself."""
+"""PostgreSQL's default. After this long, a standby that hears nothing drops its connection."""
 
 
 class Diagnosis(enum.StrEnum):
@@ -332,19 +332,19 @@ ROW_OF = {row.diagnosis: row for row in ROWS}
 
 
 def describe(node: str, diagnosis: Diagnosis) -> str:
-    """What is the matter with it, by its name; as a part of a sentence, without a full stop."""
+    """Describe the diagnosis as a clause that starts with the node's name, without a full stop."""
     return f"{node}{ROW_OF[diagnosis].sentence.removeprefix('It').rstrip('.')}"
 
 
 def fault_text(node: str | None, diagnosis: Diagnosis | None) -> str:
-    """What keeps the primary from its work, in a few words; empty: nothing that is known."""
+    """Summarize a diagnosis that can lead to a failover. Return an empty string for any other."""
     if node is None or diagnosis is None or ROW_OF[diagnosis].fails_over is FailsOver.NEVER:
         return ""
     return describe(node, diagnosis).partition(":")[0]
 
 
 def diagnose(view: ClusterView, memory: Memory, policy: Policy) -> Diagnosis:
-    """The first row that matches. The memory must have observed this view already."""
+    """Return the diagnosis of the first matching row. `memory` must have observed `view`."""
     global _latest  # noqa: PLW0603 - one value, replaced whole
     asked, found = _latest
     if asked[0] is view and asked[1] is memory and asked[2] is policy:
@@ -357,24 +357,27 @@ def diagnose(view: ClusterView, memory: Memory, policy: Policy) -> Diagnosis:
 
 _latest: tuple[tuple[ClusterView, Memory, Policy] | tuple[None, None, None], Diagnosis]
 _latest = ((None, None, None), Diagnosis.UNCLEAR)
-"""What was last asked, and its answer: each step and whoever shows it ask the same three times."""
+"""The arguments and result of the last `diagnose` call, which each step repeats several times."""
 
 FINE = frozenset({Diagnosis.HEALTHY, Diagnosis.READ_ONLY, Diagnosis.SYNC_BLOCKED})
-"""The primary serves; nothing is in doubt."""
+"""Diagnoses in which the primary is up and not suspected of having failed."""
 
 SEEN_DEAD = frozenset({Diagnosis.CRASHED, Diagnosis.STOPPED})
-"""Its host shows that nothing of it runs."""
+"""Diagnoses in which the host shows that no process of the server is running."""
 
 GONE = SEEN_DEAD | {Diagnosis.HUNG, Diagnosis.UNREACHABLE}
 
 OVERRIDABLE = (
     FINE | GONE | {Diagnosis.UNWRITABLE, Diagnosis.BUSY, Diagnosis.RECOVERING, Diagnosis.HALF_HUNG}
 )
-"""Where an operator's override may go ahead; never against rule 4 or our own blindness."""
+"""Diagnoses that allow a manual failover.
+
+It is never allowed when partitioned (rule 4) or blind.
+"""
 
 
 def past_threshold(memory: Memory, policy: Policy, now: Instant) -> bool:
-    """Enough failed rounds, and enough time since anybody last heard the primary."""
+    """Return whether enough rounds have failed and the last sign of life is old enough."""
     stopped_until = stopped_long_enough_at(memory, policy)
     stopped = stopped_until is not None and now >= stopped_until
     if memory.last_alive_at is None or (memory.failed_rounds < policy.failures and not stopped):
@@ -383,15 +386,16 @@ def past_threshold(memory: Memory, policy: Policy, now: Instant) -> bool:
 
 
 HEARD_BETWEEN_LOOKS = 0.95
-"""Of an interval. What was heard no later than this before a round was heard by our last look."""
+"""A fraction of the interval. A sign of life within it is newer than our last successful probe."""
 
 
 def stopped_long_enough_at(memory: Memory, policy: Policy) -> Instant | None:
-    """When silence is enough without another failed round; None: its host doesn't say so.
+    """Return when a suspended primary counts as failed without another failed round, or None.
 
-    Two looks saw each of its processes stopped by a signal, so nobody waits for an answer. Standbys
-    must have heard it since our own last look: else it may have stopped up to a round later than
-    the silence began, and a pause shorter than the threshold would count as a longer one.
+    This applies once two probes have seen all of its processes stopped by a signal, so there is no
+    point in waiting for an answer. A standby must have heard from it after our last successful
+    probe. Otherwise it may have stopped up to a round later than the silence began, and a pause
+    shorter than the threshold would count as a longer one.
     """
     doubt = memory.doubt
     if doubt is None or doubt.stopped_at is None or memory.last_alive_at is None:
@@ -407,9 +411,9 @@ def stopped_long_enough_at(memory: Memory, policy: Policy) -> Instant | None:
 def calls_for_failover(
     diagnosis: Diagnosis, memory: Memory, policy: Policy, suspect_since: Instant, now: Instant
 ) -> bool:
-    """Whether this diagnosis, seen without a break since `suspect_since`, calls for it now.
+    """Return whether a diagnosis that has held since `suspect_since` calls for a failover now.
 
-    AFTER_TWO_LOOKS is the caller's to count: each look is a round of its own.
+    The caller handles the fast path of AFTER_TWO_LOOKS, which compares two separate rounds.
     """
     lasted = now - max(suspect_since, memory.seen_since)
     match ROW_OF[diagnosis].fails_over:

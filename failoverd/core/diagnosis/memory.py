@@ -1,19 +1,19 @@
-"""What is remembered of the cluster from one look to the next.
+"""What is remembered about the cluster from one round of probes to the next.
 
-`observe` folds each view into the memory; it is a pure function. A primary counts as silent only
+`observe` is a pure function that merges each view into the memory. A primary counts as silent only
 after enough failed rounds *and* enough time since its last sign of life. A sign of life is any
-answer of PostgreSQL, whoever received it: this daemon, a standby, the host, or another daemon.
+answer from PostgreSQL, whether it went to this daemon, a standby, the host or another daemon.
 
-Other daemons of the same cluster report what they see. One that reaches the primary stops a
-failover. One that watches the same primary is waited for before the primary is called unreachable,
-unless its lease has ended.
+Other daemons of the same cluster report what they see. If one of them reaches the primary, there is
+no failover. Before the primary is declared unreachable, every daemon that monitors it must report,
+unless that daemon's lease has expired.
 
-A host that finds no server proves a death only if it has seen this very server alive before
-(`Calibration`).
+A host that finds no server proves that it is dead only if the host has seen the same server alive
+before (`Calibration`).
 
-What must survive a restart is journaled with the machine; instants are those of this process. The
-write rate is journaled only when it passes a power of two, since a busy primary would otherwise
-cause several records a minute.
+Whatever must survive a restart is journaled with the machine; timestamps are valid only in this
+process. The write rate is journaled only when it crosses a power of two, because a busy primary
+would otherwise cause several records a minute.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from failoverd.values import replace
 
 @dataclass(frozen=True, slots=True)
 class Calibration:
-    """The host program has seen this very server alive, as this user, since the host booted."""
+    """Evidence that the host program has seen this server alive, as this user, in this boot."""
 
     boot_id: str
     user: str
@@ -59,7 +59,7 @@ class Calibration:
     postmaster_started: str
 
     def is_of(self, facts: HostFacts) -> bool:
-        """Whether the host hasn't booted since, and the program looks as the same user."""
+        """Return whether the facts come from the same boot, user and data directory."""
         known = (self.boot_id, self.user, self.directory_identity)
         return known == (facts.boot_id, facts.user, facts.directory_identity)
 
@@ -67,7 +67,10 @@ class Calibration:
 def update_calibrations(
     known: Mapping[NodeName, Calibration], report: NodeReport
 ) -> Mapping[NodeName, Calibration]:
-    """Add a host that saw the server that SQL saw; drop it once the server is another one."""
+    """Calibrate a host that sees the same server as SQL does.
+
+    Forget it once that server restarts.
+    """
     server, before = report.server, known.get(report.name)
     if server is None:
         return known
@@ -101,7 +104,7 @@ def _calibration(report: NodeReport) -> Calibration | None:
 
 
 def same_start(by_sql: str, by_host: str) -> bool:
-    """Both are seconds of the same host's clock; postmaster.pid is written up to 1 s apart."""
+    """Return whether two start times match. postmaster.pid may differ from SQL by up to 1 s."""
     if by_sql == by_host:
         return by_sql.isdigit()
     try:
@@ -120,15 +123,15 @@ class Replay:
     """When this position was first seen."""
     seen_at: Instant
     restarted: bool = False
-    """Since its start it has had no receiver: what it replays is what its own disk holds."""
+    """Whether the standby has had no receiver since it started, and replays only its local WAL."""
     rate: float = 0.0
-    """Bytes a second, between the last two looks in which it moved."""
+    """The replay rate in bytes per second, measured when the position last advanced."""
 
 
 def update_replays(
     known: Mapping[NodeName, Replay], report: NodeReport
 ) -> Mapping[NodeName, Replay]:
-    """With what one report says of a standby's replay."""
+    """Return the replay progress of all standbys, updated with one report."""
     server = report.server
     if server is None or not server.in_recovery or server.replayed_lsn is None:
         return known
@@ -144,14 +147,14 @@ def update_replays(
 
 
 def backlog_bytes(server: ServerFacts | None) -> int:
-    """Received and not replayed yet: what a promotion has to replay first."""
+    """Return the bytes of WAL received but not replayed, which a promotion must replay first."""
     if server is None or server.received_lsn is None or server.replayed_lsn is None:
         return 0
     return max(0, server.received_lsn - server.replayed_lsn)
 
 
 def backlog_sentence(server: ServerFacts | None, replay: Replay | None) -> str:
-    """How much is left to replay, and about how long that takes; empty if hardly anything."""
+    """Describe the replay backlog and its estimated duration. Return an empty string below 1 MB."""
     left = backlog_bytes(server)
     if left < MIB:
         return ""
@@ -162,19 +165,19 @@ def backlog_sentence(server: ServerFacts | None, replay: Replay | None) -> str:
 
 
 def other_daemon_hears(view: ClusterView, primary: NodeName, since: Instant) -> bool:
-    """Whether another daemon has reached the primary since that instant."""
+    """Return whether another daemon has reached the primary since the given time."""
     heard = (one for one in view.daemons.values() if one.heard and one.primary == primary)
     return any(one.looked_at >= since for one in heard)
 
 
 def awaits_other_daemons(view: ClusterView, primary: NodeName, since: Instant) -> bool:
-    """Whether a daemon that watches this primary has yet to report since that instant."""
+    """Return whether a daemon that monitors this primary has not reported since the given time."""
     return any(one.primary == primary and one.looked_at < since for one in view.daemons.values())
 
 
 @dataclass(frozen=True, slots=True)
 class Doubt:
-    """Since when the primary hasn't answered, and what the standbys had heard by then."""
+    """An unbroken series of rounds in which the primary did not answer, and the evidence so far."""
 
     since: Instant
     """When the first failed round began."""
@@ -184,16 +187,16 @@ class Doubt:
     previous_positions: Mapping[NodeName, Lsn] = field(default_factory=dict[NodeName, Lsn])
     positions: Mapping[NodeName, Lsn] = field(default_factory=dict[NodeName, Lsn])
     dead_at: Instant | None = None
-    """When its host was first seen to run nothing of it, and ever since; None: it may write."""
+    """Since when the host has shown no process of the server, or None if it may still write."""
     stopped_at: Instant | None = None
-    """When its host first saw every process of it stopped by a signal, and ever since."""
+    """Since when the host has shown every process of the server stopped by a signal."""
 
     @property
     def heard_after(self) -> Instant:
-        """A standby that heard the primary later than this still hears it.
+        """Return the time after which a message to a standby shows that the primary is alive.
 
-        It isn't counted from the last answer to us: the last WAL of a busy primary always arrives
-        after that, so a crash would never be believed.
+        This is not the time of the primary's last answer to us. A busy primary's final WAL always
+        arrives later than that, so a crash would never be recognized.
         """
         return self.began_at if self.previous_began_at is None else self.previous_began_at
 
@@ -212,34 +215,34 @@ class Memory:
     )
     standby_timelines: Mapping[NodeName, Timeline] = field(default_factory=dict[NodeName, Timeline])
     upstreams: Mapping[NodeName, NodeName] = field(default_factory=dict[NodeName, NodeName])
-    """Standbys that were last seen streaming from another standby, and from which one."""
+    """For each cascading standby, the standby that it was last seen streaming from."""
     application_names: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
-    """What a standby calls itself on the primary, where its address alone tells them apart."""
+    """Each standby's application_name on the primary, if its address identifies it uniquely."""
     slots: tuple[Slot, ...] = ()
-    """Of the primary, as they were last seen."""
+    """The primary's replication slots, as last observed."""
     slots_owed: tuple[Slot, ...] = ()
-    """Of the primary before, to be made on the present one."""
+    """The previous primary's slots, which still have to be created on the current one."""
     required: tuple[tuple[str, int], ...] = ()
     """The primary's settings that must not be lower on a standby."""
     other_managers: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
-    """Patroni and the like, by the node on whose host it was last seen to run."""
+    """The other failover manager (such as Patroni) last seen running on each node's host."""
     promise: SyncGuarantee | None = None
     maintenance: Mapping[NodeName, Maintenance] = field(default_factory=dict[NodeName, Maintenance])
     installations: Mapping[NodeName, Installation] = field(
         default_factory=dict[NodeName, Installation]
     )
-    """Where servers were found, for the time when they are dead."""
+    """Where each server is installed. This is remembered because a dead server cannot be asked."""
     moved: Mapping[NodeName, Installation] = field(default_factory=dict[NodeName, Installation])
-    """Where another data directory was found later: nothing is done there before it is accepted."""
-    # Of this process alone.
+    """Nodes whose data directory has changed. No action runs there until an operator accepts it."""
+    # The remaining fields are runtime observations; see `OF_ONE_PROCESS`.
     primary_since: Instant = Instant(0.0)
-    """Looks that began before this one became the primary say nothing of it as one."""
+    """When this node became the primary. Probes that began earlier are ignored."""
     primary_lsn: Lsn | None = None
-    """The furthest position known of the primary, from itself or from its control file."""
+    """The primary's highest known WAL position, from SQL or from its control file."""
     primary_lsn_at: Instant | None = None
-    """None: of an earlier process, or of the control file."""
+    """When that position was seen. None if it came from an earlier process or the control file."""
     peak_wal_rate: float = 0.0
-    """Bytes a second, as it wrote at its fastest lately, of whichever primary."""
+    """The recent peak WAL rate in bytes per second. It carries over to a new primary."""
     last_alive_at: Instant | None = None
     failed_rounds: int = 0
     replay_stands: Mapping[NodeName, Replay] = field(default_factory=dict[NodeName, Replay])
@@ -248,27 +251,27 @@ class Memory:
     )
     doubt: Doubt | None = None
     writable_since: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
-    """For each node that takes writes: the first of the unbroken looks that saw it do so."""
+    """For each writable node, since when every probe has seen it writable."""
     shutting_down_since: Instant | None = None
-    """Since when it says that it is shutting down, and nothing else."""
+    """Since when the primary has answered only that it is shutting down."""
     blinded: bool = False
-    """The last look was spoilt by our own fault."""
+    """Whether the last round was invalid because of a problem on our side."""
     seen_since: Instant = Instant(0.0)
-    """Since when we have not been blind to it for longer than it may be silent."""
+    """When the last gap in our observation of the primary that exceeded the threshold ended."""
     thawed_at: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
-    """When we thawed each: looks that began before may say that it is frozen."""
+    """When each standby was thawed. Probes that began earlier may still show it frozen."""
 
     def name_on_primary(self, node: NodeName) -> str:
-        """What a standby calls itself there: its application_name."""
+        """Return the application_name under which a standby appears on the primary."""
         return self.application_names.get(node, node)
 
     def is_of_another_cluster(self, server: ServerFacts) -> bool:
-        """It was set up anew, or upgraded, or is somebody else's."""
+        """Return whether the system identifier differs, for example after initdb or pg_upgrade."""
         return self.system_identifier not in (None, server.system_identifier)
 
 
 def writable_servers(view: ClusterView, memory: Memory) -> dict[NodeName, ServerFacts]:
-    """The nodes that take writes: of this cluster, or of any while its identifier isn't known."""
+    """Return the writable nodes of this cluster, or of any cluster if its identifier is unknown."""
     return {
         report.name: report.server
         for report in view.nodes.values()
@@ -279,7 +282,7 @@ def writable_servers(view: ClusterView, memory: Memory) -> dict[NodeName, Server
 
 
 def observe(memory: Memory, view: ClusterView, policy: Policy) -> Memory:
-    """Fold one view into the memory."""
+    """Return the memory updated with one view."""
     replays = memory.replay_stands
     for report in view.nodes.values():
         memory = _remember_host(memory, report)
@@ -321,7 +324,7 @@ def _remember_host(memory: Memory, report: NodeReport) -> Memory:
 
 
 def _remember_installation(memory: Memory, report: NodeReport) -> Memory:
-    """Its data directory is learnt once."""
+    """Record where the server is installed. A changed data directory is only noted as moved."""
     found, known = report.installation, memory.installations.get(report.name)
     if found is None or (found == known and report.name not in memory.moved):
         return memory
@@ -331,7 +334,7 @@ def _remember_installation(memory: Memory, report: NodeReport) -> Memory:
 
 
 def changed_identity(memory: Memory, report: NodeReport) -> Mapping[str, str]:
-    """What a node is known by and is another now: nothing is done there until that is accepted."""
+    """Describe each identifying property that has changed. No action runs until it is accepted."""
     server, moved = report.server, memory.moved.get(report.name)
     changed: dict[str, str] = {}
     if report.host.look.code == HOST_KEY:
@@ -346,7 +349,7 @@ def changed_identity(memory: Memory, report: NodeReport) -> Mapping[str, str]:
 
 
 def with_installation(memory: Memory, node: NodeName, found: Installation) -> Memory:
-    """What was found there is its server from now on."""
+    """Accept this installation as the node's server from now on."""
     moved = {name: one for name, one in memory.moved.items() if name != node}
     return replace(memory, installations={**memory.installations, node: found}, moved=moved)
 
@@ -358,7 +361,7 @@ def _remember_standby(memory: Memory, report: NodeReport, policy: Policy) -> Mem
     if server.system_identifier != memory.system_identifier or not server.timeline:
         return memory
     if memory.primary is not None and server.receiver.streams:
-        # One that follows the primary needs no entry.
+        # Only cascading standbys need an entry.
         upstreams = {name: one for name, one in memory.upstreams.items() if name != report.name}
         upstream = policy.node_at(server.receiver.sender_host, server.receiver.sender_port)
         if upstream is not None and upstream not in (memory.primary, report.name):
@@ -390,7 +393,7 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         promise=update_guarantee(
             memory.promise, server.synchronous_standby_names, server.senders, server.written_lsn
         ),
-        # Without figures that change at each look, so that they aren't journaled each time.
+        # Omit the values that change on every probe, so that they do not cause journal writes.
         slots=tuple(
             replace(slot, wal_status="", retained_bytes=None)
             for slot in server.slots
@@ -405,16 +408,18 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
 
 
 RATE_HALVES_S = 60.0
-"""A burst counts by half after so long.
+"""The half-life of the peak WAL rate.
 
-It is measured over a second and held against many, so that it counts for more than was written.
+The peak is measured over about a second but applied to much longer periods, so without decay a
+short burst would overstate the possible loss.
 """
 
 
 def _peak_wal_rate(memory: Memory, server: ServerFacts, written: Lsn, policy: Policy) -> float:
-    """Bytes a second: the rate since the last round or the former peak, which fades.
+    """Return the higher of the current WAL rate and the decayed peak, in bytes per second.
 
-    While the primary isn't seen the peak stays: it bounds what may be written meanwhile.
+    The peak does not decay while the primary is unobserved, because it bounds what the primary may
+    write during that time.
     """
     rate = memory.peak_wal_rate
     if memory.primary_lsn is not None and memory.primary_lsn_at is not None:
@@ -426,9 +431,9 @@ def _peak_wal_rate(memory: Memory, server: ServerFacts, written: Lsn, policy: Po
 
 
 def _remember_checkpoint(memory: Memory, report: NodeReport) -> Memory:
-    """Where no position is known, take the last checkpoint that the host shows.
+    """Advance the primary's known position to the last checkpoint that its host reports.
 
-    A daemon that starts beside a dead primary then knows at least that much.
+    This gives a lower bound to a daemon that starts while the primary is already dead.
     """
     facts = report.host.facts
     if facts is None or facts.system_identifier != memory.system_identifier:
@@ -459,7 +464,7 @@ def _application_names(
 def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy: Policy) -> Memory:
     if primary.our_fault or view.our_network_down or view.journal_failing or not primary.round:
         return memory if memory.blinded else replace(memory, blinded=True)
-    # Silence is counted from our first look, never from before it.
+    # Silence is counted from our first probe at the earliest.
     alive_at = primary.began_at if memory.last_alive_at is None else memory.last_alive_at
     if memory.blinded or memory.doubt is not None:
         memory = _forget_before_blindness(memory, primary, alive_at, policy)
@@ -472,7 +477,7 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
         rounds, doubt = 0, None
     elif primary.fresh.outcome in SILENT | {Outcome.FAILING}:
         if doubt is None or doubt.began_at != primary.began_at:
-            # Rounds that failed before somebody heard it are void: it was alive.
+            # A sign of life invalidates the rounds that failed before it.
             void = doubt is not None and alive_at < heard_at >= doubt.began_at
             rounds, doubt = 1 if void else rounds + 1, _next_doubt(memory, primary, view)
         if alive_at > primary.began_at or any(at >= primary.began_at for at in life):
@@ -489,7 +494,7 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
 def _forget_before_blindness(
     memory: Memory, primary: NodeReport, alive_at: Instant, policy: Policy
 ) -> Memory:
-    """After long blindness, start anew: old looks don't connect with the present ones."""
+    """Restart the timers after a long gap in observation, since old probes no longer apply."""
     memory = replace(memory, blinded=False)
     if not primary.heard or primary.began_at - alive_at <= policy.threshold_s:
         return memory
@@ -499,7 +504,7 @@ def _forget_before_blindness(
 def _signs_of_life(
     memory: Memory, primary: NodeReport, view: ClusterView, policy: Policy
 ) -> list[Instant]:
-    """When the primary was last heard by us, by a standby, by its host and by other daemons."""
+    """Return when we, the standbys, the host and other daemons last heard from the primary."""
     looks = [primary.held, primary.fresh, primary.host.local_socket]
     proofs = [look.ended_at for look in looks if look.outcome in SPOKE]
     others = view.daemons.values()
@@ -512,9 +517,10 @@ def _signs_of_life(
 def last_heard_by(
     standby: NodeReport, primary: NodeReport, memory: Memory, policy: Policy
 ) -> Instant | None:
-    """When a direct standby or its host last heard the primary, if that was in this doubt.
+    """Return when a direct standby or its host last heard from the primary, if recent enough.
 
-    A row in pg_stat_wal_receiver isn't enough: it stays until wal_receiver_timeout.
+    Only times since `Doubt.heard_after` count. A row in pg_stat_wal_receiver is not enough, because
+    it remains until wal_receiver_timeout.
     """
     doubt = memory.doubt
     since = primary.began_at if doubt is None else doubt.heard_after
@@ -531,7 +537,7 @@ def last_heard_by(
         heard_at = Instant(server.seen_at - receiver.message_age_s)
         if heard_at > since:
             return heard_at
-    # Or it has received more WAL than in an earlier failed round.
+    # Receiving more WAL than in an earlier failed round also counts.
     replays_alone = receiver is None and server.receiver_readable
     if doubt is None or server.received_lsn is None or replays_alone:
         return None
@@ -542,7 +548,7 @@ def last_heard_by(
 
 
 def follows_primary_directly(receiver: Receiver, primary: NodeName, policy: Policy) -> bool:
-    """Whether its upstream is the primary, as far as addresses tell."""
+    """Return whether the receiver's upstream address matches no node other than the primary."""
     return not any(
         node.host == receiver.sender_host and node.port == receiver.sender_port
         for name, node in policy.nodes.items()
@@ -551,7 +557,7 @@ def follows_primary_directly(receiver: Receiver, primary: NodeName, policy: Poli
 
 
 def streams_directly(report: NodeReport, primary: NodeName, policy: Policy) -> bool:
-    """Whether its receiver streams, and that from the primary."""
+    """Return whether the node is streaming directly from the primary."""
     receiver = None if report.server is None else report.server.receiver
     return (
         receiver is not None
@@ -561,7 +567,7 @@ def streams_directly(report: NodeReport, primary: NodeName, policy: Policy) -> b
 
 
 def _next_doubt(memory: Memory, primary: NodeReport, view: ClusterView) -> Doubt:
-    """With one more failed round."""
+    """Return the doubt updated with one more failed round."""
     positions = {
         report.name: report.server.received_lsn
         for report in view.others(primary.name)
@@ -572,7 +578,7 @@ def _next_doubt(memory: Memory, primary: NodeReport, view: ClusterView) -> Doubt
     facts = calibrated_host(memory, primary)
     if facts is not None and not facts.processes and not facts.listener:
         dead_at = before.dead_at or facts.seen_at
-    # Neither one that waits for a disk (D) nor one in a debugger (t). Source: proc_pid_stat(5).
+    # Only state T counts, not D (waiting for disk) or t (in a debugger). See proc_pid_stat(5).
     if facts is not None and {state for _, state in facts.processes} == {"T"}:
         stopped_at = before.stopped_at or facts.seen_at
     return Doubt(
@@ -587,7 +593,7 @@ def _next_doubt(memory: Memory, primary: NodeReport, view: ClusterView) -> Doubt
 
 
 def calibrated_host(memory: Memory, report: NodeReport) -> HostFacts | None:
-    """The host's facts, if it was asked in this round and has seen its server alive before."""
+    """Return the host's facts if they are from this round and it has seen its server alive."""
     facts = report.host.facts
     if not report.host.look.ok or facts is None or not report.host_of_now:
         return None
@@ -612,22 +618,22 @@ OF_ONE_PROCESS = (
     "writable_since",
     "thawed_at",
 )
-"""Of what is remembered, what belongs to one process and one primary.
+"""The fields of `Memory` that are valid only for one daemon process and one primary.
 
-How fast it wrote does not: the same applications write on, wherever they are led.
+The peak WAL rate is not among them, because the same applications keep writing after a failover.
 """
 
 
 def without_process_fields(memory: Memory) -> Memory:
-    """Without what was learnt of one primary by one process."""
+    """Reset the fields that are valid only for one daemon process and one primary."""
     fresh = Memory()
     return replace(memory, **{name: getattr(fresh, name) for name in OF_ONE_PROCESS})
 
 
 NO_MATTER = 16_384.0
-"""Bytes a second. In ten minutes they come to less than `max_data_loss` is by default."""
+"""A negligible WAL rate in bytes per second: under the default `max_data_loss` in ten minutes."""
 
 
 def capped_wal_rate(rate: float) -> float:
-    """The rate rounded up to a power of two, as it is journaled."""
+    """Return the rate rounded up to a power of two, which is how it is journaled."""
     return 2.0 ** (math.ceil(rate) - 1).bit_length() if rate > 0 else 0.0

@@ -1,4 +1,4 @@
-"""Addresses as addresses: one has many spellings, and each program prints its own."""
+"""Compare network addresses, which different programs print in different forms."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ import ipaddress
 
 @functools.lru_cache(maxsize=4096)
 def canonical_address(text: str) -> str:
-    """One spelling for each address: without a prefix length, brackets, or IPv6 around IPv4.
+    """Normalize an address by removing a prefix length, brackets and an IPv4-mapped prefix.
 
-    A name is in small letters, and without the dot behind it; a path is as it was.
+    A host name is lowercased and loses its trailing dot. A socket path is returned unchanged.
     """
     if text.startswith("/"):
         return text
@@ -24,7 +24,7 @@ def canonical_address(text: str) -> str:
 
 @functools.lru_cache(maxsize=4096)
 def is_name(text: str) -> bool:
-    """Not an IP address, nor the directory of a Unix socket: a name server knows it."""
+    """Return whether the text is a host name rather than an IP address or a socket directory."""
     if text.startswith("/"):
         return False
     try:

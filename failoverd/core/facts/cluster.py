@@ -1,8 +1,8 @@
-"""Facts about a cluster, as values, each with the time it was seen.
+"""Immutable facts about a cluster, each with the time at which it was observed.
 
-Nothing here decides. A look that failed is a fact too: its `Outcome` says what kind of silence it
-was, because a refused port, a lost connection and a time-out are different evidence. Instants are
-seconds of the daemon's monotonic clock; they mean nothing on another host or after a reboot.
+This module makes no decisions. A failed probe is a fact too: its `Outcome` records how it failed,
+because a refused port, a lost connection and a timeout are different evidence. An `Instant` is a
+reading of the daemon's monotonic clock, and is meaningless on another host or after a reboot.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import NewType
 
 @dataclass(frozen=True, slots=True)
 class Maintenance:
-    """It is no candidate meanwhile, no commit is to wait for it, and nobody is alarmed by it."""
+    """A standby's maintenance window: it is not promoted, awaited by commits or alerted on."""
 
     by: str
     until: WallTime
@@ -31,7 +31,7 @@ class Lsn:
 
     @classmethod
     def parse(cls, text: str) -> Lsn:
-        """Read `16/B374D848`. Raises ValueError for anything else."""
+        """Parse an LSN such as `16/B374D848`. Raise ValueError for anything else."""
         high, slash, low = text.partition("/")
         if not slash or not (0 < len(high) <= 8 and 0 < len(low) <= 8):
             raise ValueError(f"not a WAL position: {text!r}")
@@ -49,7 +49,7 @@ STREAMING = "streaming"
 
 @dataclass(frozen=True, slots=True)
 class Receiver:
-    """A standby's `pg_stat_wal_receiver`; `message_age_s` is by the standby's own clock."""
+    """A standby's `pg_stat_wal_receiver`. `message_age_s` is measured on the standby's clock."""
 
     status: str
     sender_host: str
@@ -86,9 +86,9 @@ class Slot:
     retained_bytes: int | None
     logical: bool = False
     failover: bool = False
-    """A logical slot that PostgreSQL 17 and later keep on standbys, too."""
+    """Whether this is a logical slot that PostgreSQL 17 and later synchronize to standbys."""
     synced: bool = False
-    """Of a standby: such a slot, copied from the primary."""
+    """On a standby, whether this is a failover slot copied from the primary."""
     temporary: bool = False
 
 
@@ -97,50 +97,50 @@ Instant = NewType("Instant", float)
 """Seconds of the daemon's monotonic clock."""
 
 WallTime = NewType("WallTime", float)
-"""Seconds since 1970, for people and for the cooldown only."""
+"""Unix time in seconds. It is used for display, the cooldown and times set by operators."""
 
 Timeline = NewType("Timeline", int)
 SystemIdentifier = NewType("SystemIdentifier", str)
 Epoch = NewType("Epoch", int)
-"""Number of an incident; every act on a host carries it."""
+"""The number of an incident. It is sent with every action on a host."""
 
 
 class Outcome(enum.StrEnum):
-    """What a look came to; transport/error_outcomes.py makes it from exceptions."""
+    """The result of a probe. transport/error_outcomes.py derives it from exceptions."""
 
     OK = "ok"
     NOT_TRIED = "not_tried"
-    # The other side spoke: it is alive.
+    # The server answered, so it is alive.
     TOO_MANY_CONNECTIONS = "too_many_connections"
     STARTING_UP = "starting_up"
     SHUTTING_DOWN = "shutting_down"
     MISCONFIGURED = "misconfigured"
     REJECTED = "rejected"
-    # It spoke, and what it said is that it is dying (53100, 58xxx, XX, 42501 at connect).
+    # The server answered with a fatal condition (SQLSTATE 53100, 58xxx, XX, or 42501 at connect).
     FAILING = "failing"
-    # Nothing there, or silence.
+    # There was no answer.
     REFUSED = "refused"
     LOST = "lost"
     TIMED_OUT = "timed_out"
     HOST_UNREACHABLE = "host_unreachable"
     UNKNOWN = "unknown"
-    # It is us: never evidence against a node.
+    # The problem is on our side, and is never evidence against a node.
     OUR_FAULT = "our_fault"
 
     @property
     def words(self) -> str:
-        """For people."""
+        """Return the outcome as it is written in messages."""
         return self.replace("_", " ")
 
 
 HOST_KEY = "host_key"
-"""A host's key is not the known one."""
+"""Failure code: the SSH host key does not match the known one."""
 
 BECOME = "become"
-"""The words before a program, such as sudo, were refused."""
+"""Failure code: the command that switches user, such as sudo, was refused."""
 
 HOST_PROGRAM = "host_program"
-"""The program that is installed there as the key's only command has refused."""
+"""Failure code: the host program, installed as the SSH key's forced command, refused the call."""
 
 SPOKE = frozenset(
     {
@@ -152,7 +152,7 @@ SPOKE = frozenset(
         Outcome.REJECTED,
     }
 )
-"""A well-formed PostgreSQL answer, whatever it says, is a proof of life."""
+"""Outcomes that prove the server is alive, because it sent a well-formed PostgreSQL answer."""
 
 SILENT = frozenset(
     {Outcome.REFUSED, Outcome.LOST, Outcome.TIMED_OUT, Outcome.HOST_UNREACHABLE, Outcome.UNKNOWN}
@@ -161,14 +161,14 @@ SILENT = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """One look: what came of it, when it began and ended, and the words that were heard."""
+    """One probe: its outcome, its start and end times, and any message that was received."""
 
     outcome: Outcome = Outcome.NOT_TRIED
     began_at: Instant = Instant(0.0)
     ended_at: Instant = Instant(0.0)
     detail: str = ""
     code: str = ""
-    """Why it failed, for programs: an SQLSTATE, HOST_KEY ...; empty where nobody asks."""
+    """A machine-readable failure code, such as an SQLSTATE or HOST_KEY. It may be empty."""
 
     @property
     def ok(self) -> bool:
@@ -180,36 +180,42 @@ NOT_TRIED = Look()
 
 @dataclass(frozen=True)
 class ServerFacts:
-    """What a server says of itself by SQL, in one row of one statement."""
+    """What a server reports about itself through SQL, read in a single statement."""
 
     seen_at: Instant
     system_identifier: SystemIdentifier
     in_recovery: bool
     timeline: Timeline
-    """Of the WAL being written (primary) or received (standby); 0 where a standby cannot say."""
+    """The timeline being written (primary) or received (standby), or 0 if a standby cannot tell."""
     version: int
-    """`server_version_num`: 150020."""
+    """`server_version_num`, for example 150020."""
     postmaster_started: str
-    """Whole seconds since 1970, by the server's clock: as in postmaster.pid, where its host was
-    seen, since `pg_postmaster_start_time()` is taken when libraries and memory are set up."""
+    """The postmaster's start time in whole Unix seconds, by the server's clock.
+
+    The value from postmaster.pid is used if the host was probed, because
+    `pg_postmaster_start_time()` is taken later, after libraries and shared memory are set up.
+    """
     backend_pid: int
     data_directory: str
     written_lsn: Lsn | None
     """`pg_current_wal_lsn()` on a primary."""
     received_lsn: Lsn | None
-    """greatest(received, replayed) on a standby: what a promotion starts from, at least."""
+    """On a standby, the greater of the received and replayed LSN.
+
+    A promotion keeps at least this.
+    """
     replayed_lsn: Lsn | None
     replay_paused: bool = False
-    """By a user, or by PostgreSQL since its settings are below the primary's."""
+    """Whether replay is paused, by a user or because a setting is lower than on the primary."""
     limits: tuple[tuple[str, int], ...] = ()
     """Settings that must not be lower on a standby than on its primary."""
     position_unknown: bool = False
-    """A standby without a receiver since its start: its disk may hold more than it says."""
+    """Whether a standby has had no receiver since startup, so its disk may hold more WAL."""
     read_only: bool = False
     """`default_transaction_read_only` on a server that is not in recovery."""
     receiver: Receiver | None = None
     receiver_readable: bool = True
-    """False where our role lacks pg_monitor, so that the absence of a row means nothing."""
+    """False if our role lacks pg_monitor, in which case a missing receiver means nothing."""
     senders: tuple[Sender, ...] = ()
     slots: tuple[Slot, ...] = ()
     synchronous_standby_names: str = ""
@@ -218,13 +224,16 @@ class ServerFacts:
     primary_slot_name: str = ""
     apply_delay_ms: int = 0
     recovery_target: bool = False
-    """Set by somebody, most likely left over: it ends replay there, and a promotion the server."""
+    """Whether a recovery target is set, probably left over from a restore.
+
+    Replay stops at the target, and a promotion can then bring the server down.
+    """
     replay_lag_s: float | None = None
     upstream_host: str = ""
-    """Where its primary_conninfo leads, as it is written there; empty where it leads nowhere."""
+    """The host exactly as written in primary_conninfo, or empty if there is none."""
     upstream_port: int = 5432
     collations: str = ""
-    """Versions of the libraries that sort text there; empty: not known, or none do."""
+    """The versions of the collation libraries. Empty if they are unknown or none are used."""
 
 
 class ControlState(enum.StrEnum):
@@ -246,7 +255,7 @@ class Guard(enum.StrEnum):
     NONE = "none"
     OURS = "ours"
     FOREIGN = "foreign"
-    """A `standby.signal` without our marker beside it: a standby by right, or somebody's guard."""
+    """A `standby.signal` without our marker: a real standby, or a guard placed by someone else."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,38 +275,38 @@ class HostFacts:
     processes: tuple[tuple[int, str], ...]
     """PostgreSQL processes whose working directory is the data directory: (pid, state letter)."""
     postmaster_pid: int | None
-    """From postmaster.pid; trusted only where `processes` has it too."""
+    """The PID in postmaster.pid. It is trusted only if it also appears in `processes`."""
     postmaster_started: str
     listener: bool
     guard: Guard
     guard_epoch: Epoch | None
     epoch: Epoch
-    """The highest epoch this host has seen; 0 where none."""
+    """The highest epoch that this host has seen, or 0 if there is none."""
     recovering: str = ""
-    """The WAL file that its startup process is reading, where it is in recovery."""
+    """The WAL file that the startup process is reading, if the server is in recovery."""
     dead_man: str = ""
-    """armed, disarmed, fired or claimed, where one was armed in this boot."""
+    """The dead-man switch's status (armed, disarmed, fired or claimed), if armed in this boot."""
     other_manager: str = ""
-    """Patroni, repmgrd, Pacemaker or the like, which runs there: nothing is acted on beside it."""
+    """Another failover manager on the host, such as Patroni. failoverd then only observes."""
     postmaster_status: str = ""
-    """starting, stopping, ready or standby, as in postmaster.pid; empty where it isn't told."""
+    """The status in postmaster.pid (starting, stopping, ready or standby), or empty if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostReport:
     look: Look = NOT_TRIED
     facts: HostFacts | None = None
-    """Facts of this look, never of an earlier one."""
+    """The facts from this probe, never from an earlier one."""
     local_socket: Look = NOT_TRIED
-    """An attempt on the server's Unix socket, from its own host."""
+    """A connection attempt on the server's Unix socket, made from its own host."""
 
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """Where a server lies, as its host tells while it runs: what the configuration leaves out."""
+    """A server's paths and port, detected while it runs, for settings that are not configured."""
 
     data_dir: str
-    """What identifies it."""
+    """The data directory, which identifies the installation."""
     bin_dir: str
     port: int
     socket_dir: str
@@ -313,7 +322,7 @@ class Installation:
 
 
 class Cause(enum.StrEnum):
-    """Why a round of looks began."""
+    """Why a round of probes began. The values are journaled, so they must not change."""
 
     BEAT = "its beat"
     SESSION_DIED = "the held session died"
@@ -324,42 +333,42 @@ class Cause(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """Everything one round of looks learnt about one node."""
+    """Everything that one round of probes found out about one node."""
 
     name: NodeName
     round: int = 0
-    """Grows with each round of this node; a failure is counted once a round."""
+    """The number of the round for this node. A failure is counted once per round."""
     began_at: Instant = Instant(0.0)
     held: Look = NOT_TRIED
     fresh: Look = NOT_TRIED
     server: ServerFacts | None = None
-    """From this round only."""
+    """The server's facts from this round only."""
     last_server: ServerFacts | None = None
-    """The latest ever heard, with its own `seen_at`."""
+    """The most recent facts from any round, with their own `seen_at`."""
     write: Look = NOT_TRIED
-    """The latest write check: a local commit."""
+    """The latest write check, which is a local commit."""
     host: HostReport = field(default_factory=HostReport)
     reach_primary: Look = NOT_TRIED
-    """From this node's host: an attempt to connect to the primary."""
+    """An attempt to connect to the primary from this node's host."""
     cause: Cause = Cause.BEAT
     our_fault: bool = False
-    """This round was spoilt by our own fault (late loop, no descriptors): it proves nothing."""
+    """Whether a local problem (such as a stalled event loop) invalidated this round."""
     installation: Installation | None = None
-    """Where this round found its server; it is looked for where the configuration doesn't say."""
+    """The installation detected in this round, if the configuration does not specify it."""
 
     @property
     def host_of_now(self) -> bool:
-        """Whether its host was looked at in this round: what was seen earlier proves nothing."""
+        """Return whether the host was probed in this round. Earlier probes prove nothing."""
         return self.host.look.began_at >= self.began_at
 
     @property
     def answers(self) -> bool:
-        """Whether PostgreSQL or its host answers."""
+        """Return whether PostgreSQL or its host answers."""
         return self.server is not None or (self.host.look.ok and self.host_of_now)
 
     @property
     def heard(self) -> bool:
-        """Whether PostgreSQL answered in this round, if only by refusing."""
+        """Return whether PostgreSQL answered in this round, even if only with an error."""
         return self.held.outcome in SPOKE or self.fresh.outcome in SPOKE
 
     @property
@@ -368,7 +377,7 @@ class NodeReport:
 
     @property
     def serves(self) -> bool:
-        """Whether the open session and a new connection are answered, by no standby."""
+        """Return whether the server is writable and answers both the open and a new session."""
         return self.held.ok and self.fresh.ok and self.writable
 
     @property
@@ -377,47 +386,47 @@ class NodeReport:
 
     @property
     def has_our_guard(self) -> bool:
-        """Whether our marker lay beside its standby.signal when its host was last looked at."""
+        """Return whether the last host probe found our marker next to standby.signal."""
         return self.host.facts is not None and self.host.facts.guard is Guard.OURS
 
     @property
     def held_by_our_guard(self) -> bool:
-        """Whether this data directory can only be started as a standby, because of our guard."""
+        """Return whether this round confirmed our guard, so that only a standby can start there."""
         return self.host_of_now and self.has_our_guard
 
 
 @dataclass(frozen=True, slots=True)
 class DaemonReport:
-    """What another daemon of this cluster said last of the primary."""
+    """Another daemon's latest report about the primary."""
 
     name: str
     primary: NodeName
-    """Whom it looked at."""
+    """The node that the daemon probed as the primary."""
     heard: bool
-    """A new connection of its own was answered as PostgreSQL answers."""
+    """Whether PostgreSQL answered the daemon's new connection."""
     looked_at: Instant
-    """By our clock, and rather too late than too early."""
+    """The time of that probe on our clock, estimated so that any error makes it later."""
     blind: bool = False
-    """It reaches nothing at all, or cannot journal."""
+    """Whether the daemon cannot reach any node, or cannot write its journal."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """The whole cluster as it is known now; always complete, never a difference."""
+    """The current knowledge of the whole cluster. It is always complete, never a delta."""
 
     nodes: Mapping[NodeName, NodeReport]
     our_network_down: bool = False
-    """A look failed in a way that only our own host can cause."""
+    """Whether a probe failed in a way that only our own host can cause."""
     journal_failing: str = ""
-    """Why the journal cannot be written: nothing is begun without it. Empty: it can."""
+    """Why the journal cannot be written, or empty if it can. No action starts without it."""
     daemons: Mapping[str, DaemonReport] = field(default_factory=dict[str, DaemonReport])
-    """The others that are there, by identity."""
+    """The reports of the other live daemons, keyed by their identity."""
 
     def report(self, name: NodeName) -> NodeReport:
         return self.nodes.get(name) or NodeReport(name)
 
     def server(self, name: NodeName | None) -> ServerFacts | None:
-        """What it says of itself by SQL; None: it doesn't answer, or there is no such node."""
+        """Return the node's SQL facts, or None if it does not answer or does not exist."""
         return None if name is None else self.report(name).server
 
     def others(self, name: NodeName) -> tuple[NodeReport, ...]:
@@ -426,7 +435,7 @@ class ClusterView:
 
 @dataclass(frozen=True, slots=True)
 class CommandRun:
-    """One command, statement or remote act: what was run, what it said, how long it took."""
+    """One command, SQL statement or remote action, with its output and duration."""
 
     node: NodeName
     command: str
@@ -437,7 +446,7 @@ class CommandRun:
 
 @dataclass(frozen=True, slots=True)
 class RungTried:
-    """One rung of a fencing ladder: fenced, still_alive or failed."""
+    """One method of the fencing ladder and its outcome: fenced, still_alive or failed."""
 
     rung: str
     outcome: str
@@ -445,12 +454,12 @@ class RungTried:
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """Why an act came out as it did: one sentence, and what was run."""
+    """The explanation of an action's result: one sentence, and the commands that were run."""
 
     sentence: str
     runs: tuple[CommandRun, ...] = ()
     rungs: tuple[RungTried, ...] = ()
-    """Of a fence, those of its ladder that were tried, in order."""
+    """For a fence, the methods of the ladder that were tried, in order."""
 
 
 class ProofKind(enum.StrEnum):
@@ -462,18 +471,18 @@ class ProofKind(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class WalEnd:
-    """Where the WAL on a disk ends: its last whole record."""
+    """The end of the WAL on a disk, which is its last complete record."""
 
     timeline: Timeline
     last_record: Lsn
     """Where that record begins."""
     end: Lsn
-    """Where it ends: a promotion of whoever has all of it begins its timeline here."""
+    """Where that record ends. A standby with all of this WAL starts its new timeline here."""
 
 
 @dataclass(frozen=True, slots=True)
 class FenceProof:
-    """That one node takes no more writes. It holds for one epoch, one daemon process and 30 s."""
+    """Proof that a node no longer accepts writes, valid for one epoch, one process and 30 s."""
 
     kind: ProofKind
     node: NodeName
@@ -481,43 +490,44 @@ class FenceProof:
     proved_at: Instant
     control_state: ControlState
     shutdown_checkpoint: Lsn | None
-    """Where the control file says "shut down": the checkpoint a lossless candidate lies beyond."""
+    """After a clean shutdown, its checkpoint. A candidate that is past it has lost nothing."""
     evidence: Evidence
     wal_end: WalEnd | None = None
-    """Of the fenced node's disk; None where it could not be read, or lacks some."""
+    """The end of the WAL on the fenced node's disk, or None if it is unreadable or incomplete."""
     lacks_wal: bool = False
-    """That disk's WAL ends before what the node was seen to have written: files are gone."""
+    """Whether WAL files are missing: the WAL on disk ends before the last observed write."""
     off_since: Instant | None = None
-    """Of somebody's word: what it may have written after that does not count as lost."""
+    """When the node went off, according to an operator. The loss estimate stops at this time."""
 
 
 PROOF_LIFETIME_S = 30.0
 FROZEN_SLOT = "failoverd_frozen_"
-"""What `primary_slot_name` of a frozen standby begins with; its epoch follows."""
+"""The prefix of a frozen standby's `primary_slot_name`. The epoch follows it."""
 
 SLOT_NAME = re.compile(r"[a-z0-9_]{1,63}")
 """Source: PostgreSQL documentation, "Querying and Manipulating Replication Slots"."""
 
 
 def slot_name(node: str) -> str:
-    """The name of the slot that a node gets when it is brought back."""
+    """Return the name of the replication slot that a node gets when it rejoins."""
     return re.sub(r"[^a-z0-9_]", "_", node.lower())[:63]
 
 
 @dataclass(frozen=True, slots=True)
 class SavedSettings:
-    """A standby's settings from before the freeze, to be put back by value or RESET.
+    """A standby's settings from before a freeze, which are restored with their value or RESET.
 
-    A conninfo may hold a password: never logged, never served, kept in the 0600 journal alone.
+    A conninfo may contain a password, so it is never logged or served. It is kept only in the
+    journal, which has mode 0600.
     """
 
     values: tuple[tuple[str, str | None], ...] = field(repr=False)
-    """Each setting and its value in postgresql.auto.conf; None: it was not set there."""
+    """Each setting with its value in postgresql.auto.conf, or None if it was not set there."""
 
 
 @dataclass(frozen=True, slots=True)
 class Frozen:
-    """A standby that has been detached, and where it stands still."""
+    """A standby that has been detached from its upstream, and the position where it stopped."""
 
     node: NodeName
     position: Lsn
@@ -527,26 +537,26 @@ class Frozen:
 
 @dataclass(frozen=True, slots=True)
 class WalLoss:
-    """What a promotion loses, in bytes of WAL. WAL bytes are not commits: hint bits count too."""
+    """The WAL that a promotion loses. Not all WAL bytes are commits: hint bits count too."""
 
     lost_bytes: int
     proven: bool
-    """True where the old primary's true end is known; else an estimate, and said to be one."""
+    """Whether the true end of the old primary's WAL is known. If not, the loss is an estimate."""
     sentence: str
 
     @property
     def nothing(self) -> bool:
-        """Whether it is proven that nothing is lost."""
+        """Return whether it is proven that nothing is lost."""
         return self.proven and not self.lost_bytes
 
 
 TargetName = NewType("TargetName", str)
-"""Of one way by which applications reach the primary."""
+"""The name of a redirect target, through which applications reach the primary."""
 
 
 @dataclass(frozen=True, slots=True)
 class Now:
-    """The two clocks, read once for one step."""
+    """The monotonic and wall clocks, read once per step."""
 
     monotonic: Instant
     wall: WallTime
@@ -560,10 +570,10 @@ def in_seconds(now: Now, seconds: float) -> Instant:
 
 
 def next_retry(now: Now, attempt: int, first_s: float, longest_s: float) -> Instant:
-    """`first_s` from now, doubled with each attempt up to `longest_s`."""
+    """Return the next retry time: `first_s` from now, doubled per attempt up to `longest_s`."""
     return in_seconds(now, min(longest_s, first_s * 2 ** min(attempt, LONGEST_DOUBLING)))
 
 
 def is_due(at: Instant | None, now: Now) -> bool:
-    """Whether it was put off and its time has come."""
+    """Return whether the timer is set and has expired."""
     return at is not None and at <= now.monotonic

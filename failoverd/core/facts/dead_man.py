@@ -1,18 +1,19 @@
-"""The renewals of a dead-man, and when silence proves that it has fired: fence `dead_man_expired`.
+"""Track renewals of the dead-man switch, and compute when it has provably fired.
 
-The dead-man ends its server when nobody renews it for its TTL and no named standby answers it
-(host_program/dead_man_watcher.sh). What proves that it has: every named standby is reachable and
-frozen by us, so that none has answered since, and enough time has passed for it to ask and to kill.
+The switch stops its server when it has not been renewed for its TTL and none of its named standbys
+answers it (host_program/dead_man_watcher.sh). The proof that it has fired, `dead_man_expired`, has
+two parts. Every named standby is reachable and frozen by us, so none has answered since. And enough
+time has passed for the switch to query the standbys and kill the server.
 
-Two renewals matter, and they may differ. One that was sent may have arrived, whether or not it was
-acknowledged: the TTL counts from the last one *sent*. One that was sent may not have arrived: the
-time until the dead-man disarms itself counts from the last one *acknowledged*. A renewal claims to
-be as old as the last answer of its host (`HostClockReading`), and no younger: what is sent to a
-host that does not answer any more, however often and however late it arrives, prolongs nothing.
+Two renewals matter, and they may differ. A renewal may have arrived without being acknowledged, so
+the TTL counts from the last one *sent*. A renewal may also have been lost, so the time until the
+switch disarms itself counts from the last one *acknowledged*. Each renewal is timestamped with the
+host's last answer (`HostClockReading`). Renewals sent to a host that has stopped answering
+therefore extend nothing, however often they are sent and however late they arrive.
 
-Every instant here is of a clock that goes on while this machine sleeps (CLOCK_BOOTTIME): by one
-that stands still, 50 s since a renewal may have been an hour. Renewals are kept in memory alone
-(daemon/dead_man_renewal.py): another process has to arm anew.
+All timestamps here use a clock that keeps running during suspend (CLOCK_BOOTTIME). On a clock that
+stops, 50 s since a renewal could really be an hour. Renewals are kept only in memory
+(daemon/dead_man_renewal.py), so a new process must arm the switch again.
 """
 
 from __future__ import annotations
@@ -24,34 +25,34 @@ from dataclasses import dataclass, replace
 from failoverd.core.facts.cluster import Epoch, Instant, NodeName
 
 TTL_S = 5.0
-"""As it is recommended."""
+"""The recommended TTL."""
 
 HOLD_S = 60.0
-"""It disarms itself that long after the last renewal, so that a dead daemon takes nothing down."""
+"""The switch disarms itself this long after its last renewal, so a dead daemon causes no outage."""
 
 HOLD_MARGIN_S = 10.0
 FIRES_WITHIN_S = 3.0
-"""Asking 1 s, killing 1 s, margin 1 s."""
+"""The time that the switch needs to fire: 1 s to query, 1 s to kill and 1 s of margin."""
 
 FROZEN_WITHIN_S = 5.0
-"""For the standbys to be frozen, beside the rungs before the dead-man."""
+"""The time allowed for freezing the standbys, concurrently with the earlier fencing methods."""
 
 ASKS_BYTES_S = 1024.0
-"""WAL that its questions add to what applications write: five a second, of 100 to 200 bytes."""
+"""The WAL rate that the switch's own queries add: five per second, of 100 to 200 bytes each."""
 
 FIRED = "fired"
-"""What a host says of it, once it has ended its server."""
+"""The status that a host reports after the switch has stopped its server."""
 
 SHORTEST_TTL_S = 3.0
-"""A renewal is up to two seconds old by its own word before the next one comes."""
+"""The minimum TTL. A renewal's timestamp can be two seconds old before the next one arrives."""
 
 LONGEST_TTL_S = 30.0
-"""Beyond it there is hardly a moment left between its firing and its disarming itself."""
+"""The maximum TTL. A longer one leaves almost no time between firing and self-disarming."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerRun:
-    """The one life of the one server that a dead-man is armed for."""
+    """Identifies the one postmaster process for which a dead-man switch is armed."""
 
     boot_id: str
     postmaster_pid: int
@@ -60,16 +61,16 @@ class ServerRun:
 
 @dataclass(frozen=True, slots=True)
 class DeadMan:
-    """A dead-man whose arming the host acknowledged to this daemon process, and its renewals."""
+    """A switch whose arming the host acknowledged to this process, with its renewal state."""
 
     arming: Arming
     armed_for: ServerRun
     sent_at: Instant
-    """The latest that any renewal may claim, whatever became of it; the arming is the first."""
+    """An upper bound on the timestamp of any renewal sent. The arming counts as the first one."""
     acknowledged_at: Instant
-    """The earliest that the last renewal which was acknowledged may claim."""
+    """A lower bound on the timestamp of the last acknowledged renewal."""
     latest: HostClockReading
-    """What the next renewal claims to be as old as."""
+    """The clock reading that the next renewal uses as its timestamp."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,17 +84,17 @@ class ExpiryWindow:
         return self.begin < now < self.end
 
     def opens(self, now: Instant) -> Instant | None:
-        """From when the expiry can be proved; None: never, unless it is renewed again."""
+        """Return when the expiry becomes provable, or None if it never will without a renewal."""
         return max(self.begin, now) if self.begin < self.end and now < self.end else None
 
 
 def window(
     dead_man: DeadMan | None, last_seen: ServerRun | None, frozen: Mapping[NodeName, Instant]
 ) -> ExpiryWindow | None:
-    """When the expiry can be proved as things stand; None: it can't.
+    """Return the window in which the expiry can be proved, or None if it cannot be.
 
-    `last_seen`: the run of the primary's server that was last seen. `frozen`: the standbys that
-    are reachable and detached by us, each with the instant of the look that last confirmed it.
+    `last_seen` is the last observed run of the primary's server. `frozen` maps each standby that is
+    reachable and frozen by us to the time of the probe that last confirmed this.
     """
     if dead_man is None or last_seen is None or dead_man.armed_for != last_seen:
         return None
@@ -107,19 +108,19 @@ def window(
 
 
 def sent_by_host_clock(uptime_s: float, answered_at: Instant, now: Instant) -> int:
-    """What a renewal sent now says of its own age: centiseconds of the host's clock.
+    """Return the timestamp for a renewal sent now, in centiseconds of the host's uptime.
 
-    `uptime_s` is what the host's last answer said, which had arrived at `answered_at`: the host
-    read it before that, so this is never later than its clock says now. A renewal that is held up
-    on its way does not keep the dead-man waiting for longer than we count on.
+    `uptime_s` comes from the host's last answer, which arrived at `answered_at`. The host read its
+    clock before then, so the result is never ahead of the host's clock. A renewal that is delayed
+    in transit therefore cannot postpone the switch for longer than we assume.
     """
     return int((uptime_s + max(0.0, now - answered_at)) * 100)
 
 
-# What is armed, as the machine knows it.
+# The state of the switch as recorded in the machine.
 @dataclass(frozen=True, slots=True)
 class HostClockReading:
-    """A host's own clock, read there after `asked_at` and before `answered_at`."""
+    """A reading of a host's clock, taken between `asked_at` and `answered_at`."""
 
     boot_id: str
     uptime_s: float
@@ -128,43 +129,46 @@ class HostClockReading:
 
 
 class Phase(enum.StrEnum):
-    """How far an arming has come."""
+    """The progress of arming a dead-man switch."""
 
     ASKED = "asked"
-    """Asked for, now or by an earlier daemon process; whether it watches nobody here knows."""
+    """Arming was requested by this or an earlier process. The switch may or may not be running."""
     ARMED = "armed"
-    """Its host acknowledged it to this process: it is renewed, and its expiry would be a proof."""
+    """The host acknowledged the arming to this process.
+
+    The switch is renewed and can prove a fence.
+    """
     LOST = "lost"
-    """It is no proof any more; whether it still watches nobody here knows."""
+    """The switch can no longer prove a fence. It may or may not still be running."""
     DISARMING = "disarming"
 
 
 @dataclass(frozen=True, slots=True)
 class Arming:
-    """The dead-man of one node: journaled before it is asked for, and until it is known gone."""
+    """One node's dead-man switch, journaled from before arming until it is known to be gone."""
 
     node: NodeName
     standbys: frozenset[NodeName]
-    """Any of them keeps it from firing by its answer."""
+    """The standbys that the switch queries. An answer from any of them keeps it from firing."""
     ttl_s: float
     epoch: Epoch
     phase: Phase
     number: int
-    """Grows with each time that something is asked of it, so that it is asked for anew."""
+    """A sequence number that makes each request a distinct effect."""
     failed: int = 0
-    """How often in a row that failed."""
+    """The number of consecutive failed requests."""
     retry_at: Instant | None = None
     why: str = ""
-    """Of what failed last, of its loss, or of its disarming."""
+    """The reason for the last failure, for losing the switch or for disarming it."""
     name: str = ""
-    """By which its host knows it."""
+    """The name under which the host knows the switch."""
     armed_for: ServerRun | None = None
     reading: HostClockReading | None = None
-    """Which the arming itself claimed, as the first renewal."""
+    """The timestamp that was sent with the arming, which counts as the first renewal."""
 
 
 def renewals_of(kept: DeadMan | None, arming: Arming | None) -> DeadMan | None:
-    """What was sent and acknowledged for that arming; None: it isn't acknowledged."""
+    """Return the renewal state for this arming, or None if the host has not acknowledged it."""
     if arming is None or not arming.name or arming.armed_for is None or arming.reading is None:
         return None
     if kept is not None and kept.arming.name == arming.name:
@@ -174,18 +178,18 @@ def renewals_of(kept: DeadMan | None, arming: Arming | None) -> DeadMan | None:
 
 
 def provable_dead_man(kept: DeadMan | None, arming: Arming | None) -> DeadMan | None:
-    """The dead-man whose expiry can be proved: armed by this process and not lost since."""
+    """Return the switch if its expiry can be proved: this process armed it and has not lost it."""
     if arming is None or arming.phase is not Phase.ARMED:
         return None
     return renewals_of(kept, arming)
 
 
 def after_request(kept: DeadMan) -> DeadMan:
-    """With a renewal that was sent: the TTL may count from it, whether or not it arrives."""
+    """Record that a renewal was sent. The TTL may count from it even if it is not acknowledged."""
     return replace(kept, sent_at=max(kept.sent_at, kept.latest.answered_at))
 
 
 def after_answer(kept: DeadMan, claimed: HostClockReading, latest: HostClockReading) -> DeadMan:
-    """With the answer to a renewal that claimed to be as old as `claimed`."""
+    """Record the acknowledgment of a renewal that was timestamped with `claimed`."""
     at = max(kept.acknowledged_at, claimed.asked_at)
     return replace(kept, acknowledged_at=at, latest=latest)

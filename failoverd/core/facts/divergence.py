@@ -1,8 +1,8 @@
-"""Where two servers of one origin parted, and what only one of them has.
+"""Where the histories of two servers diverged, and the WAL that only one of them has.
 
-A lineage is what a timeline history file says: the timelines that a server went through, oldest
-first, each with the position where it was left; the last one is its own. Source: PostgreSQL,
-"Timelines"; src/backend/access/transam/timeline.c.
+A lineage is the content of a timeline history file: the timelines that a server went through,
+oldest first, each with the position where it ended. The last entry is the server's current
+timeline. Source: PostgreSQL, "Timelines"; src/backend/access/transam/timeline.c.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from failoverd.text import size
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """WAL of one timeline, from `start` on; `until` None: to its end."""
+    """The WAL of one timeline from `start` to `until`, or to its end if `until` is None."""
 
     timeline: Timeline
     start: Lsn
@@ -28,24 +28,24 @@ Lineage = Sequence[tuple[Timeline, Lsn | None]]
 
 @dataclass(frozen=True, slots=True)
 class Divergence:
-    """What `node` has written and `against` has not, as its own disk shows it."""
+    """The WAL that `node` has and `against` lacks, as read from the disk of `node`."""
 
     node: NodeName
     against: NodeName
     timeline: Timeline
-    """On which it wrote last."""
+    """The last timeline on which `node` wrote."""
     fork: Lsn
     commits: int
     wal_bytes: int
     complete: bool
-    """False: WAL was removed, or there was too much of it in the time: it is at least so much."""
+    """False if the counts are lower bounds, because WAL was removed or the scan ran out of time."""
     running: bool
-    """It took writes when this was counted: there may be more by now."""
+    """Whether the node was accepting writes during the count, so that there may be more now."""
     commands: tuple[str, ...]
-    """What shows them, to be run on its host as the owner of the data directory."""
+    """Commands that show the transactions. Run them on the host as the data directory's owner."""
     first_commit: str = ""
     last_commit: str = ""
-    """By its own clock, as pg_waldump prints it; empty: none."""
+    """The commit time by the node's clock, as pg_waldump prints it. Empty if there is no commit."""
 
     @property
     def sentence(self) -> str:
@@ -64,11 +64,11 @@ class Divergence:
 
 @dataclass(frozen=True, slots=True)
 class DivergenceCount:
-    """What is known of one node's own WAL; measured again once it takes no more writes."""
+    """The measured divergence of one node. It is measured again once the node stops writing."""
 
     divergence: Divergence | None = None
     at: Instant = Instant(0.0)
-    """When it was last counted, or tried; a look from before says nothing of after."""
+    """When the divergence was last measured. Probes that began earlier are ignored."""
     attempt: int = 0
     retry_at: Instant | None = None
 
@@ -78,9 +78,9 @@ def lineage(own: Timeline, parents: Sequence[tuple[Timeline, Lsn]]) -> Lineage:
 
 
 def fork_point(one: Lineage, other: Lineage) -> Lsn | None:
-    """The last position that both went through; None if nothing tells it.
+    """Return the last position that both lineages share, or None if it cannot be determined.
 
-    Two servers that write on the same timeline parted where it began, at the latest.
+    If two servers write on the same timeline, the start of that timeline is used.
     """
     point: Lsn | None = None
     for (timeline, left), (same, left_too) in zip(one, other, strict=False):
@@ -94,7 +94,7 @@ def fork_point(one: Lineage, other: Lineage) -> Lsn | None:
 
 
 def branches(stale: Lineage, fork: Lsn) -> tuple[Branch, ...]:
-    """The WAL of a lineage beyond the fork, timeline by timeline."""
+    """Return the WAL of a lineage after the fork, as one branch per timeline."""
     found: list[Branch] = []
     began = Lsn(0)
     for timeline, left in stale:

@@ -1,8 +1,9 @@
-"""What `synchronous_standby_names` guarantees of acknowledged commits.
+"""What `synchronous_standby_names` guarantees about acknowledged commits.
 
-The guarantee holds once the setting is in force *and* enough of those standbys have flushed beyond
-where the primary stood then: commits that were acknowledged before are on them, too. Source:
-PostgreSQL documentation, "Multiple Synchronous Standbys", "pg_stat_replication".
+The guarantee holds once the setting is in effect *and* enough of the named standbys have flushed
+past the primary's position at that time. Only then do they also have the commits that were
+acknowledged earlier. Source: PostgreSQL documentation, "Multiple Synchronous Standbys",
+"pg_stat_replication".
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from failoverd.core.facts.cluster import Instant, Lsn, Sender
 
 @dataclass(frozen=True, slots=True)
 class Requirement:
-    """An acknowledged commit is on `count` of `names`, unknown on which. `*` matches any name."""
+    """Each acknowledged commit is on some `count` of the standbys in `names`. `*` matches any."""
 
     count: int
     names: tuple[str, ...]
@@ -30,12 +31,12 @@ _LIST = re.compile(
 )
 
 _NAME = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)')
-"""In quotes, in which two of them stand for one, or a plain word."""
+"""Matches a plain word, or a quoted name in which `""` stands for one quote."""
 
 
 @functools.lru_cache(maxsize=64)
 def parse_setting(setting: str) -> Requirement | None:
-    """None where the setting is empty: nothing is promised."""
+    """Parse `synchronous_standby_names`. Return None if it is empty and so guarantees nothing."""
     if not setting.strip():
         return None
     match = _LIST.match(setting)
@@ -49,32 +50,32 @@ SYNCHRONOUS = frozenset({"sync", "quorum"})
 
 @dataclass(frozen=True, slots=True)
 class SyncGuarantee:
-    """What synchronous replication promised, as the primary last said it."""
+    """The guarantee of synchronous replication, as last reported by the primary."""
 
     standby_names: str
     synchronous: frozenset[str]
     """Application names that were sync or quorum members when last seen."""
     in_force: bool = False
-    """Enough of the standbys have flushed past `since`: every acknowledged commit is promised."""
+    """Whether enough standbys have flushed past `since`, so that every commit is covered."""
     earlier: SyncGuarantee | None = None
-    """The one that was in force before, and holds until this one is."""
+    """The previous guarantee, which applies until this one is in force."""
     since: Lsn | None = None
     """Where the primary's WAL ended when these names were first seen there."""
     pending: str = ""
-    """Names that are being set, and that may be in force before they are seen there."""
+    """Names that are being set, and may take effect before a probe sees them."""
     void: bool = False
-    """It was written down that it is to be lowered: it neither binds nor excuses any more."""
+    """Whether the journal records that this guarantee is being lowered, so it no longer applies."""
 
     @property
     def kept(self) -> SyncGuarantee | None:
-        """The last setting that was seen to hold for every acknowledged commit."""
+        """Return the last guarantee that was seen to cover every acknowledged commit."""
         return self if self.in_force else self.earlier
 
 
 def update_guarantee(
     known: SyncGuarantee | None, names: str, senders: tuple[Sender, ...], written: Lsn | None
 ) -> SyncGuarantee | None:
-    """The guarantee by what the primary says now; None: there is none."""
+    """Return the guarantee updated with the primary's current report, or None if there is none."""
     requirement = parse_setting(names)
     if requirement is None:
         return None
@@ -87,7 +88,7 @@ def update_guarantee(
     if known.void:
         return known
     if known.in_force:
-        # Where commits wait for a standby that is gone, what was acknowledged is where it was.
+        # If no standby is synchronous now, keep the old set: it has the acknowledged commits.
         told = synchronous and synchronous != known.synchronous
         return replace(known, synchronous=synchronous) if told else known
     if _count_flushed(requirement, senders, known.since) < requirement.count:
@@ -96,7 +97,7 @@ def update_guarantee(
 
 
 def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since: Lsn | None) -> int:
-    """How many of the named standbys have flushed everything from before this setting."""
+    """Count the named standbys that have flushed all WAL from before this setting."""
     return sum(
         sender.sync_state in SYNCHRONOUS
         and requirement.covers(sender.application_name)
@@ -108,18 +109,18 @@ def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since:
 
 @dataclass(frozen=True, slots=True)
 class ManagedStandbys:
-    """Whether a standby keeps up, by what the primary says it has flushed."""
+    """Whether one standby is keeping up, judged by its flush position on the primary."""
 
     flushed: Lsn | None
     seen_at: Instant
     away_since: Instant | None
-    """None: it had everything, or more than a look before."""
+    """Since when the standby has been stalled, or None if it is caught up or making progress."""
 
 
 @dataclass(frozen=True, slots=True)
 class SyncChange:
     names: str
     lowers: bool
-    """Written down before it was asked for: the promise of before is void."""
+    """Whether the change weakens the guarantee. The old one is voided in the journal first."""
     attempt: int = 0
     retry_at: Instant | None = None
