@@ -100,9 +100,10 @@ def split_brain(view: PrimaryView) -> bool:
     """
     since = view.memory.writable_since
     servers = writable_servers(view.view, view.memory).items()
-    seen = [(since[name], server.seen_at) for name, server in servers if name in since]
+    periods = [(since[name], server.seen_at) for name, server in servers if name in since]
     return any(
-        one[1] >= other[0] and other[1] >= one[0] for one, other in itertools.combinations(seen, 2)
+        first[1] >= second[0] and second[1] >= first[0]
+        for first, second in itertools.combinations(periods, 2)
     )
 
 
@@ -225,8 +226,8 @@ def hung(view: PrimaryView) -> bool:
 def unreachable(view: PrimaryView) -> bool:
     """Return whether neither the server nor its host answers, whatever the host's reason is."""
     look = view.primary.host.look
-    untold = look.outcome in SILENT | {Outcome.MISCONFIGURED, Outcome.REJECTED}
-    if not sql_is_silent(view) or not untold or not view.primary.host_of_now:
+    host_failed = look.outcome in SILENT | {Outcome.MISCONFIGURED, Outcome.REJECTED}
+    if not sql_is_silent(view) or not host_failed or not view.primary.host_of_now:
         return False
     if not any(r.server is not None for r in view.standbys) or somebody_hears(view):
         return False
@@ -286,46 +287,59 @@ class Row:
     diagnosis: Diagnosis
     predicate: Predicate
     fails_over: FailsOver
-    sentence: str
-    """Of the primary, which is called "It" in it."""
+    summary: str
+    """The finding, worded to follow the primary's name: "has crashed"."""
+    detail: str = ""
+    """An optional explanation, which is shown after a colon."""
+
+    def describe(self, subject: str) -> str:
+        """Return the summary and the detail as a clause about `subject`, without a full stop."""
+        clause = f"{subject} {self.summary}"
+        return f"{clause}: {self.detail}" if self.detail else clause
+
+    @property
+    def sentence(self) -> str:
+        """Return the finding as a full sentence that refers to the primary as "It"."""
+        return f"{self.describe('It')}."
 
 
 ROWS: tuple[Row, ...] = (
     Row(Diagnosis.BLIND, blind, FailsOver.NEVER,
-        "It can't be judged now: failoverd reaches no server, or was held up itself."),
+        "cannot be assessed", "failoverd cannot reach any server, or has a problem of its own"),
     Row(Diagnosis.SPLIT_BRAIN, split_brain, FailsOver.NEVER,
-        "It is not the only server that takes writes."),
+        "is not the only server that accepts writes"),
     Row(Diagnosis.DEMOTED, demoted, FailsOver.NEVER,
-        "It has become a standby: somebody else has changed it."),
+        "was turned into a standby outside failoverd"),
     Row(Diagnosis.MISCONFIGURED, misconfigured, FailsOver.NEVER,
-        "It turns failoverd away: role, password, address or certificate is wrong, or a server of"
-        " another cluster answers there."),
+        "cannot be monitored",
+        "the role, password, address or certificate is wrong, or the server belongs to another"
+        " cluster"),
     Row(Diagnosis.HEALTHY, healthy, FailsOver.NEVER,
-        "It answers, and the last test write was committed."),
+        "is healthy"),
     Row(Diagnosis.READ_ONLY, read_only, FailsOver.NEVER,
-        "It answers, and is set to read-only."),
+        "is up, but set to read-only"),
     Row(Diagnosis.SYNC_BLOCKED, sync_blocked, FailsOver.NEVER,
-        "It answers, but its commits wait for a synchronous standby that is gone."),
+        "is up, but its commits are waiting for a missing synchronous standby"),
     Row(Diagnosis.UNWRITABLE, unwritable, FailsOver.BY_UNWRITABLE_POLICY,
-        "It can be read, but a test write failed."),
+        "answers queries, but a test write failed"),
     Row(Diagnosis.BUSY, busy, FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER,
-        "It is alive, but refuses new sessions."),
+        "is running, but refuses new sessions"),
     Row(Diagnosis.RECOVERING, recovering, FailsOver.AFTER_RECOVERY_LIMIT,
-        "It is starting up, or recovering from a crash."),
+        "is starting up or recovering from a crash"),
     Row(Diagnosis.PARTITIONED, partitioned, FailsOver.NEVER,
-        "It is alive, since others reach it: only failoverd can't connect."),
+        "is alive", "others can reach it, but failoverd cannot connect"),
     Row(Diagnosis.CRASHED, crashed, FailsOver.AFTER_TWO_LOOKS,
-        "It has crashed: its PostgreSQL processes are gone, and it was not shut down."),
+        "has crashed", "its PostgreSQL processes are gone, and it was not shut down"),
     Row(Diagnosis.STOPPED, stopped, FailsOver.BY_CLEAN_STOP_POLICY,
-        "It was shut down cleanly."),
+        "was shut down cleanly"),
     Row(Diagnosis.HALF_HUNG, half_hung, FailsOver.BY_HALF_HUNG_POLICY,
-        "It takes no new connections, but old sessions or its replication still work."),
+        "accepts no new connections, but existing sessions or replication still work"),
     Row(Diagnosis.HUNG, hung, FailsOver.AFTER_THRESHOLD,
-        "It hangs: its processes exist, but answer nobody, not even on its own host."),
+        "is hung", "its processes exist, but it does not answer even on its own host"),
     Row(Diagnosis.UNREACHABLE, unreachable, FailsOver.AFTER_THRESHOLD,
-        "It does not answer, nor does its host, and no standby reaches it."),
+        "is unreachable", "neither PostgreSQL nor its host answers, and no standby can reach it"),
     Row(Diagnosis.UNCLEAR, lambda _: True, FailsOver.NEVER,
-        "It does not answer as it should, and it is not clear why."),
+        "is not responding normally, and the cause is unclear"),
 )  # fmt: skip
 
 ROW_OF = {row.diagnosis: row for row in ROWS}
@@ -333,26 +347,26 @@ ROW_OF = {row.diagnosis: row for row in ROWS}
 
 def describe(node: str, diagnosis: Diagnosis) -> str:
     """Describe the diagnosis as a clause that starts with the node's name, without a full stop."""
-    return f"{node}{ROW_OF[diagnosis].sentence.removeprefix('It').rstrip('.')}"
+    return ROW_OF[diagnosis].describe(node)
 
 
 def fault_text(node: str | None, diagnosis: Diagnosis | None) -> str:
     """Summarize a diagnosis that can lead to a failover. Return an empty string for any other."""
     if node is None or diagnosis is None or ROW_OF[diagnosis].fails_over is FailsOver.NEVER:
         return ""
-    return describe(node, diagnosis).partition(":")[0]
+    return f"{node} {ROW_OF[diagnosis].summary}"
 
 
 def diagnose(view: ClusterView, memory: Memory, policy: Policy) -> Diagnosis:
     """Return the diagnosis of the first matching row. `memory` must have observed `view`."""
     global _latest  # noqa: PLW0603 - one value, replaced whole
-    asked, found = _latest
-    if asked[0] is view and asked[1] is memory and asked[2] is policy:
-        return found
+    arguments, diagnosis = _latest
+    if arguments[0] is view and arguments[1] is memory and arguments[2] is policy:
+        return diagnosis
     situation = PrimaryView(view, memory, policy)
-    found = next(row.diagnosis for row in ROWS if row.predicate(situation))
-    _latest = ((view, memory, policy), found)
-    return found
+    diagnosis = next(row.diagnosis for row in ROWS if row.predicate(situation))
+    _latest = ((view, memory, policy), diagnosis)
+    return diagnosis
 
 
 _latest: tuple[tuple[ClusterView, Memory, Policy] | tuple[None, None, None], Diagnosis]

@@ -60,24 +60,30 @@ class Calibration:
 
     def is_of(self, facts: HostFacts) -> bool:
         """Return whether the facts come from the same boot, user and data directory."""
-        known = (self.boot_id, self.user, self.directory_identity)
-        return known == (facts.boot_id, facts.user, facts.directory_identity)
+        identity = (self.boot_id, self.user, self.directory_identity)
+        return identity == (facts.boot_id, facts.user, facts.directory_identity)
 
 
 def update_calibrations(
-    known: Mapping[NodeName, Calibration], report: NodeReport
+    calibrations: Mapping[NodeName, Calibration], report: NodeReport
 ) -> Mapping[NodeName, Calibration]:
     """Calibrate a host that sees the same server as SQL does.
 
     Forget it once that server restarts.
     """
-    server, before = report.server, known.get(report.name)
+    server, before = report.server, calibrations.get(report.name)
     if server is None:
-        return known
-    found = _calibration(report) or before
-    if found is None or not same_start(server.postmaster_started, found.postmaster_started):
-        return {n: one for n, one in known.items() if n != report.name} if before else known
-    return known if found == before else {**known, report.name: found}
+        return calibrations
+    calibration = _calibration(report) or before
+    if calibration is None or not same_start(
+        server.postmaster_started, calibration.postmaster_started
+    ):
+        return (
+            {n: other for n, other in calibrations.items() if n != report.name}
+            if before
+            else calibrations
+        )
+    return calibrations if calibration == before else {**calibrations, report.name: calibration}
 
 
 def _calibration(report: NodeReport) -> Calibration | None:
@@ -129,21 +135,21 @@ class Replay:
 
 
 def update_replays(
-    known: Mapping[NodeName, Replay], report: NodeReport
+    replays: Mapping[NodeName, Replay], report: NodeReport
 ) -> Mapping[NodeName, Replay]:
     """Return the replay progress of all standbys, updated with one report."""
     server = report.server
     if server is None or not server.in_recovery or server.replayed_lsn is None:
-        return known
-    at, before, rate = server.seen_at, known.get(report.name), 0.0
+        return replays
+    at, before, rate = server.seen_at, replays.get(report.name), 0.0
     if before is not None:
         if at <= before.seen_at:
-            return known
+            return replays
         if (server.replayed_lsn, server.position_unknown) == (before.position, before.restarted):
-            return {**known, report.name: replace(before, seen_at=at)}
+            return {**replays, report.name: replace(before, seen_at=at)}
         rate = max(0, server.replayed_lsn - before.position) / (at - before.seen_at)
-    found = Replay(server.replayed_lsn, at, at, server.position_unknown, rate)
-    return {**known, report.name: found}
+    replay = Replay(server.replayed_lsn, at, at, server.position_unknown, rate)
+    return {**replays, report.name: replay}
 
 
 def backlog_bytes(server: ServerFacts | None) -> int:
@@ -155,24 +161,28 @@ def backlog_bytes(server: ServerFacts | None) -> int:
 
 def backlog_sentence(server: ServerFacts | None, replay: Replay | None) -> str:
     """Describe the replay backlog and its estimated duration. Return an empty string below 1 MB."""
-    left = backlog_bytes(server)
-    if left < MIB:
+    backlog = backlog_bytes(server)
+    if backlog < MIB:
         return ""
     if replay is None or replay.rate <= 0:
-        return f"{size(left)} of WAL are still to be replayed"
-    seconds = left / replay.rate
-    return f"{size(left)} of WAL are still to be replayed, which takes about {span(seconds)}"
+        return f"{size(backlog)} of WAL left to replay"
+    seconds = backlog / replay.rate
+    return f"{size(backlog)} of WAL left to replay (about {span(seconds)})"
 
 
 def other_daemon_hears(view: ClusterView, primary: NodeName, since: Instant) -> bool:
     """Return whether another daemon has reached the primary since the given time."""
-    heard = (one for one in view.daemons.values() if one.heard and one.primary == primary)
-    return any(one.looked_at >= since for one in heard)
+    heard = (
+        daemon for daemon in view.daemons.values() if daemon.heard and daemon.primary == primary
+    )
+    return any(daemon.looked_at >= since for daemon in heard)
 
 
 def awaits_other_daemons(view: ClusterView, primary: NodeName, since: Instant) -> bool:
     """Return whether a daemon that monitors this primary has not reported since the given time."""
-    return any(one.primary == primary and one.looked_at < since for one in view.daemons.values())
+    return any(
+        daemon.primary == primary and daemon.looked_at < since for daemon in view.daemons.values()
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -315,22 +325,22 @@ def _remember_host(memory: Memory, report: NodeReport) -> Memory:
         return memory
     if facts.epoch > memory.highest_epoch:
         memory = replace(memory, highest_epoch=facts.epoch)
-    known, found = memory.other_managers.get(report.name, ""), facts.other_manager
-    if known == found or (not found and report.server is None):
+    previous, manager = memory.other_managers.get(report.name, ""), facts.other_manager
+    if previous == manager or (not manager and report.server is None):
         # Another failover manager that died together with the server may come back with it.
         return memory
-    others = {n: one for n, one in memory.other_managers.items() if n != report.name}
-    return replace(memory, other_managers={**others, **({report.name: found} if found else {})})
+    others = {n: program for n, program in memory.other_managers.items() if n != report.name}
+    return replace(memory, other_managers={**others, **({report.name: manager} if manager else {})})
 
 
 def _remember_installation(memory: Memory, report: NodeReport) -> Memory:
     """Record where the server is installed. A changed data directory is only noted as moved."""
-    found, known = report.installation, memory.installations.get(report.name)
-    if found is None or (found == known and report.name not in memory.moved):
+    current, recorded = report.installation, memory.installations.get(report.name)
+    if current is None or (current == recorded and report.name not in memory.moved):
         return memory
-    if known is not None and found.data_dir != known.data_dir:
-        return replace(memory, moved={**memory.moved, report.name: found})
-    return with_installation(memory, report.name, found)
+    if recorded is not None and current.data_dir != recorded.data_dir:
+        return replace(memory, moved={**memory.moved, report.name: current})
+    return with_installation(memory, report.name, current)
 
 
 def changed_identity(memory: Memory, report: NodeReport) -> Mapping[str, str]:
@@ -338,20 +348,20 @@ def changed_identity(memory: Memory, report: NodeReport) -> Mapping[str, str]:
     server, moved = report.server, memory.moved.get(report.name)
     changed: dict[str, str] = {}
     if report.host.look.code == HOST_KEY:
-        changed[HOST_KEY] = "its SSH host key is not the known one"
+        changed[HOST_KEY] = "its SSH host key has changed"
     if server is not None and memory.is_of_another_cluster(server):
         system = f"{server.system_identifier}, not {memory.system_identifier}"
         changed["system_identifier"] = f"it belongs to another cluster ({system})"
     if moved is not None:
-        was = memory.installations[report.name].data_dir
-        changed["data_dir"] = f"its data directory was {was} and is {moved.data_dir} now"
+        old_dir = memory.installations[report.name].data_dir
+        changed["data_dir"] = f"its data directory has changed from {old_dir} to {moved.data_dir}"
     return changed
 
 
-def with_installation(memory: Memory, node: NodeName, found: Installation) -> Memory:
+def with_installation(memory: Memory, node: NodeName, installation: Installation) -> Memory:
     """Accept this installation as the node's server from now on."""
-    moved = {name: one for name, one in memory.moved.items() if name != node}
-    return replace(memory, installations={**memory.installations, node: found}, moved=moved)
+    moved = {name: other for name, other in memory.moved.items() if name != node}
+    return replace(memory, installations={**memory.installations, node: installation}, moved=moved)
 
 
 def _remember_standby(memory: Memory, report: NodeReport, policy: Policy) -> Memory:
@@ -362,7 +372,7 @@ def _remember_standby(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         return memory
     if memory.primary is not None and server.receiver.streams:
         # Only cascading standbys need an entry.
-        upstreams = {name: one for name, one in memory.upstreams.items() if name != report.name}
+        upstreams = {name: other for name, other in memory.upstreams.items() if name != report.name}
         upstream = policy.node_at(server.receiver.sender_host, server.receiver.sender_port)
         if upstream is not None and upstream not in (memory.primary, report.name):
             upstreams[report.name] = upstream
@@ -449,7 +459,7 @@ def _application_names(
     memory: Memory, server: ServerFacts, policy: Policy
 ) -> Mapping[NodeName, str]:
     hosts = [node.host for node in policy.nodes.values()]
-    found: dict[NodeName, str] = {}
+    identified: dict[NodeName, str] = {}
     for name, node in policy.nodes.items():
         names = {
             sender.application_name
@@ -457,8 +467,8 @@ def _application_names(
             if sender.client_address == node.host
         }
         if len(names) == 1 and hosts.count(node.host) == 1:
-            found[name] = names.pop()
-    return {**memory.application_names, **found}
+            identified[name] = names.pop()
+    return {**memory.application_names, **identified}
 
 
 def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy: Policy) -> Memory:
@@ -468,10 +478,10 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
     alive_at = primary.began_at if memory.last_alive_at is None else memory.last_alive_at
     if memory.blinded or memory.doubt is not None:
         memory = _forget_before_blindness(memory, primary, alive_at, policy)
-    life = _signs_of_life(memory, primary, view, policy)
-    heard_at = max([alive_at, *life])
-    stops = not primary.held.ok and primary.fresh.outcome is Outcome.SHUTTING_DOWN
-    down_since = (memory.shutting_down_since or primary.began_at) if stops else None
+    signs_of_life = _signs_of_life(memory, primary, view, policy)
+    heard_at = max([alive_at, *signs_of_life])
+    shutting_down = not primary.held.ok and primary.fresh.outcome is Outcome.SHUTTING_DOWN
+    down_since = (memory.shutting_down_since or primary.began_at) if shutting_down else None
     rounds, doubt = memory.failed_rounds, memory.doubt
     if primary.heard:
         rounds, doubt = 0, None
@@ -480,7 +490,7 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
             # A sign of life invalidates the rounds that failed before it.
             void = doubt is not None and alive_at < heard_at >= doubt.began_at
             rounds, doubt = 1 if void else rounds + 1, _next_doubt(memory, primary, view)
-        if alive_at > primary.began_at or any(at >= primary.began_at for at in life):
+        if alive_at > primary.began_at or any(at >= primary.began_at for at in signs_of_life):
             rounds = 0
     return replace(
         memory,
@@ -508,7 +518,9 @@ def _signs_of_life(
     looks = [primary.held, primary.fresh, primary.host.local_socket]
     proofs = [look.ended_at for look in looks if look.outcome in SPOKE]
     others = view.daemons.values()
-    proofs += [one.looked_at for one in others if one.heard and one.primary == primary.name]
+    proofs += [
+        daemon.looked_at for daemon in others if daemon.heard and daemon.primary == primary.name
+    ]
     standbys = view.others(primary.name)
     heard = (last_heard_by(report, primary, memory, policy) for report in standbys)
     return [*proofs, *(at for at in heard if at is not None)]
@@ -597,10 +609,10 @@ def calibrated_host(memory: Memory, report: NodeReport) -> HostFacts | None:
     facts = report.host.facts
     if not report.host.look.ok or facts is None or not report.host_of_now:
         return None
-    known = memory.calibrations.get(report.name)
-    if known is None or facts.system_identifier != memory.system_identifier:
+    calibration = memory.calibrations.get(report.name)
+    if calibration is None or facts.system_identifier != memory.system_identifier:
         return None
-    return facts if known.is_of(facts) else None
+    return facts if calibration.is_of(facts) else None
 
 
 OF_ONE_PROCESS = (
@@ -626,8 +638,8 @@ The peak WAL rate is not among them, because the same applications keep writing 
 
 def without_process_fields(memory: Memory) -> Memory:
     """Reset the fields that are valid only for one daemon process and one primary."""
-    fresh = Memory()
-    return replace(memory, **{name: getattr(fresh, name) for name in OF_ONE_PROCESS})
+    defaults = Memory()
+    return replace(memory, **{name: getattr(defaults, name) for name in OF_ONE_PROCESS})
 
 
 NO_MATTER = 16_384.0

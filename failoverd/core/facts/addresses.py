@@ -15,11 +15,11 @@ def canonical_address(text: str) -> str:
     if text.startswith("/"):
         return text
     try:
-        found = ipaddress.ip_address(text.partition("/")[0].strip("[]"))
+        address = ipaddress.ip_address(text.partition("/")[0].strip("[]"))
     except ValueError:
         return text.lower().removesuffix(".")
-    mapped = found.ipv4_mapped if isinstance(found, ipaddress.IPv6Address) else None
-    return str(mapped or found)
+    mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
+    return str(mapped or address)
 
 
 @functools.lru_cache(maxsize=4096)
@@ -34,5 +34,5 @@ def is_name(text: str) -> bool:
     return False
 
 
-def same_address(one: str, other: str) -> bool:
-    return canonical_address(one) == canonical_address(other)
+def same_address(first: str, second: str) -> bool:
+    return canonical_address(first) == canonical_address(second)

@@ -316,7 +316,7 @@ class Installation:
     def __str__(self) -> str:
         run_by = self.debian_cluster or self.service
         return (
-            f"port {self.port}, data in {self.data_dir}, programs in {self.bin_dir}, socket in"
+            f"port {self.port}, data in {self.data_dir}, binaries in {self.bin_dir}, socket in"
             f" {self.socket_dir}{f', run as {run_by}' if run_by else ''}"
         )
 
@@ -430,7 +430,7 @@ class ClusterView:
         return None if name is None else self.report(name).server
 
     def others(self, name: NodeName) -> tuple[NodeReport, ...]:
-        return tuple(report for one, report in sorted(self.nodes.items()) if one != name)
+        return tuple(report for node, report in sorted(self.nodes.items()) if node != name)
 
 
 @dataclass(frozen=True, slots=True)

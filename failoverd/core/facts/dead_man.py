@@ -167,29 +167,29 @@ class Arming:
     """The timestamp that was sent with the arming, which counts as the first renewal."""
 
 
-def renewals_of(kept: DeadMan | None, arming: Arming | None) -> DeadMan | None:
+def renewals_of(dead_man: DeadMan | None, arming: Arming | None) -> DeadMan | None:
     """Return the renewal state for this arming, or None if the host has not acknowledged it."""
     if arming is None or not arming.name or arming.armed_for is None or arming.reading is None:
         return None
-    if kept is not None and kept.arming.name == arming.name:
-        return kept
+    if dead_man is not None and dead_man.arming.name == arming.name:
+        return dead_man
     first = arming.reading
     return DeadMan(arming, arming.armed_for, first.answered_at, first.asked_at, first)
 
 
-def provable_dead_man(kept: DeadMan | None, arming: Arming | None) -> DeadMan | None:
+def provable_dead_man(dead_man: DeadMan | None, arming: Arming | None) -> DeadMan | None:
     """Return the switch if its expiry can be proved: this process armed it and has not lost it."""
     if arming is None or arming.phase is not Phase.ARMED:
         return None
-    return renewals_of(kept, arming)
+    return renewals_of(dead_man, arming)
 
 
-def after_request(kept: DeadMan) -> DeadMan:
+def after_request(dead_man: DeadMan) -> DeadMan:
     """Record that a renewal was sent. The TTL may count from it even if it is not acknowledged."""
-    return replace(kept, sent_at=max(kept.sent_at, kept.latest.answered_at))
+    return replace(dead_man, sent_at=max(dead_man.sent_at, dead_man.latest.answered_at))
 
 
-def after_answer(kept: DeadMan, claimed: HostClockReading, latest: HostClockReading) -> DeadMan:
+def after_answer(dead_man: DeadMan, claimed: HostClockReading, latest: HostClockReading) -> DeadMan:
     """Record the acknowledgment of a renewal that was timestamped with `claimed`."""
-    at = max(kept.acknowledged_at, claimed.asked_at)
-    return replace(kept, acknowledged_at=at, latest=latest)
+    at = max(dead_man.acknowledged_at, claimed.asked_at)
+    return replace(dead_man, acknowledged_at=at, latest=latest)

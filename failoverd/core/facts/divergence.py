@@ -49,16 +49,16 @@ class Divergence:
 
     @property
     def sentence(self) -> str:
-        least = "" if self.complete else "at least "
-        more = ", and still takes writes" if self.running else ""
+        at_least = "" if self.complete else "at least "
+        running = ", and still accepts writes" if self.running else ""
         if self.complete and not self.commits and not self.wal_bytes:
-            return f"{self.node} has no transaction that {self.against} lacks{more}"
+            return f"{self.node} has no transaction that {self.against} lacks{running}"
         when = f" (the last at {self.last_commit})" if self.last_commit else ""
-        many = "transaction" if self.commits == 1 else "transactions"
+        noun = "transaction" if self.commits == 1 else "transactions"
         return (
-            f"{self.node} has {least}{self.commits} {many}{when} and"
-            f" {least}{size(self.wal_bytes)} of"
-            f" WAL that {self.against} lacks, from {self.fork} on{more}"
+            f"{self.node} has {at_least}{self.commits} {noun}{when} and"
+            f" {at_least}{size(self.wal_bytes)} of"
+            f" WAL that {self.against} lacks, starting at {self.fork}{running}"
         )
 
 
@@ -77,28 +77,30 @@ def lineage(own: Timeline, parents: Sequence[tuple[Timeline, Lsn]]) -> Lineage:
     return (*parents, (own, None))
 
 
-def fork_point(one: Lineage, other: Lineage) -> Lsn | None:
+def fork_point(first: Lineage, second: Lineage) -> Lsn | None:
     """Return the last position that both lineages share, or None if it cannot be determined.
 
     If two servers write on the same timeline, the start of that timeline is used.
     """
     point: Lsn | None = None
-    for (timeline, left), (same, left_too) in zip(one, other, strict=False):
-        if timeline != same:
+    for (timeline, switch_point), (other_timeline, other_switch_point) in zip(
+        first, second, strict=False
+    ):
+        if timeline != other_timeline:
             return point
-        if left is None or left_too is None or left != left_too:
-            ends = [end for end in (left, left_too) if end is not None]
+        if switch_point is None or other_switch_point is None or switch_point != other_switch_point:
+            ends = [end for end in (switch_point, other_switch_point) if end is not None]
             return min(ends) if ends else point
-        point = left
+        point = switch_point
     return point
 
 
 def branches(stale: Lineage, fork: Lsn) -> tuple[Branch, ...]:
     """Return the WAL of a lineage after the fork, as one branch per timeline."""
-    found: list[Branch] = []
+    result: list[Branch] = []
     began = Lsn(0)
-    for timeline, left in stale:
-        if left is None or left > fork:
-            found.append(Branch(timeline, max(began, fork), left))
-        began = began if left is None else left
-    return tuple(found)
+    for timeline, switch_point in stale:
+        if switch_point is None or switch_point > fork:
+            result.append(Branch(timeline, max(began, fork), switch_point))
+        began = began if switch_point is None else switch_point
+    return tuple(result)

@@ -41,8 +41,8 @@ def parse_setting(setting: str) -> Requirement | None:
         return None
     match = _LIST.match(setting)
     count, listed = (int(match["count"]), match["names"]) if match else (1, setting)
-    found = (quoted.replace('""', '"') or plain for quoted, plain in _NAME.findall(listed))
-    return Requirement(count, tuple(name.lower() for name in found))
+    names = (quoted.replace('""', '"') or plain for quoted, plain in _NAME.findall(listed))
+    return Requirement(count, tuple(name.lower() for name in names))
 
 
 SYNCHRONOUS = frozenset({"sync", "quorum"})
@@ -73,7 +73,7 @@ class SyncGuarantee:
 
 
 def update_guarantee(
-    known: SyncGuarantee | None, names: str, senders: tuple[Sender, ...], written: Lsn | None
+    guarantee: SyncGuarantee | None, names: str, senders: tuple[Sender, ...], written: Lsn | None
 ) -> SyncGuarantee | None:
     """Return the guarantee updated with the primary's current report, or None if there is none."""
     requirement = parse_setting(names)
@@ -82,18 +82,18 @@ def update_guarantee(
     synchronous = frozenset(
         sender.application_name for sender in senders if sender.sync_state in SYNCHRONOUS
     )
-    if known is None or known.standby_names != names:
-        earlier = None if known is None or known.void else known.kept
-        known = SyncGuarantee(names, synchronous, earlier=earlier, since=written)
-    if known.void:
-        return known
-    if known.in_force:
+    if guarantee is None or guarantee.standby_names != names:
+        earlier = None if guarantee is None or guarantee.void else guarantee.kept
+        guarantee = SyncGuarantee(names, synchronous, earlier=earlier, since=written)
+    if guarantee.void:
+        return guarantee
+    if guarantee.in_force:
         # If no standby is synchronous now, keep the old set: it has the acknowledged commits.
-        told = synchronous and synchronous != known.synchronous
-        return replace(known, synchronous=synchronous) if told else known
-    if _count_flushed(requirement, senders, known.since) < requirement.count:
-        return known
-    return SyncGuarantee(names, synchronous, in_force=True, since=known.since)
+        changed = synchronous and synchronous != guarantee.synchronous
+        return replace(guarantee, synchronous=synchronous) if changed else guarantee
+    if _count_flushed(requirement, senders, guarantee.since) < requirement.count:
+        return guarantee
+    return SyncGuarantee(names, synchronous, in_force=True, since=guarantee.since)
 
 
 def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since: Lsn | None) -> int:
