@@ -1,8 +1,8 @@
-# What a new primary takes over from the old one beside its role: WAL that is not in the archive yet, and a
-# disk that slots could fill.
+# Duties that a new primary inherits: archiving the WAL that the old primary had not archived, and
+# keeping replication slots from filling the disk.
 
-# Whole segments that the server which was stopped for this epoch had not archived. Its standbys have taken
-# them for archived: as standbys that was not theirs to do.
+# List the complete segments that the server stopped in this epoch had not archived. Its standbys
+# have marked them as archived, because archiving was the primary's job.
 verb_unarchived() {
 	check_identity
 	read_guard
@@ -16,7 +16,8 @@ verb_unarchived() {
 	finish 0 read ""
 }
 
-# FD_segments: to be archived here. Those that are gone are said, but where a later timeline has them.
+# Mark the segments in FD_segments for archiving on this server. Report those that are missing,
+# unless the same segment exists on a later timeline.
 verb_take_over() {
 	may_act
 	bound_slots
@@ -32,8 +33,8 @@ verb_take_over() {
 	finish 0 taken_over ""
 }
 
-# The slots of those that do not come back may hold back half of what is free, and not fill the disk. Where
-# somebody has set a limit, or none, that stands.
+# Limit the WAL that slots retain to half of the free space, so that standbys that never return
+# cannot fill the disk. Keep an explicit max_slot_wal_keep_size, even if it is unlimited.
 bound_slots() {
 	chosen=$(echo "select source <> 'default' from pg_settings where name = 'max_slot_wal_keep_size'" | sql)
 	free=$(say_free)

@@ -1,6 +1,6 @@
-# Before a clean stop, while applications still write: what is on disk and in the archive by then, the stop need
-# not wait for. An archiver that gets nothing more done within 15 s is not waited for: the new primary takes
-# over what is left.
+# Run a checkpoint and wait for the archiver while applications can still write, so that the clean
+# shutdown that follows is short. Stop waiting if the archiver makes no progress for 15 s; the new
+# primary archives the rest.
 verb_checkpoint_now() {
 	is_number "$FD_seconds" || cannot "seconds is not a number"
 	may_act

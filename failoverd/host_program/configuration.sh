@@ -1,10 +1,11 @@
-# Where a server's configuration lies, and what a start would read there. PostgreSQL reads it, never we:
-# it may include any file.
+# Locate the server's configuration and find the values that a start would use. PostgreSQL does the
+# parsing, because the configuration can include any file.
 
 CONFIG_FILE=
 
-# CONFIG_DIR and CONFIG_FILE: as the last start has named them (`-D` may name a folder that has the
-# configuration alone), else, and where that has moved since, as they are found. Source: src/backend/postmaster/postmaster.c, CreateOptsFile.
+# Set CONFIG_DIR and CONFIG_FILE from the options of the last start; `-D` may name a directory that
+# holds only the configuration. If they are not given or have moved, try the usual locations.
+# Source: src/backend/postmaster/postmaster.c, CreateOptsFile.
 find_configuration() {
 	CONFIG_DIR=$DATA CONFIG_FILE='' option='' words=''
 	{ read -r words <"$DATA/postmaster.opts"; } 2>/dev/null || :
@@ -28,8 +29,8 @@ find_configuration() {
 	CONFIG_FILE=$CONFIG_DIR/postgresql.conf
 }
 
-# configured NAME [DIRECTORY]: its value for a server that is started now, on the data directory or on a
-# copy that is to take its place. Fails where no server would start.
+# configured NAME [DIRECTORY]: print the value that a server would use if it started now, on the
+# data directory or on a copy that will replace it. Fail if the server could not start.
 configured() {
 	[ -n "${CONFIG_FILE-}" ] || find_configuration
 	directory=${2:-$DATA} file=$CONFIG_FILE
@@ -39,8 +40,8 @@ configured() {
 		-c data_directory="$directory" 2>/dev/null </dev/null
 }
 
-# may_be_set NAME: whether a file of the configuration may name it. Where none does, PostgreSQL takes twenty times as
-# long to say so. Files that are included from elsewhere than Debian's conf.d are PostgreSQL's to read.
+# may_be_set NAME: fail only if no configuration file can contain this setting. This is twenty times
+# faster than asking PostgreSQL. Any include other than Debian's conf.d counts as a possible match.
 may_be_set() {
 	[ -n "${CONFIG_FILE-}" ] || find_configuration
 	set +f

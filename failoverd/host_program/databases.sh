@@ -1,4 +1,4 @@
-# A file of ours that PgBouncer includes: read, or replaced whole or not at all.
+# Read, or atomically replace, the file that failoverd maintains for PgBouncer to include.
 DATABASES_MARK='; written by failoverd'
 
 verb_databases() {

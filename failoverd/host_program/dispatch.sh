@@ -1,3 +1,4 @@
-# Last, so that half a program does nothing; standard input is the program itself: nobody's.
+# This comes last, so that a truncated program does nothing. Standard input holds the program
+# itself, so the verb must not read it.
 command -v "verb_$FD_verb" >/dev/null || cannot "no such verb: $FD_verb"
 "verb_$FD_verb" </dev/null

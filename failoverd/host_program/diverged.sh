@@ -1,11 +1,11 @@
-# What a server wrote after another went its own way: read from its WAL, and nothing is changed.
+# Read from a server's WAL what it wrote after another timeline forked off. Changes nothing.
 
 is_lsn() {
 	case $1 in */*/* | /* | */ | *[!0-9A-Fa-f/]*) return 1 ;; */*) ;; *) return 1 ;; esac
 }
 
-# TIMELINE SWITCHPOINT a line, of every timeline that FD_timeline came from, oldest first.
-# Source: src/backend/access/transam/timeline.c; the first timeline has no such file.
+# Report "TIMELINE SWITCHPOINT" for each ancestor of FD_timeline, oldest first. Timeline 1 has no
+# history file. Source: src/backend/access/transam/timeline.c.
 verb_history() {
 	check_identity
 	is_number "$FD_timeline" || cannot "no timeline was given"
@@ -20,8 +20,8 @@ verb_history() {
 	finish 0 read ""
 }
 
-# OLDEST: the first segment at or after FD_start that is there, by its name; empty: none. The
-# segment size is the server's own (initdb --wal-segsize).
+# Set OLDEST to the name of the first existing segment at or after FD_start, or leave it empty. The
+# segment size comes from the control file (initdb --wal-segsize).
 find_oldest() {
 	is_number "$WAL_SEGMENT" || cannot "pg_controldata tells no segment size"
 	read_position "$FD_start"
@@ -40,8 +40,9 @@ find_oldest() {
 	set -f
 }
 
-# Lines of pg_waldump, to the end that it complains of: what was committed, and where that end is.
-# Its words: "error in WAL record at LAST: invalid record length at END: ..."; some name no END.
+# Count the commits in pg_waldump's output, and pass on the error with which it stops. That error
+# reads "error in WAL record at LAST: invalid record length at END: ...", but some variants omit
+# END.
 count_commits() {
 	awk '
 		/ desc: COMMIT(_PREPARED)? / { commits++; when = $0; sub(/.* desc: COMMIT(_PREPARED)? /, "", when)
@@ -54,7 +55,7 @@ count_commits() {
 		}'
 }
 
-# read_end SAID: WAL_END as pg_waldump's last words have it; fails where they tell none.
+# read_end MESSAGE: set WAL_END from pg_waldump's final error. Fail if it gives no position.
 read_end() {
 	case $1 in
 	*'could not find a valid record after '*)
@@ -71,8 +72,8 @@ read_end() {
 	esac
 }
 
-# The transactions that were committed on FD_timeline from FD_start on (to FD_until, or to the
-# true end), with the exact command that shows them.
+# Count the transactions committed on FD_timeline from FD_start to FD_until, or to the end of the
+# WAL. Also report the exact command that lists them.
 verb_diverged() {
 	need awk
 	check_identity
@@ -82,7 +83,7 @@ verb_diverged() {
 	find_oldest
 	start=$FD_start complete=yes
 	if [ -z "$OLDEST" ]; then
-		# Never written, or gone since: the control file knows of WAL that was there.
+		# The WAL was either never written or removed. A later checkpoint shows that it was removed.
 		written=$BYTES
 		read_position "$CHECKPOINT_LSN"
 		[ "$CONTROL_TIMELINE" != "$FD_timeline" ] || [ "$BYTES" -le "$written" ] || complete=no
@@ -93,7 +94,7 @@ verb_diverged() {
 		finish 0 counted ""
 	fi
 	if [ "$OLDEST" != "$FIRST" ]; then
-		# What was removed or recycled cannot be counted any more.
+		# Commits in removed or recycled segments can no longer be counted.
 		complete=no
 		number_segment "$OLDEST"
 		name_position "$((SEGMENT_NUMBER * WAL_SEGMENT))"

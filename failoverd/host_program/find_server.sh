@@ -1,7 +1,7 @@
-# Where the server lies that runs here, so that nobody has to write it down. Changes nothing.
+# Detect the paths of the server running here, so that they need not be configured. Changes nothing.
 
-# is_postmaster PROCESS: whether its working directory, the data directory, names it in its lock file. What a
-# container runs lies elsewhere than it says.
+# is_postmaster PROCESS: succeed if postmaster.pid in the process's working directory names this
+# process. Reject a server in a container, whose paths are not valid on the host.
 is_postmaster() {
 	{ read -r name <"$1/comm"; } 2>/dev/null || return 1
 	case $name in postgres | postmaster) ;; *) return 1 ;; esac
@@ -14,7 +14,8 @@ is_postmaster() {
 	[ "$FOUND_DATA" -ef "$1/cwd" ]
 }
 
-# The unit whose main process it is: a server that somebody has started by hand is in the one of sshd.
+# Report the Debian cluster or the systemd unit. The postmaster must be the unit's main process,
+# because a server that was started by hand belongs to sshd's unit.
 say_own_unit() {
 	cluster=$(tr '\0' '\n' <"/proc/$1/cmdline" | sed -n 's,^.*config_file=/etc/postgresql/\([^/]*/[^/]*\)/postgresql.conf$,\1,p' | head -n 1)
 	say debian_cluster "$cluster"
@@ -24,7 +25,7 @@ say_own_unit() {
 	say service "$unit"
 }
 
-# On the port that was named; else on PostgreSQL's own, or the only one there is.
+# Describe the server on FD_port. Without a port, choose the one on 5432 or the only one running.
 verb_installation() {
 	chosen='' ports=''
 	set +f

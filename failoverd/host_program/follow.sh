@@ -1,9 +1,10 @@
-# Whom a standby follows: what it was told so far, the slots that its upstream keeps for it, and
-# what it is told now. As the owner over the local socket, as everything that is set on a standby.
+# Manage a standby's upstream: read its current settings, create its slots on the upstream, and
+# point it at a new one. Like all changes to a standby, this runs as the owner over the local
+# socket.
 
-# Below postgresql.auto.conf there is postgresql.conf and what it includes: its last word counts where a
-# setting is not in the former, or what is in force where that file cannot be read to its end. Changes
-# nothing.
+# Report primary_conninfo and primary_slot_name. Changes nothing. The saved_below_* values apply
+# when postgresql.auto.conf lacks the setting. Each is the last entry in postgresql.conf and its
+# includes, or the active value if those files cannot be parsed to the end.
 verb_upstream() {
 	check_identity
 	need base64
@@ -26,7 +27,7 @@ verb_upstream() {
 	finish 0 read ""
 }
 
-# Physical slots by name, each made where it is not there yet, and with its WAL kept from now on.
+# Create the physical slots in FD_slots that do not exist yet. They reserve WAL immediately.
 verb_slots() {
 	may_act
 	query not_made "select 'slot=' || slot_name || ' there' from pg_replication_slots
@@ -39,7 +40,8 @@ verb_slots() {
 	finish 0 made ""
 }
 
-# Settings that may hold a password come as restore_*, as in a thaw; those not given stay as they are.
+# Point the standby at a new upstream. The settings may contain a password and arrive as restore_*
+# arguments, as for `thaw`. Delay settings that are not given stay unchanged.
 verb_follow() {
 	need base64
 	may_act
@@ -56,7 +58,7 @@ verb_follow() {
 	finish 0 told ""
 }
 
-# Which standbys a commit waits for, on a primary or on one that is about to be one.
+# Set synchronous_standby_names on a primary, or on a standby that is about to be promoted.
 verb_synchronous() {
 	need base64
 	may_act
@@ -74,7 +76,7 @@ verb_synchronous() {
 	finish 0 set ""
 }
 
-# Asked for, and not waited for: it goes on when this program has ended.
+# Request a checkpoint without waiting for it. It continues after this program exits.
 verb_checkpoint() {
 	need setsid
 	may_act

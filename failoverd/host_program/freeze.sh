@@ -1,11 +1,13 @@
-# Detach a standby, and put it back. The slot name is the mark of a frozen standby.
+# Freeze a standby (detach it from its upstream) and thaw it (restore its settings). A frozen
+# standby is recognized by its primary_slot_name.
 
-# stands_still SECONDS...: the position once nothing arrives any more, after so many looks.
+# stands_still SECONDS...: print a psql script that returns the WAL position once streaming has
+# stopped. It polls once after each of the given pauses.
 stands_still() {
 	waiting="exists (select from pg_stat_wal_receiver)
 		or current_setting('primary_conninfo') <> '' or current_setting('primary_slot_name') <> '$FROZEN_SLOT'"
 	echo "select $waiting as waiting \\gset"
-	# A session reads new settings between its statements only, so no loop on the server will do.
+	# Poll from psql, because a session picks up new settings only between statements.
 	for pause in "$@"; do
 		printf '%s\n' '\if :waiting' "select pg_sleep($pause);" "select $waiting as waiting \\gset" '\endif'
 	done
@@ -13,13 +15,14 @@ stands_still() {
 		where not :'waiting'::bool;"
 }
 
-# The startup process ends the receiver, but not while replay is paused or delayed.
+# Terminate the WAL receiver. The startup process does not do so while replay is paused or delayed.
 end_receiver() {
 	title=$(tr '\0' ' ' <"/proc/$1/cmdline" 2>/dev/null) || return 0
 	case $title in 'postgres: '*walreceiver*) kill_one TERM "$1" ;; esac
 }
 
-# What was archived goes on arriving by restore_command: it was committed, and whoever takes over needs it.
+# Freeze the standby. restore_command stays active, because archived WAL holds commits that the new
+# primary needs.
 verb_freeze() {
 	may_act
 	name_frozen_slot
@@ -28,7 +31,7 @@ verb_freeze() {
 primary_conninfo = ''
 max_standby_archive_delay = '0'
 max_standby_streaming_delay = '0'"
-	# Before it is detached: after that nobody tells from which timeline it received.
+	# Read the timeline before detaching, while the WAL receiver still reports it.
 	RELOAD="select 'timeline=' || greatest((select received_tli from pg_stat_wal_receiver),
 			(select timeline_id from pg_control_checkpoint()),
 			(select min_recovery_end_timeline from pg_control_recovery()),
@@ -55,8 +58,8 @@ max_standby_streaming_delay = '0'"
 	finish 0 frozen ""
 }
 
-# restored SETTING: its line, as it was before; fails where its old value was not given. A line break would
-# end the value there.
+# restored SETTING: print the line that restores the setting's saved value. Fail if no value was
+# given or if it contains a line break, which would cut it short in the file.
 restored() {
 	eval "unset=\${FD_restore_${1}_unset-} given=\${FD_restore_${1}_b64+yes} value=\${FD_restore_${1}_b64-}"
 	if [ "$unset" = yes ]; then
@@ -70,7 +73,8 @@ restored() {
 	fi
 }
 
-# An older epoch's freeze is undone, too; a newer one's is safe, since this host keeps the epoch.
+# Thaw the standby, even if an older epoch froze it. A newer epoch's freeze cannot be undone,
+# because this host refuses older epochs.
 verb_thaw() {
 	need base64
 	may_act

@@ -1,4 +1,4 @@
-# What the server itself wrote about its promotion, after byte `since` of its log.
+# Report the server's log lines about its promotion, starting after byte FD_since.
 verb_log() {
 	need tail base64
 	is_number "${FD_since:-0}" || cannot "since is not a number of bytes"

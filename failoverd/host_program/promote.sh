@@ -1,4 +1,4 @@
-# Sessions that hold replay up, by number, where the SQL role may not end them.
+# Terminate the sessions in FD_pids, which block replay. Used if the SQL role may not do so.
 verb_end_readers() {
 	for pid in $FD_pids; do is_number "$pid" || cannot "no such process: $pid"; done
 	may_act
@@ -9,7 +9,7 @@ verb_end_readers() {
 	finish 0 ended ""
 }
 
-# Ask for the promotion by pg_ctl, where the SQL role may not call pg_promote.
+# Request the promotion with pg_ctl. Used if the SQL role may not call pg_promote.
 verb_promote() {
 	may_act
 	name_frozen_slot

@@ -1,6 +1,6 @@
-# Does a server answer there, seen from this host? Source: pg_isready(1): 0 accepting, 1 rejecting,
-# 2 no response, 3 no attempt made. Ours is the shorter limit, so that 2 means: there is nobody
-# (refused, no socket, no route), and silence is told apart from that.
+# Probe a server from this host. pg_isready(1) exits with 0 (accepting), 1 (rejecting), 2 (no
+# response) or 3 (no attempt). Our timeout is shorter than its own, so status 2 means that the
+# connection failed outright (refused, no socket, no route), and a timeout is reported separately.
 verb_reach() {
 	[ -x "$FD_bin_dir/pg_isready" ] || cannot "$FD_bin_dir/pg_isready is missing on this host"
 	longer=$((${FD_seconds%.*} + 3))

@@ -1,19 +1,20 @@
-# An old primary, or a standby that has diverged, comes back: what starts, looks at and ends the
-# process that does it (rewind_or_copy.sh), and what the new primary does for it.
+# Rejoin an old primary or a diverged standby. These verbs start, inspect and finish the background
+# process that does the work (rewind_or_copy.sh), and prepare the new primary as its source.
 #
-# All of it lies in one folder beside the data directory, on the same file system:
-#   lock      held by that process and its children for as long as one of them lives
-#   state     key=value: phase, method, source, reason ...; replaced as a whole
-#   spoiled   a rewind was begun and has not ended: the directory is good for nothing but a copy
-#   rewound   a rewind has ended: it is never run twice before the server has streamed
-#   saved/    the node's own configuration, certificates and logs, for the time of a rewind
-#   new/      the copy that is being made; old-EPOCH: what it has replaced
-#   wal-EPOCH the WAL that only the node had, from the fork on, kept before a rewind
-#   log       what pg_rewind and pg_basebackup have said
+# All state is in one work directory next to the data directory, on the same file system:
+#   lock       held for as long as the background process or one of its children is running
+#   state      key=value lines (phase, method, source, reason ...); replaced atomically
+#   spoiled    a rewind started but did not finish, so only a full copy can repair the data
+#   rewound    a rewind finished; it must not run again before the server has streamed
+#   saved/     the node's own configuration, certificates and logs, kept here during a rewind
+#   new/       the copy in progress
+#   old-EPOCH  the data directory that the copy replaced
+#   wal-EPOCH  the WAL after the fork that only this node had, saved before a rewind
+#   log        the output of pg_rewind and pg_basebackup
 
-# PLACE: of the data directory, resolved; WORK: the folder, which lies elsewhere where the parent belongs to
-# somebody else: then nothing can be copied, but a rewind can be done. Whether they are there or not: a data
-# directory that is just being replaced is not, and a symbolic link to it leads to nothing.
+# Set PLACE to the resolved path of the data directory and WORK to the work directory. If the parent
+# directory is not writable, WORK is in the state directory, which allows a rewind but not a copy.
+# Neither has to exist: the data directory is briefly missing while it is replaced.
 find_work() {
 	{ PLACE=$(readlink -f "$FD_data_dir") && [ -d "${PLACE%/*}/" ]; } ||
 		finish "$EXIT_NO_DATA_DIR" no_data_dir "no data directory at $FD_data_dir"
@@ -24,7 +25,7 @@ find_work() {
 	fi
 }
 
-# What the state file says. PHASE is empty where nothing was begun.
+# Load the state file. PHASE is empty if no rejoin was started.
 read_rejoin() {
 	PHASE='' METHOD='' REJOIN_SOURCE='' REJOIN_REASON='' REJOIN_SINCE=0 REJOIN_BOOT='' REJOIN_TOTAL='' KEPT=''
 	[ -r "$WORK/state" ] || return 0
@@ -32,7 +33,7 @@ read_rejoin() {
 		total:REJOIN_TOTAL kept:KEPT <"$WORK/state"
 }
 
-# enter PHASE: durable when it returns.
+# enter PHASE: write the state file and sync it to disk.
 enter() {
 	PHASE=$1
 	read_boot
@@ -42,13 +43,14 @@ enter() {
 		sync "$WORK/state.new" && mv -f "$WORK/state.new" "$WORK/state" && sync "$WORK"
 }
 
-# Whether the process that rejoins, or a child that it has left behind, lives.
+# Succeed if the background process, or a child that outlived it, is running.
 rejoin_runs() {
 	[ -e "$WORK/lock" ] || return 1
 	(exec 8<"$WORK/lock" && ! flock -n 8)
 }
 
-# "a/b kB" of the tool's own progress, else the size of the databases in the copy so far: the total is theirs, too.
+# Report progress in kB. For a rewind, parse pg_rewind's "a/b kB" lines. For a copy, measure the
+# databases copied so far, because the total also counts only databases.
 say_progress() {
 	case $PHASE in
 	copying) say copied_kb "$(timeout -k 1 2 du -sk "$WORK/new/base" 2>/dev/null | sed 's/[^0-9].*//')" ;;
@@ -76,7 +78,7 @@ say_rejoin() {
 	if rejoin_runs; then say running yes; else say running no; fi
 }
 
-# Needs no right, and changes nothing.
+# Report the state of the rejoin. This needs no epoch and changes nothing.
 verb_rejoin_status() {
 	need flock du tail tr
 	find_work
@@ -85,8 +87,9 @@ verb_rejoin_status() {
 	finish 0 seen ""
 }
 
-# FD_method: auto (whatever does), or copy. FD_source: the node that it shall follow. FD_forward: the
-# names of what is known of this node, for the process to know, too.
+# Start the background process. FD_method is auto (the first method that works) or copy. FD_source
+# is the node to follow. FD_forward names the arguments that describe this node and are passed on to
+# the process.
 verb_rejoin_start() {
 	need setsid flock mkdir du df tail tr cp mv
 	[ -n "$FD_program" ] || cannot "no program was given"
@@ -117,7 +120,8 @@ already_running() {
 	finish 0 running ""
 }
 
-# It was cut off between two renames: the copy is whole, and what it replaces lies aside.
+# Complete a swap that was interrupted between its two renames: the old data directory has been
+# moved away and the copy is complete.
 finish_swap() {
 	{ [ "$PHASE" = swapping ] && [ ! -e "$PLACE" ] && [ -f "$WORK/new/PG_VERSION" ]; } || return 0
 	{ mv "$WORK/new" "$PLACE" && sync "$WORK" "${WORK%/*}"; } || cannot "the copy in $WORK/new cannot be put in place"
@@ -130,7 +134,7 @@ make_work() {
 	{ : >>"$WORK/lock"; } 2>/dev/null
 }
 
-# As the watcher of the dead-man: away from this session, without its streams.
+# Start the process detached from this session and its streams, like the dead-man switch's watcher.
 start_rejoining() {
 	{
 		for name in $FD_forward system_identifier owner epoch incident source method history timeline total \
@@ -146,8 +150,8 @@ start_rejoining() {
 	done
 }
 
-# It streams, as both ends have said: it is a standby by right from now on. The directory that a
-# copy has replaced stays where it is, for somebody to look at and remove.
+# Make the server a regular standby, once both ends have confirmed that it is streaming. A data
+# directory that a copy replaced is kept for the operator to inspect and remove.
 verb_rejoin_finish() {
 	find_work
 	! rejoin_runs || not_done running "it is not over yet"
@@ -163,8 +167,9 @@ verb_rejoin_finish() {
 	finish 0 finished ""
 }
 
-# On the new primary: what pg_rewind reads there must be of its own timeline, and the WAL from here
-# on is kept for FD_slot. Asked again until it is done.
+# Prepare the new primary as the source. Its control file must show the new timeline, because
+# pg_rewind reads it, and FD_slot retains the WAL from now on. The daemon retries until this
+# succeeds.
 verb_rejoin_source() {
 	may_act
 	exec 9<&-
@@ -181,7 +186,7 @@ END
 		read_control
 		[ "$CONTROL_TIMELINE" = "$timeline" ] || not_done not_ready "its checkpoint is not done yet"
 	fi
-	# The server looks at each file; where those are too many, what the file system holds has to do.
+	# pg_database_size stats every file. If that takes too long, use the file system's used space.
 	size=$(echo 'select sum(pg_database_size(oid))::bigint / 1024 from pg_database' | sql 5) ||
 		size=$(df -Pk "$DATA" | sed -n '2s/  */ /gp' | cut -d ' ' -f 3)
 	say timeline "$timeline"
@@ -197,7 +202,8 @@ make_slot() {
 		where not exists (select from pg_replication_slots where slot_name = '$FD_slot')"
 }
 
-# Where each earlier timeline ended: TIMELINE:LSN. Source: src/backend/access/transam/timeline.c
+# Report where each earlier timeline ended, as TIMELINE:LSN. Source:
+# src/backend/access/transam/timeline.c
 say_history() {
 	file=$DATA/pg_wal/$1.history
 	[ -r "$file" ] || return 0

@@ -1,6 +1,6 @@
-# Stop a standby that was asked to promote and did not, so that another may be asked: a pending
-# promotion cannot be revoked but by the end of the server. Its own standby.signal is a guard as
-# good as ours: whoever starts it again gets a standby, without the promotion.
+# Stop a standby whose promotion was requested but did not happen, so that another can be promoted.
+# Stopping the server is the only way to cancel a pending promotion. Its own standby.signal works as
+# well as our guard: after a restart it is a standby again, and the request is gone.
 
 verb_retire() {
 	is_number "$FD_timeline" || cannot "no timeline was given"
@@ -18,7 +18,7 @@ verb_retire() {
 	[ -z "$PROCESSES" ] || not_done not_stopped "some server processes are still running or were restarted"
 	! listens || not_done not_stopped "a process is still listening on port $FD_port"
 	[ "$GUARD" != none ] || not_done not_guarded "it was promoted meanwhile"
-	# A WAL directory without a segment is not the one that the server wrote in.
+	# A pg_wal without any segment cannot be the directory that the server wrote to.
 	names=$(ls "$DATA/pg_wal" 2>/dev/null)
 	printf '%s\n' "$names" | grep -q -E '^[0-9A-F]{24}$' ||
 		not_done unread "its pg_wal cannot be read, so it is not known whether it was promoted"

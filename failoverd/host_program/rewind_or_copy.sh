@@ -1,10 +1,10 @@
-# The process that brings a data directory back as a standby: it belongs to no session, and whoever
-# kills it at any instant leaves a directory that starts as a standby or not at all. While
-# pg_rewind is at work, which removes standby.signal, the directory may be searched by others (mode
-# o+x): no server starts on such a one. Source: src/backend/utils/init/miscinit.c, checkDataDir.
+# The background process that turns a data directory back into a standby. If it is killed at any
+# point, the directory either starts as a standby or does not start at all. pg_rewind removes
+# standby.signal, so the directory has mode o+x while it runs, and PostgreSQL refuses to start with
+# that mode. Source: src/backend/utils/init/miscinit.c, checkDataDir.
 #
-# Three ways, the first that does: follow (nothing was written past the fork: it need only stream),
-# rewind, copy.
+# The first method that applies is used: follow (nothing was written after the fork, so streaming is
+# enough), rewind, or copy.
 
 verb_rejoin_run() {
 	trap '' HUP PIPE
@@ -25,7 +25,7 @@ verb_rejoin_run() {
 	exec 9<&-
 	keep_passfile || rejoin_failed "cannot write to $WORK"
 	find_configuration
-	# It was ended before a rewind began.
+	# Restore the node's own files if an earlier run stopped before its rewind began.
 	[ -e "$WORK/spoiled" ] || [ -e "$WORK/rewound" ] || put_back "$DATA"
 	if [ -e "$WORK/rewound" ] && [ "$FD_method" = auto ]; then
 		METHOD=rewind
@@ -52,18 +52,19 @@ rejoin_failed() {
 	exit 1
 }
 
-# Before each act on the directory: alone, of this cluster, and not overtaken by a later incident.
+# Call before each change to the data directory. Check that it belongs to this cluster, lock it, and
+# check that no later incident has acted on this host.
 with_right() {
 	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || rejoin_failed "$DATA belongs to another cluster ($SYSTEM_IDENTIFIER)"
 	exec 9<"$DATA"
 	flock -w 30 9 || rejoin_failed "another action on $DATA is in progress"
 	read_epoch
-	# Before the first incident nobody has written an owner.
+	# No owner is recorded before the first incident.
 	{ [ "$SEEN_EPOCH" = "$FD_epoch" ] && { [ -z "$SEEN_OWNER" ] || [ "$SEEN_OWNER" = "$FD_owner" ]; }; } ||
 		rejoin_failed "a later failover (number $SEEN_EPOCH) has acted there"
 }
 
-# A standby.signal of anybody keeps it from starting read-write; without one, ours is laid.
+# Create our guard, unless a standby.signal already prevents a read-write start.
 keep_guard() {
 	read_guard
 	[ "$GUARD" != none ] || lay_guard 2>/dev/null || rejoin_failed "standby.signal could not be written in $DATA"
@@ -86,8 +87,8 @@ keep_passfile() {
 	printf '%s\n' "$FD_secret_passfile" >"$WORK/passfile" && owned "$WORK/passfile"
 }
 
-# What lies in the data directory and is not PostgreSQL's: its configuration, certificates, logs. A rewind or a
-# copy brings the other's in its place. is_of_this_node NAME
+# is_of_this_node NAME: succeed if this entry of the data directory is specific to the node, such as
+# its configuration, certificates or logs. A rewind or a copy would replace it with the source's.
 is_of_this_node() {
 	case $1 in
 	pg_hba.conf | pg_ident.conf | pg_log) ;;
@@ -96,7 +97,7 @@ is_of_this_node() {
 	esac
 }
 
-# each_own_file DIRECTORY COMMAND...: call it with the path of each; stops where it fails.
+# each_own_file DIRECTORY COMMAND...: call COMMAND with each node-specific path, until it fails.
 each_own_file() {
 	folder=$1
 	shift
@@ -117,20 +118,22 @@ each_own_file() {
 	unset IFS
 }
 
-# move_into DIRECTORY FILE: whatever it is and whosever, as long as the folders are ours.
+# move_into DIRECTORY FILE: move FILE. A rename works for any file, even another user's, as long as
+# we own the directories.
 move_into() {
 	rm -rf "${1:?}/${2##*/}"
 	mv "$2" "$1/" 2>/dev/null
 }
 
-# What the owner may not read stays in the old directory, and so do logs.
+# copy_into DIRECTORY FILE: copy FILE. Logs and unreadable files stay in the old directory.
 copy_into() {
 	case ${2##*/} in log | pg_log) return 0 ;; esac
 	rm -rf "${1:?}/${2##*/}"
 	cp -Rp "$2" "$1/" 2>/dev/null || :
 }
 
-# All or none: a folder of somebody else's cannot be moved. Logs may be large: not to another file system.
+# Move the node's own files to saved/. If one cannot be moved, such as another user's directory,
+# move them all back and fail. Logs can be large, so they are not moved across file systems.
 put_aside() {
 	mkdir -p "$WORK/saved" && each_own_file "$DATA" put_one_aside && return 0
 	put_back "$DATA"
@@ -152,15 +155,15 @@ as_owner() {
 	timeout -k 5 "$FD_limit" $FD_become "$@" 9<&- </dev/null
 }
 
-# END: where its WAL ends. After a clean stop as a primary that is the shutdown checkpoint. Else it
-# is started once, as a standby of nobody that nobody can reach, which replays what there is, and
-# is stopped again: pg_rewind takes nothing that was not shut down, and its own crash recovery
-# fails where a standby.signal lies.
+# Set END to the end of the server's WAL. After a clean shutdown as a primary, that is the shutdown
+# checkpoint. Otherwise start the server once as an isolated standby, let it replay all its WAL, and
+# stop it. pg_rewind requires a clean shutdown, and its own crash recovery fails if standby.signal
+# exists.
 find_end() {
 	END=$CHECKPOINT_LSN END_IS=start
 	[ "$CONTROL_STATE" != 'shut down' ] || return 0
 	enter recovering
-	# $TMPDIR may be missing, or too long for a socket.
+	# Use /tmp, because $TMPDIR may not exist or may be too long for a socket path.
 	room=$(mktemp -d /tmp/failoverd.XXXXXX) || rejoin_failed "mktemp failed"
 	owned "$room"
 	set -- -c listen_addresses= -c unix_socket_directories="$room" -c primary_conninfo= -c primary_slot_name= \
@@ -191,14 +194,16 @@ stop_recovery() {
 		as_owner "$FD_bin_dir/pg_ctl" -D "$DATA" -m immediate -w -t 60 stop >/dev/null 2>&1 8<&- || :
 }
 
-# For more than there is: only then all that it has was replayed. Source: PostgreSQL documentation, "The Cumulative
-# Statistics System", wait events of type Timeout.
+# Succeed once the startup process is waiting for more WAL, which means that it has replayed
+# everything. Source: PostgreSQL documentation, "The Cumulative Statistics System", wait events of
+# type Timeout.
 waits_for_wal() {
 	[ "$PID_FILE_STATUS" = ready ] && [ "$(echo "select wait_event = 'RecoveryRetrieveRetryInterval' from pg_stat_activity where backend_type = 'startup'" |
 		FD_socket_dir=$1 sql)" = t ]
 }
 
-# Its WAL ends before the fork, or on the source's own timeline: FORK is empty.
+# Succeed if the server can simply stream: its WAL ends before the fork or is on the source's
+# timeline. Set FORK to the position where the source left the server's timeline, if it did.
 is_followed() {
 	FORK=
 	[ "$CONTROL_TIMELINE" != "$FD_timeline" ] || return 0
@@ -209,7 +214,7 @@ is_followed() {
 	read_position "$FORK"
 	fork=$BYTES
 	read_position "$END"
-	# The checkpoint's own record follows its position.
+	# If END is the start of the checkpoint record, the WAL extends beyond END.
 	if [ "$END_IS" = start ]; then [ "$BYTES" -lt "$fork" ]; else [ "$BYTES" -le "$fork" ]; fi
 }
 
@@ -229,7 +234,7 @@ rewind_or_copy() {
 	fi
 }
 
-# pg_rewind must say that the two have diverged: without it, exit status 0 is no proof.
+# Run pg_rewind. Exit status 0 is not enough: it must also report that the servers diverged.
 run_rewind() {
 	: >"$WORK/log"
 	owned "$WORK/log"
@@ -238,10 +243,11 @@ run_rewind() {
 	grep -q 'servers diverged at WAL location' "$WORK/log"
 }
 
-# Source: PostgreSQL documentation, "Connection Strings": what is quoted there.
+# Print the source's connection string. For the quoting, see "Connection Strings" in the PostgreSQL
+# documentation.
 source_conninfo() { printf "%s passfile='%s'" "$FD_source_conninfo" "$(printf '%s' "$WORK/passfile" | sed "s/['\\\\]/\\\\&/g")"; }
 
-# What it alone has written is WAL from the fork on, which a rewind throws away.
+# Save the WAL from the fork onward. Only this node has it, and a rewind discards it.
 keep_its_wal() {
 	is_number "$WAL_SEGMENT" || return 1
 	KEPT=$WORK/wal-$FD_epoch
@@ -275,7 +281,8 @@ complaint_of_log() {
 	tr '\r' '\n' <"$WORK/log" | grep -m 1 -E 'error|fatal|ERROR|FATAL' || tail -n 1 "$WORK/log"
 }
 
-# Into a new directory: the old one stays as it is, guarded, until it is put aside in one rename.
+# Take a base backup into a new directory. The old one stays intact and guarded until a single
+# rename moves it away.
 copy() {
 	METHOD=copy
 	[ "$WORK" = "$PLACE.failoverd" ] ||
@@ -316,13 +323,14 @@ swap() {
 	find_data_dir
 }
 
-# dress DIRECTORY: its own files and what it follows, and only then may a server start on it.
+# configure_standby DIRECTORY: configure the directory as a standby of the source, and only then restore the
+# mode that allows a server to start on it.
 dress() {
 	[ -e "$1/standby.signal" ] || rejoin_failed "there is no standby.signal in $1"
 	set +f
 	rm -rf "$1"/pg_replslot/*
 	set -f
-	# A recovery target that a restore has left there would end its following, and promote it.
+	# Unset any recovery target left by a restore, which would stop streaming and promote the server.
 	{
 		write_settings "$FD_secret_settings
 recovery_target
@@ -340,7 +348,8 @@ recovery_target_action" "$1" && hold_at_target "$1"
 	{ sync "$1/failoverd.guard" "$1" && chmod o-x "$1" && sync "$1"; } || rejoin_failed "$1 cannot be made ready"
 }
 
-# A zombie that nobody reaps would keep a server from starting; what the scan finds lives.
+# Remove the lock files of a dead postmaster, because an unreaped zombie would block a new start.
+# The scan ignores zombies, so any process that it finds is alive.
 forget_dead_postmaster() {
 	scan
 	[ -z "$PROCESSES" ] || return 0

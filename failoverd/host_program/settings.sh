@@ -1,10 +1,10 @@
-# Settings of this server's own, in postgresql.auto.conf: read and written as bytes, by nobody else. An
-# error in another file hides them from `pg_file_settings`; ALTER SYSTEM may not be allowed, tells the
-# log, and takes no text that is not of its database's encoding.
+# Read and write the server's settings in postgresql.auto.conf directly, as bytes. SQL is not
+# reliable for this. An error in another file hides them from pg_file_settings, and ALTER SYSTEM may
+# be disabled, can be logged, and rejects text that is invalid in the database's encoding.
 FROZEN_SETTINGS="primary_slot_name|primary_conninfo|max_standby_archive_delay|max_standby_streaming_delay"
 
-# own_settings NAMES: "NAME VALUE" a line, as the file has them: of several the last counts. Source:
-# src/backend/utils/misc/guc-file.l, GUC_scanstr.
+# own_settings NAMES: print a "NAME VALUE" line for each matching entry, in file order. If a name
+# repeats, the last entry applies. Source: src/backend/utils/misc/guc-file.l, GUC_scanstr.
 own_settings() {
 	sed -n -E "s/^[[:space:]]*($1)[[:space:]]*=?[[:space:]]*('(([^'\\]|''|\\\\.)*)'|([^'#[:space:]]*)).*/\1 \3\5/
 		t found
@@ -15,7 +15,7 @@ own_settings() {
 		p" "$DATA/postgresql.auto.conf"
 }
 
-# OWN_SETTING: its value there; fails where it has none.
+# Set OWN_SETTING to the setting's value in postgresql.auto.conf. Fail if it is not set there.
 read_own_setting() {
 	OWN_SETTING='' has_it=no
 	while IFS= read -r setting; do
@@ -31,15 +31,15 @@ is_frozen() {
 	case $OWN_SETTING in failoverd_frozen_*) ;; *) return 1 ;; esac
 }
 
-# set_to NAME VALUE: the line for it.
+# set_to NAME VALUE: print the configuration line for this setting.
 set_to() {
 	quoted=$2
 	case $2 in *[\'\\]*) quoted=$(printf '%s' "$2" | sed "s/['\\\\]/&&/g") ;; esac
 	printf "%s = '%s'\n" "$1" "$quoted"
 }
 
-# write_settings LINES [DIRECTORY]: in place of those of the same names, all or none; a name alone: it is
-# unset. Once more where somebody else has written meanwhile.
+# write_settings LINES [DIRECTORY]: atomically replace the settings of the same names. A line with
+# only a name removes that setting. Retry if another process changes the file in the meantime.
 write_settings() {
 	file=${2:-$DATA}/postgresql.auto.conf
 	written='' values=''
@@ -67,7 +67,7 @@ write_settings() {
 
 owned() { [ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$@"; }
 
-# What keeps the server from taking any setting anew: an error in one of its files, even an old name.
+# Find an error in the configuration files that blocks every reload, even just an obsolete name.
 FIND_MISTAKE="select count(error) > 0 and count(*) filter (where applied) = 0 as is_mistaken,
 	coalesce((array_agg(error order by seqno) filter (where error is not null))[1], '') as mistake,
 	coalesce((array_agg(sourcefile || ':' || sourceline order by seqno) filter (where error is not null))[1], '') as place
@@ -76,9 +76,10 @@ select unnest(array['mistake=' || :'mistake', 'mistake_at=' || :'place']) where 
 RELOAD='select pg_reload_conf() as reloaded \gset'
 NEW_SETTINGS=
 
-# reload COMMAND...: the server reads its files, then the SQL that COMMAND prints is run. Where a mistake
-# keeps it from that, it reads what is in force instead, and has its own file back a second later: by
-# then every process has read. NEW_SETTINGS, if any, are written first, while psql starts.
+# reload COMMAND...: reload the configuration, then run the SQL that COMMAND prints. If an error in
+# the files blocks the reload, temporarily substitute a file with the active settings. The original
+# returns after 1.5 s, by which time every process has reloaded. NEW_SETTINGS, if set, are written
+# first, while psql starts.
 reload() {
 	told=$({
 		[ -z "$NEW_SETTINGS" ] || write_settings "$NEW_SETTINGS" || printf '%s\n' '\echo unwritten' '\quit'
@@ -101,8 +102,9 @@ reload() {
 	return "$ended"
 }
 
-# In the place of its configuration file there is one with what is in force. RETURNS: the process that puts its own
-# back, which lies beside it, whatever happens to this one.
+# Replace the configuration file with one that holds the active settings, and keep the original next
+# to it. Set RETURNS to the PID of a detached process that restores the original, even if this one
+# dies.
 lend_configuration() {
 	in_force=$(printf '%s\n' "show config_file;
 		select name || ' = ''' || replace(replace(setting, '\\', '\\\\'), '''', '''''') || '''' from pg_settings

@@ -1,4 +1,4 @@
-# Everything that is known here, in one look.
+# Report the current state of the server and its host.
 facts() {
 	read_boot
 	read_guard
@@ -25,14 +25,15 @@ say_processes() {
 	unset IFS
 }
 
-# loses_shared_memory UID: whether systemd may remove it with the end of the last login, since that user is
-# neither one of the system nor lingers; and a server that goes on lets nobody in any more. OWNER_NAME.
+# loses_shared_memory UID: succeed if systemd may remove this user's shared memory at the last
+# logout, after which a running server rejects all connections. System users and lingering users are
+# exempt. Sets OWNER_NAME.
 loses_shared_memory() {
 	{ [ "$1" -ge 1000 ] && [ -d /run/systemd/users ]; } || return 1
 	OWNER_NAME=$(id -un "$1") && [ ! -e "/var/lib/systemd/linger/$OWNER_NAME" ]
 }
 
-# Our login would be such a one: it is kept open for as long as the server runs.
+# Our own logout could trigger that removal, so keep the login session open while the server runs.
 keep_logged_in() {
 	{ [ "$ME" = "$OWNER" ] && loses_shared_memory "$OWNER" && find_postmaster && command -v setsid && find_host_state &&
 		mkdir -p "$HOST_STATE"; } >/dev/null 2>&1 || return 0

@@ -1,11 +1,12 @@
-# An address that only one host may have: looked at, added and told to the neighbours, removed.
+# Manage a virtual IP address, which only one host may hold: check, add and announce, or remove it.
 
 as_root() {
 	# shellcheck disable=SC2086 # split the command prefix into words
 	if [ "$ME" = 0 ]; then timeout -k 1 4 "$@"; else timeout -k 1 4 $FD_root "$@"; fi 2>&1
 }
 
-# HERE: the address as it is on the interface, a line each: with whatever length, the host answers to it.
+# Set HERE to the matching addresses on the interface, one per line. The prefix length is ignored,
+# because the host answers on the address with any length.
 is_here() {
 	HERE=$(ip -o -4 addr show dev "$FD_interface" 2>/dev/null | while read -r _ _ _ address _; do
 		case $address in "${FD_address%/*}" | "${FD_address%/*}"/*) echo "$address" ;; esac
@@ -17,9 +18,10 @@ remove_address() {
 	for address in $HERE; do said=$(as_root ip addr del "$address" dev "$FD_interface"); done
 }
 
-# There are three programs of that name, with exit statuses of their own: what they count is read. iputils
-# and busybox: "Sent 2 probes", "Received 0 response(s)"; Habets: "2 packets transmitted", "0 packets
-# received", and with -D "100% packet loss". Neighbours who hear nothing go on with the old host.
+# Announce the address by ARP. Neighbors that miss this keep sending to the old host. The three
+# arping implementations differ in exit status, so parse their counters instead. iputils and busybox
+# print "Sent 2 probes" and "Received 0 response(s)". Habets prints "2 packets transmitted", "0
+# packets received" and, with -D, "100% packet loss".
 announce() {
 	for source in -s -S; do # Habets has -s for something else
 		said=$(as_root arping -U -c 2 -w 3 -I "$FD_interface" "$source" "${FD_address%/*}" "${FD_address%/*}")
@@ -28,7 +30,8 @@ announce() {
 	return 1
 }
 
-# Whether anybody on this wire answers to it (RFC 5227); not to know it stops everything.
+# Succeed if another host on this network answers for the address (RFC 5227). Exit with an error if
+# that cannot be determined.
 somebody_answers() {
 	said=$(as_root arping -D -c 2 -w 3 -I "$FD_interface" "${FD_address%/*}")
 	case $said in

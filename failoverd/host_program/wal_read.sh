@@ -1,17 +1,18 @@
-# Where the WAL of a data directory ends, and the bytes up to there. Reads only.
+# Find the end of a data directory's WAL, and read the WAL up to there. Changes nothing.
 #
-# pg_waldump ends with "error in WAL record at LAST: WHY": LAST is where the last whole record
-# begins. Few WHYs name where it ends, so that is reckoned from its length. Started exactly at the
-# end it finds nothing, so it is started before. Not given its first and last file it takes the
-# segment size from whichever it meets, which may be one that was never written.
-# Source: src/bin/pg_waldump/pg_waldump.c, src/backend/access/transam/xlogreader.c.
+# pg_waldump stops with "error in WAL record at LAST: REASON", where LAST is the start of the last
+# complete record. Few reasons say where that record ends, so the end is computed from its length.
+# pg_waldump finds nothing if it starts exactly at the end, so it is started earlier. It is always
+# given the first and last file, because it would otherwise take the segment size from an arbitrary
+# file, which may never have been written. Source: src/bin/pg_waldump/pg_waldump.c,
+# src/backend/access/transam/xlogreader.c.
 BEFORE_WAL=262144
 MUCH_WAL=1048576
 FOUR_DIGITS='[0-9A-F][0-9A-F][0-9A-F][0-9A-F]'
 SIXTEEN_DIGITS=$FOUR_DIGITS$FOUR_DIGITS$FOUR_DIGITS$FOUR_DIGITS
 NEVER_WRITTEN=CommitTs # records that are as good as none: what is read is not printed
 
-# BYTES of a position; POSITION of bytes.
+# read_position LSN sets BYTES, and name_position BYTES sets POSITION to the LSN.
 read_position() { BYTES=$(((0x${1%/*} << 32) + 0x${1#*/})); }
 name_position() {
 	HEX=''
@@ -21,7 +22,8 @@ name_position() {
 	POSITION=$HEX
 }
 
-# prepend_hex NUMBER DIGITS: to HEX, with so many digits at least. $(printf) would take a process each time.
+# prepend_hex NUMBER DIGITS: prepend NUMBER to HEX, padded to DIGITS. This avoids the fork that
+# $(printf) would cost on each call.
 prepend_hex() {
 	while [ "$1" -gt 0 ] || [ "$2" -gt 0 ]; do
 		case $(($1 % 16)) in
@@ -32,11 +34,11 @@ prepend_hex() {
 	done
 }
 
-# TIMELINE_NAME: FD_timeline, as the names of files begin.
+# Set TIMELINE_NAME to FD_timeline in the form that starts a WAL file name.
 name_timeline() { HEX='' && prepend_hex "$FD_timeline" 8 && TIMELINE_NAME=$HEX; }
 
-# HISTORY: "TIMELINE FIRST_SEGMENT" a line, newest first: from FD_timeline back to the first. The
-# segment in which a timeline begins is its own, from the parent's beginning of it on.
+# Set HISTORY to one "TIMELINE FIRST_SEGMENT" line per timeline, from FD_timeline back to the first.
+# The segment in which a timeline starts belongs to that timeline, and includes the parent's part.
 read_history() {
 	HISTORY='' begins=0
 	if [ "$FD_timeline" -gt 1 ]; then
@@ -53,9 +55,9 @@ read_history() {
 	HISTORY="$FD_timeline $begins$LINE_END$HISTORY"
 }
 
-# NEWER: the highest timeline above FD_timeline that was begun here; empty: none. A standby also fetches the
-# history of others from an archive, such as that of a test server which was restored from it: they have left
-# this timeline before the last checkpoint that was replayed here.
+# Set NEWER to the highest timeline above FD_timeline that was started on this server, if any. A
+# standby also fetches unrelated history files from the archive, such as that of a restored test
+# server. Those are ignored, because they fork off before the last checkpoint replayed here.
 read_newer_timeline() {
 	NEWER=
 	[ "$CONTROL_TIMELINE" -le "$FD_timeline" ] || NEWER=$CONTROL_TIMELINE
@@ -71,7 +73,8 @@ read_newer_timeline() {
 	set -f
 }
 
-# is_left_earlier HISTORY BYTES: its timeline left the one before it there. The last line tells where.
+# is_left_earlier HISTORY_FILE BYTES: succeed if that timeline forked off before BYTES. The file's
+# last entry gives the fork position.
 is_left_earlier() {
 	left=
 	while read -r came_from switched_at _; do
@@ -82,7 +85,7 @@ is_left_earlier() {
 	[ "$BYTES" -lt "$2" ]
 }
 
-# segment_name TIMELINE NUMBER
+# segment_name TIMELINE NUMBER: set SEGMENT to the file name of that segment.
 segment_name() {
 	HEX=''
 	prepend_hex "$(($2 % (0x100000000 / WAL_SEGMENT)))" 8
@@ -91,8 +94,8 @@ segment_name() {
 	SEGMENT=$HEX
 }
 
-# SEGMENT: the file that holds this segment, of the newest timeline that has it; where none does,
-# the name that it must have, and false.
+# Set SEGMENT to the file for this segment number, from the newest timeline that has one. If none
+# exists, set it to the expected name and fail.
 find_segment() {
 	wanted=
 	IFS=$LINE_END
@@ -110,11 +113,12 @@ find_segment() {
 	return 1
 }
 
-# is_before NAME NAME: of two segments of one timeline. Without a process: there may be thousands.
+# is_before NAME NAME: compare two segments of one timeline. No fork, as there may be thousands.
 # shellcheck disable=SC3012 # dash, bash, ksh and busybox compare strings, too
 is_before() { [ "$1" \< "$2" ]; }
 
-# LAST_NAME and its number LAST: the last segment file of FD_timeline, be it of recycled content.
+# Set LAST_NAME and LAST to the name and number of FD_timeline's last segment file, which may be a
+# recycled one.
 find_last() {
 	name_timeline
 	set +f
@@ -127,14 +131,14 @@ find_last() {
 	LAST=$SEGMENT_NUMBER
 }
 
-# SEGMENT_NUMBER: of the segment of that name, on whatever timeline.
+# Set SEGMENT_NUMBER from a segment's file name, ignoring its timeline.
 number_segment() {
 	number=${1#????????}
 	SEGMENT_NUMBER=$((0x${number%????????} * (0x100000000 / WAL_SEGMENT) + 0x${number#????????}))
 }
 
-# WINDOW: a directory in which all segments from number $1 on bear the name of FD_timeline: pg_wal
-# itself, unless the timeline begins later.
+# Set WINDOW to a directory in which all segments from number $1 onward are named for FD_timeline.
+# That is pg_wal itself, or a temporary directory of links if the timeline starts later.
 open_window() {
 	WINDOW=$DATA/pg_wal
 	! find_last || [ "${SEGMENT#"$TIMELINE_NAME"}" = "$SEGMENT" ] || return 0
@@ -150,7 +154,7 @@ open_window() {
 
 close_window() { [ "$WINDOW" = "$DATA/pg_wal" ] || rm -rf "$WINDOW"; }
 
-# waldump START MORE...: from bytes START on, through the last segment of the window.
+# waldump START ARGUMENT...: run pg_waldump from byte position START to the window's last segment.
 waldump() {
 	name_position "$1"
 	segment_name "$FD_timeline" "$(($1 / WAL_SEGMENT))"
@@ -158,7 +162,8 @@ waldump() {
 	timeout -k 1 "$FD_seconds" "$FD_bin_dir/pg_waldump" -p "$WINDOW" -s "$POSITION" "$@" "$SEGMENT" "$LAST_NAME"
 }
 
-# LAST_RECORD and WAL_END, in bytes, of what is in the window; fails with UNREAD, why not.
+# Set LAST_RECORD and WAL_END, in bytes, for the WAL in the window. On failure, UNREAD is the
+# reason.
 read_window() {
 	from=$1
 	while :; do
@@ -166,7 +171,7 @@ read_window() {
 		told=$?
 		case $told in 124 | 137) UNREAD="not read within $FD_seconds s" && return 1 ;; esac
 		case $SAID in *'could not find a valid record after'*) ;; *) break ;; esac
-		# Within one long record, or beyond the end: further back.
+		# The start is inside a long record or past the end, so retry from further back.
 		from=$(((from - 1) / WAL_SEGMENT * WAL_SEGMENT))
 		if [ "$from" -lt "$((FIRST * WAL_SEGMENT))" ]; then
 			UNREAD="no record is found before the position" && return 1
@@ -175,7 +180,7 @@ read_window() {
 	case $SAID in
 	*'error in WAL record at '*) SAID=${SAID#*error in WAL record at } ;;
 	*'could not read'*', read '*' of '* | *'could not find file'* | *'No such file'* | '' | 'pg_waldump: first record is after '*)
-		# Up to the last byte that is there. What was read last is in the last segment, or before.
+		# The WAL is valid up to the last available byte, so take the last record that is printed.
 		SAID=$(waldump "$from" 2>/dev/null | tail -n 1)
 		SAID=${SAID##*lsn: }
 		SAID=${SAID%%,*}:
@@ -188,9 +193,9 @@ read_window() {
 	read_record_end
 }
 
-# WAL_END: from the words where they name it, else from the length of the record at LAST_RECORD. What
-# a standby lacks is told by it: a walsender that lags sends whole pages, so a position may lie within
-# a record.
+# Set WAL_END from pg_waldump's error if that names it, or else from the length of the record at
+# LAST_RECORD. The exact end is needed to tell what a standby lacks: a lagging walsender sends whole
+# pages, so the standby's position can be inside a record.
 read_record_end() {
 	case $SAID in
 	*'invalid record length at '* | *'incorrect prev-link '*' at '*)
@@ -198,7 +203,7 @@ read_record_end() {
 		next=${next%%[!0-9A-Fa-f/]*}
 		if is_lsn "$next"; then
 			read_position "$next"
-			# Behind the header of a page lies what follows a record that filled the one before.
+			# If the last record filled its page exactly, the position includes the next page header.
 			case $((BYTES % WAL_SEGMENT)):$((BYTES % WAL_BLOCK)) in
 			40:*) BYTES=$((BYTES - 40)) ;;
 			*:24) BYTES=$((BYTES - 24)) ;;
@@ -219,7 +224,8 @@ read_record_end() {
 	reckon_record_end "$left"
 }
 
-# A record goes on behind the header of each page: 24 bytes, 40 in the first of a segment.
+# Set WAL_END from the record's length, allowing for the header of each page that it continues on:
+# 24 bytes, or 40 on the first page of a segment.
 reckon_record_end() {
 	left=$1 at=$LAST_RECORD
 	room=$((WAL_BLOCK - at % WAL_BLOCK))
@@ -234,8 +240,8 @@ reckon_record_end() {
 	WAL_END=$((at + (left + 7) / 8 * 8))
 }
 
-# WAL_FROM: FD_start in bytes. LAST_RECORD and WAL_END of the WAL on FD_timeline, which is sought
-# from a little before it; fails with UNREAD, why not.
+# Set LAST_RECORD and WAL_END for FD_timeline, searching from shortly before FD_start. Set WAL_FROM
+# to FD_start in bytes. On failure, UNREAD is the reason.
 find_wal_end() {
 	UNREAD='' NEWER=''
 	[ -x "$FD_bin_dir/pg_waldump" ] || UNREAD="$FD_bin_dir/pg_waldump is missing on this host"
@@ -266,7 +272,8 @@ say_wal_end() {
 	for packer in zstd gzip; do
 		! command -v "$packer" >/dev/null 2>&1 || packers="$packers $packer"
 	done
-	# Not asked in a fence that has little to bring over. Option -a came with the fast CRC, in coreutils 9.
+	# Skip this test in a fence with little WAL to copy. cksum -a indicates coreutils 9 and its fast
+	# CRC.
 	if [ "$FD_verb" = wal_end ] || [ "$((WAL_END - WAL_FROM))" -gt "$MUCH_WAL" ]; then
 		case $packers in *zstd*) ! cksum -a crc </dev/null >/dev/null 2>&1 || packers=" zstd_crc$packers" ;; esac
 	fi
@@ -274,7 +281,7 @@ say_wal_end() {
 		wal_block "$WAL_BLOCK" packers "$packers"
 }
 
-# WAL on its way between two hosts, by a program that both have said to have.
+# Compress WAL for the transfer, with a program that both hosts have reported as available.
 pack() {
 	case $FD_packer in
 	zstd | zstd_crc) zstd -q -1 -c ;;
@@ -283,7 +290,7 @@ pack() {
 }
 unpack() { case $FD_packer in zstd | zstd_crc | gzip) "${FD_packer%_crc}" -dc ;; esac; }
 
-# read_wal FROM COUNT: so many bytes of the WAL, from whole pages.
+# read_wal FROM COUNT: print COUNT bytes of WAL. Both values must be page-aligned.
 read_wal() {
 	at=$1 until=$(($1 + $2))
 	while [ "$at" -lt "$until" ]; do
@@ -300,16 +307,16 @@ read_wal() {
 	done
 }
 
-# PAGES_FROM and PAGES: the whole pages from FD_start to the end of the WAL; none where that lies
-# before.
+# Set PAGES_FROM and PAGES to the start and length in bytes of the whole pages from FD_start to the
+# end of the WAL. PAGES is 0 if the WAL does not extend past FD_start.
 reckon_pages() {
 	PAGES_FROM=$((WAL_FROM / WAL_BLOCK * WAL_BLOCK))
 	PAGES=$(((WAL_END + WAL_BLOCK - 1) / WAL_BLOCK * WAL_BLOCK - PAGES_FROM))
 	[ "$WAL_END" -gt "$WAL_FROM" ] || PAGES=0
 }
 
-# What a fence tells beside its proof, and never instead of it: the end, and what is missing of it
-# up to FD_inline bytes. Whatever fails here is told as not known.
+# Add the end of the WAL to a fence's reply, and the missing WAL itself if it is at most FD_inline
+# bytes. A failure here is only reported as wal_unread, and never fails the fence.
 say_wal_beside() {
 	[ -n "$FD_start" ] || return 0
 	if ! find_wal_end; then
@@ -337,8 +344,9 @@ verb_wal_end() {
 	finish 0 read ""
 }
 
-# CHECKSUM: what tells that of standard input. It is to find a piece that was cut or spoilt on a host; the network is
-# SSH's to guard. A CRC does that at a tenth of the cost of SHA-256, for which openssl is the fastest, once it runs.
+# Set CHECKSUM to a command that checksums standard input. It only has to detect truncation or
+# corruption on a host, because SSH protects the transfer. A CRC does that at a tenth of the cost of
+# SHA-256. For SHA-256, openssl is the fastest, but it is slow to start.
 find_checksum() {
 	CHECKSUM=sha256sum
 	if [ "$FD_packer" = zstd_crc ]; then
@@ -348,19 +356,19 @@ find_checksum() {
 	fi
 }
 
-# SUM of so many bytes from a position on.
+# read_sum FROM COUNT: set SUM to the checksum of that WAL.
 read_sum() {
 	SUM=$(read_wal "$1" "$2" | $CHECKSUM)
 	SUM=${SUM%% *}
 }
 
-# PIECE: how much of COUNT bytes from FROM on lies in the first segment.
+# first_piece FROM COUNT: set PIECE to the number of those bytes that are in the first segment.
 first_piece() {
 	PIECE=$((WAL_SEGMENT - $1 % WAL_SEGMENT))
 	[ "$PIECE" -le "$2" ] || PIECE=$2
 }
 
-# send_pieces FROM COUNT: segment by segment, each with its checksum behind it.
+# send_pieces FROM COUNT: print the WAL one segment at a time, each followed by its checksum.
 send_pieces() {
 	from=$1 left=$2
 	while [ "$left" -gt 0 ]; do
@@ -372,8 +380,9 @@ send_pieces() {
 	done
 }
 
-# FD_count bytes from FD_start on, which begins a page: their checksum, then themselves; or, with FD_packer, in
-# compressed pieces, of which nobody knows beforehand how long they are: behind them stands the verdict.
+# Send FD_count bytes of WAL from FD_start, which must be page-aligned: first the checksum, then the
+# data. With FD_packer, send compressed pieces instead. Their length is not known in advance, so the
+# data extends to the verdict.
 verb_wal_send() {
 	need dd sha256sum
 	check_identity

@@ -1,8 +1,9 @@
-# Bring WAL into a frozen standby: written aside, checked, and only then put in its place.
+# Add WAL to a frozen standby. It is written to a temporary file and verified before it is
+# installed.
 EXIT_NO_SEGMENT=19
 
-# Nobody but us may write WAL there, and nobody else may have taken the standby over. ARCHIVES: it archives
-# what it receives, too, as it does with archive_mode = always.
+# Succeed if the standby is still frozen by us and has no WAL receiver, so that nothing else writes
+# its WAL. Set ARCHIVES to t if it archives received WAL (archive_mode = always).
 may_receive() {
 	name_frozen_slot
 	said=$(echo "select pg_is_in_recovery() and current_setting('primary_slot_name') = '$FROZEN_SLOT'
@@ -16,9 +17,10 @@ may_receive() {
 
 discard() { { [ ! -e "$ASIDE" ] && [ ! -e "$ASIDE.segment" ]; } || rm -f "$ASIDE" "$ASIDE.segment"; }
 
-# patch NUMBER FROM COUNT: a segment with what was received, from RECEIVED on, in its place. One that the standby has the beginning
-# of is written on, as its WAL receiver does: whatever ends that half-way, WAL ends there, and the rest is brought
-# again. Any other comes whole or not at all.
+# patch NUMBER FROM COUNT: write received WAL, which starts at position RECEIVED, into that segment.
+# If the standby has the start of the segment, write in place like the WAL receiver: after an
+# interruption the WAL just ends there, and the rest is sent again. Create other segments
+# atomically.
 patch() {
 	begins=$(($1 * WAL_SEGMENT)) into=$ASIDE.segment
 	if find_segment "$1" && [ "$2" -gt "$begins" ]; then
@@ -45,11 +47,12 @@ patch() {
 	[ "$(($2 + $3))" != "$((begins + WAL_SEGMENT))" ] || [ "$ARCHIVES" = t ] || mark_archived "$SEGMENT"
 }
 
-# As the WAL receiver does with a whole segment, since archiving it is the primary's: one that is in the archive
-# already, and may not be overwritten there, would hold up all that the new primary archives.
+# Mark a full segment as archived, like the WAL receiver does, because archiving it was the
+# primary's job. If it is already in the archive and cannot be overwritten, retrying it would block
+# all archiving on the new primary.
 mark_archived() { { : >"$DATA/pg_wal/archive_status/$1.done" && owned "$DATA/pg_wal/archive_status/$1.done"; } 2>/dev/null; }
 
-# take COUNT: from standard input, with their checksum behind them.
+# take COUNT: read COUNT bytes from standard input, followed by their checksum.
 take() {
 	head -c "$1" 2>/dev/null >"$ASIDE"
 	arrived=$(stat -c %s "$ASIDE" 2>/dev/null)
@@ -58,8 +61,8 @@ take() {
 	[ "$arrived" = "$1" ]
 }
 
-# put FROM COUNT: what was taken, into its place. Only for that it has to be alone there: what comes may be long in
-# coming, and a later incident isn't to wait for it.
+# put FROM COUNT: verify and install what `take` read. Only this step holds the lock, because the
+# data can be slow to arrive and a later incident must not wait for it.
 put() {
 	RECEIVED=$1 at=$1 until=$(($1 + $2))
 	sum=$($CHECKSUM <"$ASIDE")
@@ -85,7 +88,7 @@ not_received() {
 	not_done "${2-not_received}" "$1"
 }
 
-# The next piece is taken while one is put into its place.
+# Receive the WAL piece by piece, reading the next one while the previous one is installed.
 receive_pieces() {
 	next=$1 left=$2 all=$ASIDE putting=
 	while [ "$left" -gt 0 ]; do
@@ -104,7 +107,7 @@ receive_pieces() {
 	ASIDE=$all
 }
 
-# What has gone wrong has been told.
+# Wait for the background `put`. If it failed, it has already reported the error, so just exit.
 end_put() {
 	[ -z "$putting" ] || wait "$putting" || {
 		status=$?
@@ -113,7 +116,8 @@ end_put() {
 	}
 }
 
-# The data comes behind the program, on descriptor 3, as wal_send tells it. FD_until: tell where the WAL ends now.
+# Receive WAL in the format of wal_send. The data follows the program, on descriptor 3. If FD_until
+# is set, also report the new end of the WAL.
 verb_wal_receive() {
 	need dd sha256sum chmod truncate
 	may_act
