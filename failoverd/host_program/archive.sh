@@ -39,7 +39,7 @@ bound_slots() {
 	chosen=$(echo "select source <> 'default' from pg_settings where name = 'max_slot_wal_keep_size'" | sql)
 	free=$(say_free)
 	{ [ "$chosen" = f ] && [ -n "$free" ]; } || return 0
-	kept=$((${free##*=} / 2097152)) # the last said is that of the WAL
+	kept=$((${free##*=} / 2097152)) # the last value is for the WAL file system
 	[ "$kept" -ge 64 ] || kept=64
 	write_settings "$(set_to max_slot_wal_keep_size "${kept}MB")" && reload true >/dev/null && say slots_keep_mb "$kept"
 }

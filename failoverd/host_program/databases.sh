@@ -11,7 +11,7 @@ verb_databases() {
 		case $first in
 		"$DATABASES_MARK"*) ;;
 		*) [ ! -s "$FD_file" ] || not_done foreign_file \
-			"$FD_file was not written by failoverd: move its lines elsewhere, and empty it" ;;
+			"$FD_file was not written by failoverd: move its contents elsewhere and empty it" ;;
 		esac
 	fi
 	read_boot

@@ -23,7 +23,7 @@ verb_history() {
 # Set OLDEST to the name of the first existing segment at or after FD_start, or leave it empty. The
 # segment size comes from the control file (initdb --wal-segsize).
 find_oldest() {
-	is_number "$WAL_SEGMENT" || cannot "pg_controldata tells no segment size"
+	is_number "$WAL_SEGMENT" || cannot "pg_controldata reported no WAL segment size"
 	read_position "$FD_start"
 	segment_name "$FD_timeline" "$((BYTES / WAL_SEGMENT))"
 	# shellcheck disable=SC2153 # assigned in wal_read.sh
@@ -78,7 +78,7 @@ verb_diverged() {
 	need awk
 	check_identity
 	is_number "$FD_timeline" || cannot "no timeline was given"
-	is_lsn "$FD_start" || cannot "no position to start from was given"
+	is_lsn "$FD_start" || cannot "no start position was given"
 	[ -x "$FD_bin_dir/pg_waldump" ] || cannot "$FD_bin_dir/pg_waldump is missing on this host"
 	find_oldest
 	start=$FD_start complete=yes
@@ -111,7 +111,7 @@ verb_diverged() {
 		name_position "$WAL_END"
 		say end "$POSITION"
 	else
-		complete=no # cut off, or nobody knows where it ends
+		complete=no # pg_waldump was interrupted, or the end is unknown
 	fi
 	say complete "$complete"
 	say waldump_said "$said"

@@ -37,12 +37,12 @@ verb_installation() {
 	done
 	set -f
 	case $ports in
-	'') not_done not_found "no PostgreSQL server runs there that $(id -un) may look into" ;;
+	'') not_done not_found "found no running PostgreSQL server that $(id -un) can inspect" ;;
 	' '*' '*) ;;
 	*) [ -n "$FD_port" ] || chosen=$last ;;
 	esac
 	{ [ -n "$chosen" ] && is_postmaster "$chosen"; } ||
-		not_done not_found "no server runs there on port ${FD_port:-5432}, but on$ports: write postgres: {port: N}"
+		not_done not_found "no server is running on port ${FD_port:-5432}, only on$ports: set postgres: {port: N}"
 	say data_dir "$FOUND_DATA"
 	say bin_dir "${FOUND_PROGRAM%/*}"
 	say port "$FOUND_PORT"

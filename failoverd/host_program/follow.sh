@@ -46,13 +46,13 @@ verb_follow() {
 	need base64
 	may_act
 	query not_told 'select pg_is_in_recovery()'
-	[ "$said" = t ] || not_done not_told "it is not in recovery"
+	[ "$said" = t ] || not_done not_told "the server is not in recovery"
 	lines=$(
 		{ restored primary_conninfo && restored primary_slot_name; } || exit 1
 		restored max_standby_archive_delay
 		restored max_standby_streaming_delay
 		true
-	) || cannot "it was not said whom to follow"
+	) || cannot "no upstream was given"
 	write_settings "$lines" || not_done not_told "postgresql.auto.conf cannot be written"
 	said=$(reload true) || not_done not_told "$(complaint "$said")"
 	finish 0 told ""

@@ -26,7 +26,7 @@ end_receiver() {
 verb_freeze() {
 	may_act
 	name_frozen_slot
-	case $CONTROL_STATE in 'in archive recovery') ;; *) not_done not_frozen "it is not in recovery" ;; esac
+	case $CONTROL_STATE in 'in archive recovery') ;; *) not_done not_frozen "the server is not in recovery" ;; esac
 	NEW_SETTINGS="primary_slot_name = '$FROZEN_SLOT'
 primary_conninfo = ''
 max_standby_archive_delay = '0'
@@ -51,7 +51,7 @@ max_standby_streaming_delay = '0'"
 		[ -n "$said" ] || not_done not_frozen "its WAL receiver did not stop within 3 s"
 		told=$told$LINE_END$said
 		;;
-	*) not_done not_frozen "it is not in recovery" ;;
+	*) not_done not_frozen "the server is not in recovery" ;;
 	esac
 	printf '%s\n' "$told"
 	say_boot
@@ -82,7 +82,7 @@ verb_thaw() {
 	lines=$(
 		restored primary_conninfo && restored max_standby_archive_delay && restored max_standby_streaming_delay &&
 			restored primary_slot_name
-	) || cannot "the settings to put back are not all given"
+	) || cannot "some of the settings to restore were not given"
 	write_settings "$lines" || not_done not_thawed "postgresql.auto.conf cannot be written"
 	said=$(reload true) || not_done not_thawed "$(complaint "$said")"
 	finish 0 thawed ""

@@ -9,12 +9,12 @@ verb_log() {
 	) || file=
 	if [ -z "$file" ] || [ ! -f "$file" ] || [ ! -r "$file" ]; then
 		say readable no
-		finish 0 not_readable "its log is not readable: ${file:-the server names no log file (logging_collector is off; set server_log)}"
+		finish 0 not_readable "the server log is not readable: ${file:-the server reports no log file (logging_collector is off; set server_log)}"
 	fi
 	size=$(stat -L -c %s "$file") || cannot "cannot stat $file"
 	say size "$size"
 	from=${FD_since:-0}
-	[ "$from" -le "$size" ] || from=0 # it was rotated
+	[ "$from" -le "$size" ] || from=0 # the log was rotated
 	[ "$((size - from))" -le 200000 ] || from=$((size - 200000))
 	tail -c "+$((from + 1))" "$file" |
 		grep -E 'received promote request|redo done|selected new timeline ID|archive recovery complete|ready to accept connections|recovery stopping' |

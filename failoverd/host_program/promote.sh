@@ -1,6 +1,6 @@
 # Terminate the sessions in FD_pids, which block replay. Used if the SQL role may not do so.
 verb_end_readers() {
-	for pid in $FD_pids; do is_number "$pid" || cannot "no such process: $pid"; done
+	for pid in $FD_pids; do is_number "$pid" || cannot "invalid process ID: $pid"; done
 	may_act
 	query not_ended "select 'ended=' || pid from pg_stat_activity
 			 where backend_type = 'client backend' and pid = any(string_to_array('$FD_pids', ' ')::int[])
@@ -14,7 +14,7 @@ verb_promote() {
 	may_act
 	name_frozen_slot
 	query not_promoted "select pg_is_in_recovery() and current_setting('primary_slot_name') = '$FROZEN_SLOT'"
-	[ "$said" = t ] || not_done not_promoted "it was not prepared for this failover"
+	[ "$said" = t ] || not_done not_promoted "the server is not a standby that was detached for this failover"
 	# shellcheck disable=SC2086 # split the command prefix into words
 	said=$(timeout -k 1 10 $FD_become "$FD_bin_dir/pg_ctl" -D "$DATA" -W promote 2>&1 </dev/null) ||
 		not_done maybe_asked "pg_ctl: $(first_line "$said")"

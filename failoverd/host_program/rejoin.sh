@@ -93,18 +93,18 @@ verb_rejoin_status() {
 verb_rejoin_start() {
 	need setsid flock mkdir du df tail tr cp mv
 	[ -n "$FD_program" ] || cannot "no program was given"
-	case $FD_method in auto | copy) ;; *) cannot "no such method of rejoining: $FD_method" ;; esac
+	case $FD_method in auto | copy) ;; *) cannot "unknown rejoin method: $FD_method" ;; esac
 	find_work
 	read_rejoin
 	! rejoin_runs || already_running
 	finish_swap
 	may_act
-	make_work || cannot "the folder $WORK cannot be made as $(id -un)"
+	make_work || cannot "cannot create the directory $WORK as $(id -un)"
 	scan
 	[ -z "$OTHER_MANAGER" ] ||
 		finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server and would conflict with failoverd"
 	if [ -n "$PROCESSES" ] && [ "$(echo 'select pg_is_in_recovery()' | sql)" = f ]; then
-		finish "$EXIT_ALIVE" alive "it takes writes, and must be stopped first (failoverd fence)"
+		finish "$EXIT_ALIVE" alive "the server accepts writes and must be stopped first (failoverd fence)"
 	fi
 	METHOD='' REJOIN_SOURCE=$FD_source REJOIN_REASON='' REJOIN_TOTAL=''
 	enter begun || cannot "cannot write to $WORK"
@@ -124,11 +124,11 @@ already_running() {
 # moved away and the copy is complete.
 finish_swap() {
 	{ [ "$PHASE" = swapping ] && [ ! -e "$PLACE" ] && [ -f "$WORK/new/PG_VERSION" ]; } || return 0
-	{ mv "$WORK/new" "$PLACE" && sync "$WORK" "${WORK%/*}"; } || cannot "the copy in $WORK/new cannot be put in place"
+	{ mv "$WORK/new" "$PLACE" && sync "$WORK" "${WORK%/*}"; } || cannot "the copy in $WORK/new cannot be moved into place"
 }
 
 make_work() {
-	mkdir -p "$WORK" 2>/dev/null || return 1 # for its owner alone, as all that is made here
+	mkdir -p "$WORK" 2>/dev/null || return 1 # the umask restricts it to its owner
 	[ ! -L "$WORK" ] || return 1
 	[ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$WORK"
 	{ : >>"$WORK/lock"; } 2>/dev/null
@@ -154,11 +154,11 @@ start_rejoining() {
 # directory that a copy replaced is kept for the operator to inspect and remove.
 verb_rejoin_finish() {
 	find_work
-	! rejoin_runs || not_done running "it is not over yet"
+	! rejoin_runs || not_done running "the rejoin is still running"
 	may_act
 	read_rejoin
 	[ -e "$DATA/standby.signal" ] || not_done not_finished "there is no standby.signal in $DATA"
-	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "it is not in recovery"
+	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
 	{ rm -f "$DATA/failoverd.guard" && sync "$DATA"; } || not_done not_finished "failoverd.guard could not be removed"
 	say method "$METHOD"
 	say kept "$KEPT"
@@ -179,12 +179,12 @@ verb_rejoin_source() {
 	IFS='|' read -r writable timeline tablespaces <<END
 $said
 END
-	[ "$writable" = t ] || not_done not_ready "it is no primary yet"
+	[ "$writable" = t ] || not_done not_ready "the server is not a primary yet"
 	make_slot
 	if [ "$CONTROL_TIMELINE" != "$timeline" ]; then
 		echo checkpoint | sql 20 >/dev/null
 		read_control
-		[ "$CONTROL_TIMELINE" = "$timeline" ] || not_done not_ready "its checkpoint is not done yet"
+		[ "$CONTROL_TIMELINE" = "$timeline" ] || not_done not_ready "the first checkpoint on the new timeline has not completed yet"
 	fi
 	# pg_database_size stats every file. If that takes too long, use the file system's used space.
 	size=$(echo 'select sum(pg_database_size(oid))::bigint / 1024 from pg_database' | sql 5) ||

@@ -17,13 +17,13 @@ verb_retire() {
 	facts
 	[ -z "$PROCESSES" ] || not_done not_stopped "some server processes are still running or were restarted"
 	! listens || not_done not_stopped "a process is still listening on port $FD_port"
-	[ "$GUARD" != none ] || not_done not_guarded "it was promoted meanwhile"
+	[ "$GUARD" != none ] || not_done not_guarded "standby.signal is gone, so the server may have been promoted"
 	# A pg_wal without any segment cannot be the directory that the server wrote to.
 	names=$(ls "$DATA/pg_wal" 2>/dev/null)
 	printf '%s\n' "$names" | grep -q -E '^[0-9A-F]{24}$' ||
-		not_done unread "its pg_wal cannot be read, so it is not known whether it was promoted"
+		not_done unread "pg_wal cannot be read, so it is unknown whether the server was promoted"
 	read_control
 	read_newer_timeline
-	[ -z "$NEWER" ] || not_done promoted "it was promoted, as its disk shows (timeline $NEWER)"
+	[ -z "$NEWER" ] || not_done promoted "the data directory shows that the server was promoted (timeline $NEWER)"
 	finish 0 retired ""
 }

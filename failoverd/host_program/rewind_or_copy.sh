@@ -19,7 +19,7 @@ verb_rejoin_run() {
 	cannot() { rejoin_failed "$1"; }
 	find_data_dir
 	read_boot
-	with_right
+	lock_and_check
 	keep_guard
 	stop_what_runs
 	exec 9<&-
@@ -36,8 +36,8 @@ verb_rejoin_run() {
 		if is_followed; then METHOD=follow; else rewind_or_copy; fi
 	fi
 	[ "$METHOD" != rewind ] || put_back "$DATA"
-	dress "$DATA"
-	with_right
+	configure_standby "$DATA"
+	lock_and_check
 	enter starting
 	exec 9<&-
 	start_as_standby
@@ -54,14 +54,14 @@ rejoin_failed() {
 
 # Call before each change to the data directory. Check that it belongs to this cluster, lock it, and
 # check that no later incident has acted on this host.
-with_right() {
+lock_and_check() {
 	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || rejoin_failed "$DATA belongs to another cluster ($SYSTEM_IDENTIFIER)"
 	exec 9<"$DATA"
 	flock -w 30 9 || rejoin_failed "another action on $DATA is in progress"
 	read_epoch
 	# No owner is recorded before the first incident.
 	{ [ "$SEEN_EPOCH" = "$FD_epoch" ] && { [ -z "$SEEN_OWNER" ] || [ "$SEEN_OWNER" = "$FD_owner" ]; }; } ||
-		rejoin_failed "a later failover (number $SEEN_EPOCH) has acted there"
+		rejoin_failed "a later failover (incident $SEEN_EPOCH) has acted on this host"
 }
 
 # Create our guard, unless a standby.signal already prevents a read-write start.
@@ -73,12 +73,12 @@ keep_guard() {
 stop_what_runs() {
 	scan
 	[ -n "$PROCESSES" ] || return 0
-	[ "$(echo 'select pg_is_in_recovery()' | sql)" != f ] || rejoin_failed "it takes writes, and must be stopped first (failoverd fence)"
+	[ "$(echo 'select pg_is_in_recovery()' | sql)" != f ] || rejoin_failed "the server accepts writes and must be stopped first (failoverd fence)"
 	FD_fast_seconds=30
 	some_are_stopped || stop_fast || :
 	[ -z "$PROCESSES" ] || stop_immediately || kill_all
 	scan
-	[ -z "$PROCESSES" ] || rejoin_failed "the server does not stop"
+	[ -z "$PROCESSES" ] || rejoin_failed "the server did not stop"
 	read_control
 }
 
@@ -147,7 +147,7 @@ put_one_aside() {
 
 put_back() {
 	[ ! -d "$WORK/saved" ] || each_own_file "$WORK/saved" move_into "$1" ||
-		rejoin_failed "what is its own cannot be put back in $1 from $WORK/saved"
+		rejoin_failed "the node's own files cannot be moved back from $WORK/saved to $1"
 }
 
 as_owner() {
@@ -170,7 +170,7 @@ find_end() {
 		-c restore_command= -c recovery_target_timeline=current -c hot_standby=on -c archive_mode=off -c recovery_target= \
 		-c recovery_target_time= -c recovery_target_xid= -c recovery_target_lsn= -c recovery_target_name= \
 		-c recovery_min_apply_delay=0 -c logging_collector=off -c ssl=off
-	with_right
+	lock_and_check
 	keep_guard
 	forget_dead_postmaster
 	rm -f "$WORK/recovery.log"
@@ -179,14 +179,14 @@ find_end() {
 	comes_up "$FD_limit" waits_for_wal "$room" || {
 		stop_recovery
 		rm -rf "$room"
-		rejoin_failed "it could not be recovered as a standby: $(last_words <"$WORK/recovery.log")"
+		rejoin_failed "recovery as a standby failed: $(last_words <"$WORK/recovery.log")"
 	}
 	END=$(echo 'select pg_last_wal_replay_lsn()' | FD_socket_dir=$room sql) END_IS=end
 	stop_recovery
 	rm -rf "$room"
 	read_control
-	case $END in *[!0-9A-F/]* | '') rejoin_failed "it did not say where its WAL ends: $(first_line "$END")" ;; esac
-	[ "$CONTROL_STATE" = 'shut down in recovery' ] || rejoin_failed "it was not shut down cleanly ($CONTROL_STATE)"
+	case $END in *[!0-9A-F/]* | '') rejoin_failed "the server did not report the end of its WAL: $(first_line "$END")" ;; esac
+	[ "$CONTROL_STATE" = 'shut down in recovery' ] || rejoin_failed "the server did not shut down cleanly ($CONTROL_STATE)"
 }
 
 stop_recovery() {
@@ -227,7 +227,7 @@ can_rewind() {
 rewind_or_copy() {
 	if ! can_rewind; then
 		copy
-	elif with_right && exec 9<&- && run_rewind --dry-run && put_aside; then
+	elif lock_and_check && exec 9<&- && run_rewind --dry-run && put_aside; then
 		rewind
 	else
 		copy
@@ -264,16 +264,16 @@ keep_its_wal() {
 rewind() {
 	METHOD=rewind
 	read_control
-	keep_its_wal || rejoin_failed "the WAL that only it has could not be kept aside in $WORK"
-	with_right
+	keep_its_wal || rejoin_failed "the WAL that only this node has could not be saved in $WORK"
+	lock_and_check
 	enter rewinding
 	{ : >"$WORK/spoiled" && sync "$WORK/spoiled" "$WORK" && chmod o+x "$DATA" && sync "$DATA"; } ||
 		rejoin_failed "cannot write to $WORK"
 	exec 9<&-
-	run_rewind --progress || rejoin_failed "pg_rewind failed half way: $(complaint_of_log)"
+	run_rewind --progress || rejoin_failed "pg_rewind failed partway through: $(complaint_of_log)"
 	{ : >"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
 		rejoin_failed "standby.signal could not be written in $DATA"
-	each_own_file "$DATA" rm -rf # the other's
+	each_own_file "$DATA" rm -rf # these came from the source
 	{ : >"$WORK/rewound" && sync "$WORK/rewound" && rm -f "$WORK/spoiled" && sync "$WORK"; } || rejoin_failed "cannot write to $WORK"
 }
 
@@ -286,16 +286,16 @@ complaint_of_log() {
 copy() {
 	METHOD=copy
 	[ "$WORK" = "$PLACE.failoverd" ] ||
-		rejoin_failed "it must be copied anew, and ${PLACE%/*} is not writable for $(id -un): docs/recovery.md"
-	[ "$FD_tablespaces" = 0 ] || rejoin_failed "it must be copied anew, which is not done where there are tablespaces: docs/recovery.md"
+		rejoin_failed "a full copy is needed, but ${PLACE%/*} is not writable for $(id -un); see docs/recovery.md"
+	[ "$FD_tablespaces" = 0 ] || rejoin_failed "a full copy is needed, but failoverd does not copy clusters with tablespaces; see docs/recovery.md"
 	[ "$(stat -c %d "$WORK")" = "$(stat -c %d "$DATA")" ] ||
-		rejoin_failed "it must be copied anew, and $DATA is a file system of its own: docs/recovery.md"
+		rejoin_failed "a full copy is needed, but $DATA is a separate file system; see docs/recovery.md"
 	rm -rf "$WORK/new"
 	free=$(df -Pk "$WORK" | sed -n '2s/  */ /gp' | cut -d ' ' -f 4)
 	{ is_number "$free" && is_number "$FD_total" && [ "$free" -gt "$((FD_total + FD_total / 10 + 65536))" ]; } ||
-		rejoin_failed "it must be copied anew: $FD_total kB and a tenth more are needed, and $free kB are free beside $DATA"
+		rejoin_failed "a full copy needs $FD_total kB plus 10% and 64 MB, but only $free kB are free next to $DATA"
 	REJOIN_TOTAL=$FD_total
-	with_right
+	lock_and_check
 	enter copying
 	exec 9<&-
 	{ mkdir -m 701 "$WORK/new" && chmod 701 "$WORK/new" && owned "$WORK/new"; } || rejoin_failed "cannot write to $WORK"
@@ -304,10 +304,10 @@ copy() {
 	as_owner "$FD_bin_dir/pg_basebackup" -D "$WORK/new" -X stream -c fast --no-password -d \
 		"$(source_conninfo)" >>"$WORK/log" 2>&1 || rejoin_failed "pg_basebackup failed: $(complaint_of_log)"
 	: >"$WORK/new/standby.signal" && owned "$WORK/new/standby.signal" && sync "$WORK/new/standby.signal" "$WORK/new"
-	each_own_file "$WORK/new" rm -rf # the other's
+	each_own_file "$WORK/new" rm -rf # these came from the source
 	if [ -e "$WORK/spoiled" ]; then put_back "$WORK/new"; else each_own_file "$DATA" copy_into "$WORK/new"; fi
-	dress "$WORK/new"
-	with_right
+	configure_standby "$WORK/new"
+	lock_and_check
 	swap
 }
 
@@ -315,8 +315,8 @@ swap() {
 	KEPT=$WORK/old-$FD_epoch
 	while [ -e "$KEPT" ]; do KEPT=${KEPT}a; done
 	enter swapping
-	mv "$DATA" "$KEPT" || rejoin_failed "$DATA cannot be put aside"
-	mv "$WORK/new" "$DATA" || rejoin_failed "the copy cannot be put in place"
+	mv "$DATA" "$KEPT" || rejoin_failed "$DATA cannot be renamed"
+	mv "$WORK/new" "$DATA" || rejoin_failed "the copy cannot be moved into place"
 	sync "$WORK" "${WORK%/*}"
 	rm -f "$WORK/spoiled" "$WORK/rewound"
 	exec 9<&-
@@ -325,7 +325,7 @@ swap() {
 
 # configure_standby DIRECTORY: configure the directory as a standby of the source, and only then restore the
 # mode that allows a server to start on it.
-dress() {
+configure_standby() {
 	[ -e "$1/standby.signal" ] || rejoin_failed "there is no standby.signal in $1"
 	set +f
 	rm -rf "$1"/pg_replslot/*
@@ -345,7 +345,7 @@ recovery_target_action" "$1" && hold_at_target "$1"
 		printf 'epoch=%s\nincident=%s\nboot_id=%s\nlaid_at=%s\n' "$FD_epoch" "$FD_epoch" "$BOOT_ID" "$(date +%s)" \
 			>"$1/failoverd.guard" && owned "$1/failoverd.guard"
 	fi
-	{ sync "$1/failoverd.guard" "$1" && chmod o-x "$1" && sync "$1"; } || rejoin_failed "$1 cannot be made ready"
+	{ sync "$1/failoverd.guard" "$1" && chmod o-x "$1" && sync "$1"; } || rejoin_failed "$1 cannot be prepared for startup"
 }
 
 # Remove the lock files of a dead postmaster, because an unreaped zombie would block a new start.

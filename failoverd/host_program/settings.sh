@@ -89,7 +89,7 @@ reload() {
 	case $told in
 	mistake=*)
 		lend_configuration || {
-			printf 'psql: error: it takes no settings anew, since there is a mistake in %s: %s\n' "${told#*mistake_at=}" \
+			printf 'psql: error: the server cannot reload its configuration because of an error in %s: %s\n' "${told#*mistake_at=}" \
 				"$(first_line "${told#mistake=}")"
 			return 1
 		}
@@ -130,7 +130,7 @@ verb_settings() {
 	OWN_SETTINGS=$(own_settings "$FROZEN_SETTINGS")
 	if is_frozen; then
 		say already_frozen yes
-		not_done already_frozen "it is detached already, and its own settings are not known here"
+		not_done already_frozen "the standby is already detached, so its original settings cannot be read"
 	fi
 	IFS='|'
 	for name in $FROZEN_SETTINGS; do

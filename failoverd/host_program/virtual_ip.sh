@@ -23,7 +23,7 @@ remove_address() {
 # print "Sent 2 probes" and "Received 0 response(s)". Habets prints "2 packets transmitted", "0
 # packets received" and, with -D, "100% packet loss".
 announce() {
-	for source in -s -S; do # Habets has -s for something else
+	for source in -s -S; do # Habets uses -s for something else
 		said=$(as_root arping -U -c 2 -w 3 -I "$FD_interface" "$source" "${FD_address%/*}" "${FD_address%/*}")
 		case $said in *'Sent '[1-9]* | *[1-9]' packets transmitted'*) return 0 ;; esac
 	done
@@ -38,7 +38,7 @@ somebody_answers() {
 	*'Received 0 response'* | *[!0-9]'100% packet loss'*) return 1 ;;
 	*'reply from'* | *'Received '[1-9]* | *'% packet loss'*) return 0 ;;
 	esac
-	cannot "arping cannot ask who has ${FD_address%/*}: $(last_line "$said")"
+	cannot "arping cannot check whether ${FD_address%/*} is in use: $(last_line "$said")"
 }
 
 last_line() { printf '%s\n' "$1" | sed -n '$p'; }
@@ -49,7 +49,7 @@ verb_virtual_ip() {
 	ip link show dev "$FD_interface" >/dev/null 2>&1 || cannot "there is no interface $FD_interface on this host"
 	read_boot
 	find_host_state
-	not_announced=$HOST_STATE/${FD_address%/*}.not_announced # until it is, it is asked for anew
+	not_announced=$HOST_STATE/${FD_address%/*}.not_announced # while this exists, the daemon retries
 	if [ "$FD_mode" = look ]; then
 		say_boot
 		is_here || finish 0 absent ""
@@ -63,21 +63,21 @@ verb_virtual_ip() {
 	case $FD_mode in
 	remove)
 		! is_here || remove_address
-		! is_here || not_done not_removed "$HERE is still here: $(last_line "$said")"
+		! is_here || not_done not_removed "$HERE is still on the interface: $(last_line "$said")"
 		rm -f "$not_announced"
 		finish 0 absent ""
 		;;
 	add)
 		if ! is_here; then
-			[ "$FD_ask" = no ] || ! somebody_answers || not_done taken "another host on this wire answers to ${FD_address%/*}"
+			[ "$FD_ask" = no ] || ! somebody_answers || not_done taken "another host on this network is using ${FD_address%/*}"
 			{ : >"$not_announced"; } 2>/dev/null
 			said=$(as_root ip addr add "$FD_address" dev "$FD_interface")
 		fi
-		is_here || not_done not_added "$FD_address is not here: $(last_line "$said")"
-		announce || not_done not_announced "the neighbours could not be told of $FD_address: $(last_line "$said")"
+		is_here || not_done not_added "$FD_address could not be added: $(last_line "$said")"
+		announce || not_done not_announced "$FD_address could not be announced by ARP: $(last_line "$said")"
 		rm -f "$not_announced"
 		finish 0 here ""
 		;;
-	*) cannot "no such mode: $FD_mode" ;;
+	*) cannot "unknown mode: $FD_mode" ;;
 	esac
 }

@@ -10,7 +10,7 @@ BEFORE_WAL=262144
 MUCH_WAL=1048576
 FOUR_DIGITS='[0-9A-F][0-9A-F][0-9A-F][0-9A-F]'
 SIXTEEN_DIGITS=$FOUR_DIGITS$FOUR_DIGITS$FOUR_DIGITS$FOUR_DIGITS
-NEVER_WRITTEN=CommitTs # records that are as good as none: what is read is not printed
+NEVER_WRITTEN=CommitTs # filtering on this rare record type suppresses the output
 
 # read_position LSN sets BYTES, and name_position BYTES sets POSITION to the LSN.
 read_position() { BYTES=$(((0x${1%/*} << 32) + 0x${1#*/})); }
@@ -169,12 +169,12 @@ read_window() {
 	while :; do
 		SAID=$(waldump "$from" -r "$NEVER_WRITTEN" 2>&1 >/dev/null)
 		told=$?
-		case $told in 124 | 137) UNREAD="not read within $FD_seconds s" && return 1 ;; esac
+		case $told in 124 | 137) UNREAD="pg_waldump did not finish within $FD_seconds s" && return 1 ;; esac
 		case $SAID in *'could not find a valid record after'*) ;; *) break ;; esac
 		# The start is inside a long record or past the end, so retry from further back.
 		from=$(((from - 1) / WAL_SEGMENT * WAL_SEGMENT))
 		if [ "$from" -lt "$((FIRST * WAL_SEGMENT))" ]; then
-			UNREAD="no record is found before the position" && return 1
+			UNREAD="no WAL record was found before the start position" && return 1
 		fi
 	done
 	case $SAID in
@@ -187,7 +187,7 @@ read_window() {
 		;;
 	*) UNREAD="pg_waldump: $(printf '%s\n' "$SAID" | grep -m 1 -v 'first record is after')" && return 1 ;;
 	esac
-	is_lsn "${SAID%%:*}" || { UNREAD="pg_waldump was not understood" && return 1; }
+	is_lsn "${SAID%%:*}" || { UNREAD="cannot parse the output of pg_waldump" && return 1; }
 	read_position "${SAID%%:*}"
 	LAST_RECORD=$BYTES
 	read_record_end
@@ -245,19 +245,19 @@ reckon_record_end() {
 find_wal_end() {
 	UNREAD='' NEWER=''
 	[ -x "$FD_bin_dir/pg_waldump" ] || UNREAD="$FD_bin_dir/pg_waldump is missing on this host"
-	is_number "$WAL_SEGMENT" && is_number "$WAL_BLOCK" || UNREAD="pg_controldata tells no segment size"
+	is_number "$WAL_SEGMENT" && is_number "$WAL_BLOCK" || UNREAD="pg_controldata reported no WAL segment size"
 	is_number "$FD_timeline" && is_lsn "$FD_start" || UNREAD="no timeline or no position was given"
 	[ -z "$UNREAD" ] || return 1
 	read_newer_timeline
-	[ -z "$NEWER" ] || { UNREAD="it has gone on since, on timeline $NEWER" && return 1; }
+	[ -z "$NEWER" ] || { UNREAD="the server has since moved to timeline $NEWER" && return 1; }
 	read_history || { UNREAD="the history of timeline $FD_timeline is missing" && return 1; }
 	read_position "$FD_start"
 	WAL_FROM=$BYTES
 	number=$((WAL_FROM / WAL_SEGMENT)) FIRST=$((WAL_FROM / WAL_SEGMENT)) seek=$((WAL_FROM - BEFORE_WAL))
 	[ "$FIRST" -lt 2 ] || ! find_segment "$((FIRST - 1))" || FIRST=$((FIRST - 1))
-	find_segment "$FIRST" || { UNREAD="$SEGMENT is not there" && return 1; }
+	find_segment "$FIRST" || { UNREAD="$SEGMENT is missing" && return 1; }
 	[ "$seek" -ge "$((FIRST * WAL_SEGMENT))" ] || seek=$((FIRST * WAL_SEGMENT))
-	open_window "$FIRST" || { UNREAD="no temporary directory could be made" && return 1; }
+	open_window "$FIRST" || { UNREAD="cannot create a temporary directory" && return 1; }
 	if [ "$((seek / WAL_SEGMENT))" -gt "$LAST" ]; then seek=$((LAST * WAL_SEGMENT)); fi
 	read_window "$seek"
 	told=$?
@@ -298,7 +298,7 @@ read_wal() {
 		stop=$(((at / WAL_SEGMENT + 1) * WAL_SEGMENT))
 		[ "$stop" -le "$until" ] || stop=$until
 		if [ "$((stop - at))" = "$WAL_SEGMENT" ]; then
-			cat "$DATA/pg_wal/$SEGMENT" 2>/dev/null || return 1 # in larger pieces
+			cat "$DATA/pg_wal/$SEGMENT" 2>/dev/null || return 1 # cat uses larger reads than dd
 		else
 			dd if="$DATA/pg_wal/$SEGMENT" bs="$WAL_BLOCK" skip="$((at % WAL_SEGMENT / WAL_BLOCK))" \
 				count="$(((stop - at) / WAL_BLOCK))" 2>/dev/null || return 1
@@ -386,7 +386,7 @@ send_pieces() {
 verb_wal_send() {
 	need dd sha256sum
 	check_identity
-	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "it was not told what to send"
+	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "the timeline, start position or byte count is missing"
 	read_history || not_done unread "the history of timeline $FD_timeline is missing"
 	find_checksum
 	read_position "$FD_start"

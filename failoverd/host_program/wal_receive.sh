@@ -11,7 +11,7 @@ may_receive() {
 		REFUSED=$(complaint "$said")
 	ARCHIVES=${said#*|}
 	[ -n "$REFUSED" ] || [ "${said%|*}" = t ] ||
-		REFUSED="it is not in recovery, not frozen for epoch $FD_epoch, or receives WAL from somebody"
+		REFUSED="the server is not in recovery, was not detached for incident $FD_epoch, or is still streaming"
 	[ -z "$REFUSED" ]
 }
 
@@ -28,9 +28,9 @@ patch() {
 		[ "$(stat -c %s "$into")" = "$WAL_SEGMENT" ] || return 1
 	elif [ "$2" -gt "$begins" ]; then
 		discard
-		finish "$EXIT_NO_SEGMENT" no_segment "$SEGMENT is not there to be added to"
+		finish "$EXIT_NO_SEGMENT" no_segment "the segment to append to, $SEGMENT, is missing"
 	elif [ "$arrived" = "$WAL_SEGMENT" ]; then
-		mv -f "$ASIDE" "$ASIDE.segment" || return 1 # all of one segment
+		mv -f "$ASIDE" "$ASIDE.segment" || return 1 # exactly one full segment
 	else
 		: >"$ASIDE.segment" && truncate -s "$WAL_SEGMENT" "$ASIDE.segment" || return 1
 	fi
@@ -57,7 +57,7 @@ take() {
 	head -c "$1" 2>/dev/null >"$ASIDE"
 	arrived=$(stat -c %s "$ASIDE" 2>/dev/null)
 	told=$(head -c 64 2>/dev/null)
-	REFUSED="${arrived:-no} of $1 bytes arrived, or could be written"
+	REFUSED="only ${arrived:-0} of $1 bytes were received and written"
 	[ "$arrived" = "$1" ]
 }
 
@@ -67,7 +67,7 @@ put() {
 	RECEIVED=$1 at=$1 until=$(($1 + $2))
 	sum=$($CHECKSUM <"$ASIDE")
 	{ [ -n "$sum" ] && [ "${sum%% *}" = "${told##* }" ]; } ||
-		not_received "what arrived has another checksum than what was sent" wrong_sum
+		not_received "the checksum of the received WAL does not match" wrong_sum
 	take_lock
 	take_epoch
 	REFUSED=
@@ -121,14 +121,14 @@ end_put() {
 verb_wal_receive() {
 	need dd sha256sum chmod truncate
 	may_act
-	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "it was not told what comes"
+	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "the timeline, start position or byte count is missing"
 	read_history || not_done not_received "the history of timeline $FD_timeline is missing"
 	find_checksum
 	ASIDE=$DATA/pg_wal/failoverd.received
 	set +f
 	set -- "$ASIDE"*
 	set -f
-	[ ! -e "$1" ] || rm -f "$@" # of one that was cut off
+	[ ! -e "$1" ] || rm -f "$@" # left by an interrupted transfer
 	exec 9<&-
 	ASIDE=$ASIDE.$$
 	read_position "$FD_start"
