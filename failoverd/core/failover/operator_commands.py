@@ -180,23 +180,20 @@ def _refuse_cancel(machine: Machine, *_: object) -> str | None:
     return "nothing is scheduled. To give up a failover that is under way: failoverd unfence NODE"
 
 
-def _refuse_on_node(machine: Machine, command: events.OnNode, policy: Policy) -> str | None:
-    if command.node not in policy.nodes:
-        return no_such_node(command.node, policy)
+def _refuse_on_node(machine: Machine, node: NodeName, policy: Policy) -> str | None:
+    """Return a refusal that applies to any command on a node, or None."""
+    if node not in policy.nodes:
+        return no_such_node(node, policy)
     if isinstance(machine.state, Settling):
         return "a failover is being finished, which takes seconds: try again then"
-    match command:
-        case events.OperatorAdopts(node=node):
-            return _refuse_adopt(machine, node)
-        case events.OperatorAccepts(node=node):
-            known = node not in machine.memory.moved
-            return f"{node} has the same data directory as before" if known else None
-        case events.OperatorFences(node=node):
-            return _refuse_act(machine, policy) or _refuse_fence(machine, node)
-        case events.OperatorRejoins(node=node):
-            return _refuse_act(machine, policy) or _refuse_rejoin(machine, node, policy)
-        case _:  # unfence
-            return _refuse_act(machine, policy) or _refuse_unfence(machine, command.node)
+    return None
+
+
+def _refuse_accept(machine: Machine, command: events.OperatorAccepts, policy: Policy) -> str | None:
+    node = command.node
+    if refusal := _refuse_on_node(machine, node, policy):
+        return refusal
+    return None if node in machine.memory.moved else f"{node} has the same data directory as before"
 
 
 def _refuse_maintenance(
@@ -244,7 +241,10 @@ def _unconfirmed_primary(machine: Machine) -> NodeName | None:
             return None
 
 
-def _refuse_adopt(machine: Machine, node: NodeName) -> str | None:
+def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Policy) -> str | None:
+    node = command.node
+    if refusal := _refuse_on_node(machine, node, policy):
+        return refusal
     if machine.in_procedure and node != _unconfirmed_primary(machine):
         return _UNDER_WAY
     others = [writer for writer in machine.writers if writer != node]
@@ -277,7 +277,10 @@ def _pending_promotion(machine: Machine, node: NodeName) -> Fencing | None:
     return again if asked and isinstance(again, Fencing) else None
 
 
-def _refuse_fence(machine: Machine, node: NodeName) -> str | None:
+def _refuse_fence(machine: Machine, command: events.OperatorFences, policy: Policy) -> str | None:
+    node = command.node
+    if refusal := _refuse_on_node(machine, node, policy) or _refuse_act(machine, policy):
+        return refusal
     if _pending_promotion(machine, node) is not None:
         reached = machine.view.report(node).host.look.ok
         return None if reached else f"the host of {node} does not answer"
@@ -294,7 +297,12 @@ def _refuse_fence(machine: Machine, node: NodeName) -> str | None:
     return None
 
 
-def _refuse_unfence(machine: Machine, node: NodeName) -> str | None:
+def _refuse_unfence(
+    machine: Machine, command: events.OperatorUnfences, policy: Policy
+) -> str | None:
+    node = command.node
+    if refusal := _refuse_on_node(machine, node, policy) or _refuse_act(machine, policy):
+        return refusal
     primary = machine.memory.primary
     if node != primary:
         return (
@@ -313,8 +321,10 @@ def _refuse_unfence(machine: Machine, node: NodeName) -> str | None:
     return None
 
 
-def _refuse_rejoin(machine: Machine, node: NodeName, policy: Policy) -> str | None:
-    """Why it can't be brought back now, and what to do instead; None: it can."""
+def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Policy) -> str | None:
+    node = command.node
+    if refusal := _refuse_on_node(machine, node, policy) or _refuse_act(machine, policy):
+        return refusal
     report, job = machine.view.report(node), machine.jobs.get(node)
     server = report.server
     if node == machine.memory.primary:
@@ -491,28 +501,36 @@ def _acknowledge(machine: Machine, *_: object) -> Applied:
     return replace(machine, last_confirmed=None, failovers=()), after
 
 
-def _apply_on_node(machine: Machine, command: events.OnNode, now: Now, policy: Policy) -> Applied:
-    state, by, node = machine.state, command.by, command.node
-    match command:
-        case events.OperatorFences():
-            again = _pending_promotion(machine, node)
-            if again is not None:
-                return machine, replace(again, retires=node)  # the failover itself sees to it
-            job = NodeJob(Job.OWED_FENCE, machine.next_epoch)
-            return replace(machine.with_job(node, job), epoch=machine.next_epoch), state
-        case events.OperatorAdopts() if node == _unconfirmed_primary(machine):
-            return machine, _adopt_promoted(machine, by, node, now, policy)
-        case events.OperatorAdopts():
-            after = state if isinstance(state, Paused) else Watching()
-            return adopt_primary(machine, node, now.monotonic), after
-        case events.OperatorAccepts():
-            found = machine.memory.moved[node]
-            return replace(machine, memory=with_installation(machine.memory, node, found)), state
-        case events.OperatorRejoins():
-            job = NodeJob(Job.REJOINING, machine.epoch, said=f"asked for by {by}")
-            return machine.with_job(node, job), state
-        case _:  # unfence
-            return machine, Reverting(node, True, None, f"{by} wants {node} back")
+def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Applied:
+    node = command.node
+    fencing = _pending_promotion(machine, node)
+    if fencing is not None:
+        return machine, replace(fencing, retires=node)  # The failover itself stops the node.
+    job = NodeJob(Job.OWED_FENCE, machine.next_epoch)
+    return replace(machine.with_job(node, job), epoch=machine.next_epoch), machine.state
+
+
+def _unfence(machine: Machine, command: events.OperatorUnfences, *_: object) -> Applied:
+    return machine, Reverting(command.node, True, None, f"{command.by} wants {command.node} back")
+
+
+def _adopt(machine: Machine, command: events.OperatorAdopts, now: Now, policy: Policy) -> Applied:
+    node = command.node
+    if node == _unconfirmed_primary(machine):
+        return machine, _adopt_promoted(machine, command.by, node, now, policy)
+    after = machine.state if isinstance(machine.state, Paused) else Watching()
+    return adopt_primary(machine, node, now.monotonic), after
+
+
+def _accept(machine: Machine, command: events.OperatorAccepts, *_: object) -> Applied:
+    installation = machine.memory.moved[command.node]
+    memory = with_installation(machine.memory, command.node, installation)
+    return replace(machine, memory=memory), machine.state
+
+
+def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Applied:
+    job = NodeJob(Job.REJOINING, machine.epoch, said=f"asked for by {command.by}")
+    return machine.with_job(command.node, job), machine.state
 
 
 def _maintain(machine: Machine, command: events.OperatorMaintains, now: Now, _: Policy) -> Applied:
@@ -586,13 +604,6 @@ def _give_up_requested(machine: Machine, node: NodeName, now: Now, policy: Polic
     return replace(state, returns_to=again, retry_at=now.monotonic)
 
 
-_ON_NODE = (
-    events.OperatorFences,
-    events.OperatorUnfences,
-    events.OperatorAdopts,
-    events.OperatorAccepts,
-    events.OperatorRejoins,
-)
 COMMANDS: Mapping[
     type[events.Command], tuple[Callable[..., str | None], Callable[..., Applied]]
 ] = {
@@ -604,7 +615,11 @@ COMMANDS: Mapping[
     events.OperatorAcknowledges: (lambda *_: None, _acknowledge),
     events.OperatorMaintains: (_refuse_maintenance, _maintain),
     events.OperatorVouches: (_refuse_confirmation, _confirm_fence),
-    **dict.fromkeys(_ON_NODE, (_refuse_on_node, _apply_on_node)),
+    events.OperatorFences: (_refuse_fence, _fence),
+    events.OperatorUnfences: (_refuse_unfence, _unfence),
+    events.OperatorAdopts: (_refuse_adopt, _adopt),
+    events.OperatorAccepts: (_refuse_accept, _accept),
+    events.OperatorRejoins: (_refuse_rejoin, _rejoin),
 }
 """Of each command: why it is refused, and what it does."""
 
