@@ -1,13 +1,13 @@
-"""Who takes over, why none of the others does, and what is lost by it.
+"""Choose the standby to promote, explain why the others lost, and calculate the data loss.
 
-The standby that has received most comes first, since it holds the most acknowledged commits. Among
-equals: one that synchronous commits waited for, one that sorts text as the old primary did, less
-left to replay (in steps of 16 MB), one that streamed from the primary itself, a higher `priority`,
-and at last the name. A standby with a deliberate delay comes after all others.
+The standby that has received the most WAL wins, since it holds the most acknowledged commits. Ties
+are broken in this order: a synchronous standby, the same collations as the old primary, less WAL to
+replay (in steps of 16 MB), streaming directly from the primary, a higher `priority`, and finally
+the name. A deliberately delayed standby ranks after all others.
 
-PostgreSQL pauses the replay of a standby whose settings are below the primary's, and a promotion
-would end that server; so it is left out. A replay that a user has paused is no obstacle: the
-promotion ends the pause. Source: PostgreSQL documentation, "Administrator's Overview" (Hot
+PostgreSQL pauses replay on a standby whose settings are lower than the primary's, and a promotion
+would shut that server down, so it is excluded. Replay paused by a user is not an obstacle, because
+the promotion resumes it. Source: PostgreSQL documentation, "Administrator's Overview" (Hot
 Standby).
 """
 
@@ -37,7 +37,7 @@ from failoverd.core.policy import Policy
 from failoverd.text import listed, size, span
 
 STANDS_STILL_S = 2.0
-"""Replay that has not moved for so long has come to the end of what its own disk holds."""
+"""If replay has not advanced for this long, the standby has replayed all of its local WAL."""
 
 
 def eligible_position(
@@ -47,10 +47,10 @@ def eligible_position(
     *,
     salvaged: bool = False,
 ) -> Lsn | str:
-    """Where the standby stands, or a sentence why it may not take over.
+    """Return the standby's WAL position, or the reason why it cannot be promoted.
 
-    `frozen` is None in a preview, which takes positions as they were last seen. `salvaged`:
-    salvage will find out how much WAL it holds, so that needn't be known yet.
+    `frozen` is None in a preview, which uses the last observed positions. If `salvaged` is true,
+    salvage will determine how much WAL the standby holds, so its position need not be known yet.
     """
     server = report.server or (report.last_server if frozen is not None else None)
     if server is None:
@@ -72,11 +72,11 @@ def eligible_position(
 
 
 SUSPENDED = frozenset("Tt")
-"""By SIGSTOP, or by a debugger: it goes on only when it is told to. Source: proc_pid_stat(5)."""
+"""Process states that mean suspended by SIGSTOP or a debugger. Source: proc_pid_stat(5)."""
 
 
 def postmaster_suspended(report: NodeReport) -> str | None:
-    """Why it can't be promoted though a session answers: its postmaster is suspended.
+    """Return a refusal if the postmaster is suspended, even though an open session responds.
 
     Reloads and promotions are signals to the postmaster (SIGHUP, SIGUSR1). Source:
     src/backend/postmaster/postmaster.c.
@@ -105,11 +105,11 @@ def _why_unfit(server: ServerFacts, report: NodeReport, memory: Memory) -> str |
 
 
 def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
-    """Why a promotion would end this server.
+    """Return why a promotion would shut this server down, or None.
 
-    Its settings are below the primary's, or its recovery target isn't reached. Source:
-    src/backend/access/transam/xlogrecovery.c, "recovery ended before configured recovery target
-    was reached".
+    That happens if its settings are lower than the primary's or its recovery target has not been
+    reached. Source: src/backend/access/transam/xlogrecovery.c, "recovery ended before configured
+    recovery target was reached".
     """
     if server.recovery_target:
         return "has a recovery target, and would stop if it were promoted (ALTER SYSTEM RESET it)"
@@ -127,7 +127,7 @@ def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
 
 
 def _why_position_unknown(server: ServerFacts, report: NodeReport, memory: Memory) -> str | None:
-    """After a restart it reports less than it holds, until it has replayed its WAL."""
+    """Refuse a restarted standby, which underreports its WAL until it has replayed all of it."""
     if not server.position_unknown or server.replay_paused or server.apply_delay_ms:
         return None
     stands = memory.replay_stands.get(report.name)
@@ -145,11 +145,11 @@ class CandidateRank:
     position: Lsn
     delayed: bool
     promised: bool
-    """Among those whom synchronous replication promised every commit; or nobody was."""
+    """Whether the synchronous guarantee covers this standby. True if it covers no standby."""
     sorts_alike: bool
-    """Else every index on text must be built anew once it is the primary."""
+    """Whether its collations match the old primary's. If not, text indexes must be rebuilt."""
     backlog_bytes: int
-    """Received and not replayed: a promotion replays it first."""
+    """WAL received but not yet replayed. A promotion must replay it first."""
     cascades: bool
     priority: int
 
@@ -176,7 +176,7 @@ def rank_candidate(
     promised: frozenset[NodeName],
     collations: str,
 ) -> CandidateRank:
-    """How it compares; `collations` are the old primary's, and count as equal where unknown."""
+    """Build a standby's rank. `collations` are the old primary's; unknown ones count as equal."""
     replayed = None if server is None else server.replayed_lsn
     own = "" if server is None else server.collations
     return CandidateRank(
@@ -192,7 +192,7 @@ def rank_candidate(
 
 
 def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
-    """Why it comes after the one that was chosen."""
+    """Return why `other` ranks below the chosen standby, `first`."""
     if other.delayed and not first.delayed:
         return "is delayed on purpose (recovery_min_apply_delay)"
     if other.position < first.position:
@@ -210,7 +210,7 @@ def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Election:
-    """Who takes over, and why not each of the others."""
+    """The standby chosen for promotion, and why each of the others was not chosen."""
 
     candidate: NodeName | None
     position: Lsn | None
@@ -219,43 +219,43 @@ class Election:
 
     @property
     def sentence(self) -> str:
-        """Who can take over; where nobody can, what each of them lacks."""
+        """Name the candidate or, if there is none, explain why each standby was rejected."""
         if self.candidate is not None:
             return f"{self.candidate} can take over"
         return f"no standby can take over, since {self.what_is_lacking}"
 
     @property
     def what_is_lacking(self) -> str:
-        """Why each of the others can't take over."""
+        """List why each standby other than the candidate was rejected."""
         lacks = "; ".join(f"{node} {why}" for node, why in sorted(self.refused.items()))
         return lacks or "no standby is known"
 
 
 @dataclass(frozen=True, slots=True)
 class ElectionTerms:
-    """What the election allows: which loss, which nodes, on which proof."""
+    """The constraints on an election: the allowed loss, the eligible nodes and the fence proof."""
 
     max_loss_bytes: int
     wanted: NodeName | None = None
     proof: FenceProof | None = None
     frozen: Mapping[NodeName, Frozen] | None = None
-    """None: a trial on the positions as they are; else only frozen standbys count."""
+    """The frozen standbys, which alone are eligible. None in a trial on current positions."""
     loss_accepted: bool = False
-    """An operator accepted a loss in writing: also one that nothing is known of."""
+    """Whether an operator explicitly accepted a loss. This also covers a loss of unknown size."""
     given_up: tuple[NodeName, ...] = ()
-    """Asked to promote in this incident, and proved stopped since."""
+    """Standbys whose promotion was requested in this incident and that are now proved stopped."""
     kept_out: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
-    """Why not, by node: they are not frozen, so that nobody is fenced for them."""
+    """Excluded nodes, with the reason. They are not frozen, and no primary is fenced for them."""
     curable: bool = False
-    """What a candidate lacks may be on the old primary's disk, and salvage brings it over."""
+    """Whether salvage may be able to copy the candidate's missing WAL from the old primary."""
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
-    """The best standby within `max_data_loss` and the synchronous guarantee, or none."""
+    """Choose the best standby that satisfies `max_data_loss` and the synchronous guarantee."""
     assert memory.primary is not None
     refused: dict[NodeName, str] = {}
     at: dict[NodeName, Lsn] = {}
-    # Whether the old primary's disk can be read, as far as is known before the fence.
+    # Before the fence, a reachable host is the best sign that its disk can be read.
     reached = terms.proof is not None or view.report(memory.primary).host.look.ok
     curable = terms.curable and reached
     for report in view.others(memory.primary):
@@ -297,12 +297,12 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
 def _judge_loss(
     position: Lsn, memory: Memory, terms: ElectionTerms, held_to: list[_GuaranteeHolders]
 ) -> tuple[WalLoss, str | None]:
-    """The loss if a standby takes over from there, and why that is too much, if it is."""
+    """Return the loss from promoting at `position`, and a refusal if it is not acceptable."""
     loss = wal_loss(position, memory, terms.proof)
     reason = _why_loss_too_large(loss, memory, terms)
     if loss.nothing:
         return loss, reason
-    # What is known to be missing may have been promised just as what is not known.
+    # Any missing WAL, whether measured or estimated, may contain guaranteed commits.
     where = None if terms.frozen is None else position
     refusals = [one.refusal(where) for one in held_to]
     refusal = next((refusal for refusal in refusals if refusal is not None), None)
@@ -311,7 +311,7 @@ def _judge_loss(
         loss = replace(loss, sentence=f"{loss.sentence}; {LOWERED}")
         reason = None if reason is None else f"{reason}; {LOWERED}"
     elif promise is not None and promise.kept is not None and refusal is None:
-        # Whoever may lack a promised commit is not excused: salvage may fail to bring it over.
+        # This needs `refusal is None`: salvage may fail to recover a missing guaranteed commit.
         more = f"; {loss.sentence}" if loss.proven else ""
         lost_bytes = loss.lost_bytes if loss.proven else 0
         reason, loss = None, WalLoss(lost_bytes, True, f"{ACKNOWLEDGED_ARE_SAFE}{more}")
@@ -354,7 +354,7 @@ def _why_excluded(
 
 @dataclass(frozen=True, slots=True)
 class _GuaranteeHolders:
-    """The standbys of which any `count` may hold a guaranteed commit that no other has."""
+    """The standbys that a synchronous guarantee covers, and how many must be available."""
 
     words: str
     needed: int
@@ -362,11 +362,11 @@ class _GuaranteeHolders:
     promised: frozenset[NodeName] = frozenset()
 
     def refusal(self, position: Lsn | None) -> str | None:
-        """Why a candidate at that position might lack a guaranteed commit; None: it can't.
+        """Return why a candidate at `position` might lack a guaranteed commit, or None.
 
-        With n named standbys of which k must confirm, any n-k+1 include one that has the commit;
-        the candidate must be at least as far as all of those. A preview (None) compares no
-        positions.
+        If k of n named standbys must confirm a commit, any n-k+1 of them include one that has it.
+        The candidate must have at least as much WAL as each of those. A preview passes None, and no
+        positions are compared.
         """
         if len(self.at_hand) < self.needed:
             there = listed(sorted(self.at_hand), "none")
@@ -378,7 +378,7 @@ class _GuaranteeHolders:
 
 
 def _guarantees_to_hold(memory: Memory) -> list[SyncGuarantee]:
-    """The setting that was in force and the one written now: a candidate must satisfy both."""
+    """Return the guarantees that a candidate must satisfy: the previous and the current one."""
     now = memory.promise
     if now is None or now.void:
         return []
@@ -394,7 +394,7 @@ def _guarantee_holders(
     if requirement is None:
         return None
     names = {n: memory.name_on_primary(n).lower() for n in view.nodes if n != memory.primary}
-    # Nodes and not names: standbys that share a name are as many as they are.
+    # Count nodes, not names, because several standbys can share an application name.
     promised = {node for node, name in names.items() if requirement.covers(name)}
     there = promise.synchronous if "*" in requirement.names else requirement.names
     itself = {memory.primary.lower(), memory.name_on_primary(memory.primary).lower()}
@@ -411,12 +411,12 @@ def _guarantee_holders(
 
 
 def wal_loss(position: Lsn, memory: Memory, proof: FenceProof | None) -> WalLoss:
-    """What is lost if a standby at `position` takes over, in bytes of WAL.
+    """Return the WAL that is lost if a standby at `position` is promoted.
 
-    It is exact where the end of the old primary's WAL was read, and proven to be nothing after a
-    clean shutdown whose checkpoint record the standby has received. Otherwise it is an estimate:
-    the last position seen, plus what the highest write rate may have added since. Where nobody
-    knows since when, it is a lower bound, and says so.
+    The result is exact if the end of the old primary's WAL was read. It is proven to be zero after
+    a clean shutdown whose checkpoint record the standby has received. Otherwise it is an estimate:
+    the last observed position plus what the peak WAL rate could have added since. If the time of
+    that observation is unknown, the result is a lower bound, and its sentence says so.
     """
     end = None if proof is None else proof.wal_end
     if end is not None and end.timeline == memory.timeline:
@@ -452,7 +452,7 @@ def wal_loss(position: Lsn, memory: Memory, proof: FenceProof | None) -> WalLoss
 
 
 def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant:
-    """When the estimated loss with a standby at `position` will reach that many bytes."""
+    """Return the time when the estimated loss for a standby at `position` reaches `lost_bytes`."""
     assert memory.primary_lsn is not None
     assert memory.primary_lsn_at is not None
     more = lost_bytes - (memory.primary_lsn - position)
@@ -460,17 +460,17 @@ def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant
 
 
 def _wrote_until(memory: Memory, seen_at: Instant, proof: FenceProof | None) -> Instant:
-    """Until when the old primary may have written.
+    """Return the latest time at which the old primary may have written.
 
-    While it is only out of our reach it may go on for its applications. Only a proof that it
-    stopped ends that, silence doesn't.
+    A primary that we cannot reach may still be serving applications. Only proof that it stopped
+    limits this time; silence does not.
     """
     doubt = memory.doubt
     if proof is not None and proof.off_since is not None:
         return max(seen_at, proof.off_since)
     looked_at = proof is None or proof.kind is ProofKind.STOPPED
     if doubt is not None and doubt.dead_at is not None and looked_at:
-        # Where nobody has looked at it since, it may have been started again meanwhile.
+        # Without a check on its host, the server could have been restarted since it was seen dead.
         return doubt.dead_at
     latest = seen_at if doubt is None else doubt.began_at
     return latest if proof is None else max(latest, proof.proved_at)

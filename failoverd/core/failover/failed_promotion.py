@@ -1,7 +1,7 @@
-"""What follows when a candidate was asked to promote and didn't.
+"""Handle a promotion that was requested but did not complete.
 
-The request can't be revoked: it may still take effect a minute later. So that server is stopped,
-and proved stopped, before another one is asked or the old primary is started again.
+The request cannot be canceled and may still take effect a minute later. The candidate is therefore
+stopped, and proved stopped, before another standby is promoted or the old primary is restarted.
 """
 
 from __future__ import annotations
@@ -17,13 +17,16 @@ from failoverd.core.state.results import REPLAYING, EffectFailed, Result, Retire
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Promoting
 
 ASKED_OFTEN = 2
-"""Visits in which it was asked in vain, before another one is asked."""
+"""The number of failed promotion attempts after which another candidate is tried."""
 
 
 def after_failed_promotion(
     state: Promoting, failed: EffectFailed, machine: Machine, now: Now, policy: Policy
 ) -> Blocked:
-    """Ask again, give the candidate up, or say that it was promoted and must be started."""
+    """Block until a retry, which may give up on the candidate.
+
+    If the candidate was promoted and has stopped since, advise the operator to start it.
+    """
     why = f"{state.candidate} has not taken over yet: {failed.evidence.sentence}"
     advice = failed.advice
     if _was_promoted(machine, state.candidate):
@@ -35,17 +38,17 @@ def after_failed_promotion(
 
 
 def start_advice(node: NodeName) -> str:
-    """What to do if the promoted server is down."""
+    """Return the advice for a promoted server that is down."""
     return f"start {node}, which may hold commits that nobody else has"
 
 
 def _candidate_to_give_up(
     state: Promoting, reason: str, machine: Machine, policy: Policy
 ) -> NodeName | None:
-    """Whom to stop because another one can take over, or because nothing of it runs.
+    """Return the candidate if it should be stopped: it is down, or another standby qualifies.
 
-    One that still replays WAL is waited for. One whose promotion is on its disk can't be given up:
-    it may have acknowledged commits.
+    A candidate that is still replaying WAL is given more time. One whose promotion is recorded on
+    disk is never given up, because it may have acknowledged commits.
     """
     if (
         state.candidate not in machine.promotion_requested
@@ -65,7 +68,7 @@ def _candidate_to_give_up(
 
 
 def _was_promoted(machine: Machine, node: NodeName) -> bool:
-    """Whether its promotion is on its disk, though it is down now."""
+    """Return whether the node is down and its control file shows that it was promoted."""
     facts = machine.view.report(node).host.facts
     later = facts is not None and facts.control_timeline > machine.memory.timeline
     return later and _is_down(machine, node)
@@ -80,7 +83,7 @@ def _is_down(machine: Machine, node: NodeName) -> bool:
 def blocked_by_removed_node(
     state: Fencing, machine: Machine, now: Now, policy: Policy
 ) -> Blocked | None:
-    """Where the requested node was taken out of the configuration: wait for the operator."""
+    """Block for the operator if the node being promoted was removed from the configuration."""
     gone = sorted(machine.promotion_requested - policy.nodes.keys())
     if not gone:
         return None
@@ -91,7 +94,7 @@ def blocked_by_removed_node(
 
 
 def after_retirement(state: Fencing, node: NodeName, result: Result, now: Now) -> Fencing | Blocked:
-    """The candidate is stopped: prove the fence again and choose another one."""
+    """Handle the attempt to stop the candidate. If it worked, fence again and choose another."""
     again = replace(state, retires=None, attempt=state.attempt + 1)
     match result:
         case Retired():

@@ -1,7 +1,7 @@
-"""What a fence proof allows, what makes it void, and who must be fenced again.
+"""Decide what a fence proof allows, when it becomes invalid, and when to fence again.
 
-A proof holds for one node, one epoch and 30 s. It is void as soon as the old primary is seen to
-take writes. If somebody else has promoted another node, the incident is over.
+A proof is valid for one node, one epoch and 30 s. It becomes invalid as soon as the old primary is
+seen accepting writes. If another node was promoted outside this failover, the incident is over.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from failoverd.text import they
 
 
 def is_valid(proof: FenceProof, state: Fencing, machine: Machine, now: Now) -> bool:
-    """Of this node and this epoch, and younger than 30 s."""
+    """Return whether the proof is for this node and epoch and is at most 30 s old."""
     ours = proof.node == state.primary and proof.epoch == machine.epoch
     return ours and not is_expired(proof, now)
 
@@ -59,7 +59,7 @@ def is_expired(proof: FenceProof, now: Now) -> bool:
 def after_proof(
     state: Fencing, proof: FenceProof, machine: Machine, policy: Policy
 ) -> Electing | Promoting:
-    """Choose a standby; or go on with the one that was asked to promote before."""
+    """Start the election, or continue with the standby whose promotion was already requested."""
     proof = with_wal_end(proof, proof.wal_end, machine.memory)
     asked = sorted(machine.promotion_requested)
     if not asked:
@@ -74,14 +74,14 @@ def after_proof(
 
 
 UNFINISHED_BYTES = 1 << 20
-"""What a server may have written of its last record, or not flushed when its host died."""
+"""Allowance for a partly written last record, or WAL that was unflushed when the host died."""
 
 
 def with_wal_end(proof: FenceProof, end: WalEnd | None, memory: Memory) -> FenceProof:
-    """The proof with the end of the WAL on that disk, unless the node had written more.
+    """Add the end of the WAL on disk to the proof, unless the node is known to have written more.
 
-    Somebody may have removed files to make room. PostgreSQL and its tools take the first that is
-    missing for the end.
+    WAL files may have been deleted to free space. PostgreSQL and its tools treat the first missing
+    file as the end of the WAL.
     """
     if end is None or end.timeline != memory.timeline or memory.primary_lsn is None:
         return replace(proof, wal_end=end)
@@ -92,7 +92,7 @@ def with_wal_end(proof: FenceProof, end: WalEnd | None, memory: Memory) -> Fence
 def _loss_known_at_request(
     machine: Machine, node: NodeName, election: Election, proof: FenceProof
 ) -> tuple[WalLoss, WalEnd | None]:
-    """The loss that was proved when the candidate was asked, unless the old primary wrote since."""
+    """Return the loss recorded at the promotion request, unless the old primary wrote since."""
     if machine.requested_loss is not None and proof.wal_end in (None, machine.requested_wal_end):
         return machine.requested_loss, machine.requested_wal_end
     if election.candidate == node and election.loss is not None:
@@ -104,9 +104,9 @@ def _loss_known_at_request(
 def interruption(
     proof: FenceProof, machine: Machine, now: Now, policy: Policy, *, lasting: bool = False
 ) -> Fencing | Starting | Reverting | None:
-    """What ends an election: a void proof, or a node that somebody else promoted; None: nothing.
+    """Return the state to enter if an invalid proof or another writer interrupts the election.
 
-    `lasting`: something harmless is under way that may take longer than the proof holds.
+    `lasting` means that a harmless step is in progress that may outlast the proof.
     """
     if machine.promoted_by_others:
         return Starting()
@@ -125,15 +125,15 @@ def fence_after_expiry(proof: FenceProof, machine: Machine, policy: Policy) -> F
 
 
 FREEZES = 2
-"""How often a standby is asked to stand still that has more than those that do."""
+"""The maximum number of attempts to freeze a standby that is ahead of the frozen ones."""
 
 
 def more_advanced_standbys(
     state: Electing, election: Election, machine: Machine, policy: Policy
 ) -> frozenset[NodeName]:
-    """Standbys that answer, couldn't be detached, and have received more than the candidate.
+    """Return the responding standbys that could not be frozen and are ahead of the candidate.
 
-    There are none to wait for where the old primary's disk can be read.
+    The result is empty if the old primary's disk can be read, since there is no need to wait.
     """
     at, readable = election.position, state.proof.kind is ProofKind.STOPPED and policy.salvage
     if at is None or readable or state.attempt + 1 >= FREEZES:
@@ -158,7 +158,7 @@ def interrupted_by_writable(
 def fence_again(
     primary: NodeName, machine: Machine, policy: Policy, why: str, attempt: int = 0
 ) -> Fencing:
-    """With the old primary's WAL read again, from where a standby may take over."""
+    """Return a new fencing state that rereads the old primary's WAL from a standby's position."""
     assert machine.incident is not None
     mode, standbys = StopMode.IMMEDIATE, machine.standbys(policy)
     stands = (frozen.position for frozen in machine.frozen.values())
@@ -168,7 +168,7 @@ def fence_again(
 
 
 def resume_fence(primary: NodeName, machine: Machine, policy: Policy, why: str) -> Fencing:
-    """Take up a failover whose proof is void; a dead server isn't stopped again."""
+    """Resume a failover whose proof is invalid. A dead server is verified, not stopped again."""
     again = fence_again(primary, machine, policy, why)
     dead = diagnose(machine.view, machine.memory, policy) in SEEN_DEAD
     mode = StopMode.DEAD_ONLY if dead and not machine.promotion_requested else again.mode
@@ -176,9 +176,9 @@ def resume_fence(primary: NodeName, machine: Machine, policy: Policy, why: str) 
 
 
 def may_fence_again(incident: Incident, machine: Machine, policy: Policy) -> bool:
-    """Whether the present diagnosis still calls for the fence, or our guard is there already.
+    """Return whether the diagnosis still justifies the fence, or our guard is already in place.
 
-    A primary that may live isn't touched if nobody could take over.
+    A primary that may be alive is left alone if no standby could take over.
     """
     if machine.unexpected_writers:
         return False
@@ -193,7 +193,7 @@ def may_fence_again(incident: Incident, machine: Machine, policy: Policy) -> boo
 
 
 def resolved_by_hand(incident: Incident, machine: Machine) -> bool:
-    """Whether the old primary alone takes writes, on a later timeline: somebody promoted it."""
+    """Return whether the old primary was promoted manually: sole writer, on a later timeline."""
     server = machine.primary_report.server
     sole = machine.only_writer == machine.memory.primary
     return sole and server is not None and 0 < incident.timeline < server.timeline
@@ -202,7 +202,7 @@ def resolved_by_hand(incident: Incident, machine: Machine) -> bool:
 def ended_by_others(
     incident: Incident, primary: NodeName, machine: Machine, diagnosis: Diagnosis
 ) -> Starting | Reverting | None:
-    """What follows where the failover isn't needed any more; None: it still is."""
+    """Return the next state if the failover is no longer needed, else None."""
     if diagnosis is Diagnosis.DEMOTED and machine.only_writer in machine.promotion_requested:
         return Starting()  # the old primary follows the node that we had asked to promote
     well = diagnosis in OVER and not machine.promotion_requested
@@ -212,11 +212,11 @@ def ended_by_others(
 
 
 def promoted_despite_failed_fence(again: Fencing, machine: Machine, since: Instant) -> bool:
-    """Whether the requested node was promoted while another daemon's epoch stops our fence.
+    """Return whether our candidate was promoted while another daemon's epoch blocks our fence.
 
-    This failover can't go on, but what it asked for has happened: it counts as if somebody else
-    had promoted the node. No higher epoch is taken, since a daemon that slept must not stop the
-    one that acted meanwhile.
+    This failover cannot continue, but the promotion that it requested has happened, so it is
+    treated as an outside promotion. We do not take a higher epoch: a daemon that was suspended must
+    not block the one that acted in the meantime.
     """
     found = machine.only_writer
     if not again.refused_by_epoch or found is None or found not in machine.promotion_requested:
@@ -227,13 +227,16 @@ def promoted_despite_failed_fence(again: Fencing, machine: Machine, since: Insta
 
 
 OVER = FINE | {Diagnosis.PARTITIONED, Diagnosis.DEMOTED, Diagnosis.SPLIT_BRAIN}
-"""The primary lives, or somebody else has acted: an incident that asked nobody ends."""
+"""Diagnoses that end an incident unless a promotion was requested.
+
+The primary is alive, or the cluster was changed from outside.
+"""
 
 
 def resume_incident(
     incident: Incident, primary: NodeName, machine: Machine, now: Now, policy: Policy
 ) -> Starting | Fencing | Reverting | Blocked:
-    """Go on with an interrupted failover: prove the fence again, or go back if all is well."""
+    """Resume an interrupted failover: prove the fence again, or revert if it is not needed."""
     if machine.promoted_by_others:
         return Starting()
     diagnosis = diagnose(machine.view, machine.memory, policy)
@@ -249,26 +252,26 @@ def resume_incident(
 
 
 def end_incident(primary: NodeName, diagnosis: Diagnosis) -> Reverting:
-    """The primary lives or somebody else has acted: undo what was changed, and leave it alone."""
+    """Undo our changes and leave the primary alone: it is alive, or was changed from outside."""
     then = BlockReason.SPLIT_BRAIN if diagnosis is Diagnosis.SPLIT_BRAIN else None
     return Reverting(primary, False, then, describe(primary, diagnosis))
 
 
 def give_up_fence(again: Fencing, machine: Machine, by: str) -> Reverting:
-    """The operator pauses before the fence is proved: undo what was changed."""
+    """Undo our changes because the operator paused before the fence was proved."""
     reachable = machine.view.report(again.primary).host.look.ok
     why = f"{by} asked to pause"
     return Reverting(again.primary, False, None, why, guard_owed=reachable)
 
 
 def go_back(proof: FenceProof, then: BlockReason, why: str, machine: Machine) -> Reverting:
-    """To the old primary, since nobody takes over; unless somebody else has promoted a node."""
+    """Revert to the old primary, unless another node was promoted outside this failover."""
     replaced, lacks = bool(machine.on_later_timeline), proof.lacks_wal
     return Reverting(proof.node, True, then, why, has_successor=replaced, lacks_wal=lacks)
 
 
 def was_started_under_guard(machine: Machine) -> bool:
-    """Whether somebody started the old primary, which our guard makes a standby."""
+    """Return whether the old primary was restarted and runs as a standby because of our guard."""
     report = machine.primary_report
     fresh = report.began_at >= machine.entered_at
     return fresh and report.is_standby and report.held_by_our_guard
@@ -277,7 +280,7 @@ def was_started_under_guard(machine: Machine) -> bool:
 def while_fence_is_pending(
     state: Blocked, again: Fencing, machine: Machine, policy: Policy, *, due: bool
 ) -> Blocked | Fencing | Starting | Reverting:
-    """Fence again when it is due, unless a newer look shows that it isn't needed."""
+    """Retry the fence when it is due, unless a newer probe shows that it is not needed."""
     if machine.promoted_by_others:
         return Starting()
     if machine.primary_report.began_at < state.since:
@@ -289,7 +292,7 @@ def while_fence_is_pending(
     if ended is not None:
         return ended
     if machine.promotion_requested:
-        # One that takes writes beside whoever was asked is not left to itself for a back-off.
+        # Skip the backoff if the old primary is writable while a promotion is pending.
         due = due or machine.primary_report.writable
         return again if due and not machine.unexpected_writers else state
     if machine.paused_by is not None:

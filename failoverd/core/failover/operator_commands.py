@@ -1,13 +1,13 @@
-"""Which commands of operators are accepted, and what each one does.
+"""Validate and apply operator commands.
 
-A failover by order skips the threshold, the cooldown and the mode. It never skips the fence proof,
-the server's identity, the synchronous guarantee or `max_data_loss`, unless that loss is accepted
-in the command.
+A manual failover skips the threshold, the cooldown and the mode. It never skips the fence proof,
+the identity check or the synchronous guarantee. It exceeds `max_data_loss` only if the command
+accepts that loss.
 
-An operator may confirm that an old primary is off which nobody reaches. It may have gone on
-committing, so the estimated loss grows until something shows that it wrote no more: here, the
-confirmation. A size that was accepted covers the estimate that `failoverd status` showed with it in
-this incident, however long it took to type.
+An operator can confirm that an unreachable old primary is off. Such a primary may have kept
+committing, so the estimated loss grows until there is evidence that it stopped writing; here, that
+evidence is the confirmation. An accepted size covers the estimate for which `failoverd status`
+suggested it in this incident, however long the operator took to type the command.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ ANY_LOSS_BYTES = 1 << 62
 
 
 def size_to_accept(loss: WalLoss | None) -> int | None:
-    """The loss as an operator is asked to accept it: rounded up to 16 MB, 32 MB, 64 MB ..."""
+    """Return the size to suggest for `--accept-loss`: the loss rounded up to 16, 32, 64 MB ..."""
     if loss is None or loss.nothing:
         return None
     size = LEAST_SHOWN_BYTES
@@ -76,7 +76,7 @@ def size_to_accept(loss: WalLoss | None) -> int | None:
 
 
 def accept_loss(incident: Incident, accepted: int | None) -> Incident:
-    """The largest of the losses that were accepted in this incident counts."""
+    """Record an accepted loss in the incident. The largest size accepted so far applies."""
     sizes = [size for size in (incident.accept_loss_bytes, accepted) if size is not None]
     return replace(incident, accept_loss_bytes=max(sizes, default=None))
 
@@ -84,7 +84,7 @@ def accept_loss(incident: Incident, accepted: int | None) -> Incident:
 def confirmed_fence(
     machine: Machine, command: events.OperatorVouches, policy: Policy
 ) -> tuple[FenceProof, Election]:
-    """The fence proof that the confirmation stands for, and who could take over with it."""
+    """Return the fence proof that `confirm-fenced` provides, and the election based on it."""
     proof = _proof(machine, command)
     election = _elect(machine, command.accept_loss_bytes, proof, policy)
     accepted, shown_since = command.accept_loss_bytes, machine.unproved_since
@@ -100,7 +100,7 @@ def confirmed_fence(
 def loss_by_confirming(
     machine: Machine, command: events.OperatorVouches, policy: Policy
 ) -> Election:
-    """Who would take over if any loss were accepted; nobody if something else is in the way."""
+    """Return the election that `confirm-fenced` would produce if any loss were accepted."""
     return _elect(machine, ANY_LOSS_BYTES, _proof(machine, command), policy)
 
 
@@ -110,7 +110,11 @@ def _elect(machine: Machine, accepted: int | None, proof: FenceProof, policy: Po
 
 
 def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
-    """It is off since when the operator says; else since it was seen dead, or last looked at."""
+    """Build the fence proof for an operator's confirmation.
+
+    The node counts as off since the time that the operator gave. Without one, it counts as off
+    since it was seen dead or, failing that, since it was last probed.
+    """
     off_since, doubt = command.off_since, machine.memory.doubt
     if off_since is None and doubt is not None:
         off_since = doubt.began_at if doubt.dead_at is None else doubt.dead_at
@@ -131,7 +135,7 @@ def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
 
 
 def as_command(command: events.Command) -> str:
-    """The command that ends a blocked state, as it is typed."""
+    """Format a command that ends a blocked state as a shell command line."""
     match command:
         case events.OperatorVouches(node=node, accept_loss_bytes=accepted, reason=reason):
             why = '"..."' if reason in ("", "...") else shell_word(reason)
@@ -159,7 +163,7 @@ def _accept_loss(size: int | None) -> str:
 
 
 def command_refusal(machine: Machine, command: events.Command, policy: Policy) -> str | None:
-    """Why a command is refused, as a sentence that says what to do instead; None: accepted."""
+    """Return why a command is refused and what to do instead, or None if it is accepted."""
     refuse, _ = COMMANDS[type(command)]
     return refuse(machine, command, policy)
 
@@ -233,7 +237,7 @@ _OBSERVES = "failover.mode is observe, so failoverd only watches"
 
 
 def _unconfirmed_primary(machine: Machine) -> NodeName | None:
-    """The node that was promoted, if no committed write was seen on it yet."""
+    """Return the promoted node if the failover is blocked waiting for its first commit."""
     match machine.state:
         case Blocked(returns_to=Confirming(candidate=candidate)):
             return candidate
@@ -271,7 +275,7 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
 
 
 def _pending_promotion(machine: Machine, node: NodeName) -> Fencing | None:
-    """The failover that waits for this node's promotion: it can be stopped and given up."""
+    """Return the step to resume if a failover is blocked on this node's promotion, else None."""
     again = machine.state.returns_to if isinstance(machine.state, Blocked) else None
     asked = node in machine.promotion_requested and not machine.view.report(node).writable
     return again if asked and isinstance(again, Fencing) else None
@@ -372,7 +376,7 @@ def _refuse_failover(
 
 
 def loss_by_order(machine: Machine, command: events.OperatorFailover, policy: Policy) -> Election:
-    """Who would take over by that command if any loss were accepted."""
+    """Return the election that a manual failover would produce if any loss were accepted."""
     incident = accept_loss(incident_by_order(machine, command, policy), ANY_LOSS_BYTES)
     return trial_election(incident, machine, policy)
 
@@ -397,7 +401,7 @@ def _refuse_confirmation(
 ) -> str | None:
     node = command.node
     if isinstance(machine.state, (Blocked, Fencing)) and node in machine.promotion_requested:
-        # It counts as promoted, and nobody else may be, until somebody knows that it is off.
+        # The node counts as promoted. No other node may be promoted until it is known to be off.
         return f"{node} answers, so it is not off" if machine.view.report(node).heard else None
     if _unproved_fence(machine) is None:
         return "no failover waits for such a word now"
@@ -412,7 +416,7 @@ def _refuse_confirmation(
 
 
 def _unproved_fence(machine: Machine) -> Fencing | None:
-    """The fence that a confirmation can stand for, also while it is tried again."""
+    """Return the unproved fence that a confirmation can replace, even during a retry."""
     match machine.state:
         case Blocked(reason=BlockReason.NO_FENCE_PROOF, returns_to=Fencing() as again):
             return again
@@ -423,7 +427,7 @@ def _unproved_fence(machine: Machine) -> Fencing | None:
 
 
 def _refuse_time(machine: Machine, command: events.OperatorVouches) -> str | None:
-    """Why a time can't be right; being off by a minute does no harm."""
+    """Refuse an off-since time that is a minute or more before the node was last seen writable."""
     seen_at = machine.memory.primary_lsn_at
     if command.off_since is None or seen_at is None or seen_at - command.off_since < MINUTE_S:
         return None
@@ -434,7 +438,7 @@ MINUTE_S = 60.0
 
 
 def _refuse_loss(machine: Machine, command: events.OperatorVouches, policy: Policy) -> str | None:
-    """Why the loss would be too large, with the size to accept."""
+    """Refuse if no standby qualifies. If only the loss prevents it, name the size to accept."""
     _, election = confirmed_fence(machine, command, policy)
     if election.candidate is not None:
         return None
@@ -447,15 +451,15 @@ def _refuse_loss(machine: Machine, command: events.OperatorVouches, policy: Poli
 
 
 _HEARD = FINE | {Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG, Diagnosis.BLIND}
-"""What nobody's word stands against: it is heard, or nothing is."""
+"""Diagnoses under which confirm-fenced is refused: the primary is alive, or we see nothing."""
 
 
 Applied = tuple[Machine, State]
-"""The machine with what was commanded, and the state to enter."""
+"""The machine after a command, and the state to enter."""
 
 
 def apply_command(machine: Machine, command: events.Command, now: Now, policy: Policy) -> Applied:
-    """What the command does; nothing if it is refused."""
+    """Apply a command. A refused command changes nothing."""
     refuse, apply = COMMANDS[type(command)]
     if refuse(machine, command, policy) is not None:
         return machine, machine.state
@@ -539,7 +543,7 @@ def _maintain(machine: Machine, command: events.OperatorMaintains, now: Now, _: 
     if until is not None:
         maintenance[node] = Maintenance(command.by, until, command.reason)
     if isinstance(state, Blocked) and state.reason is BlockReason.NO_CANDIDATE:
-        # Somebody may be able to take over now.
+        # A standby that leaves maintenance may now be a candidate.
         state = replace(state, retry_at=now.monotonic)
     return replace(machine, memory=replace(machine.memory, maintenance=maintenance)), state
 
@@ -547,7 +551,7 @@ def _maintain(machine: Machine, command: events.OperatorMaintains, now: Now, _: 
 def _adopt_promoted(
     machine: Machine, by: str, node: NodeName, now: Now, policy: Policy
 ) -> Settling:
-    """An operator says that the promoted node, which takes writes, is the primary."""
+    """Accept the operator's statement that the promoted, writable node is the primary."""
     server = machine.view.server(node)
     assert server is not None
     said = Evidence(f"{by} says that {node} is the primary")
@@ -557,7 +561,7 @@ def _adopt_promoted(
 
 
 def _pause_state(machine: Machine, by: str) -> State:
-    """In the middle of a failover the pause is kept for its end."""
+    """Return the state after a pause request. A failover in progress finishes first."""
     again = machine.state.returns_to if isinstance(machine.state, Blocked) else None
     if isinstance(again, Fencing) and not machine.promotion_requested:
         return give_up_fence(again, machine, by)
@@ -565,7 +569,7 @@ def _pause_state(machine: Machine, by: str) -> State:
 
 
 def _watch_again(machine: Machine, *, over: bool) -> State:
-    """If what kept it from that is over."""
+    """Return the monitoring state if the pause or block is `over`, else the current state."""
     if not over:
         return machine.state
     return Starting() if machine.memory.primary is None else Watching()
@@ -574,7 +578,7 @@ def _watch_again(machine: Machine, *, over: bool) -> State:
 def _confirm_fence(
     machine: Machine, command: events.OperatorVouches, now: Now, policy: Policy
 ) -> Applied:
-    """The confirmation is a fence proof like any other, under the operator's name."""
+    """Treat the confirmation as an ordinary fence proof, attributed to the operator."""
     node = command.node
     if node in machine.promotion_requested:
         kept_out = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch))
@@ -591,7 +595,7 @@ def _confirm_fence(
 
 
 def _give_up_requested(machine: Machine, node: NodeName, now: Now, policy: Policy) -> State:
-    """The node that was asked to promote is off for good: the next look decides how it goes on."""
+    """Give up on a promotion whose node is confirmed off. The next poll decides what follows."""
     state = machine.state
     if not isinstance(state, Blocked):
         return state
@@ -621,7 +625,7 @@ COMMANDS: Mapping[
     events.OperatorAccepts: (_refuse_accept, _accept),
     events.OperatorRejoins: (_refuse_rejoin, _rejoin),
 }
-"""Of each command: why it is refused, and what it does."""
+"""For each command, the function that returns a refusal and the function that applies it."""
 
 COMMANDED: frozenset[tuple[type[State], type[State]]] = frozenset(
     {(Blocked, Settling)}
@@ -631,4 +635,4 @@ COMMANDED: frozenset[tuple[type[State], type[State]]] = frozenset(
     | {(Blocked, Electing), (Blocked, Promoting)}
     | {(source, Reverting) for source in (Suspect, Blocked)}
 )
-"""Transitions that an operator's command makes."""
+"""The state transitions that operator commands can cause."""

@@ -1,6 +1,6 @@
-"""What must hold before a failover may begin; and the preview of it.
+"""Check the preconditions of a failover, and preview one.
 
-A preview says what would happen if the primary failed now, and what would be in the way.
+A preview reports what would happen if the primary failed now, and what would prevent a failover.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ def new_incident(
     wanted: NodeName | None = None,
     accept_loss_bytes: int | None = None,
 ) -> Incident:
-    """An incident with the next number, on the present timeline."""
+    """Create an incident with the next epoch, on the current timeline."""
     timeline = machine.memory.timeline
     return Incident(machine.next_epoch, trigger, diagnosis, by, wanted, accept_loss_bytes, timeline)
 
 
 def incident_by_order(machine: Machine, order: Order, policy: Policy) -> Incident:
-    """The failover that it asks for."""
+    """Create the incident for an operator's failover or switchover command."""
     found = diagnose(machine.view, machine.memory, policy)
     if isinstance(order, OperatorSwitchover):
         return new_incident(machine, Trigger.SWITCHOVER, found, order.by, order.to)
@@ -57,12 +57,12 @@ def incident_by_order(machine: Machine, order: Order, policy: Policy) -> Inciden
 def start_failover(
     incident: Incident, machine: Machine, now: Now, policy: Policy
 ) -> Fencing | Blocked:
-    """Begin with the fence if somebody could take over; else say why not, and touch nothing."""
+    """Start fencing if a standby could take over. Otherwise block without changing anything."""
     primary = machine.memory.primary
     assert primary is not None
     refused = _refused_by_rule(incident, machine, now, policy)
     election = trial_election(incident, machine, policy)
-    # To lift a waiting time is no way out where nobody could take over.
+    # If no standby could take over, report that instead of a limit: lifting it would not help.
     waits = refused is not None and refused.reason is not BlockReason.NEVER_SEEN_HEALTHY
     if refused is not None and not (waits and election.candidate is None):
         return refused
@@ -81,9 +81,9 @@ def start_failover(
 
 
 def why_nobody_is_promoted(machine: Machine) -> tuple[str, str] | None:
-    """Why no standby may be promoted now, and what to do; None: one may.
+    """Return why no standby may be promoted now and what to do about it, or None.
 
-    Another node takes writes, or another daemon may have asked one to promote.
+    Either another node accepts writes, or another daemon may have requested a promotion.
     """
     writing = machine.other_writers
     if writing:
@@ -104,7 +104,7 @@ _THAW_BY_HAND = (
 
 
 def describe_would_begin(incident: Incident, machine: Machine, now: Now, policy: Policy) -> str:
-    """What would be done, where the mode leaves it to others."""
+    """Describe what failoverd would do if the mode allowed it to act."""
     match start_failover(incident, machine, now, policy):
         case Fencing(primary=primary):
             candidate = trial_election(incident, machine, policy).candidate
@@ -134,7 +134,7 @@ def _refused_by_rule(
 
 
 def cooldown_remaining_s(machine: Machine, now: Now, policy: Policy) -> float:
-    """Seconds of the cooldown that are left; all of it if the clock went backwards."""
+    """Return the remaining cooldown in seconds, or all of it if the clock went backwards."""
     if machine.last_confirmed is None:
         return 0.0
     passed = now.wall - machine.last_confirmed
@@ -149,12 +149,12 @@ def block(
     again: Fencing | Confirming | None = None,
     attempt: int = 0,
 ) -> Blocked:
-    """Until it is tried `again`: 1 s from now, doubled with each attempt up to 30 s."""
+    """Build a blocked state that retries `again` after a backoff of 1 s to 30 s."""
     return Blocked(reason, why, now.monotonic, retry_at(now, attempt), advice, again)
 
 
 def stop_mode(incident: Incident) -> StopMode:
-    """How hard the fence may stop the server, by what was diagnosed."""
+    """Return how the fence may stop the server, given the diagnosis."""
     match incident.diagnosis:
         case Diagnosis.CRASHED | Diagnosis.STOPPED:
             return StopMode.DEAD_ONLY
@@ -180,7 +180,7 @@ def election_terms(
     if accepted is not None:
         limit = max(limit, accepted)
     elif incident.diagnosis in FINE and proof is not None and proof.kind is ProofKind.STOPPED:
-        # It was well and can be started again: only a switchover without loss goes forward.
+        # The primary was healthy and can be restarted, so proceed only if nothing is lost.
         limit = 0
     return replace(
         terms,
@@ -199,9 +199,9 @@ def trial_election(
     *,
     disk_is_lost: bool = False,
 ) -> Election:
-    """Who would take over now, by positions as they were last seen.
+    """Return which standby would be promoted now, based on the last observed positions.
 
-    `disk_is_lost`: nothing can be brought over from the old primary, since its host is gone.
+    `disk_is_lost` means that the old primary's host is gone, so no WAL can be salvaged from it.
     """
     why = "must first be brought back as a standby"
     kept_out = {node: why for node in policy.nodes if machine.kept_out(node)}
@@ -218,20 +218,20 @@ def final_election(
     proof: FenceProof,
     frozen: Mapping[NodeName, Frozen] | None,
 ) -> Election:
-    """Who takes over, by positions that stand still and by what the fence has shown."""
+    """Choose the standby to promote, based on the frozen positions and the fence proof."""
     terms = election_terms(incident, policy, proof, frozen)
     return elect(machine.view, machine.memory, policy, terms)
 
 
 def retry_at(now: Now, attempt: int) -> Instant:
-    """1 s from now, doubled with each attempt up to 30 s."""
+    """Return the time of the next retry: 1 s from now, doubling with each attempt up to 30 s."""
     return next_retry(now, attempt, RETRY_S, LONGEST_RETRY_S)
 
 
 def needs_newer_look(state: Blocked, machine: Machine, now: Now) -> bool:
-    """Whether to wait for a newer look before fencing again: the primary may be well by now.
+    """Return whether to wait for a newer probe before fencing: the primary may have recovered.
 
-    A fence of a dead or silent server looks once more by itself.
+    This is unnecessary for a dead or silent server, because its fence checks again by itself.
     """
     again = state.returns_to
     answers = (
@@ -252,15 +252,15 @@ class FailoverPreview:
     why: str
     obstacles: tuple[str, ...]
     by_looks: tuple[str, ...] = ()
-    """Of the obstacles, those that the latest looks alone are the reason of."""
+    """The obstacles that come only from the latest probes, rather than from a rule."""
     candidate: NodeName | None = None
-    """Who would be promoted; None: nobody could be."""
+    """The standby that would be promoted, or None if there is none."""
     commands: tuple[str, ...] = ()
-    """What an operator may type to take an obstacle away."""
+    """Commands that an operator can run to remove an obstacle."""
 
 
 def preview_failover(machine: Machine, now: Now, policy: Policy) -> FailoverPreview:
-    """Who would take over if the primary failed now, and every rule that would stop it."""
+    """Return what would happen if the primary failed now, and everything that would block it."""
     if machine.memory.primary is None:
         return FailoverPreview(
             "nothing", "the primary is not known yet", ("it is not known which server that is",)
@@ -281,13 +281,13 @@ def preview_failover(machine: Machine, now: Now, policy: Policy) -> FailoverPrev
         loss = election.loss
         lost = "what would be lost is not known" if loss is None else loss.sentence
         why = f"{election.sentence}; {lost}"
-    # What is missing comes first: to lift a rule is no way out where nobody could take over.
+    # List observed obstacles first: lifting a rule does not help if no standby can take over.
     obstacles = (*by_looks, *rules)
     return FailoverPreview(would, why, obstacles, by_looks, election.candidate, commands)
 
 
 def _what_is_lacking(election: Election, machine: Machine, policy: Policy) -> str:
-    """Right after a failover no standby has been looked at yet."""
+    """Explain why there is no candidate. Right after a failover, no standby is probed yet."""
     others = [node for node in sorted(policy.nodes) if node != machine.memory.primary]
     if election.refused or not others:
         return election.what_is_lacking
@@ -295,7 +295,7 @@ def _what_is_lacking(election: Election, machine: Machine, policy: Policy) -> st
 
 
 def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[tuple[str, str]]:
-    """Each rule that would stop an automatic failover now, and the command that ends it, if any."""
+    """Yield each rule that would block an automatic failover, with the command that lifts it."""
     if machine.in_procedure:
         yield "a failover is under way", ""
     if isinstance(machine.state, Paused):
@@ -322,7 +322,7 @@ def _failovers_of_a_day(machine: Machine, now: Now) -> int:
 
 
 def _why_not_fenceable(machine: Machine, primary: NodeName, policy: Policy) -> tuple[str, ...]:
-    """Why the primary couldn't be fenced if it failed now."""
+    """Return why the primary could not be fenced if it failed now."""
     armed = machine.dead_man is not None and machine.dead_man.phase is Phase.ARMED
     if armed or policy.fences_without_host:
         return ()

@@ -1,8 +1,8 @@
-"""Leading applications to the primary: what is wanted of each target, and when it is tried again.
+"""Decide what each redirect target should do, and when to retry it.
 
-Targets are led to the new primary after a promotion is confirmed, and for as long as it takes.
-While a primary that may still answer is being fenced, targets can be closed; they are opened again
-if it turns out alive or can't be fenced.
+After a promotion is confirmed, targets are pointed at the new primary, with retries until that
+succeeds. Targets can be closed while a primary that may still respond is being fenced. They are
+reopened if it turns out to be alive or cannot be fenced.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from failoverd.core.state.machine import Machine
 
 
 def redirect_effects(machine: Machine) -> tuple[Redirect, ...]:
-    """Redirections that are due. None before the primary is known and seen to be well."""
+    """Return the redirects that are due. There are none until the primary is known and healthy."""
     primary, watches = machine.memory.primary, isinstance(machine.state, states.Watching)
     if primary is None or (watches and machine.diagnosis not in FINE):
         return ()
@@ -31,10 +31,10 @@ def redirect_effects(machine: Machine) -> tuple[Redirect, ...]:
 def close_effects(
     primary: NodeName, machine: Machine, *, pausing: bool = False
 ) -> tuple[CloseTarget, ...]:
-    """Keep applications from a primary that is to stop.
+    """Return the effects that keep applications away from a primary that is about to stop.
 
-    `pausing`: also by targets that make them wait. That is for a planned stop alone: PgBouncer
-    waits for the end of transactions, and a fence may fail.
+    `pausing` includes the targets that pause connections. Use it only for a planned stop, because
+    PgBouncer waits for transactions to end and a fence may fail.
     """
     return tuple(
         CloseTarget(primary, name, machine.epoch)
@@ -44,7 +44,7 @@ def close_effects(
 
 
 def update_targets(machine: Machine) -> Machine:
-    """Lead a target again that leads elsewhere: it restarted, or somebody changed it."""
+    """Redirect any target that no longer points at the primary, after a restart or a change."""
     for name, job in machine.targets.items():
         report = machine.targets_seen.get(name)
         if (
@@ -64,10 +64,10 @@ def settling_until(now: Now, policy: Policy) -> Instant:
 
 
 def agent_check_answer(machine: Machine, node: NodeName) -> str:
-    """What HAProxy's agent check is answered for a node; empty: no answer.
+    """Return the reply to HAProxy's agent check for a node, or "" for no reply.
 
-    While a fence is being tried nobody knows. Once it is proved the old primary is down; the
-    candidate is up when its promotion is confirmed.
+    While a fence is being attempted, the outcome is unknown. Once it is proved, the old primary is
+    down. The candidate is up when its promotion is confirmed.
     """
     primary = machine.memory.primary
     match machine.state:

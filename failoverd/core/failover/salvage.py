@@ -1,9 +1,9 @@
-"""Salvage: bringing WAL that the candidate lacks over from the old primary's disk.
+"""Decide how to salvage WAL that the candidate lacks from the old primary's disk.
 
-A lagging candidate may be chosen if salvage can help, but it is promoted only after the loss was
-checked against `max_data_loss` again. What couldn't be brought over is lost: by an exact number
-where the end of the old primary's WAL was read, else by an estimate. An estimate is replaced by a
-measurement later, if the old disk still has that WAL.
+A lagging candidate may be elected if salvage can help, but it is promoted only after the loss is
+checked against `max_data_loss` again. WAL that could not be copied is lost. The amount is exact if
+the end of the old primary's WAL was read, and estimated otherwise. An estimate is later replaced by
+a measurement if the old disk still has that WAL.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from failoverd.core.state.states import BlockReason, Fencing, Promoting, Reverti
 from failoverd.text import size
 
 GONE = "gone"
-"""Why a loss is not measured again: that disk has gone on, on another timeline."""
+"""The reason why a loss can no longer be measured: the old disk is now on another timeline."""
 
 
 ATTEMPTS = 3
-"""At one disk, where it was cut off in the middle: what has arrived need not come again."""
+"""Maximum attempts per disk if a transfer is interrupted. Copied WAL is not copied again."""
 
 
 def start_salvage(
     proof: FenceProof, election: Election, machine: Machine, policy: Policy
 ) -> Salvaging:
-    """The first step for the candidate that was elected."""
+    """Return the first salvage state for the elected candidate."""
     assert election.candidate is not None
     assert election.position is not None
     assert election.loss is not None
@@ -41,7 +41,7 @@ def start_salvage(
 
 
 def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | None:
-    """The disk to read: the fenced primary's, else that of the standby with the most WAL."""
+    """Return the node to read WAL from: the fenced primary, else the most advanced standby."""
     if not policy.salvage:
         return None
     if state.proof.kind is ProofKind.STOPPED and state.proof.node not in state.tried:
@@ -59,7 +59,7 @@ def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | 
 def after_salvage(
     state: Salvaging, result: Result, machine: Machine, policy: Policy
 ) -> Salvaging | Promoting | Reverting:
-    """Try the next disk, or decide whether to promote."""
+    """Handle a salvage result: retry, try the next disk, or decide whether to promote."""
     match result:
         case Salvaged(loss=loss, end=end) if state.source in (None, state.proof.node):
             state = replace(state, proof=_with_end(state, end, machine))
@@ -87,7 +87,10 @@ def after_salvage(
 def fence_after_salvage(
     state: Salvaging, result: Result, machine: Machine, policy: Policy
 ) -> Fencing:
-    """The proof has expired meanwhile. What failed isn't tried again: it would expire each time."""
+    """Fence again because the proof expired during salvage.
+
+    Failed sources are not retried, because the proof would expire each time.
+    """
     failed = () if isinstance(result, Salvaged) or state.source is None else (state.source,)
     again = fence_after_expiry(state.proof, machine, policy)
     return replace(again, incident=replace(again.incident, not_salvaged=(*state.tried, *failed)))
@@ -101,9 +104,9 @@ def _with_end(state: Salvaging, end: WalEnd | None, machine: Machine) -> FencePr
 def promote_or_revert(
     state: Salvaging, carried_to: Lsn | None, machine: Machine, policy: Policy
 ) -> Promoting | Reverting:
-    """Check the loss again, without counting on more salvage.
+    """Check the loss again, assuming no further salvage, and promote or revert.
 
-    `carried_to`: how far the candidate's WAL reaches by now.
+    `carried_to` is the position that the candidate's WAL now reaches.
     """
     terms = replace(election_terms(machine.incident, policy, state.proof, None), curable=False)
     if carried_to is None and state.loss.nothing:
@@ -125,7 +128,7 @@ def promote_or_revert(
 
 
 def exact_loss(loss: WalLoss, end: WalEnd | None, switch_point: Lsn | None) -> WalLoss:
-    """What a confirmed promotion lost: where its timeline began against the end of the old WAL."""
+    """Return the loss of a confirmed promotion: the old WAL past the timeline switch point."""
     if end is None or switch_point is None:
         return loss
     lost = max(0, end.end - switch_point)

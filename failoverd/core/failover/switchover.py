@@ -1,8 +1,8 @@
-"""A switchover: the primary moves to a standby while it is alive, without any loss or not at all.
+"""Switch over from a running primary to a standby, either without data loss or not at all.
 
-Everything is checked before anything is touched. Then there is a checkpoint, applications wait
-where they can, and the old primary is stopped cleanly. Until the promotion everything can be
-undone.
+All checks run before anything is changed. Then the primary runs a checkpoint, connections are
+paused where the redirect target supports it, and the primary is shut down cleanly. Every step
+before the promotion can be undone.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from failoverd.core.state.results import STALE_EPOCH, Checkpointed, EffectFailed
 from failoverd.text import listed, size
 
 GRACE_S = 60.0
-"""A scheduled switchover that could not be begun for so long is given up."""
+"""A scheduled switchover is canceled if it cannot start within this time."""
 
 
 def no_such_node(name: str, policy: Policy) -> str:
@@ -33,7 +33,7 @@ def no_such_node(name: str, policy: Policy) -> str:
 
 
 def obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[str, ...]:
-    """Everything that is in the way of a switchover now; empty: it may begin."""
+    """Return everything that prevents a switchover now. If there is nothing, it may start."""
     primary = machine.memory.primary
     if primary is None:
         return ("the primary is not known yet",)
@@ -70,7 +70,7 @@ def _candidate_obstacles(machine: Machine, to: NodeName | None, policy: Policy) 
     direct = {n for n, report in reports.items() if streams_directly(report, primary, policy)}
     others = policy.nodes.keys() - direct if direct and to is None else frozenset[NodeName]()
     kept_out = dict.fromkeys(others, f"does not stream from {primary}")
-    # A clean stop, and then the disk, show that nothing is missing, whoever else is away.
+    # A clean shutdown and the old disk prove that nothing is lost, even if standbys are down.
     curable = policy.salvage and policy.disk_first
     terms = ElectionTerms(most, to, curable=curable, kept_out=kept_out)
     election = elect(machine.view, machine.memory, policy, terms)
@@ -95,7 +95,7 @@ def _candidate_obstacles(machine: Machine, to: NodeName | None, policy: Policy) 
 def start_switchover(
     machine: Machine, by: str, to: NodeName | None, now: Now, policy: Policy
 ) -> states.Fencing | states.Blocked:
-    """The first step, which changes nothing."""
+    """Return the first state of a switchover, in which nothing is stopped yet."""
     incident = incident_by_order(machine, OperatorSwitchover(by, to), policy)
     first = start_failover(incident, machine, now, policy)
     if isinstance(first, states.Blocked):
@@ -104,7 +104,7 @@ def start_switchover(
 
 
 def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Policy) -> str | None:
-    """Every reason against it; a scheduled one is checked when it is due."""
+    """Return all reasons to refuse a switchover. A scheduled one is fully checked when due."""
     if machine.scheduled is not None:
         kind = "a drill is under way" if machine.scheduled.home else "a switchover is scheduled"
         return f"{kind} already. To cancel it: failoverd switchover --cancel"
@@ -117,7 +117,7 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
 
 
 def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing | None:
-    """The scheduled switchover that may begin now; a drill returns once all nodes stream again."""
+    """Start the scheduled switchover if it is due. A drill switches back once all nodes stream."""
     plan = machine.scheduled
     if plan is None:
         return None
@@ -132,7 +132,7 @@ def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing
 
 
 def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
-    """Drop what was scheduled if it won't happen any more."""
+    """Clear a scheduled switchover or drill that has finished or expired."""
     plan, why = machine.scheduled, ""
     if plan is None or machine.incident is not None:
         return machine
@@ -155,7 +155,7 @@ DRILL_LIMIT_S = 3600.0
 def after_preparation(
     state: states.Fencing, machine: Machine, event: Event, policy: Policy
 ) -> states.Fencing | states.Reverting:
-    """The primary still serves: anything unexpected ends the switchover."""
+    """Advance the preparation while the primary still serves. Anything unexpected aborts it."""
     diagnosis = diagnose(machine.view, machine.memory, policy)
     match event:
         case Replied(effect=Checkpoint(), result=Checkpointed()):
@@ -183,7 +183,7 @@ def _heard_just_now(machine: Machine, policy: Policy) -> bool:
 
 
 def must_go_back(state: states.Fencing, failed: EffectFailed, machine: Machine) -> bool:
-    """Whether a planned stop that isn't proved is undone at once."""
+    """Return whether a switchover must be undone at once because its stop was not proved."""
     planned_one = state.incident.trigger is Trigger.SWITCHOVER
     return planned_one and not machine.promotion_requested and failed.reason != STALE_EPOCH
 
@@ -215,7 +215,7 @@ def _end_failed_drill(before: Machine, after: Machine) -> Machine:
 
 
 def note_switchover(before: Machine, after: Machine, now: Now) -> Machine:
-    """Note when the old primary was asked to stop, and that the scheduled switchover began."""
+    """Record when the old primary was asked to stop, and that a scheduled switchover began."""
     after = _end_failed_drill(before, after)
     state = after.state
     if not isinstance(state, states.Fencing) or state.incident.trigger is not Trigger.SWITCHOVER:
