@@ -55,20 +55,20 @@ def eligible_position(
     server = report.server or (report.last_server if frozen is not None else None)
     if server is None:
         how = "" if report.fresh.ok else f" ({report.fresh.outcome.words})"
-        return f"does not answer{how}"
+        return f"is not responding{how}"
     unfit = _why_unfit(server, report, memory)
     if unfit is None and not salvaged:
         unfit = _why_position_unknown(server, report, memory)
     if unfit is not None:
         return unfit
     if frozen is None:
-        return server.received_lsn or "does not say how much WAL it has"
-    found = frozen.get(report.name)
-    if found is None:
+        return server.received_lsn or "does not report its WAL position"
+    detached = frozen.get(report.name)
+    if detached is None:
         return "could not be detached from the old primary"
-    if found.timeline and found.timeline != memory.timeline:
-        return f"is on timeline {found.timeline}, not {memory.timeline}"
-    return found.position
+    if detached.timeline and detached.timeline != memory.timeline:
+        return f"is on timeline {detached.timeline}, not {memory.timeline}"
+    return detached.position
 
 
 SUSPENDED = frozenset("Tt")
@@ -86,12 +86,12 @@ def postmaster_suspended(report: NodeReport) -> str | None:
         return None
     if dict(facts.processes).get(facts.postmaster_pid or 0) not in SUSPENDED:
         return None
-    return "is suspended (SIGSTOP), and can't be promoted before it goes on"
+    return "is suspended (SIGSTOP) and cannot be promoted until it resumes"
 
 
 def _why_unfit(server: ServerFacts, report: NodeReport, memory: Memory) -> str | None:
     if not server.in_recovery:
-        return "is no standby: it takes writes"
+        return "is not a standby: it accepts writes"
     if server.system_identifier != memory.system_identifier:
         return f"belongs to another cluster ({server.system_identifier})"
     if server.version // 10000 != memory.version // 10000:
@@ -112,17 +112,17 @@ def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
     recovery target was reached".
     """
     if server.recovery_target:
-        return "has a recovery target, and would stop if it were promoted (ALTER SYSTEM RESET it)"
+        return "has a recovery target and would shut down if promoted (ALTER SYSTEM RESET it)"
     required = dict(memory.required)
     below = [
-        f"{name} is {value}, and the primary's {required[name]}"
+        f"{name} is {value}, but {required[name]} on the primary"
         for name, value in server.limits
         if value < required.get(name, value)
     ]
     if below:
-        return f"would stop if it were promoted ({below[0]})"
+        return f"would shut down if promoted ({below[0]})"
     if server.replay_paused and not (required and server.limits):
-        return "has paused its replay, and it is not known whether somebody wanted that"
+        return "has paused WAL replay for an unknown reason"
     return None
 
 
@@ -130,10 +130,10 @@ def _why_position_unknown(server: ServerFacts, report: NodeReport, memory: Memor
     """Refuse a restarted standby, which underreports its WAL until it has replayed all of it."""
     if not server.position_unknown or server.replay_paused or server.apply_delay_ms:
         return None
-    stands = memory.replay_stands.get(report.name)
-    if stands is not None and server.seen_at - stands.since >= STANDS_STILL_S:
+    stalled = memory.replay_stands.get(report.name)
+    if stalled is not None and server.seen_at - stalled.since >= STANDS_STILL_S:
         return None
-    return "was restarted, and is still reading the WAL on its own disk"
+    return "was restarted and is still replaying its local WAL"
 
 
 BACKLOG_STEP_BYTES = 16 * 1024 * 1024
@@ -194,18 +194,18 @@ def rank_candidate(
 def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
     """Return why `other` ranks below the chosen standby, `first`."""
     if other.delayed and not first.delayed:
-        return "is delayed on purpose (recovery_min_apply_delay)"
+        return "is a delayed standby (recovery_min_apply_delay)"
     if other.position < first.position:
         return f"is behind {first.name}"
     reasons = {
-        "was promised the commits": first.promised and not other.promised,
-        "sorts text as the old primary did": first.sorts_alike and not other.sorts_alike,
-        "has less left to replay": first.key[4] < other.key[4],
-        "streamed from the primary itself": other.cascades and not first.cascades,
+        "is a synchronous standby": first.promised and not other.promised,
+        "has the same collations as the old primary": first.sorts_alike and not other.sorts_alike,
+        "has less WAL to replay": first.key[4] < other.key[4],
+        "streamed directly from the primary": other.cascades and not first.cascades,
         "has the higher priority": first.priority > other.priority,
     }
     why = next((reason for reason, holds in reasons.items() if holds), "comes first by name")
-    return f"is equally good, but {first.name} {why}"
+    return f"is also eligible, but {first.name} {why}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,8 +227,8 @@ class Election:
     @property
     def what_is_lacking(self) -> str:
         """List why each standby other than the candidate was rejected."""
-        lacks = "; ".join(f"{node} {why}" for node, why in sorted(self.refused.items()))
-        return lacks or "no standby is known"
+        reasons = "; ".join(f"{node} {why}" for node, why in sorted(self.refused.items()))
+        return reasons or "no standby is known"
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,7 +254,7 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
     """Choose the best standby that satisfies `max_data_loss` and the synchronous guarantee."""
     assert memory.primary is not None
     refused: dict[NodeName, str] = {}
-    at: dict[NodeName, Lsn] = {}
+    positions: dict[NodeName, Lsn] = {}
     # Before the fence, a reachable host is the best sign that its disk can be read.
     reached = terms.proof is not None or view.report(memory.primary).host.look.ok
     curable = terms.curable and reached
@@ -266,36 +266,40 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
         suspended = postmaster_suspended(report) if trial else None
         position = suspended or eligible_position(report, memory, terms.frozen, salvaged=curable)
         if isinstance(position, Lsn):
-            at[report.name] = position
+            positions[report.name] = position
         else:
-            also = "is in maintenance, and " if report.name in memory.maintenance else ""
-            refused[report.name] = f"{also}{position}"
-    found = [_guarantee_holders(one, view, memory, at) for one in _guarantees_to_hold(memory)]
-    held_to = [one for one in found if one is not None]
-    promised = frozenset(name for one in held_to for name in one.promised)
-    known = view.report(memory.primary).last_server
-    collations = "" if known is None else known.collations
-    able: list[CandidateRank] = []
-    for name, position in at.items():
-        unwanted = _why_excluded(name, memory, policy, terms)
-        if unwanted is not None:
-            refused[name] = unwanted
+            prefix = "is in maintenance, and " if report.name in memory.maintenance else ""
+            refused[report.name] = f"{prefix}{position}"
+    holders = [_guarantee_holders(g, view, memory, positions) for g in _guarantees_to_hold(memory)]
+    guarantees = [guarantee for guarantee in holders if guarantee is not None]
+    promised = frozenset(name for guarantee in guarantees for name in guarantee.promised)
+    old_primary = view.report(memory.primary).last_server
+    collations = "" if old_primary is None else old_primary.collations
+    ranked: list[CandidateRank] = []
+    for name, position in positions.items():
+        exclusion = _why_excluded(name, memory, policy, terms)
+        if exclusion is not None:
+            refused[name] = exclusion
             continue
         server = view.report(name).server or view.report(name).last_server
-        able.append(rank_candidate(name, position, server, memory, policy, promised, collations))
-    able.sort(key=lambda one: one.key)
-    for first in able:
-        loss, reason = _judge_loss(first.position, memory, terms, held_to)
+        ranked.append(rank_candidate(name, position, server, memory, policy, promised, collations))
+    ranked.sort(key=lambda rank: rank.key)
+    for first in ranked:
+        loss, reason = _judge_loss(first.position, memory, terms, guarantees)
         if reason is None or curable:
-            after = {o.name: why_ranked_lower(o, first) for o in able if o.name not in refused}
-            after.pop(first.name, None)
-            return Election(first.name, first.position, loss, {**refused, **after})
+            outranked = {
+                other.name: why_ranked_lower(other, first)
+                for other in ranked
+                if other.name not in refused
+            }
+            outranked.pop(first.name, None)
+            return Election(first.name, first.position, loss, {**refused, **outranked})
         refused[first.name] = reason
     return Election(None, None, None, refused)
 
 
 def _judge_loss(
-    position: Lsn, memory: Memory, terms: ElectionTerms, held_to: list[_GuaranteeHolders]
+    position: Lsn, memory: Memory, terms: ElectionTerms, guarantees: list[_GuaranteeHolders]
 ) -> tuple[WalLoss, str | None]:
     """Return the loss from promoting at `position`, and a refusal if it is not acceptable."""
     loss = wal_loss(position, memory, terms.proof)
@@ -303,8 +307,8 @@ def _judge_loss(
     if loss.nothing:
         return loss, reason
     # Any missing WAL, whether measured or estimated, may contain guaranteed commits.
-    where = None if terms.frozen is None else position
-    refusals = [one.refusal(where) for one in held_to]
+    frozen_position = None if terms.frozen is None else position
+    refusals = [guarantee.refusal(frozen_position) for guarantee in guarantees]
     refusal = next((refusal for refusal in refusals if refusal is not None), None)
     promise = memory.promise
     if promise is not None and promise.void:
@@ -319,7 +323,7 @@ def _judge_loss(
 
 
 ACKNOWLEDGED_ARE_SAFE = "no acknowledged commit is lost, thanks to synchronous replication"
-NOT_KNOWN = "it is not known how much is lost"
+NOT_KNOWN = "the amount of data lost is unknown"
 LOWERED = "acknowledged commits may be missing, since commits did not wait for enough standbys"
 
 
@@ -332,7 +336,7 @@ def _why_loss_too_large(loss: WalLoss, memory: Memory, terms: ElectionTerms) -> 
         return None
     if terms.max_loss_bytes == 0:
         return f"may lose data, and max_data_loss is 0: {loss.sentence}"
-    return f"may lose any amount: {loss.sentence}" if memory.primary_lsn is None else None
+    return f"may lose any amount of data: {loss.sentence}" if memory.primary_lsn is None else None
 
 
 def _why_excluded(
@@ -342,13 +346,13 @@ def _why_excluded(
     if node is None:
         return "is not in the configuration"
     if name in terms.given_up:
-        return "was asked to take over, and failed"
+        return "already failed to promote"
     if node.never:
         return "has priority: never"
     if name in memory.maintenance:
-        return f"is in maintenance (failoverd maintenance off {name} ends it)"
+        return f"is in maintenance (to end it: failoverd maintenance off {name})"
     if terms.wanted is not None and name != terms.wanted:
-        return f"is not {terms.wanted}, which was asked for"
+        return f"is not the requested node ({terms.wanted})"
     return None
 
 
@@ -356,9 +360,9 @@ def _why_excluded(
 class _GuaranteeHolders:
     """The standbys that a synchronous guarantee covers, and how many must be available."""
 
-    words: str
+    description: str
     needed: int
-    at_hand: Mapping[NodeName, Lsn]
+    available: Mapping[NodeName, Lsn]
     promised: frozenset[NodeName] = frozenset()
 
     def refusal(self, position: Lsn | None) -> str | None:
@@ -368,26 +372,34 @@ class _GuaranteeHolders:
         The candidate must have at least as much WAL as each of those. A preview passes None, and no
         positions are compared.
         """
-        if len(self.at_hand) < self.needed:
-            there = listed(sorted(self.at_hand), "none")
-            return f"{self.words}: {self.needed} of these must answer, and {there} can"
-        furthest = max(self.at_hand.values())
+        if len(self.available) < self.needed:
+            available = listed(sorted(self.available), "none")
+            return (
+                f"{self.description}: {self.needed} of these must respond (available: {available})"
+            )
+        furthest = max(self.available.values())
         if position is not None and position < furthest:
-            return f"{self.words}: one of these has more WAL, up to {furthest}"
+            return f"{self.description}: one of these has more WAL, up to {furthest}"
         return None
 
 
 def _guarantees_to_hold(memory: Memory) -> list[SyncGuarantee]:
     """Return the guarantees that a candidate must satisfy: the previous and the current one."""
-    now = memory.promise
-    if now is None or now.void:
+    current = memory.promise
+    if current is None or current.void:
         return []
-    held = [now] if now.kept is None or now.kept is now else [now.kept, now]
-    return [*held, SyncGuarantee(now.pending, now.synchronous)] if now.pending else held
+    guarantees = (
+        [current] if current.kept is None or current.kept is current else [current.kept, current]
+    )
+    return (
+        [*guarantees, SyncGuarantee(current.pending, current.synchronous)]
+        if current.pending
+        else guarantees
+    )
 
 
 def _guarantee_holders(
-    promise: SyncGuarantee, view: ClusterView, memory: Memory, fit: Mapping[NodeName, Lsn]
+    promise: SyncGuarantee, view: ClusterView, memory: Memory, positions: Mapping[NodeName, Lsn]
 ) -> _GuaranteeHolders | None:
     assert memory.primary is not None
     requirement = parse_setting(promise.standby_names)
@@ -396,18 +408,18 @@ def _guarantee_holders(
     names = {n: memory.name_on_primary(n).lower() for n in view.nodes if n != memory.primary}
     # Count nodes, not names, because several standbys can share an application name.
     promised = {node for node, name in names.items() if requirement.covers(name)}
-    there = promise.synchronous if "*" in requirement.names else requirement.names
-    itself = {memory.primary.lower(), memory.name_on_primary(memory.primary).lower()}
-    strangers = {name.lower() for name in there} - set(names.values()) - itself
-    words = (
+    named = promise.synchronous if "*" in requirement.names else requirement.names
+    primary_names = {memory.primary.lower(), memory.name_on_primary(memory.primary).lower()}
+    unknown = {name.lower() for name in named} - set(names.values()) - primary_names
+    description = (
         "may lack acknowledged commits, since synchronous_standby_names ="
         f" '{promise.standby_names}'"
-        f" keeps each on {requirement.count} of {listed(sorted({*promised, *strangers}))}"
+        f" guarantees each only on {requirement.count} of {listed(sorted({*promised, *unknown}))}"
     )
-    at_hand = {node: fit[node] for node in promised if node in fit}
-    of = len(promised) + len(strangers)
-    needed = max(1, of - requirement.count + 1)
-    return _GuaranteeHolders(words, needed, at_hand, frozenset(promised))
+    available = {node: positions[node] for node in promised if node in positions}
+    total = len(promised) + len(unknown)
+    needed = max(1, total - requirement.count + 1)
+    return _GuaranteeHolders(description, needed, available, frozenset(promised))
 
 
 def wal_loss(position: Lsn, memory: Memory, proof: FenceProof | None) -> WalLoss:
@@ -421,42 +433,44 @@ def wal_loss(position: Lsn, memory: Memory, proof: FenceProof | None) -> WalLoss
     end = None if proof is None else proof.wal_end
     if end is not None and end.timeline == memory.timeline:
         lost = max(0, end.end - position)
-        said = f"no data is lost: it has the old primary's WAL to its end ({end.end})"
+        sentence = f"no data is lost: it has all of the old primary's WAL (up to {end.end})"
         if lost:
-            said = f"{size(lost)} of WAL are lost: the old primary's ends at {end.end}"
-        return WalLoss(lost, True, said)
+            sentence = f"{size(lost)} of WAL are lost: the old primary's WAL ends at {end.end}"
+        return WalLoss(lost, True, sentence)
     if proof is not None and proof.control_state is ControlState.SHUT_DOWN:
         checkpoint = proof.shutdown_checkpoint
         if checkpoint is not None and position > checkpoint:
-            said = "no data is lost: it has all that was written before the shutdown"
-            return WalLoss(0, True, said)
+            sentence = "no data is lost: it has all that was written before the shutdown"
+            return WalLoss(0, True, sentence)
         lost = 0 if checkpoint is None else max(1, checkpoint - position)
-        said = f"it lacks the last WAL before the shutdown (from {position} to {checkpoint})"
-        return WalLoss(lost, False, said)
+        sentence = f"it lacks the last WAL before the shutdown (from {position} to {checkpoint})"
+        return WalLoss(lost, False, sentence)
     if memory.primary_lsn is None:
         return WalLoss(0, False, f"{NOT_KNOWN}: the primary's WAL position was never seen")
     if memory.primary_lsn_at is None:
         lost = max(0, memory.primary_lsn - position)
         least = f"at least {size(lost)} of WAL are lost" if lost else "some WAL may be lost"
-        since = "failoverd has not seen the primary's WAL position since it was started"
+        since = "failoverd has not seen the primary's WAL position since it started"
         return WalLoss(lost, False, f"{least}: {since}")
     until = _wrote_until(memory, memory.primary_lsn_at, proof)
     unseen_s = max(0.0, until - memory.primary_lsn_at)
-    asked = proof is not None and proof.kind is ProofKind.DEAD_MAN_EXPIRED
-    rate = memory.peak_wal_rate + (ASKS_BYTES_S if asked else 0.0)
+    by_dead_man = proof is not None and proof.kind is ProofKind.DEAD_MAN_EXPIRED
+    rate = memory.peak_wal_rate + (ASKS_BYTES_S if by_dead_man else 0.0)
     lost = max(0, memory.primary_lsn - position + int(rate * unseen_s))
-    unseen = f", as the primary may have written for {span(unseen_s)} unseen"
-    said = unseen if unseen_s >= 1 else ""
-    sentence = f"at most about {size(lost)} of WAL may be lost{said}"
-    return WalLoss(lost, False, sentence if lost else "as far as is known, no data is lost")
+    unseen = (
+        f", since the primary may have kept writing for {span(unseen_s)} after it was last seen"
+    )
+    detail = unseen if unseen_s >= 1 else ""
+    sentence = f"up to about {size(lost)} of WAL may be lost{detail}"
+    return WalLoss(lost, False, sentence if lost else "no data loss is expected")
 
 
 def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant:
     """Return the time when the estimated loss for a standby at `position` reaches `lost_bytes`."""
     assert memory.primary_lsn is not None
     assert memory.primary_lsn_at is not None
-    more = lost_bytes - (memory.primary_lsn - position)
-    return Instant(memory.primary_lsn_at + more / max(1.0, memory.peak_wal_rate))
+    remaining_bytes = lost_bytes - (memory.primary_lsn - position)
+    return Instant(memory.primary_lsn_at + remaining_bytes / max(1.0, memory.peak_wal_rate))
 
 
 def _wrote_until(memory: Memory, seen_at: Instant, proof: FenceProof | None) -> Instant:
@@ -468,8 +482,8 @@ def _wrote_until(memory: Memory, seen_at: Instant, proof: FenceProof | None) -> 
     doubt = memory.doubt
     if proof is not None and proof.off_since is not None:
         return max(seen_at, proof.off_since)
-    looked_at = proof is None or proof.kind is ProofKind.STOPPED
-    if doubt is not None and doubt.dead_at is not None and looked_at:
+    host_checked = proof is None or proof.kind is ProofKind.STOPPED
+    if doubt is not None and doubt.dead_at is not None and host_checked:
         # Without a check on its host, the server could have been restarted since it was seen dead.
         return doubt.dead_at
     latest = seen_at if doubt is None else doubt.began_at

@@ -27,19 +27,19 @@ def after_failed_promotion(
 
     If the candidate was promoted and has stopped since, advise the operator to start it.
     """
-    why = f"{state.candidate} has not taken over yet: {failed.evidence.sentence}"
+    why = f"the promotion of {state.candidate} has not completed: {failed.evidence.sentence}"
     advice = failed.advice
     if _was_promoted(machine, state.candidate):
-        why = f"{state.candidate} was promoted, and has stopped since"
+        why = f"{state.candidate} was promoted but has since stopped"
         advice = start_advice(state.candidate)
-    again = fence_again(state.proof.node, machine, policy, why, state.attempt + 1)
-    again = replace(again, retires=_candidate_to_give_up(state, failed.reason, machine, policy))
-    return block(BlockReason.PROMOTION_PENDING, why, now, advice, again, state.attempt)
+    retry = fence_again(state.proof.node, machine, policy, why, state.attempt + 1)
+    retry = replace(retry, retires=_candidate_to_give_up(state, failed.reason, machine, policy))
+    return block(BlockReason.PROMOTION_PENDING, why, now, advice, retry, state.attempt)
 
 
 def start_advice(node: NodeName) -> str:
     """Return the advice for a promoted server that is down."""
-    return f"start {node}, which may hold commits that nobody else has"
+    return f"start {node}; it may hold commits that no other node has"
 
 
 def _candidate_to_give_up(
@@ -61,9 +61,9 @@ def _candidate_to_give_up(
     if _is_down(machine, state.candidate):
         return state.candidate
     assert machine.incident is not None
-    without = replace(machine.incident, given_up=(*machine.incident.given_up, state.candidate))
+    incident = replace(machine.incident, given_up=(*machine.incident.given_up, state.candidate))
     others = {n: f for n, f in machine.frozen.items() if n != state.candidate}
-    election = final_election(without, machine, policy, state.proof, others)
+    election = final_election(incident, machine, policy, state.proof, others)
     return None if election.candidate is None else state.candidate
 
 
@@ -84,24 +84,24 @@ def blocked_by_removed_node(
     state: Fencing, machine: Machine, now: Now, policy: Policy
 ) -> Blocked | None:
     """Block for the operator if the node being promoted was removed from the configuration."""
-    gone = sorted(machine.promotion_requested - policy.nodes.keys())
-    if not gone:
+    removed = sorted(machine.promotion_requested - policy.nodes.keys())
+    if not removed:
         return None
-    why = f"{gone[0]} was told to take over, and is not in the configuration any more"
-    advice = f"write {gone[0]} into the configuration again, then: failoverd reload"
-    again = replace(state, retires=None, attempt=state.attempt + 1)
-    return block(BlockReason.PROMOTION_PENDING, why, now, advice, again, state.attempt)
+    why = f"the promotion of {removed[0]} was requested, but it is no longer in the configuration"
+    advice = f"add {removed[0]} back to the configuration, then run: failoverd reload"
+    retry = replace(state, retires=None, attempt=state.attempt + 1)
+    return block(BlockReason.PROMOTION_PENDING, why, now, advice, retry, state.attempt)
 
 
 def after_retirement(state: Fencing, node: NodeName, result: Result, now: Now) -> Fencing | Blocked:
     """Handle the attempt to stop the candidate. If it worked, fence again and choose another."""
-    again = replace(state, retires=None, attempt=state.attempt + 1)
+    retry = replace(state, retires=None, attempt=state.attempt + 1)
     match result:
         case Retired():
             incident = replace(state.incident, given_up=(*state.incident.given_up, node))
-            return replace(again, incident=incident)
+            return replace(retry, incident=incident)
         case EffectFailed(evidence=evidence, advice=advice):
             why, reason = evidence.sentence, BlockReason.PROMOTION_PENDING
-            return block(reason, why, now, advice, again, state.attempt)
+            return block(reason, why, now, advice, retry, state.attempt)
         case _:
             return state

@@ -61,16 +61,16 @@ def after_proof(
 ) -> Electing | Promoting:
     """Start the election, or continue with the standby whose promotion was already requested."""
     proof = with_wal_end(proof, proof.wal_end, machine.memory)
-    asked = sorted(machine.promotion_requested)
-    if not asked:
+    requested = sorted(machine.promotion_requested)
+    if not requested:
         standbys = tuple(sorted({*state.standbys, *machine.standbys(policy)}))
         return Electing(
             proof, standbys, {n: machine.frozen[n] for n in standbys if n in machine.frozen}
         )
     election = final_election(machine.incident, machine, policy, proof, machine.frozen or None)
-    loss, end = _loss_known_at_request(machine, asked[0], election, proof)
+    loss, end = _loss_known_at_request(machine, requested[0], election, proof)
     position = machine.requested_position or Lsn(0)
-    return Promoting(proof, asked[0], position, loss, state.attempt, asked_before=True, end=end)
+    return Promoting(proof, requested[0], position, loss, state.attempt, asked_before=True, end=end)
 
 
 UNFINISHED_BYTES = 1 << 20
@@ -97,7 +97,7 @@ def _loss_known_at_request(
         return machine.requested_loss, machine.requested_wal_end
     if election.candidate == node and election.loss is not None:
         return election.loss, proof.wal_end
-    unknown = WalLoss(0, False, f"{NOT_KNOWN}: failoverd was restarted since")
+    unknown = WalLoss(0, False, f"{NOT_KNOWN}: failoverd was restarted during the failover")
     return unknown, proof.wal_end
 
 
@@ -110,9 +110,9 @@ def interruption(
     """
     if machine.promoted_by_others:
         return Starting()
-    writing = machine.unexpected_writers
-    if writing:
-        why = f"{they(writing, 'takes', 'take')} writes, and there must not be two primaries"
+    writers = machine.unexpected_writers
+    if writers:
+        why = f"{they(writers, 'accepts', 'accept')} writes, and there must not be two primaries"
         return go_back(proof, BlockReason.NO_CANDIDATE, why, machine)
     if is_expired(proof, now) and not lasting:
         return fence_after_expiry(proof, machine, policy)
@@ -120,7 +120,7 @@ def interruption(
 
 
 def fence_after_expiry(proof: FenceProof, machine: Machine, policy: Policy) -> Fencing:
-    why = f"{proof.node} was seen stopped more than 30 s ago"
+    why = f"{proof.node} was last verified as stopped more than 30 s ago"
     return fence_again(proof.node, machine, policy, why)
 
 
@@ -135,14 +135,21 @@ def more_advanced_standbys(
 
     The result is empty if the old primary's disk can be read, since there is no need to wait.
     """
-    at, readable = election.position, state.proof.kind is ProofKind.STOPPED and policy.salvage
-    if at is None or readable or state.attempt + 1 >= FREEZES:
+    elected_at, readable = (
+        election.position,
+        state.proof.kind is ProofKind.STOPPED and policy.salvage,
+    )
+    if elected_at is None or readable or state.attempt + 1 >= FREEZES:
         return frozenset()
-    stands = {
+    positions = {
         node: eligible_position(machine.view.report(node), machine.memory, None)
         for node in state.failed
     }
-    return frozenset(n for n, found in stands.items() if isinstance(found, Lsn) and found > at)
+    return frozenset(
+        n
+        for n, position in positions.items()
+        if isinstance(position, Lsn) and position > elected_at
+    )
 
 
 def interrupted_by_writable(
@@ -150,7 +157,7 @@ def interrupted_by_writable(
 ) -> Fencing | None:
     old = machine.view.report(proof.node)
     if old.writable and old.server is not None and old.server.seen_at > proof.proved_at:
-        why = f"{proof.node} takes writes again"
+        why = f"{proof.node} is accepting writes again"
         return fence_again(proof.node, machine, policy, why, attempt)
     return None
 
@@ -161,18 +168,18 @@ def fence_again(
     """Return a new fencing state that rereads the old primary's WAL from a standby's position."""
     assert machine.incident is not None
     mode, standbys = StopMode.IMMEDIATE, machine.standbys(policy)
-    stands = (frozen.position for frozen in machine.frozen.values())
-    wal_from = machine.requested_position or max(stands, default=None)
+    positions = (frozen.position for frozen in machine.frozen.values())
+    wal_from = machine.requested_position or max(positions, default=None)
     incident = replace(machine.incident, not_salvaged=())
     return Fencing(incident, primary, mode, standbys, why, attempt, wal_from=wal_from)
 
 
 def resume_fence(primary: NodeName, machine: Machine, policy: Policy, why: str) -> Fencing:
     """Resume a failover whose proof is invalid. A dead server is verified, not stopped again."""
-    again = fence_again(primary, machine, policy, why)
+    fencing = fence_again(primary, machine, policy, why)
     dead = diagnose(machine.view, machine.memory, policy) in SEEN_DEAD
-    mode = StopMode.DEAD_ONLY if dead and not machine.promotion_requested else again.mode
-    return replace(again, mode=mode)
+    mode = StopMode.DEAD_ONLY if dead and not machine.promotion_requested else fencing.mode
+    return replace(fencing, mode=mode)
 
 
 def may_fence_again(incident: Incident, machine: Machine, policy: Policy) -> bool:
@@ -204,24 +211,24 @@ def ended_by_others(
 ) -> Starting | Reverting | None:
     """Return the next state if the failover is no longer needed, else None."""
     if diagnosis is Diagnosis.DEMOTED and machine.only_writer in machine.promotion_requested:
-        return Starting()  # the old primary follows the node that we had asked to promote
-    well = diagnosis in OVER and not machine.promotion_requested
-    if well or resolved_by_hand(incident, machine):
+        return Starting()  # The old primary follows the node whose promotion we requested.
+    unnecessary = diagnosis in OVER and not machine.promotion_requested
+    if unnecessary or resolved_by_hand(incident, machine):
         return end_incident(primary, diagnosis)
     return None
 
 
-def promoted_despite_failed_fence(again: Fencing, machine: Machine, since: Instant) -> bool:
+def promoted_despite_failed_fence(fencing: Fencing, machine: Machine, since: Instant) -> bool:
     """Return whether our candidate was promoted while another daemon's epoch blocks our fence.
 
     This failover cannot continue, but the promotion that it requested has happened, so it is
     treated as an outside promotion. We do not take a higher epoch: a daemon that was suspended must
     not block the one that acted in the meantime.
     """
-    found = machine.only_writer
-    if not again.refused_by_epoch or found is None or found not in machine.promotion_requested:
+    writer = machine.only_writer
+    if not fencing.refused_by_epoch or writer is None or writer not in machine.promotion_requested:
         return False
-    report = machine.view.report(found)
+    report = machine.view.report(writer)
     later = report.server is not None and report.server.timeline > machine.memory.timeline
     return later and report.began_at >= since and not machine.several_write
 
@@ -243,12 +250,12 @@ def resume_incident(
     ended = ended_by_others(incident, primary, machine, diagnosis)
     if ended is not None:
         return ended
-    why = "failoverd was restarted in the middle of a failover"
-    again = resume_fence(primary, machine, policy, why)
+    why = "failoverd was restarted during a failover"
+    fencing = resume_fence(primary, machine, policy, why)
     if machine.promotion_requested or may_fence_again(incident, machine, policy):
-        return again
-    why = f"failoverd was restarted in the middle of a failover, and {describe(primary, diagnosis)}"
-    return block(BlockReason.NO_FENCE_PROOF, why, now, again=again)
+        return fencing
+    why = f"failoverd was restarted during a failover, and {describe(primary, diagnosis)}"
+    return block(BlockReason.NO_FENCE_PROOF, why, now, again=fencing)
 
 
 def end_incident(primary: NodeName, diagnosis: Diagnosis) -> Reverting:
@@ -257,11 +264,11 @@ def end_incident(primary: NodeName, diagnosis: Diagnosis) -> Reverting:
     return Reverting(primary, False, then, describe(primary, diagnosis))
 
 
-def give_up_fence(again: Fencing, machine: Machine, by: str) -> Reverting:
+def give_up_fence(fencing: Fencing, machine: Machine, by: str) -> Reverting:
     """Undo our changes because the operator paused before the fence was proved."""
-    reachable = machine.view.report(again.primary).host.look.ok
-    why = f"{by} asked to pause"
-    return Reverting(again.primary, False, None, why, guard_owed=reachable)
+    reachable = machine.view.report(fencing.primary).host.look.ok
+    why = f"{by} requested a pause"
+    return Reverting(fencing.primary, False, None, why, guard_owed=reachable)
 
 
 def go_back(proof: FenceProof, then: BlockReason, why: str, machine: Machine) -> Reverting:
@@ -278,7 +285,7 @@ def was_started_under_guard(machine: Machine) -> bool:
 
 
 def while_fence_is_pending(
-    state: Blocked, again: Fencing, machine: Machine, policy: Policy, *, due: bool
+    state: Blocked, fencing: Fencing, machine: Machine, policy: Policy, *, due: bool
 ) -> Blocked | Fencing | Starting | Reverting:
     """Retry the fence when it is due, unless a newer probe shows that it is not needed."""
     if machine.promoted_by_others:
@@ -286,15 +293,15 @@ def while_fence_is_pending(
     if machine.primary_report.began_at < state.since:
         return state
     diagnosis = diagnose(machine.view, machine.memory, policy)
-    if promoted_despite_failed_fence(again, machine, state.since):
+    if promoted_despite_failed_fence(fencing, machine, state.since):
         return Starting()
-    ended = ended_by_others(again.incident, again.primary, machine, diagnosis)
+    ended = ended_by_others(fencing.incident, fencing.primary, machine, diagnosis)
     if ended is not None:
         return ended
     if machine.promotion_requested:
         # Skip the backoff if the old primary is writable while a promotion is pending.
         due = due or machine.primary_report.writable
-        return again if due and not machine.unexpected_writers else state
+        return fencing if due and not machine.unexpected_writers else state
     if machine.paused_by is not None:
-        return give_up_fence(again, machine, machine.paused_by)
-    return again if due and may_fence_again(again.incident, machine, policy) else state
+        return give_up_fence(fencing, machine, machine.paused_by)
+    return fencing if due and may_fence_again(fencing.incident, machine, policy) else state

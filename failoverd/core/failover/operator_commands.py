@@ -90,11 +90,11 @@ def confirmed_fence(
     accepted, shown_since = command.accept_loss_bytes, machine.unproved_since
     if election.candidate or accepted is None or command.off_since or shown_since is None:
         return proof, election
-    then = _elect(machine, accepted, replace(proof, off_since=shown_since), policy)
-    if then.position is None or accepted < (size_to_accept(then.loss) or 0):
+    earlier = _elect(machine, accepted, replace(proof, off_since=shown_since), policy)
+    if earlier.position is None or accepted < (size_to_accept(earlier.loss) or 0):
         return proof, election
-    until = max(shown_since, writes_until_loss(then.position, machine.memory, accepted))
-    return _proof(machine, replace(command, off_since=until)), then
+    until = max(shown_since, writes_until_loss(earlier.position, machine.memory, accepted))
+    return _proof(machine, replace(command, off_since=until)), earlier
 
 
 def loss_by_confirming(
@@ -118,10 +118,10 @@ def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
     off_since, doubt = command.off_since, machine.memory.doubt
     if off_since is None and doubt is not None:
         off_since = doubt.began_at if doubt.dead_at is None else doubt.dead_at
-    said = f"{command.by} confirms that {command.node} is off: {command.reason}"
+    evidence = f"{command.by} confirmed that {command.node} is off: {command.reason}"
     if command.off_since is not None:
         seconds = machine.primary_report.began_at - command.off_since
-        said += f" (what it may have written in the last {span(seconds)} is not counted)"
+        evidence += f" (the loss estimate excludes the last {span(seconds)})"
     return FenceProof(
         kind=ProofKind.VOUCHED,
         node=command.node,
@@ -129,7 +129,7 @@ def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
         proved_at=machine.primary_report.began_at,
         control_state=ControlState.UNKNOWN,
         shutdown_checkpoint=None,
-        evidence=Evidence(said),
+        evidence=Evidence(evidence),
         off_since=off_since,
     )
 
@@ -139,11 +139,11 @@ def as_command(command: events.Command) -> str:
     match command:
         case events.OperatorVouches(node=node, accept_loss_bytes=accepted, reason=reason):
             why = '"..."' if reason in ("", "...") else shell_word(reason)
-            options = f"{_accept_loss(accepted)} --reason {why}"
+            options = f"{_accept_loss_option(accepted)} --reason {why}"
             return f"failoverd confirm-fenced {shell_word(node)}{options}"
         case events.OperatorFailover(to=to, accept_loss_bytes=accepted):
             target = "" if to is None else f" --to {shell_word(to)}"
-            return f"failoverd failover{target}{_accept_loss(accepted)}"
+            return f"failoverd failover{target}{_accept_loss_option(accepted)}"
         case events.OperatorAcknowledges():
             return "failoverd ack"
         case events.OperatorFences(node=node):
@@ -155,10 +155,10 @@ def as_command(command: events.Command) -> str:
         case events.OperatorMaintains(node=node, until=None):
             return f"failoverd maintenance off {shell_word(node)}"
         case _:
-            raise ValueError(f"nobody is told to type {type(command).__name__}")
+            raise ValueError(f"no command line is defined for {type(command).__name__}")
 
 
-def _accept_loss(size: int | None) -> str:
+def _accept_loss_option(size: int | None) -> str:
     return "" if size is None else f" --accept-loss {typed_size(size)}"
 
 
@@ -170,18 +170,18 @@ def command_refusal(machine: Machine, command: events.Command, policy: Policy) -
 
 def _refuse_pause(machine: Machine, command: events.OperatorPause, _: Policy) -> str | None:
     paused = command.until is None and isinstance(machine.state, Paused)
-    return f"{machine.paused_by} has paused it already" if paused else None
+    return f"failoverd is already paused by {machine.paused_by}" if paused else None
 
 
 def _refuse_resume(machine: Machine, *_: object) -> str | None:
     paused = machine.paused_by is not None
-    return None if paused else "it is not paused, so there is nothing to resume"
+    return None if paused else "failoverd is not paused"
 
 
 def _refuse_cancel(machine: Machine, *_: object) -> str | None:
     if machine.scheduled is not None:
         return None
-    return "nothing is scheduled. To give up a failover that is under way: failoverd unfence NODE"
+    return "no switchover is scheduled. To abort a failover in progress: failoverd unfence NODE"
 
 
 def _refuse_on_node(machine: Machine, node: NodeName, policy: Policy) -> str | None:
@@ -189,7 +189,7 @@ def _refuse_on_node(machine: Machine, node: NodeName, policy: Policy) -> str | N
     if node not in policy.nodes:
         return no_such_node(node, policy)
     if isinstance(machine.state, Settling):
-        return "a failover is being finished, which takes seconds: try again then"
+        return "a failover is finishing. Try again in a few seconds"
     return None
 
 
@@ -197,7 +197,7 @@ def _refuse_accept(machine: Machine, command: events.OperatorAccepts, policy: Po
     node = command.node
     if refusal := _refuse_on_node(machine, node, policy):
         return refusal
-    return None if node in machine.memory.moved else f"{node} has the same data directory as before"
+    return None if node in machine.memory.moved else f"the data directory of {node} has not changed"
 
 
 def _refuse_maintenance(
@@ -210,30 +210,30 @@ def _refuse_maintenance(
         return None if node in machine.memory.maintenance else f"{node} is not in maintenance"
     if node == machine.memory.primary:
         return (
-            f"{node} is the primary: move it first (failoverd switchover), or name no node, so that"
-            " nobody takes over from it meanwhile"
+            f"{node} is the primary. Switch over first (failoverd switchover), or omit the node"
+            " name to suspend failover for the whole cluster"
         )
     if isinstance(machine.state, Settling) or machine.in_procedure:
-        return _UNDER_WAY
+        return _IN_PROGRESS
     return None
 
 
-def _refuse_act(machine: Machine, policy: Policy) -> str | None:
+def _refuse_action(machine: Machine, policy: Policy) -> str | None:
     if isinstance(machine.state, Paused):
-        return _paused(machine.state)
+        return _paused_message(machine.state)
     if mode_of(machine, policy) is Mode.OBSERVE:
-        return machine.other_managers_text or _OBSERVES
+        return machine.other_managers_text or _OBSERVE_MODE
     if machine.memory.primary is None:
-        return "it is not known which server is the primary. To say so: failoverd adopt NODE"
+        return "the primary is not known. To set it: failoverd adopt NODE"
     return None
 
 
-def _paused(state: Paused) -> str:
-    return f"{state.by} has paused failoverd. To go on: failoverd resume"
+def _paused_message(state: Paused) -> str:
+    return f"failoverd is paused by {state.by}. To resume: failoverd resume"
 
 
-_UNDER_WAY = "a failover is under way. To see how far it is: failoverd status --watch"
-_OBSERVES = "failover.mode is observe, so failoverd only watches"
+_IN_PROGRESS = "a failover is in progress. To follow it: failoverd status --watch"
+_OBSERVE_MODE = "failover.mode is observe, so failoverd only monitors"
 
 
 def _unconfirmed_primary(machine: Machine) -> NodeName | None:
@@ -250,25 +250,24 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
     if refusal := _refuse_on_node(machine, node, policy):
         return refusal
     if machine.in_procedure and node != _unconfirmed_primary(machine):
-        return _UNDER_WAY
+        return _IN_PROGRESS
     others = [writer for writer in machine.writers if writer != node]
     if machine.in_procedure and others:
-        return f"{they(others, 'takes', 'take')} writes, too, and must be stopped first"
+        return f"{they(others, 'also accepts', 'also accept')} writes and must be stopped first"
     server = machine.view.server(node)
     is_new = server is not None and machine.memory.is_of_another_cluster(server)
     if node == machine.memory.primary and not is_new:
-        return f"{node} is the primary already"
+        return f"{node} is already the primary"
     if server is not None and server.in_recovery and is_new:
-        return f"{node} is a standby of another cluster. If that one is right, name its primary"
+        return f"{node} is a standby of another cluster. To use that cluster, adopt its primary"
     if server is None or server.in_recovery:
         return (
-            f"{node} takes no writes, so it is no primary. To make it one:"
-            f" failoverd switchover --to {node}"
+            f"{node} is not running as a primary. To promote it: failoverd switchover --to {node}"
         )
     if is_new and others:
         return (
             f"{node} belongs to another cluster ({server.system_identifier}), and"
-            f" {they(others, 'still takes', 'still take')} writes for this one, and must be"
+            f" {they(others, 'still accepts', 'still accept')} writes for this one and must be"
             " stopped first"
         )
     return None
@@ -276,28 +275,28 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
 
 def _pending_promotion(machine: Machine, node: NodeName) -> Fencing | None:
     """Return the step to resume if a failover is blocked on this node's promotion, else None."""
-    again = machine.state.returns_to if isinstance(machine.state, Blocked) else None
-    asked = node in machine.promotion_requested and not machine.view.report(node).writable
-    return again if asked and isinstance(again, Fencing) else None
+    fencing = machine.state.returns_to if isinstance(machine.state, Blocked) else None
+    requested = node in machine.promotion_requested and not machine.view.report(node).writable
+    return fencing if requested and isinstance(fencing, Fencing) else None
 
 
 def _refuse_fence(machine: Machine, command: events.OperatorFences, policy: Policy) -> str | None:
     node = command.node
-    if refusal := _refuse_on_node(machine, node, policy) or _refuse_act(machine, policy):
+    if refusal := _refuse_on_node(machine, node, policy) or _refuse_action(machine, policy):
         return refusal
     if _pending_promotion(machine, node) is not None:
         reached = machine.view.report(node).host.look.ok
-        return None if reached else f"the host of {node} does not answer"
+        return None if reached else f"the host of {node} is unreachable"
     if machine.in_procedure:
-        return _UNDER_WAY
+        return _IN_PROGRESS
     if node == machine.memory.primary:
         return (
-            f"{node} is the primary. To replace it by another: failoverd failover. Where"
-            " another one is the right primary already, first say so: failoverd adopt NODE"
+            f"{node} is the primary. To replace it: failoverd failover. If another node is"
+            " already the correct primary, adopt it first: failoverd adopt NODE"
         )
     server = machine.view.server(node)
     if server is not None and server.in_recovery:
-        return f"{node} is a standby, and takes no writes anyhow"
+        return f"{node} is a standby and does not accept writes"
     return None
 
 
@@ -305,50 +304,49 @@ def _refuse_unfence(
     machine: Machine, command: events.OperatorUnfences, policy: Policy
 ) -> str | None:
     node = command.node
-    if refusal := _refuse_on_node(machine, node, policy) or _refuse_act(machine, policy):
+    if refusal := _refuse_on_node(machine, node, policy) or _refuse_action(machine, policy):
         return refusal
     primary = machine.memory.primary
     if node != primary:
         return (
-            f"{primary} is the primary, not {node}. To go back to {node} all the same, stop"
-            f" {primary} for good, start {node} by hand without its standby.signal, then:"
+            f"{primary} is the primary, not {node}. To return to {node} anyway, stop {primary}"
+            f" permanently, start {node} manually without its standby.signal, then run:"
             f" failoverd adopt {node}"
         )
     if machine.promotion_requested:
         requested = listed(sorted(machine.promotion_requested))
-        return f"{requested} was told to take over, which can't be taken back"
-    barred = why_nobody_is_promoted(machine)
-    if barred is not None:
-        return barred[0]
+        return f"the promotion of {requested} was already requested and cannot be canceled"
+    obstacle = why_nobody_is_promoted(machine)
+    if obstacle is not None:
+        return obstacle[0]
     if not isinstance(machine.state, (Suspect, Blocked)):
-        return f"failoverd has not stopped {node}, so there is nothing to take back"
+        return f"failoverd has not fenced {node}, so there is nothing to undo"
     return None
 
 
 def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Policy) -> str | None:
     node = command.node
-    if refusal := _refuse_on_node(machine, node, policy) or _refuse_act(machine, policy):
+    if refusal := _refuse_on_node(machine, node, policy) or _refuse_action(machine, policy):
         return refusal
     report, job = machine.view.report(node), machine.jobs.get(node)
     server = report.server
     if node == machine.memory.primary:
-        return f"{node} is the primary, and needs nothing"
+        return f"{node} is the primary and does not need to rejoin"
     if not policy.can_rejoin:
         return (
-            "failoverd has no role for replication: write replication: {user: ...} into"
-            " the configuration"
+            "no replication role is configured. Add replication: {user: ...} to the configuration"
         )
     if not machine.writers:
-        return "there is no primary to follow now. To see what helps: failoverd status"
+        return "there is no writable primary to follow. For details: failoverd status"
     if report.writable:
-        return f"{node} takes writes. To stop it first: failoverd fence {node}"
+        return f"{node} accepts writes. Stop it first: failoverd fence {node}"
     if job is not None and job.job is Job.REJOINING:
-        return f"{node} is rejoining already ({job.said or 'it has just begun'})"
+        return f"{node} is already rejoining ({job.said or 'just started'})"
     if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD):
-        return f"{node} has to be stopped first, and its host does not answer yet"
+        return f"{node} must be stopped first, but failoverd has not reached its host yet"
     receiver = None if server is None else server.receiver
     if receiver is not None and receiver.streams and not report.has_our_guard:
-        return f"{node} is a standby already, and streams"
+        return f"{node} is already a streaming standby"
     return None
 
 
@@ -356,23 +354,23 @@ def _refuse_failover(
     machine: Machine, command: events.OperatorFailover, policy: Policy
 ) -> str | None:
     if machine.in_procedure or isinstance(machine.state, Settling):
-        return _UNDER_WAY
+        return _IN_PROGRESS
     if isinstance(machine.state, Paused):
-        return _paused(machine.state)
+        return _paused_message(machine.state)
     if isinstance(machine.state, Starting) or machine.memory.primary is None:
         return "the primary is not known yet"
     if command.to is not None and command.to not in policy.nodes:
         return no_such_node(command.to, policy)
     if command.to == machine.memory.primary:
-        return f"{command.to} is the primary already"
+        return f"{command.to} is already the primary"
     if machine.other_managers_text:
-        return f"{machine.other_managers_text}, so failoverd only watches"
+        return f"{machine.other_managers_text}, so failoverd only monitors"
     if policy.mode is Mode.OBSERVE:
-        return _OBSERVES
+        return _OBSERVE_MODE
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if diagnosis not in OVERRIDABLE:
         return describe(machine.memory.primary, diagnosis)
-    return _refuse_loss_of_order(machine, command, policy)
+    return _refuse_failover_loss(machine, command, policy)
 
 
 def loss_by_order(machine: Machine, command: events.OperatorFailover, policy: Policy) -> Election:
@@ -381,19 +379,19 @@ def loss_by_order(machine: Machine, command: events.OperatorFailover, policy: Po
     return trial_election(incident, machine, policy)
 
 
-def _refuse_loss_of_order(
+def _refuse_failover_loss(
     machine: Machine, command: events.OperatorFailover, policy: Policy
 ) -> str | None:
     election = trial_election(incident_by_order(machine, command, policy), machine, policy)
     if election.candidate is not None:
-        barred = why_nobody_is_promoted(machine)
-        return None if barred is None else barred[0]
+        obstacle = why_nobody_is_promoted(machine)
+        return None if obstacle is None else obstacle[0]
     at_any_loss = loss_by_order(machine, command, policy)
     size = size_to_accept(at_any_loss.loss)
     if at_any_loss.candidate is None or size is None:
         return election.sentence
     accepting = as_command(replace(command, accept_loss_bytes=size))
-    return f"{election.sentence}. To accept that: {accepting}"
+    return f"{election.sentence}. To accept the loss: {accepting}"
 
 
 def _refuse_confirmation(
@@ -402,13 +400,14 @@ def _refuse_confirmation(
     node = command.node
     if isinstance(machine.state, (Blocked, Fencing)) and node in machine.promotion_requested:
         # The node counts as promoted. No other node may be promoted until it is known to be off.
-        return f"{node} answers, so it is not off" if machine.view.report(node).heard else None
+        responds = machine.view.report(node).heard
+        return f"{node} is responding, so it is not off" if responds else None
     if _unproved_fence(machine) is None:
-        return "no failover waits for such a word now"
+        return "no failover is waiting for a fence confirmation"
     if node != machine.memory.primary:
-        return f"the failover waits for {machine.memory.primary} to be off, not for {node}"
+        return f"the failover needs a fence confirmation for {machine.memory.primary}, not {node}"
     diagnosis = diagnose(machine.view, machine.memory, policy)
-    if machine.primary_report.heard or diagnosis in _HEARD:
+    if machine.primary_report.heard or diagnosis in _ALIVE_OR_BLIND:
         return describe(node, diagnosis)
     if machine.promotion_requested:
         return None
@@ -418,10 +417,10 @@ def _refuse_confirmation(
 def _unproved_fence(machine: Machine) -> Fencing | None:
     """Return the unproved fence that a confirmation can replace, even during a retry."""
     match machine.state:
-        case Blocked(reason=BlockReason.NO_FENCE_PROOF, returns_to=Fencing() as again):
-            return again
-        case Fencing(retires=None) as again if machine.unproved_since is not None:
-            return again
+        case Blocked(reason=BlockReason.NO_FENCE_PROOF, returns_to=Fencing() as fencing):
+            return fencing
+        case Fencing(retires=None) as fencing if machine.unproved_since is not None:
+            return fencing
         case _:
             return None
 
@@ -431,7 +430,9 @@ def _refuse_time(machine: Machine, command: events.OperatorVouches) -> str | Non
     seen_at = machine.memory.primary_lsn_at
     if command.off_since is None or seen_at is None or seen_at - command.off_since < MINUTE_S:
         return None
-    return f"{command.node} still took writes {span(seen_at - command.off_since)} after that time"
+    return (
+        f"{command.node} still accepted writes {span(seen_at - command.off_since)} after that time"
+    )
 
 
 MINUTE_S = 60.0
@@ -446,11 +447,11 @@ def _refuse_loss(machine: Machine, command: events.OperatorVouches, policy: Poli
     if at_any_loss.candidate is None or at_any_loss.loss is None:
         return at_any_loss.sentence
     size = size_to_accept(at_any_loss.loss) or 0
-    enough = as_command(replace(command, accept_loss_bytes=size))
-    return f"up to {typed_size(size)} of WAL may be lost with it. To accept that: {enough}"
+    accepting = as_command(replace(command, accept_loss_bytes=size))
+    return f"up to {typed_size(size)} of WAL may be lost. To accept the loss: {accepting}"
 
 
-_HEARD = FINE | {Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG, Diagnosis.BLIND}
+_ALIVE_OR_BLIND = FINE | {Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG, Diagnosis.BLIND}
 """Diagnoses under which confirm-fenced is refused: the primary is alive, or we see nothing."""
 
 
@@ -477,12 +478,12 @@ def _switch_over(
     machine: Machine, command: events.OperatorSwitchover, now: Now, policy: Policy
 ) -> Applied:
     by, to, at = command.by, command.to, command.at
-    begun = machine.state if at is not None else start_switchover(machine, by, to, now, policy)
+    state = machine.state if at is not None else start_switchover(machine, by, to, now, policy)
     if command.drill or at is not None:
         home = machine.memory.primary if command.drill else None
         plan = Scheduled(by, to, at if at is not None else WallTime(now.wall), home)
         machine = replace(machine, scheduled=plan, plan_ended="")
-    return machine, begun
+    return machine, state
 
 
 def _cancel(machine: Machine, *_: object) -> Applied:
@@ -500,8 +501,8 @@ def _resume(machine: Machine, *_: object) -> Applied:
 
 
 def _acknowledge(machine: Machine, *_: object) -> Applied:
-    waits = isinstance(machine.state, Blocked) and not machine.in_procedure
-    after = _watch_again(machine, over=waits)
+    blocked = isinstance(machine.state, Blocked) and not machine.in_procedure
+    after = _watch_again(machine, over=blocked)
     return replace(machine, last_confirmed=None, failovers=()), after
 
 
@@ -515,7 +516,8 @@ def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Appl
 
 
 def _unfence(machine: Machine, command: events.OperatorUnfences, *_: object) -> Applied:
-    return machine, Reverting(command.node, True, None, f"{command.by} wants {command.node} back")
+    why = f"{command.by} asked to unfence {command.node}"
+    return machine, Reverting(command.node, True, None, why)
 
 
 def _adopt(machine: Machine, command: events.OperatorAdopts, now: Now, policy: Policy) -> Applied:
@@ -533,13 +535,13 @@ def _accept(machine: Machine, command: events.OperatorAccepts, *_: object) -> Ap
 
 
 def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Applied:
-    job = NodeJob(Job.REJOINING, machine.epoch, said=f"asked for by {command.by}")
+    job = NodeJob(Job.REJOINING, machine.epoch, said=f"requested by {command.by}")
     return machine.with_job(command.node, job), machine.state
 
 
 def _maintain(machine: Machine, command: events.OperatorMaintains, now: Now, _: Policy) -> Applied:
     node, until, state = command.node, command.until, machine.state
-    maintenance = {n: one for n, one in machine.memory.maintenance.items() if n != node}
+    maintenance = {n: window for n, window in machine.memory.maintenance.items() if n != node}
     if until is not None:
         maintenance[node] = Maintenance(command.by, until, command.reason)
     if isinstance(state, Blocked) and state.reason is BlockReason.NO_CANDIDATE:
@@ -554,17 +556,17 @@ def _adopt_promoted(
     """Accept the operator's statement that the promoted, writable node is the primary."""
     server = machine.view.server(node)
     assert server is not None
-    said = Evidence(f"{by} says that {node} is the primary")
+    evidence = Evidence(f"{by} adopted {node} as the primary")
     written = server.written_lsn or Lsn(0)
-    confirmed = results.Confirmed(server.timeline, written, True, (), "", said)
+    confirmed = results.Confirmed(server.timeline, written, True, (), "", evidence)
     return Settling(node, confirmed, until=settling_until(now, policy))
 
 
 def _pause_state(machine: Machine, by: str) -> State:
     """Return the state after a pause request. A failover in progress finishes first."""
-    again = machine.state.returns_to if isinstance(machine.state, Blocked) else None
-    if isinstance(again, Fencing) and not machine.promotion_requested:
-        return give_up_fence(again, machine, by)
+    pending = machine.state.returns_to if isinstance(machine.state, Blocked) else None
+    if isinstance(pending, Fencing) and not machine.promotion_requested:
+        return give_up_fence(pending, machine, by)
     return machine.state if machine.in_procedure or machine.is_redirecting else Paused(by)
 
 
@@ -581,9 +583,9 @@ def _confirm_fence(
     """Treat the confirmation as an ordinary fence proof, attributed to the operator."""
     node = command.node
     if node in machine.promotion_requested:
-        kept_out = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch))
+        guarded = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch))
         after = _give_up_requested(machine, node, now, policy)
-        return kept_out.without_request(node).without_position(node), after
+        return guarded.without_request(node).without_position(node), after
     fencing = _unproved_fence(machine)
     assert fencing is not None
     proof, _ = confirmed_fence(machine, command, policy)
@@ -599,13 +601,13 @@ def _give_up_requested(machine: Machine, node: NodeName, now: Now, policy: Polic
     state = machine.state
     if not isinstance(state, Blocked):
         return state
-    again = state.returns_to
-    if isinstance(again, Confirming):
-        why = f"{node} is off for good"
-        again = fence_again(again.proof.node, machine, policy, why, again.attempt + 1)
-    if isinstance(again, Fencing) and again.retires == node:
-        again = replace(again, retires=None)
-    return replace(state, returns_to=again, retry_at=now.monotonic)
+    pending = state.returns_to
+    if isinstance(pending, Confirming):
+        why = f"{node} is confirmed to be off"
+        pending = fence_again(pending.proof.node, machine, policy, why, pending.attempt + 1)
+    if isinstance(pending, Fencing) and pending.retires == node:
+        pending = replace(pending, retires=None)
+    return replace(state, returns_to=pending, retry_at=now.monotonic)
 
 
 COMMANDS: Mapping[

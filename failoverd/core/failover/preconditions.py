@@ -46,12 +46,14 @@ def new_incident(
     return Incident(machine.next_epoch, trigger, diagnosis, by, wanted, accept_loss_bytes, timeline)
 
 
-def incident_by_order(machine: Machine, order: Order, policy: Policy) -> Incident:
+def incident_by_order(machine: Machine, command: Order, policy: Policy) -> Incident:
     """Create the incident for an operator's failover or switchover command."""
-    found = diagnose(machine.view, machine.memory, policy)
-    if isinstance(order, OperatorSwitchover):
-        return new_incident(machine, Trigger.SWITCHOVER, found, order.by, order.to)
-    return new_incident(machine, order.trigger, found, order.by, order.to, order.accept_loss_bytes)
+    diagnosis = diagnose(machine.view, machine.memory, policy)
+    if isinstance(command, OperatorSwitchover):
+        return new_incident(machine, Trigger.SWITCHOVER, diagnosis, command.by, command.to)
+    return new_incident(
+        machine, command.trigger, diagnosis, command.by, command.to, command.accept_loss_bytes
+    )
 
 
 def start_failover(
@@ -63,15 +65,15 @@ def start_failover(
     refused = _refused_by_rule(incident, machine, now, policy)
     election = trial_election(incident, machine, policy)
     # If no standby could take over, report that instead of a limit: lifting it would not help.
-    waits = refused is not None and refused.reason is not BlockReason.NEVER_SEEN_HEALTHY
-    if refused is not None and not (waits and election.candidate is None):
+    rate_limited = refused is not None and refused.reason is not BlockReason.NEVER_SEEN_HEALTHY
+    if refused is not None and not (rate_limited and election.candidate is None):
         return refused
-    barred = why_nobody_is_promoted(machine)
-    if barred is not None:
-        return block(BlockReason.NO_CANDIDATE, barred[0], now, barred[1])
+    obstacle = why_nobody_is_promoted(machine)
+    if obstacle is not None:
+        return block(BlockReason.NO_CANDIDATE, obstacle[0], now, obstacle[1])
     if election.candidate is None:
         down = incident.diagnosis in SEEN_DEAD
-        advice = f"start {primary} again; its log says why it ended" if down else ""
+        advice = f"restart {primary}; check its log to see why it stopped" if down else ""
         return block(BlockReason.NO_CANDIDATE, election.sentence, now, advice)
     mode = stop_mode(incident)
     why = f"{describe(primary, incident.diagnosis)}; {election.sentence}"
@@ -85,21 +87,21 @@ def why_nobody_is_promoted(machine: Machine) -> tuple[str, str] | None:
 
     Either another node accepts writes, or another daemon may have requested a promotion.
     """
-    writing = machine.other_writers
-    if writing:
-        why = f"{they(writing, 'takes', 'take')} writes, and there must not be two primaries"
-        return why, f"failoverd adopt {writing[0]}"
+    writers = machine.other_writers
+    if writers:
+        why = f"{they(writers, 'accepts', 'accept')} writes, and there must not be two primaries"
+        return why, f"failoverd adopt {writers[0]}"
     frozen = machine.frozen_elsewhere
     if frozen:
-        who = they(frozen, "was", "were")
-        why = f"{who} prepared by another failoverd, which may have told it to take over"
+        subject = they(frozen, "was", "were")
+        why = f"{subject} detached by another failoverd, which may have requested a promotion"
         return why, _THAW_BY_HAND
     return None
 
 
 _THAW_BY_HAND = (
-    "end the other failoverd for good; where it left standbys detached, set primary_conninfo and"
-    " primary_slot_name back by hand (docs/recovery.md)"
+    "stop the other failoverd permanently, then restore primary_conninfo and primary_slot_name"
+    " manually on the standbys that it detached (docs/recovery.md)"
 )
 
 
@@ -119,16 +121,16 @@ def _refused_by_rule(
     if incident.trigger is not Trigger.AUTOMATIC:
         return None
     if not machine.memory.seen_healthy:
-        why = "failoverd has never seen this primary work, so it can't tell what happened to it"
+        why = "failoverd has never seen this primary healthy, so it cannot diagnose the failure"
         return block(BlockReason.NEVER_SEEN_HEALTHY, why, now)
     remaining = cooldown_remaining_s(machine, now, policy)
     if remaining > 0:
         why = f"the last failover was less than {span(policy.cooldown_s)} ago (failover.cooldown)"
-        waits = block(BlockReason.COOLDOWN, why, now, "failoverd ack")
-        return replace(waits, retry_at=in_seconds(now, remaining))
-    count = _failovers_of_a_day(machine, now)
+        blocked = block(BlockReason.COOLDOWN, why, now, "failoverd ack")
+        return replace(blocked, retry_at=in_seconds(now, remaining))
+    count = _failovers_in_last_day(machine, now)
     if count >= policy.max_per_day:
-        why = f"there were {count} automatic failovers in a day (failover.max_per_day)"
+        why = f"there were {count} automatic failovers in the last 24 h (failover.max_per_day)"
         return block(BlockReason.TOO_MANY_FAILOVERS, why, now, "failoverd ack")
     return None
 
@@ -203,7 +205,7 @@ def trial_election(
 
     `disk_is_lost` means that the old primary's host is gone, so no WAL can be salvaged from it.
     """
-    why = "must first be brought back as a standby"
+    why = "must first rejoin as a standby"
     kept_out = {node: why for node in policy.nodes if machine.kept_out(node)}
     terms = replace(election_terms(incident, policy, proof, None), kept_out=kept_out)
     if disk_is_lost:
@@ -233,14 +235,14 @@ def needs_newer_look(state: Blocked, machine: Machine, now: Now) -> bool:
 
     This is unnecessary for a dead or silent server, because its fence checks again by itself.
     """
-    again = state.returns_to
-    answers = (
-        isinstance(again, Fencing)
-        and again.mode is StopMode.FAST
+    pending = state.returns_to
+    was_responding = (
+        isinstance(pending, Fencing)
+        and pending.mode is StopMode.FAST
         and not machine.promotion_requested
     )
     due = now.monotonic >= state.retry_at
-    return answers and due and machine.primary_report.began_at < state.retry_at
+    return was_responding and due and machine.primary_report.began_at < state.retry_at
 
 
 DAY_S = 86400.0
@@ -263,61 +265,63 @@ def preview_failover(machine: Machine, now: Now, policy: Policy) -> FailoverPrev
     """Return what would happen if the primary failed now, and everything that would block it."""
     if machine.memory.primary is None:
         return FailoverPreview(
-            "nothing", "the primary is not known yet", ("it is not known which server that is",)
+            "nothing",
+            "the primary is not known yet",
+            ("no node has been identified as the primary",),
         )
     election = trial_election(None, machine, policy)
-    found = tuple(blocking_rules(machine, now, policy))
-    rules = tuple(rule for rule, _ in found)
-    commands = tuple(dict.fromkeys(command for _, command in found if command))
-    by_looks = _why_not_fenceable(machine, machine.memory.primary, policy)
+    blockers = tuple(blocking_rules(machine, now, policy))
+    rules = tuple(rule for rule, _ in blockers)
+    commands = tuple(dict.fromkeys(command for _, command in blockers if command))
+    observed = _why_not_fenceable(machine, machine.memory.primary, policy)
     if election.candidate is None:
-        by_looks = (_what_is_lacking(election, machine, policy), *by_looks)
+        observed = (_why_no_candidate(election, machine, policy), *observed)
         would, why = "nothing", "no standby could take over"
-        there = [n for n in sorted(machine.memory.maintenance) if machine.view.server(n)]
-        ends = (f"failoverd maintenance off {shell_word(node)}" for node in there)
-        commands = (*ends, *commands)
+        in_maintenance = [n for n in sorted(machine.memory.maintenance) if machine.view.server(n)]
+        end_commands = (f"failoverd maintenance off {shell_word(node)}" for node in in_maintenance)
+        commands = (*end_commands, *commands)
     else:
         would = f"stop {machine.memory.primary} and promote {election.candidate}"
         loss = election.loss
-        lost = "what would be lost is not known" if loss is None else loss.sentence
+        lost = "the possible data loss is unknown" if loss is None else loss.sentence
         why = f"{election.sentence}; {lost}"
     # List observed obstacles first: lifting a rule does not help if no standby can take over.
-    obstacles = (*by_looks, *rules)
-    return FailoverPreview(would, why, obstacles, by_looks, election.candidate, commands)
+    obstacles = (*observed, *rules)
+    return FailoverPreview(would, why, obstacles, observed, election.candidate, commands)
 
 
-def _what_is_lacking(election: Election, machine: Machine, policy: Policy) -> str:
+def _why_no_candidate(election: Election, machine: Machine, policy: Policy) -> str:
     """Explain why there is no candidate. Right after a failover, no standby is probed yet."""
     others = [node for node in sorted(policy.nodes) if node != machine.memory.primary]
     if election.refused or not others:
         return election.what_is_lacking
-    return f"failoverd is still looking at {listed(others)}"
+    return f"failoverd is still probing {listed(others)}"
 
 
 def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[tuple[str, str]]:
     """Yield each rule that would block an automatic failover, with the command that lifts it."""
     if machine.in_procedure:
-        yield "a failover is under way", ""
+        yield "a failover is in progress", ""
     if isinstance(machine.state, Paused):
         resume = "failoverd resume"
-        yield f"{machine.state.by} has paused failoverd ({resume} ends that)", resume
+        yield f"failoverd is paused by {machine.state.by} (to resume: {resume})", resume
     if machine.other_managers_text:
-        yield f"{machine.other_managers_text}, so failoverd only watches", ""
+        yield f"{machine.other_managers_text}, so failoverd only monitors", ""
     elif policy.mode is not Mode.AUTOMATIC:
-        yield f"failover.mode is {policy.mode}, which leaves it to you", ""
+        yield f"failover.mode is {policy.mode}, so automatic failover is off", ""
     if not machine.memory.seen_healthy:
-        yield "failoverd has never seen this primary work", ""
+        yield "failoverd has never seen this primary healthy", ""
     remaining = cooldown_remaining_s(machine, now, policy)
     if remaining > 0:
-        waits = f"the last failover was just now; it waits for another {span(remaining)}"
-        yield f"{waits} (failoverd ack ends that)", "failoverd ack"
-    count = _failovers_of_a_day(machine, now)
+        cooldown = f"the cooldown blocks automatic failover for another {span(remaining)}"
+        yield f"{cooldown} (to end it: failoverd ack)", "failoverd ack"
+    count = _failovers_in_last_day(machine, now)
     if count >= policy.max_per_day:
-        many = "was 1 failover" if count == 1 else f"were {count} failovers"
-        yield f"there {many} in a day (failoverd ack allows more)", "failoverd ack"
+        failovers = "was 1 failover" if count == 1 else f"were {count} failovers"
+        yield f"there {failovers} in the last 24 h (to allow more: failoverd ack)", "failoverd ack"
 
 
-def _failovers_of_a_day(machine: Machine, now: Now) -> int:
+def _failovers_in_last_day(machine: Machine, now: Now) -> int:
     return sum(at > now.wall - DAY_S for at in machine.failovers)
 
 
@@ -327,9 +331,9 @@ def _why_not_fenceable(machine: Machine, primary: NodeName, policy: Policy) -> t
     if armed or policy.fences_without_host:
         return ()
     if primary not in machine.memory.calibrations:
-        why = "has not shown it yet"
+        why = "failoverd has not yet seen the server running on its host"
     elif machine.view.report(primary).host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
-        why = "does not answer"
+        why = "its host is unreachable"
     else:
         return ()
-    return (f"failoverd could not make sure that {primary} is stopped, since its host {why}",)
+    return (f"{primary} cannot be fenced: {why}",)

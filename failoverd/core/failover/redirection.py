@@ -18,8 +18,8 @@ from failoverd.core.state.machine import Machine
 
 def redirect_effects(machine: Machine) -> tuple[Redirect, ...]:
     """Return the redirects that are due. There are none until the primary is known and healthy."""
-    primary, watches = machine.memory.primary, isinstance(machine.state, states.Watching)
-    if primary is None or (watches and machine.diagnosis not in FINE):
+    primary, watching = machine.memory.primary, isinstance(machine.state, states.Watching)
+    if primary is None or (watching and machine.diagnosis not in FINE):
         return ()
     return tuple(
         Redirect(primary, name, machine.epoch, machine.targets[name].attempt)

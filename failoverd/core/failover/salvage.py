@@ -36,8 +36,8 @@ def start_salvage(
     assert election.position is not None
     assert election.loss is not None
     tried = () if machine.incident is None else machine.incident.not_salvaged
-    s = Salvaging(proof, election.candidate, election.position, election.loss, tried=tried)
-    return replace(s, source=source_of(s, machine, policy))
+    state = Salvaging(proof, election.candidate, election.position, election.loss, tried=tried)
+    return replace(state, source=source_of(state, machine, policy))
 
 
 def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | None:
@@ -46,14 +46,14 @@ def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | 
         return None
     if state.proof.kind is ProofKind.STOPPED and state.proof.node not in state.tried:
         return state.proof.node
-    further = [
+    ahead = [
         (frozen.position, node)
         for node, frozen in machine.frozen.items()
         if frozen.position > state.position
         and frozen.timeline in (0, machine.memory.timeline)
         and node not in (state.candidate, *state.tried)
     ]
-    return max(further)[1] if further else None
+    return max(ahead)[1] if ahead else None
 
 
 def after_salvage(
@@ -92,8 +92,10 @@ def fence_after_salvage(
     Failed sources are not retried, because the proof would expire each time.
     """
     failed = () if isinstance(result, Salvaged) or state.source is None else (state.source,)
-    again = fence_after_expiry(state.proof, machine, policy)
-    return replace(again, incident=replace(again.incident, not_salvaged=(*state.tried, *failed)))
+    fencing = fence_after_expiry(state.proof, machine, policy)
+    return replace(
+        fencing, incident=replace(fencing.incident, not_salvaged=(*state.tried, *failed))
+    )
 
 
 def _with_end(state: Salvaging, end: WalEnd | None, machine: Machine) -> FenceProof:
@@ -113,15 +115,15 @@ def promote_or_revert(
         return Promoting(
             state.proof, state.candidate, state.position, state.loss, end=state.proof.wal_end
         )
-    frozen, holds = dict(machine.frozen), max(state.position, carried_to or state.position)
+    frozen, wal_reach = dict(machine.frozen), max(state.position, carried_to or state.position)
     if state.candidate in frozen:
-        frozen[state.candidate] = replace(frozen[state.candidate], position=holds)
+        frozen[state.candidate] = replace(frozen[state.candidate], position=wal_reach)
     election = elect(machine.view, machine.memory, policy, replace(terms, frozen=frozen))
     candidate, loss = election.candidate, election.loss
     if candidate is None or loss is None:
-        known = wal_loss(holds, machine.memory, state.proof)
-        if known.lost_bytes > terms.max_loss_bytes or terms.max_loss_bytes == 0:
-            return go_back(state.proof, BlockReason.LOSS_TOO_LARGE, known.sentence, machine)
+        final_loss = wal_loss(wal_reach, machine.memory, state.proof)
+        if final_loss.lost_bytes > terms.max_loss_bytes or terms.max_loss_bytes == 0:
+            return go_back(state.proof, BlockReason.LOSS_TOO_LARGE, final_loss.sentence, machine)
         return go_back(state.proof, BlockReason.NO_CANDIDATE, election.sentence, machine)
     position = machine.frozen[candidate].position
     return Promoting(state.proof, candidate, position, loss, end=state.proof.wal_end)
@@ -133,10 +135,12 @@ def exact_loss(loss: WalLoss, end: WalEnd | None, switch_point: Lsn | None) -> W
         return loss
     lost = max(0, end.end - switch_point)
     if not lost:
-        everything = f"no data is lost: the new primary has all of the old one's WAL ({end.end})"
+        everything = (
+            f"no data is lost: the new primary has all of the old primary's WAL ({end.end})"
+        )
         return WalLoss(0, True, everything if switch_point == end.end else loss.sentence)
     sentence = (
-        f"{size(lost)} of WAL are lost: the old primary's ended at {end.end}, and the new primary"
-        f" went on from {switch_point}"
+        f"{size(lost)} of WAL are lost: the old primary's WAL ended at {end.end}, and the new"
+        f" primary continued from {switch_point}"
     )
     return WalLoss(lost, True, sentence)

@@ -29,7 +29,7 @@ GRACE_S = 60.0
 
 
 def no_such_node(name: str, policy: Policy) -> str:
-    return f"there is no node {name!r}, only {listed(sorted(policy.nodes))}"
+    return f"there is no node {name!r} (configured nodes: {listed(sorted(policy.nodes))})"
 
 
 def obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[str, ...]:
@@ -40,56 +40,57 @@ def obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[st
     if to is not None and to not in policy.nodes:
         return (no_such_node(to, policy),)
     if to == primary:
-        return (f"{to} is the primary already",)
+        return (f"{to} is already the primary",)
     diagnosis = diagnose(machine.view, machine.memory, policy)
     reached = machine.view.report(primary).host.look.ok and primary in machine.memory.calibrations
-    found = {
+    conditions = {
         _busy_with(machine): not isinstance(machine.state, states.Watching),
-        "failoverd only watches here (failover.mode, or another manager)": (
+        "failoverd only monitors this cluster (because of failover.mode or another manager)": (
             policy.mode is Mode.OBSERVE or bool(machine.memory.other_managers)
         ),
         describe(primary, diagnosis): diagnosis not in FINE,
-        f"the host of {primary} does not answer, so {primary} could not be stopped": not reached,
-        f"{primary} could not come back as a standby: the configuration lacks"
+        f"the host of {primary} is unreachable, so {primary} cannot be stopped": not reached,
+        f"{primary} could not rejoin as a standby: the configuration lacks"
         " replication: {user: ...}": not policy.can_rejoin,
     }
-    these = (obstacle for obstacle, holds in found.items() if holds)
-    return (*these, *_candidate_obstacles(machine, to, policy))
+    present = (obstacle for obstacle, holds in conditions.items() if holds)
+    return (*present, *_candidate_obstacles(machine, to, policy))
 
 
 def _busy_with(machine: Machine) -> str:
     if isinstance(machine.state, states.Paused):
-        return f"{machine.state.by} has paused failoverd"
-    under_way = machine.in_procedure or isinstance(machine.state, states.Settling)
-    return "a failover is under way" if under_way else "the cluster is not well"
+        return f"failoverd is paused by {machine.state.by}"
+    in_progress = machine.in_procedure or isinstance(machine.state, states.Settling)
+    return "a failover is in progress" if in_progress else "the cluster is not healthy"
 
 
 def _candidate_obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[str, ...]:
-    primary, most = machine.primary_report.name, policy.switchover_max_lag_bytes
+    primary, max_lag = machine.primary_report.name, policy.switchover_max_lag_bytes
     reports = {node: machine.view.report(node) for node in policy.nodes}
     direct = {n for n, report in reports.items() if streams_directly(report, primary, policy)}
     others = policy.nodes.keys() - direct if direct and to is None else frozenset[NodeName]()
     kept_out = dict.fromkeys(others, f"does not stream from {primary}")
     # A clean shutdown and the old disk prove that nothing is lost, even if standbys are down.
     curable = policy.salvage and policy.disk_first
-    terms = ElectionTerms(most, to, curable=curable, kept_out=kept_out)
+    terms = ElectionTerms(max_lag, to, curable=curable, kept_out=kept_out)
     election = elect(machine.view, machine.memory, policy, terms)
     if election.candidate is None:
         return (election.sentence,)
     name = election.candidate
     server = machine.view.server(name)
-    assert server is not None  # or it wouldn't have been elected
-    end, received, left = machine.memory.primary_lsn, server.received_lsn, backlog_bytes(server)
+    assert server is not None  # Otherwise it would not have been elected.
+    end, received, backlog = machine.memory.primary_lsn, server.received_lsn, backlog_bytes(server)
     lag = None if end is None or received is None else end - received
-    behind = "by how much is not known" if lag is None else size(lag)
-    found = {
+    behind = "lag unknown" if lag is None else size(lag)
+    conditions = {
         f"{name} does not stream from {primary}": name not in direct,
-        f"{name} is not ready yet (failoverd status says what it waits for)": name in machine.jobs,
-        f"the host of {name} does not answer": not machine.view.report(name).host.look.ok,
-        f"{name} is too far behind ({behind})": lag is None or lag > most,
-        f"{name} has still to replay {size(left)} of WAL": lag is not None and lag <= most < left,
+        f"{name} is not ready yet (see failoverd status)": name in machine.jobs,
+        f"the host of {name} is unreachable": not machine.view.report(name).host.look.ok,
+        f"{name} is too far behind ({behind})": lag is None or lag > max_lag,
+        f"{name} still has {size(backlog)} of WAL to replay": lag is not None
+        and lag <= max_lag < backlog,
     }
-    return tuple(obstacle for obstacle, holds in found.items() if holds)
+    return tuple(obstacle for obstacle, holds in conditions.items() if holds)
 
 
 def start_switchover(
@@ -97,17 +98,20 @@ def start_switchover(
 ) -> states.Fencing | states.Blocked:
     """Return the first state of a switchover, in which nothing is stopped yet."""
     incident = incident_by_order(machine, OperatorSwitchover(by, to), policy)
-    first = start_failover(incident, machine, now, policy)
-    if isinstance(first, states.Blocked):
-        return first
-    return replace(first, preparation=states.Preparation.CHECKPOINT)
+    state = start_failover(incident, machine, now, policy)
+    if isinstance(state, states.Blocked):
+        return state
+    return replace(state, preparation=states.Preparation.CHECKPOINT)
 
 
 def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Policy) -> str | None:
     """Return all reasons to refuse a switchover. A scheduled one is fully checked when due."""
     if machine.scheduled is not None:
-        kind = "a drill is under way" if machine.scheduled.home else "a switchover is scheduled"
-        return f"{kind} already. To cancel it: failoverd switchover --cancel"
+        drill = machine.scheduled.home
+        conflict = (
+            "a drill is already in progress" if drill else "a switchover is already scheduled"
+        )
+        return f"{conflict}. To cancel it: failoverd switchover --cancel"
     if command.at is not None:
         unknown = command.to is not None and (
             command.to not in policy.nodes or command.to == machine.memory.primary
@@ -122,13 +126,13 @@ def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing
     if plan is None:
         return None
     if plan.home is None:
-        to, waits = plan.to, now.wall < plan.at
+        to, must_wait = plan.to, now.wall < plan.at
     else:
-        to, waits = plan.home, machine.memory.primary == plan.home or bool(machine.jobs)
-    if waits or obstacles(machine, to, policy):
+        to, must_wait = plan.home, machine.memory.primary == plan.home or bool(machine.jobs)
+    if must_wait or obstacles(machine, to, policy):
         return None
-    first = start_switchover(machine, plan.by, to, now, policy)
-    return None if isinstance(first, states.Blocked) else first
+    state = start_switchover(machine, plan.by, to, now, policy)
+    return None if isinstance(state, states.Blocked) else state
 
 
 def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
@@ -139,13 +143,13 @@ def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
     is_calm = isinstance(machine.state, states.Watching) and not machine.jobs
     if plan.home is None:
         if now.wall > plan.at + GRACE_S and machine.looked_at:
-            against = "; ".join(obstacles(machine, plan.to, policy))
-            why = against or "failoverd did not run when it was due"
-            why = f"The switchover that {plan.by} had scheduled was not done: {why}."
+            reasons = "; ".join(obstacles(machine, plan.to, policy))
+            why = reasons or "failoverd was not running when it was due"
+            why = f"The switchover scheduled by {plan.by} did not run: {why}."
     elif machine.memory.primary == plan.home and is_calm and now.wall > plan.at:
         why = f"The drill is over: {plan.home} is the primary again."
     elif now.wall > plan.at + DRILL_LIMIT_S:
-        why = f"The drill took too long: {machine.memory.primary} stays the primary."
+        why = f"The drill timed out: {machine.memory.primary} remains the primary."
     return replace(machine, scheduled=None, plan_ended=why) if why else machine
 
 
@@ -161,42 +165,42 @@ def after_preparation(
         case Replied(effect=Checkpoint(), result=Checkpointed()):
             state = replace(state, preparation=states.Preparation.PAUSE)
         case Replied(effect=Checkpoint(), result=EffectFailed() as failed):
-            return _go_back(state, f"its checkpoint failed: {failed.evidence.sentence}")
+            return _abort(state, f"the checkpoint failed: {failed.evidence.sentence}")
         case Replied(effect=CloseTarget(target=target)):
             state = replace(state, paused=state.paused | {target})
-        case Observed() if diagnosis is Diagnosis.BLIND and _heard_just_now(machine, policy):
-            pass  # this daemon was held up: its next look tells more
+        case Observed() if diagnosis is Diagnosis.BLIND and _responded_recently(machine, policy):
+            pass  # This daemon was delayed; wait for the next poll.
         case Observed():
             if diagnosis not in FINE:
-                return _go_back(state, describe(state.primary, diagnosis))
+                return _abort(state, describe(state.primary, diagnosis))
             reasons = _candidate_obstacles(machine, state.incident.wanted, policy)
             if reasons:
-                return _go_back(state, "; ".join(reasons))
+                return _abort(state, "; ".join(reasons))
         case _:
             return state
     return _finish_pausing(state, machine) if diagnosis in FINE else state
 
 
-def _heard_just_now(machine: Machine, policy: Policy) -> bool:
-    heard_at, looked_at = machine.memory.last_alive_at, machine.primary_report.began_at
-    return heard_at is not None and looked_at - heard_at <= policy.threshold_s
+def _responded_recently(machine: Machine, policy: Policy) -> bool:
+    heard_at, probed_at = machine.memory.last_alive_at, machine.primary_report.began_at
+    return heard_at is not None and probed_at - heard_at <= policy.threshold_s
 
 
 def must_go_back(state: states.Fencing, failed: EffectFailed, machine: Machine) -> bool:
     """Return whether a switchover must be undone at once because its stop was not proved."""
-    planned_one = state.incident.trigger is Trigger.SWITCHOVER
-    return planned_one and not machine.promotion_requested and failed.reason != STALE_EPOCH
+    planned = state.incident.trigger is Trigger.SWITCHOVER
+    return planned and not machine.promotion_requested and failed.reason != STALE_EPOCH
 
 
 def _finish_pausing(state: states.Fencing, machine: Machine) -> states.Fencing:
-    pausing = {one.target for one in close_effects(state.primary, machine, pausing=True)}
+    pausing = {effect.target for effect in close_effects(state.primary, machine, pausing=True)}
     if state.preparation is not states.Preparation.PAUSE or pausing - state.paused:
         return state
     return replace(state, preparation=states.Preparation.DONE)
 
 
-def _go_back(state: states.Fencing, why: str) -> states.Reverting:
-    why = f"the switchover was given up, since {why}"
+def _abort(state: states.Fencing, why: str) -> states.Reverting:
+    why = f"the switchover was aborted because {why}"
     return states.Reverting(state.primary, False, None, why, guard_owed=False)
 
 
@@ -208,8 +212,7 @@ def _end_failed_drill(before: Machine, after: Machine) -> Machine:
     if before.memory.primary != after.memory.primary:
         return after
     why = (
-        f"The drill ends here: its switchover came to nothing, {after.memory.primary} is"
-        " the primary."
+        f"The drill ended because its switchover was undone: {after.memory.primary} is the primary."
     )
     return replace(after, scheduled=None, plan_ended=why)
 
