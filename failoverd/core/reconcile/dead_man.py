@@ -1,9 +1,9 @@
-"""When the dead-man is armed on the primary's host, and when it is disarmed.
+"""Decide when to arm and disarm the dead-man switch on the primary's host.
 
-It is armed only while a failover would happen: if nobody could take over, a primary that ends
-itself does nothing but harm. It is disarmed before anything that looks like isolation and isn't: a
-planned stop, a pause in which somebody restarts PostgreSQL, the end of the daemon. Its renewals
-are no decisions, and aren't journaled.
+The switch is armed only while a failover is possible: if no standby could take over, a primary that
+stops itself only does harm. It is disarmed before anything that could be mistaken for isolation: a
+planned stop, a pause during which PostgreSQL may be restarted, or the daemon's shutdown. Renewals
+are not decisions and are not journaled.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ from failoverd.core.state.states import Blocked, Fencing, Paused, Reverting, Set
 from failoverd.text import listed, size, span
 
 STEADY_S = 5.0
-"""What should be armed must differ for so long from what is, before it is touched."""
+"""How long the wanted arming must differ from the current one before it is changed."""
 
 LOST_RETRY_S = 5.0
 
 
 def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) -> Machine:
-    """Arm or disarm it, as things are now."""
+    """Arm or disarm the dead-man switch as the current state requires."""
     a = machine.dead_man
     match event:
         case DaemonStops():
@@ -54,7 +54,7 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     must_not = _why_disarm(machine, policy)
     if must_not:
         return disarm_dead_man(machine, must_not)
-    # What was just let go is not armed again but on a look that follows.
+    # A switch that was just disarmed is armed again only after a later poll.
     watched = isinstance(machine.state, Watching) and machine.diagnosis in FINE
     if not isinstance(event, Observed) or not watched or policy.dead_man is None:
         return machine
@@ -62,14 +62,14 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
 
 
 def disarm_dead_man(machine: Machine, why: str) -> Machine:
-    """Ask its host to disarm it; it isn't renewed any more."""
+    """Stop renewing the switch and request that its host disarm it."""
     a = machine.dead_man
     if a is None or a.phase is Phase.DISARMING:
         return machine
     return request_anew(machine, replace(a, phase=Phase.DISARMING, failed=0, why=why))
 
 
-# What is asked for, and when.
+# Effects to request.
 def arm_effects(machine: Machine) -> tuple[ArmDeadMan, ...]:
     a = machine.dead_man
     if a is None or a.phase is not Phase.ASKED or a.retry_at is not None:
@@ -85,7 +85,7 @@ def disarm_effects(machine: Machine) -> tuple[DisarmDeadMan, ...]:
 
 
 def arming_to_renew(machine: Machine) -> Arming | None:
-    """The dead-man to renew now. Not while its node is fenced: its expiry is waited for."""
+    """Return the switch to renew now. There is none during a failover, which awaits its expiry."""
     a = machine.dead_man
     if machine.in_procedure or isinstance(machine.state, Settling):
         return None
@@ -93,7 +93,7 @@ def arming_to_renew(machine: Machine) -> Arming | None:
 
 
 def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]:
-    """Standbys to detach before any proof, because no standby may answer the dead-man any more."""
+    """Return the standbys to detach before the proof, so that none keeps the switch alive."""
     a = machine.dead_man
     if (
         a is None
@@ -102,17 +102,17 @@ def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]
         or machine.promotion_requested
     ):
         return frozenset()
-    # Who can be reached is fenced by what reaches it; the dead-man is for when that has failed.
+    # A reachable host is fenced directly. The dead-man switch is the fallback if that fails.
     nobody_there = state.incident.diagnosis is Diagnosis.UNREACHABLE or state.attempt > 0
     return a.standbys if state.mode is StopMode.IMMEDIATE and nobody_there else frozenset()
 
 
-# Why it is armed, or not.
+# Whether to arm the switch, and why not.
 def standbys_to_name(machine: Machine, p: DeadManPolicy, policy: Policy) -> frozenset[NodeName]:
-    """Standbys that stream from the primary and that this daemon reaches.
+    """Return the standbys that stream from the primary and that this daemon can reach.
 
-    A name that another client also uses isn't taken: that client could answer the dead-man, and
-    can't be detached.
+    A standby is excluded if another client uses the same application name. That client could keep
+    the dead-man switch alive, and it cannot be detached.
     """
     server = machine.primary_report.server
     if server is None:
@@ -135,7 +135,7 @@ def standbys_to_name(machine: Machine, p: DeadManPolicy, policy: Policy) -> froz
 def wanted_standbys(
     machine: Machine, dead_man: DeadManPolicy, now: Now, policy: Policy
 ) -> frozenset[NodeName] | str:
-    """The standbys that the dead-man asks before it acts; or why it isn't to be armed."""
+    """Return the standbys that the switch checks before it fires, or why it must not be armed."""
     rule, _ = next(blocking_rules(machine, now, policy), ("", ""))
     if rule:
         return rule
@@ -144,7 +144,7 @@ def wanted_standbys(
         return election.sentence
     lost = lost_until_it_ends(machine, policy, election)
     if lost > policy.max_data_loss_bytes:
-        # Nobody would be promoted after it, as far as could be known by then.
+        # If the switch fired, the estimated loss would be too large to promote any standby.
         limit = policy.max_data_loss_bytes
         quiet_s = RATE_HALVES_S * math.log2(lost / limit) if limit else 0.0
         later = f"; it is switched on again after {math.ceil(quiet_s / 60)} min with few writes"
@@ -153,7 +153,7 @@ def wanted_standbys(
             f" until it has stopped itself, and max_data_loss is {size(limit)}"
             f"{later if limit else ''}"
         )
-    # Whoever is out of reach so long that the dead-man ends it can't be asked for its WAL.
+    # WAL cannot be salvaged from a host that is unreachable long enough for the switch to fire.
     without_disk = trial_election(None, machine, policy, disk_is_lost=True)
     if without_disk.candidate is None:
         return without_disk.sentence
@@ -161,16 +161,16 @@ def wanted_standbys(
 
 
 def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | None = None) -> int:
-    """Bytes of WAL that `max_data_loss` must allow, or no dead-man is armed.
+    """Return the bytes of WAL that `max_data_loss` must allow for the switch to be armed.
 
-    Where there is none: with one that is as by default.
+    If no switch is configured, the default TTL is assumed.
     """
     if machine.memory.primary is None:
         return 0
     election = election or trial_election(None, machine, policy)
     if election.loss is None or election.loss.proven:
         return 0
-    # From the loss of the connection until the expiry is proved.
+    # This is the time from the loss of the connection until the expiry is proved.
     ttl_s = TTL_S if policy.dead_man is None else policy.dead_man.ttl_s
     ends_within_s = max(policy.threshold_s, ttl_s) + FIRES_WITHIN_S
     return election.loss.lost_bytes + int(machine.memory.peak_wal_rate * ends_within_s)
@@ -180,7 +180,7 @@ _NOBODY = "no standby streams from the primary under an application_name of its 
 
 
 def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
-    """Why no dead-man is armed; empty: one is."""
+    """Return why the dead-man switch is not armed, or "" if it is."""
     a = machine.dead_man
     if a is not None:
         return "" if a.phase is Phase.ARMED else _PHASES[a.phase].format(why=a.why or "just now")
@@ -194,7 +194,10 @@ def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
 
 
 def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
-    """Why it would replace no primary that nobody reaches; empty: it would, or will in a moment."""
+    """Return why the switch could not fence an unreachable primary.
+
+    The result is empty if the switch is armed or about to be.
+    """
     a = machine.dead_man
     if a is not None and a.phase in (Phase.ASKED, Phase.ARMED) and not a.failed:
         return ""
@@ -231,9 +234,9 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
             return ""
 
 
-# What it has come to.
+# Changes in the state of the switch.
 def _booted_since(machine: Machine, arming: Arming) -> bool:
-    """Whether the host has booted since, which ended the dead-man."""
+    """Return whether the host has rebooted since the switch was armed, which removes it."""
     report = machine.view.report(arming.node)
     facts = report.host.facts
     if arming.armed_for is None or facts is None or not report.host.look.ok:
@@ -242,7 +245,7 @@ def _booted_since(machine: Machine, arming: Arming) -> bool:
 
 
 def lose_dead_man(machine: Machine, node: NodeName, why: str, now: Now) -> Machine:
-    """What is armed there is no proof any more, and is armed anew after a while."""
+    """Mark the switch as lost. It no longer counts as proof, and is armed again after a delay."""
     arming = machine.dead_man
     if arming is None or arming.phase is not Phase.ARMED or arming.node != node:
         return machine
@@ -252,16 +255,16 @@ def lose_dead_man(machine: Machine, node: NodeName, why: str, now: Now) -> Machi
 
 
 def request_anew(machine: Machine, arming: Arming, at: Instant | None = None) -> Machine:
-    """With a new number, so that the same request counts as a new one."""
+    """Issue a request under a new number, so that an identical request counts as a new one."""
     number = machine.dead_man_number + 1
     asked = replace(arming, number=number, retry_at=at, name="", armed_for=None, reading=None)
     return replace(machine, dead_man=asked, dead_man_number=number, dead_man_unlike_since=None)
 
 
 def fired_without_successor(machine: Machine, policy: Policy) -> bool:
-    """Whether the dead-man stopped the primary and nobody takes over, so that it is to be started.
+    """Return whether the switch stopped the primary and no node replaced it, so it must restart.
 
-    Every other node must be seen to be a standby: one that isn't seen may have been promoted.
+    Every other node must be seen as a standby, because an unseen node may have been promoted.
     """
     node = machine.memory.primary
     facts = machine.primary_report.host.facts if node is not None else None
@@ -283,7 +286,7 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
     if found == a.standbys:
         return replace(machine, dead_man_unlike_since=None)
     since = machine.dead_man_unlike_since
-    # Whoever works on a standby may stop it at any moment.
+    # A standby in maintenance may be stopped at any moment, so do not wait.
     leaves = not a.standbys.isdisjoint(machine.memory.maintenance)
     if since is None and not leaves:
         return replace(machine, dead_man_unlike_since=now.monotonic)
@@ -297,7 +300,7 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
 def _request_arming(
     machine: Machine, standbys: frozenset[NodeName], dead_man: DeadManPolicy
 ) -> Machine:
-    """Under the present epoch; a new one is taken only if there was none."""
+    """Request arming under the current epoch. A new epoch is taken only if there is none yet."""
     assert machine.memory.primary is not None
     epoch = machine.epoch or machine.next_epoch
     a = Arming(machine.memory.primary, standbys, dead_man.ttl_s, epoch, Phase.ASKED, 0)
@@ -305,13 +308,13 @@ def _request_arming(
 
 
 def is_same_server_run(armed_for: ServerRun, server: ServerFacts | None) -> bool:
-    """Whether the server that answers is the one that the dead-man was armed for."""
+    """Return whether the responding server is the one that the switch was armed for."""
     return server is None or same_start(server.postmaster_started, armed_for.postmaster_started)
 
 
-# In words.
+# Messages.
 def dead_man_change_text(before: Machine, after: Machine) -> str:
-    """What this step means for the dead-man; empty: nothing worth telling."""
+    """Describe how this step changed the dead-man switch, or return "" if it did not."""
     old, new = before.dead_man, after.dead_man
     if new is None:
         return "" if old is None else f"There is no dead-man on {old.node} any more."

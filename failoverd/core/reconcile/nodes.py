@@ -1,16 +1,16 @@
-"""Jobs for single nodes beside a failover, retried until they are done.
+"""Run per-node jobs outside of a failover, and retry them until they are done.
 
-If a failover was cancelled while a host was out of reach, our guard is taken back once the host
-answers. A fenced old primary that takes writes again is fenced again. Standbys are told whom to
-follow. None of this happens in the middle of a failover.
+If a failover was canceled while a host was unreachable, our guard is removed once the host
+responds. A fenced old primary that accepts writes again is fenced again. Standbys are repointed to
+their new upstream. None of this happens during a failover.
 
-A standby that was told to follow another node is believed once it streams on the primary's
-timeline and its upstream lists it. One that still waits on an older timeline after some time has
-WAL beyond the point where the new timeline began: it has diverged. Source: PostgreSQL
-documentation, "pg_stat_wal_receiver"; src/backend/replication/walreceiver.c.
+A repointed standby is done once it streams on the primary's timeline and its upstream lists it. A
+standby that keeps waiting on an older timeline has WAL beyond the point where the new timeline
+began: it has diverged. Source: PostgreSQL documentation, "pg_stat_wal_receiver";
+src/backend/replication/walreceiver.c.
 
-A fenced node comes back as a standby, or not at all. That may take hours, so it runs beside
-everything else; what can't be brought back stays fenced and says why.
+A fenced node returns only as a standby. Rejoining may take hours, so it runs alongside everything
+else. A node that cannot rejoin stays fenced, and its job records why.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ from failoverd.core.state.states import Watching
 
 
 def node_job_effects(machine: Machine) -> tuple[effects.Effect, ...]:
-    """What is due for the nodes."""
+    """Return the effects of all node jobs that are due."""
     due = ((n, job) for n, job in sorted(machine.jobs.items()) if job.retry_at is None)
     wanted = (_effect_for_job(job, node, machine) for node, job in due)
     return tuple(effect for effect in wanted if effect is not None)
 
 
 def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.Effect | None:
-    """The effect that gets a job done; None: it waits."""
+    """Return the effect that carries out a job, or None if the job must wait."""
     match job.job:
         case Job.OWED_UNGUARD if not machine.other_writers:
             if _runs_under_our_guard(machine, node):
@@ -72,14 +72,14 @@ def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.E
 
 
 def _runs_under_our_guard(machine: Machine, node: NodeName) -> bool:
-    """Whether somebody started the primary under our guard, which made it a standby."""
+    """Return whether the primary was restarted and runs as a standby because of our guard."""
     report = machine.view.report(node)
     ours = node == machine.memory.primary and report.held_by_our_guard
     return report.is_standby and ours and not machine.frozen_elsewhere
 
 
 def _takes_writes_again(machine: Machine, node: NodeName) -> bool:
-    """Whether a fenced node takes writes on its old timeline."""
+    """Return whether a fenced node accepts writes on its old timeline."""
     server = machine.view.server(node)
     return (
         server is not None
@@ -91,7 +91,7 @@ def _takes_writes_again(machine: Machine, node: NodeName) -> bool:
 
 
 def thaw_effects(machine: Machine) -> Iterator[effects.Thaw]:
-    """Detached standbys to attach again now, the new primary among them."""
+    """Yield the thaws that are due for frozen standbys, including one that was just promoted."""
     for node, saved in sorted(pending_thaws(machine).items()):
         job = machine.jobs.get(node)
         if job is None or job.retry_at is None:
@@ -99,7 +99,7 @@ def thaw_effects(machine: Machine) -> Iterator[effects.Thaw]:
 
 
 def pending_thaws(machine: Machine) -> dict[NodeName, SavedSettings]:
-    """Detached standbys that get their own settings back; those to be repointed don't."""
+    """Return the frozen standbys whose saved settings must be restored rather than replaced."""
     return {
         node: saved
         for node, saved in machine.saved.items()
@@ -108,9 +108,9 @@ def pending_thaws(machine: Machine) -> dict[NodeName, SavedSettings]:
 
 
 def leads_standbys(machine: Machine) -> bool:
-    """Whether standbys are just being told whom to follow: a pause waits for that.
+    """Return whether standbys are being repointed, which delays a pause.
 
-    It doesn't wait for a node that doesn't answer, or where it has failed several times.
+    A pause does not wait for a node that is not responding or whose job has failed several times.
     """
     jobs = (job for n, job in machine.jobs.items() if machine.view.report(n).answers)
     under_way = any(job.job in AT_ONCE and job.attempt < AT_ONCE_TRIES for job in jobs)
@@ -122,10 +122,10 @@ AT_ONCE_TRIES = 3
 
 
 def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
-    """What the latest look says of the nodes: who follows by now, and who has to be told.
+    """Update node jobs from the latest poll: end finished ones and add needed repoints.
 
-    A node that follows the present primary needs nothing more, unless our marker is beside its
-    standby.signal: a rejoin removes that at its end.
+    A node that follows the current primary needs nothing more, unless our marker is still next to
+    its standby.signal. A rejoin removes that marker as its last step.
     """
     primary = machine.memory.primary
     if primary is None:
@@ -139,7 +139,7 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
             over = over and job.job in TO_FOLLOW and is_listed(report, primary, machine, policy)
         if over:
             machine = machine.without_job(node).without_freeze(node)
-    # Those that were away when the others were told.
+    # Repoint the standbys that were unreachable when the others were repointed.
     found = {
         report.name: NodeJob(Job.REPOINTING, machine.epoch)
         for report in machine.view.others(primary)
@@ -149,14 +149,14 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
     return replace(machine, jobs={**machine.jobs, **found}) if found else machine
 
 
-# Who follows whom.
+# Replication topology.
 WAITING = "waiting"
 CASCADE_ATTEMPTS = 2
-"""How often a standby is led to another standby, before it is led to the primary."""
+"""Attempts to point a standby at its cascading upstream before falling back to the primary."""
 
 
 def upstream_for(node: NodeName, machine: Machine, attempt: int) -> NodeName:
-    """Whom a standby is to follow: its own cascading upstream at first, then the primary."""
+    """Return the node that a standby should follow: its cascading upstream, else the primary."""
     own = machine.memory.upstreams.get(node)
     if own is not None and machine.view.report(own).is_standby and attempt < CASCADE_ATTEMPTS:
         return own
@@ -165,7 +165,7 @@ def upstream_for(node: NodeName, machine: Machine, attempt: int) -> NodeName:
 
 
 def streams_on(server: ServerFacts | None, memory: Memory) -> bool:
-    """Whether it is a standby that streams on the primary's timeline, from whomever."""
+    """Return whether the server is a standby streaming on the primary's timeline, from any node."""
     return (
         server is not None
         and server.in_recovery
@@ -177,7 +177,7 @@ def streams_on(server: ServerFacts | None, memory: Memory) -> bool:
 
 
 def is_listed(report: NodeReport, primary: NodeName, machine: Machine, policy: Policy) -> bool:
-    """Whether its upstream lists it, by its name or else by its address."""
+    """Return whether the upstream's pg_stat_replication lists the standby by name or address."""
     receiver = None if report.server is None else report.server.receiver
     upstream: NodeName | None = primary
     if receiver is not None and not follows_primary_directly(receiver, primary, policy):
@@ -194,7 +194,7 @@ def is_listed(report: NodeReport, primary: NodeName, machine: Machine, policy: P
 
 
 def diverged(report: NodeReport, memory: Memory) -> bool:
-    """It has reached its upstream, and can't go on from where it stands."""
+    """Return whether the standby has reached its upstream but is stuck on an older timeline."""
     server = report.server
     return (
         server is not None
@@ -206,10 +206,10 @@ def diverged(report: NodeReport, memory: Memory) -> bool:
 
 
 def follows_old_primary(report: NodeReport, machine: Machine, policy: Policy) -> bool:
-    """Whether a standby's settings lead to a node that is nobody's upstream any more.
+    """Return whether a standby points at a node that is no longer a valid upstream.
 
-    It was away during the failover, or somebody put old settings back. Standbys that another
-    daemon has detached, that are fenced, or that follow a server outside of the configuration are
+    Either it was unreachable during the failover, or its old settings were restored. Standbys that
+    are fenced, were detached by another daemon, or follow a server outside the configuration are
     left alone.
     """
     server, memory = report.server, machine.memory
@@ -227,16 +227,16 @@ def follows_old_primary(report: NodeReport, machine: Machine, policy: Policy) ->
     return not streams_on(machine.view.server(led_to), memory)
 
 
-# How a fenced node comes back.
+# Rejoining fenced nodes.
 TRIES = 3
-"""By itself; after that an operator is asked to look."""
+"""The number of automatic rejoin attempts before an operator must step in."""
 
 LEFT_OUT = frozenset({Job.QUARANTINED, Job.DIVERGED, Job.SUPERSEDED})
-"""What rejoins, by itself or when it is told to."""
+"""The jobs of nodes that can rejoin, automatically or on command."""
 
 
 def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
-    """Rejoins that are due. None while two nodes take writes: it isn't clear whom to follow."""
+    """Yield the rejoins that are due. With two writers there are none: the upstream is unclear."""
     primary = machine.memory.primary
     for node, job in sorted(machine.jobs.items()):
         due = job.job is Job.REJOINING and job.retry_at is None and node != primary
@@ -246,9 +246,9 @@ def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
 
 
 def _shares_timeline_number(machine: Machine, node: NodeName) -> bool:
-    """Whether it was promoted to the same timeline number as the primary.
+    """Return whether the node was promoted to the same timeline number as the primary.
 
-    Its WAL then looks like the primary's own: records of the same length might even fit together.
+    Its WAL then looks like the primary's own, and records of equal length might even line up.
     """
     known = machine.divergences.get(node)
     found = None if known is None else known.divergence
@@ -256,7 +256,7 @@ def _shares_timeline_number(machine: Machine, node: NodeName) -> bool:
 
 
 def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
-    """Begin the rejoins whose time has come; fence again what was started read-write meanwhile."""
+    """Start the rejoins that are due, and fence any rejoining node that became writable."""
     for node, job in machine.jobs.items():
         writes = machine.view.report(node).writable and node != machine.memory.primary
         if job.job is Job.REJOINING and writes:

@@ -1,8 +1,8 @@
-"""Two nodes that take writes: which of them is stale, whether it is fenced, and what only it has.
+"""Handle two writable nodes: find the stale one, fence it, and measure what only it has.
 
-By itself failoverd fences only a node that the journal records as fenced or replaced, never one
-for its lower timeline number. What only the stale node has is read from its WAL in any mode, which
-changes nothing.
+failoverd automatically fences only a node that the journal records as fenced or replaced, never a
+node merely because its timeline number is lower. The stale node's divergent WAL is measured in
+every mode, since reading it changes nothing.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from failoverd.text import listed, they
 
 
 def stale_writers(machine: Machine) -> dict[NodeName, NodeName]:
-    """Each stale node, with the node whose writes count.
+    """Map each stale node to the node whose writes are authoritative.
 
-    The journal decides where it knows. Of two nodes that it knows nothing about, the one on the
-    lower timeline counts as stale: a reason to measure, never one to act.
+    The journal decides if it has a record. Of two nodes without a record, the one on the lower
+    timeline counts as stale. That justifies a measurement, but never an action.
     """
     found: dict[NodeName, NodeName] = {}
     primary = machine.memory.primary
@@ -43,7 +43,7 @@ def stale_writers(machine: Machine) -> dict[NodeName, NodeName]:
 
 
 def timeline_of(machine: Machine, node: NodeName) -> Timeline:
-    """The timeline that it writes on, by its own word or its control file."""
+    """Return the node's timeline: the higher of what SQL and its control file report."""
     report = machine.view.report(node)
     facts = report.host.facts
     said = report.server.timeline if report.server is not None else Timeline(0)
@@ -52,7 +52,7 @@ def timeline_of(machine: Machine, node: NodeName) -> Timeline:
 
 
 def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
-    """What to measure now: when a stale node is first seen, and once it has stopped writing."""
+    """Yield the measurements due: when a stale node is first seen, and when it stops writing."""
     if machine.in_procedure or not isinstance(machine.state, (Watching, Suspect, Blocked)):
         return
     for node, against in sorted(stale_writers(machine).items()):
@@ -72,22 +72,22 @@ def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
 
 
 def may_write(facts: HostFacts) -> bool:
-    """Whether its host shows the processes of a server that isn't a standby."""
+    """Return whether the host shows processes of a server that is not in recovery."""
     return bool(facts.processes) and facts.control_state is ControlState.IN_PRODUCTION
 
 
 def update_split_brain(machine: Machine, policy: Policy) -> Machine:
-    """What the latest look says: number the split brain, and have stale nodes fenced."""
+    """Open or close the split-brain incident from the latest poll, and fence stale nodes."""
     for node in machine.divergences.keys() - machine.jobs.keys():
         if streams_on(machine.view.server(node), machine.memory):
-            # It follows the primary again: what was measured of it is over.
+            # The node follows the primary again, so its measurement is obsolete.
             left = {n: one for n, one in machine.divergences.items() if n != node}
             machine = replace(machine, divergences=left)
     return _fence_replaced_nodes(_open_or_close_incident(machine), policy)
 
 
 def _open_or_close_incident(machine: Machine) -> Machine:
-    """A split brain is an incident with a number of its own."""
+    """Track a split brain as an incident with its own epoch."""
     if machine.split_brain:
         over = not machine.several_write and not _awaits_measurement(machine)
         return replace(machine, split_brain=Epoch(0)) if over else machine
@@ -100,13 +100,13 @@ def _open_or_close_incident(machine: Machine) -> Machine:
         n: replace(job, epoch=number) if n in writing and job.job in RECORDED else job
         for n, job in machine.jobs.items()
     }
-    # What was counted before it had a number is counted anew under it: its report tells it.
+    # Discard earlier measurements, so that they are repeated and appear in this incident's report.
     before = {n: one for n, one in machine.divergences.items() if n not in writing}
     return replace(machine, split_brain=number, epoch=number, jobs=jobs, divergences=before)
 
 
 def _awaits_measurement(machine: Machine) -> bool:
-    """Whether a node that still wrote when it was measured can be measured again."""
+    """Return whether a node that was still writing when measured can be measured again."""
     return any(
         one.divergence is not None
         and one.divergence.running
@@ -117,7 +117,7 @@ def _awaits_measurement(machine: Machine) -> bool:
 
 
 def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
-    """If the policy says so, fence nodes that the journal records as replaced."""
+    """Fence the nodes that the journal records as replaced, if the policy allows it."""
     if policy.on_split_brain is not OnSplitBrain.FENCE or not machine.memory.seen_healthy:
         return machine
     if mode_of(machine, policy) is not Mode.AUTOMATIC:
@@ -135,7 +135,10 @@ def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
 
 
 def _is_still_replaced(machine: Machine, node: NodeName) -> bool:
-    """It writes on the timeline on which it was replaced; on a later one somebody promoted it."""
+    """Return whether the node still writes on the timeline on which it was replaced.
+
+    A later timeline means that it has been promoted since.
+    """
     job, server = machine.jobs.get(node), machine.view.server(node)
     if job is None or job.job is not Job.SUPERSEDED or server is None:
         return False
@@ -143,7 +146,7 @@ def _is_still_replaced(machine: Machine, node: NodeName) -> bool:
 
 
 def split_brain_text(machine: Machine) -> tuple[str, str]:
-    """Which nodes take writes, and what to do."""
+    """Return a description of the writable nodes, and the commands that end the split brain."""
     writing = machine.writers
     each = listed(f"{n} (timeline {timeline_of(machine, n)})" for n in writing)
     why = f"{each} take writes at the same time"

@@ -1,9 +1,9 @@
-"""`synchronous: managed`: the standbys that commits wait for are those that keep up.
+"""Implement `synchronous: managed`, in which commits wait only for standbys that keep up.
 
-The setting is ANY k of them. A standby that hasn't kept up for as long as a primary may be silent
-is taken out. Before that, the journal notes that the guarantee ends: commits may from then on be
-acknowledged that no standby has. A standby that streams again is added at once. Source: PostgreSQL
-documentation, "Synchronous Replication".
+The setting is ANY k of those standbys. A standby is removed once it has failed to keep up for as
+long as the primary's failure threshold. Before that, the journal records that the guarantee has
+ended, because commits may then be acknowledged that no standby has. A standby that streams again is
+added immediately. Source: PostgreSQL documentation, "Synchronous Replication".
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from failoverd.text import sql_identifier
 
 
 def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
-    """The change of the setting that the latest look calls for, if any."""
+    """Request a change of synchronous_standby_names if the latest poll calls for one."""
     if not policy.synchronous_managed or machine.memory.primary is None:
         return replace(machine, synchronous=None) if machine.synchronous is not None else machine
     report = machine.primary_report
@@ -41,7 +41,7 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
         return _confirm_in_force(machine, report.server)
     if machine.synchronous is not None and machine.synchronous.names == wanted:
         return machine
-    # Else a commit acknowledged before may be on none of the standbys that are named now.
+    # After such a change, an earlier commit may be on none of the standbys that are named.
     lowers = wanted_count < count or not names <= wanted_names
     promise = machine.memory.promise
     if promise is not None and lowers:
@@ -53,13 +53,13 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
 
 
 def _requirement(setting: str) -> tuple[int, frozenset[str]]:
-    """On how many of which standbys it keeps each commit, in whatever order they are named."""
+    """Return the required number of standbys and their names, ignoring order."""
     found = parse_setting(setting)
     return (0, frozenset()) if found is None else (found.count, frozenset(found.names))
 
 
 def _confirm_in_force(machine: Machine, server: ServerFacts) -> Machine:
-    """The setting is as it should be; a guarantee that had ended begins anew here."""
+    """Record that the setting is correct, and restart the guarantee if it had ended."""
     promise = machine.memory.promise
     if promise is not None and promise.void:
         anew = SyncGuarantee(promise.standby_names, promise.synchronous, since=server.written_lsn)
@@ -70,9 +70,9 @@ def _confirm_in_force(machine: Machine, server: ServerFacts) -> Machine:
 def _keeps_up(
     node: NodeName, others: Sequence[NodeName], primary: ServerFacts, machine: Machine
 ) -> ManagedStandbys:
-    """Whether the standby has all WAL, or more than at the last look.
+    """Track whether the standby keeps up: it has all WAL, or more than at the last poll.
 
-    Its row in pg_stat_replication isn't enough: it stays until wal_sender_timeout.
+    A row in pg_stat_replication is not enough, because it remains until wal_sender_timeout.
     """
     before, name = machine.memory.keeping.get(node), machine.memory.name_on_primary(node)
     if before is not None and before.seen_at == primary.seen_at:
@@ -82,7 +82,7 @@ def _keeps_up(
         for s in primary.senders
         if s.application_name.lower() == name.lower() and s.streams
     ]
-    # Of those that share a name only so many are there as rows.
+    # Of the standbys that share a name, only as many are connected as there are rows.
     bearers = sorted(n for n in others if machine.memory.name_on_primary(n).lower() == name.lower())
     rank = bearers.index(node)
     found = flushed[rank] if rank < len(flushed) else None
