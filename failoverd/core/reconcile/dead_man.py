@@ -41,19 +41,21 @@ LOST_RETRY_S = 5.0
 
 def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) -> Machine:
     """Arm or disarm the dead-man switch as the current state requires."""
-    a = machine.dead_man
+    arming = machine.dead_man
     match event:
         case DaemonStops():
-            return disarm_dead_man(machine, "failoverd stops")
-        case DeadManLost(name=name, why=why) if a is not None and name == a.name:
-            machine = lose_dead_man(machine, a.node, why, now)
-        case Observed() if a is not None and _booted_since(machine, a):
-            machine = lose_dead_man(machine, a.node, f"the host of {a.node} was rebooted", now)
+            return disarm_dead_man(machine, "failoverd is shutting down")
+        case DeadManLost(name=name, why=why) if arming is not None and name == arming.name:
+            machine = lose_dead_man(machine, arming.node, why, now)
+        case Observed() if arming is not None and _booted_since(machine, arming):
+            machine = lose_dead_man(
+                machine, arming.node, f"the host of {arming.node} was rebooted", now
+            )
         case _:
             pass
-    must_not = _why_disarm(machine, policy)
-    if must_not:
-        return disarm_dead_man(machine, must_not)
+    reason = _why_disarm(machine, policy)
+    if reason:
+        return disarm_dead_man(machine, reason)
     # A switch that was just disarmed is armed again only after a later poll.
     watched = isinstance(machine.state, Watching) and machine.diagnosis in FINE
     if not isinstance(event, Observed) or not watched or policy.dead_man is None:
@@ -63,52 +65,54 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
 
 def disarm_dead_man(machine: Machine, why: str) -> Machine:
     """Stop renewing the switch and request that its host disarm it."""
-    a = machine.dead_man
-    if a is None or a.phase is Phase.DISARMING:
+    arming = machine.dead_man
+    if arming is None or arming.phase is Phase.DISARMING:
         return machine
-    return request_anew(machine, replace(a, phase=Phase.DISARMING, failed=0, why=why))
+    return request_anew(machine, replace(arming, phase=Phase.DISARMING, failed=0, why=why))
 
 
 # Effects to request.
 def arm_effects(machine: Machine) -> tuple[ArmDeadMan, ...]:
-    a = machine.dead_man
-    if a is None or a.phase is not Phase.ASKED or a.retry_at is not None:
+    arming = machine.dead_man
+    if arming is None or arming.phase is not Phase.ASKED or arming.retry_at is not None:
         return ()
-    return (ArmDeadMan(a.node, a.epoch, a.standbys, a.ttl_s, a.number),)
+    return (ArmDeadMan(arming.node, arming.epoch, arming.standbys, arming.ttl_s, arming.number),)
 
 
 def disarm_effects(machine: Machine) -> tuple[DisarmDeadMan, ...]:
-    a = machine.dead_man
-    if a is None or a.phase is not Phase.DISARMING or a.retry_at is not None:
+    arming = machine.dead_man
+    if arming is None or arming.phase is not Phase.DISARMING or arming.retry_at is not None:
         return ()
-    return (DisarmDeadMan(a.node, Epoch(max(machine.epoch, a.epoch)), a.number),)
+    return (DisarmDeadMan(arming.node, Epoch(max(machine.epoch, arming.epoch)), arming.number),)
 
 
 def arming_to_renew(machine: Machine) -> Arming | None:
     """Return the switch to renew now. There is none during a failover, which awaits its expiry."""
-    a = machine.dead_man
+    arming = machine.dead_man
     if machine.in_procedure or isinstance(machine.state, Settling):
         return None
-    return a if a is not None and a.phase is Phase.ARMED else None
+    return arming if arming is not None and arming.phase is Phase.ARMED else None
 
 
 def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]:
     """Return the standbys to detach before the proof, so that none keeps the switch alive."""
-    a = machine.dead_man
+    arming = machine.dead_man
     if (
-        a is None
-        or a.phase is not Phase.ARMED
-        or a.node != state.primary
+        arming is None
+        or arming.phase is not Phase.ARMED
+        or arming.node != state.primary
         or machine.promotion_requested
     ):
         return frozenset()
     # A reachable host is fenced directly. The dead-man switch is the fallback if that fails.
-    nobody_there = state.incident.diagnosis is Diagnosis.UNREACHABLE or state.attempt > 0
-    return a.standbys if state.mode is StopMode.IMMEDIATE and nobody_there else frozenset()
+    unreachable = state.incident.diagnosis is Diagnosis.UNREACHABLE or state.attempt > 0
+    return arming.standbys if state.mode is StopMode.IMMEDIATE and unreachable else frozenset()
 
 
 # Whether to arm the switch, and why not.
-def standbys_to_name(machine: Machine, p: DeadManPolicy, policy: Policy) -> frozenset[NodeName]:
+def standbys_to_name(
+    machine: Machine, dead_man: DeadManPolicy, policy: Policy
+) -> frozenset[NodeName]:
     """Return the standbys that stream from the primary and that this daemon can reach.
 
     A standby is excluded if another client uses the same application name. That client could keep
@@ -117,19 +121,23 @@ def standbys_to_name(machine: Machine, p: DeadManPolicy, policy: Policy) -> froz
     server = machine.primary_report.server
     if server is None:
         return frozenset()
-    streaming = {one.application_name for one in server.senders if one.streams}
-    found: dict[NodeName, str] = {}
+    streaming = {sender.application_name for sender in server.senders if sender.streams}
+    application_names: dict[NodeName, str] = {}
     for name, node in policy.nodes.items():
-        listed = not node.never if p.standbys is None else name in p.standbys
-        calls_itself = machine.memory.name_on_primary(name)
+        selected = not node.never if dead_man.standbys is None else name in dead_man.standbys
+        application_name = machine.memory.name_on_primary(name)
         recovering = machine.view.report(name).is_standby
-        left_out = machine.kept_out(name) or name in machine.memory.maintenance
-        if listed and recovering and calls_itself in streaming and not left_out:
-            found[name] = calls_itself
-    found.pop(machine.primary_report.name, None)
-    bearers = Counter(one.application_name for one in server.senders)
-    ours = Counter(found.values())
-    return frozenset(name for name, called in found.items() if bearers[called] <= ours[called])
+        excluded = machine.kept_out(name) or name in machine.memory.maintenance
+        if selected and recovering and application_name in streaming and not excluded:
+            application_names[name] = application_name
+    application_names.pop(machine.primary_report.name, None)
+    senders_by_name = Counter(sender.application_name for sender in server.senders)
+    nodes_by_name = Counter(application_names.values())
+    return frozenset(
+        name
+        for name, application_name in application_names.items()
+        if senders_by_name[application_name] <= nodes_by_name[application_name]
+    )
 
 
 def wanted_standbys(
@@ -147,17 +155,17 @@ def wanted_standbys(
         # If the switch fired, the estimated loss would be too large to promote any standby.
         limit = policy.max_data_loss_bytes
         quiet_s = RATE_HALVES_S * math.log2(lost / limit) if limit else 0.0
-        later = f"; it is switched on again after {math.ceil(quiet_s / 60)} min with few writes"
+        later = f"; it is armed again after {math.ceil(quiet_s / 60)} min of low write activity"
         return (
-            f"{machine.memory.primary} wrote so much lately that up to {size(lost)} may be lost"
-            f" until it has stopped itself, and max_data_loss is {size(limit)}"
+            f"at the recent peak WAL rate of {machine.memory.primary}, up to {size(lost)} could be"
+            f" lost before it stops itself, and max_data_loss is {size(limit)}"
             f"{later if limit else ''}"
         )
     # WAL cannot be salvaged from a host that is unreachable long enough for the switch to fire.
     without_disk = trial_election(None, machine, policy, disk_is_lost=True)
     if without_disk.candidate is None:
         return without_disk.sentence
-    return standbys_to_name(machine, dead_man, policy) or _NOBODY
+    return standbys_to_name(machine, dead_man, policy) or _NO_STANDBY
 
 
 def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | None = None) -> int:
@@ -176,21 +184,25 @@ def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | No
     return election.loss.lost_bytes + int(machine.memory.peak_wal_rate * ends_within_s)
 
 
-_NOBODY = "no standby streams from the primary under an application_name of its own"
+_NO_STANDBY = "no standby streams from the primary with a unique application_name"
 
 
 def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
     """Return why the dead-man switch is not armed, or "" if it is."""
-    a = machine.dead_man
-    if a is not None:
-        return "" if a.phase is Phase.ARMED else _PHASES[a.phase].format(why=a.why or "just now")
-    must_not = _why_disarm(machine, policy)
-    if must_not or policy.dead_man is None:
-        return must_not
+    arming = machine.dead_man
+    if arming is not None:
+        return (
+            ""
+            if arming.phase is Phase.ARMED
+            else _PHASES[arming.phase].format(why=arming.why or "just now")
+        )
+    reason = _why_disarm(machine, policy)
+    if reason or policy.dead_man is None:
+        return reason
     if not isinstance(machine.state, Watching) or machine.diagnosis not in FINE:
-        return "it is switched on only while the primary is well"
-    found = wanted_standbys(machine, policy.dead_man, now, policy)
-    return found if isinstance(found, str) else _IN_A_MOMENT
+        return "it is armed only while the primary is healthy"
+    wanted = wanted_standbys(machine, policy.dead_man, now, policy)
+    return wanted if isinstance(wanted, str) else _ABOUT_TO_ARM
 
 
 def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
@@ -198,17 +210,17 @@ def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
 
     The result is empty if the switch is armed or about to be.
     """
-    a = machine.dead_man
-    if a is not None and a.phase in (Phase.ASKED, Phase.ARMED) and not a.failed:
+    arming = machine.dead_man
+    if arming is not None and arming.phase in (Phase.ASKED, Phase.ARMED) and not arming.failed:
         return ""
     why = why_not_armed(machine, now, policy)
-    return "" if why == _IN_A_MOMENT else why
+    return "" if why == _ABOUT_TO_ARM else why
 
 
-_IN_A_MOMENT = "it is just being switched on"
+_ABOUT_TO_ARM = "it is about to be armed"
 _PHASES = {
-    Phase.ASKED: "it is being switched on ({why})",
-    Phase.LOST: "it was lost, and is switched on again: {why}",
+    Phase.ASKED: "it is being armed ({why})",
+    Phase.LOST: "it was lost and will be armed again: {why}",
     Phase.DISARMING: "{why}",
 }
 
@@ -220,14 +232,14 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
     if mode_of(machine, policy) is not Mode.AUTOMATIC:
         return machine.other_managers_text or f"failover.mode is {policy.mode}"
     if machine.dead_man is not None and machine.dead_man.node != primary:
-        return f"{machine.dead_man.node} is not the primary any more"
+        return f"{machine.dead_man.node} is no longer the primary"
     match machine.state:
         case Paused(by=by):
-            return f"{by} has paused failoverd"
+            return f"failoverd is paused by {by}"
         case Fencing(mode=StopMode.FAST):
-            return f"{primary} is being stopped on purpose"
+            return f"{primary} is being shut down deliberately"
         case Reverting():
-            return "a failover is being called off"
+            return "a failover is being reverted"
         case Blocked(returns_to=None):
             return "no standby would take over now"
         case _:
@@ -257,8 +269,8 @@ def lose_dead_man(machine: Machine, node: NodeName, why: str, now: Now) -> Machi
 def request_anew(machine: Machine, arming: Arming, at: Instant | None = None) -> Machine:
     """Issue a request under a new number, so that an identical request counts as a new one."""
     number = machine.dead_man_number + 1
-    asked = replace(arming, number=number, retry_at=at, name="", armed_for=None, reading=None)
-    return replace(machine, dead_man=asked, dead_man_number=number, dead_man_unlike_since=None)
+    request = replace(arming, number=number, retry_at=at, name="", armed_for=None, reading=None)
+    return replace(machine, dead_man=request, dead_man_number=number, dead_man_unlike_since=None)
 
 
 def fired_without_successor(machine: Machine, policy: Policy) -> bool:
@@ -275,26 +287,34 @@ def fired_without_successor(machine: Machine, policy: Policy) -> bool:
 
 
 def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: Policy) -> Machine:
-    a, found = machine.dead_man, wanted_standbys(machine, dead_man, now, policy)
-    if a is None:
-        return machine if isinstance(found, str) else _request_arming(machine, found, dead_man)
-    if a.phase is Phase.DISARMING:
+    arming, wanted = machine.dead_man, wanted_standbys(machine, dead_man, now, policy)
+    if arming is None:
+        return machine if isinstance(wanted, str) else _request_arming(machine, wanted, dead_man)
+    if arming.phase is Phase.DISARMING:
         return machine
-    lives_on = a.armed_for is None or is_same_server_run(a.armed_for, machine.primary_report.server)
-    if not lives_on or a.ttl_s != dead_man.ttl_s or (a.phase is Phase.LOST and not a.retry_at):
-        return _request_arming(machine, a.standbys if isinstance(found, str) else found, dead_man)
-    if found == a.standbys:
+    same_server = arming.armed_for is None or is_same_server_run(
+        arming.armed_for, machine.primary_report.server
+    )
+    if (
+        not same_server
+        or arming.ttl_s != dead_man.ttl_s
+        or (arming.phase is Phase.LOST and not arming.retry_at)
+    ):
+        return _request_arming(
+            machine, arming.standbys if isinstance(wanted, str) else wanted, dead_man
+        )
+    if wanted == arming.standbys:
         return replace(machine, dead_man_unlike_since=None)
     since = machine.dead_man_unlike_since
     # A standby in maintenance may be stopped at any moment, so do not wait.
-    leaves = not a.standbys.isdisjoint(machine.memory.maintenance)
-    if since is None and not leaves:
+    in_maintenance = not arming.standbys.isdisjoint(machine.memory.maintenance)
+    if since is None and not in_maintenance:
         return replace(machine, dead_man_unlike_since=now.monotonic)
-    if since is not None and now.monotonic - since < STEADY_S and not leaves:
+    if since is not None and now.monotonic - since < STEADY_S and not in_maintenance:
         return machine
-    if isinstance(found, str):
-        return disarm_dead_man(machine, found)
-    return _request_arming(machine, found, dead_man)
+    if isinstance(wanted, str):
+        return disarm_dead_man(machine, wanted)
+    return _request_arming(machine, wanted, dead_man)
 
 
 def _request_arming(
@@ -303,8 +323,8 @@ def _request_arming(
     """Request arming under the current epoch. A new epoch is taken only if there is none yet."""
     assert machine.memory.primary is not None
     epoch = machine.epoch or machine.next_epoch
-    a = Arming(machine.memory.primary, standbys, dead_man.ttl_s, epoch, Phase.ASKED, 0)
-    return request_anew(replace(machine, epoch=epoch), a)
+    arming = Arming(machine.memory.primary, standbys, dead_man.ttl_s, epoch, Phase.ASKED, 0)
+    return request_anew(replace(machine, epoch=epoch), arming)
 
 
 def is_same_server_run(armed_for: ServerRun, server: ServerFacts | None) -> bool:
@@ -317,21 +337,21 @@ def dead_man_change_text(before: Machine, after: Machine) -> str:
     """Describe how this step changed the dead-man switch, or return "" if it did not."""
     old, new = before.dead_man, after.dead_man
     if new is None:
-        return "" if old is None else f"There is no dead-man on {old.node} any more."
+        return "" if old is None else f"The dead-man switch on {old.node} is disarmed."
     if old is not None and (old.phase, old.standbys, old.node) == (
         new.phase, new.standbys, new.node,
     ):  # fmt: skip
         return ""
-    who = listed(sorted(new.standbys))
+    standbys = listed(sorted(new.standbys))
     match new.phase:
         case Phase.ASKED:
-            return f"Switching on the dead-man on {new.node}."
+            return f"Arming the dead-man switch on {new.node}."
         case Phase.ARMED:
             return (
-                f"The dead-man on {new.node} is on: it stops {new.node} if neither"
-                f" failoverd nor {who} hears it for {span(new.ttl_s)}."
+                f"The dead-man switch on {new.node} is armed: it stops {new.node} after"
+                f" {span(new.ttl_s)} without contact with failoverd and {standbys}."
             )
         case Phase.LOST:
-            return f"The dead-man on {new.node} was lost: {new.why}."
+            return f"The dead-man switch on {new.node} was lost: {new.why}."
         case Phase.DISARMING:
-            return f"Switching off the dead-man on {new.node}: {new.why}."
+            return f"Disarming the dead-man switch on {new.node}: {new.why}."

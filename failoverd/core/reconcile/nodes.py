@@ -113,8 +113,8 @@ def leads_standbys(machine: Machine) -> bool:
     A pause does not wait for a node that is not responding or whose job has failed several times.
     """
     jobs = (job for n, job in machine.jobs.items() if machine.view.report(n).answers)
-    under_way = any(job.job in AT_ONCE and job.attempt < AT_ONCE_TRIES for job in jobs)
-    return under_way or bool(machine.saved.keys() - machine.jobs.keys())
+    in_progress = any(job.job in AT_ONCE and job.attempt < AT_ONCE_TRIES for job in jobs)
+    return in_progress or bool(machine.saved.keys() - machine.jobs.keys())
 
 
 AT_ONCE = frozenset({Job.DETACHED, Job.REPOINTING, Job.EQUIPPING, Job.OWED_THAW})
@@ -132,21 +132,21 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
         return machine
     for node, job in machine.jobs.items():
         report = machine.view.report(node)
-        over = streams_on(report.server, machine.memory)
+        done = streams_on(report.server, machine.memory)
         if job.job in RECORDED - {Job.REJOINING}:
-            over = over and not report.has_our_guard and streams_directly(report, primary, policy)
+            done = done and not report.has_our_guard and streams_directly(report, primary, policy)
         else:
-            over = over and job.job in TO_FOLLOW and is_listed(report, primary, machine, policy)
-        if over:
+            done = done and job.job in TO_FOLLOW and is_listed(report, primary, machine, policy)
+        if done:
             machine = machine.without_job(node).without_freeze(node)
     # Repoint the standbys that were unreachable when the others were repointed.
-    found = {
+    repoints = {
         report.name: NodeJob(Job.REPOINTING, machine.epoch)
         for report in machine.view.others(primary)
         if report.name in policy.nodes.keys() - machine.jobs.keys() - machine.saved.keys()
         and follows_old_primary(report, machine, policy)
     }
-    return replace(machine, jobs={**machine.jobs, **found}) if found else machine
+    return replace(machine, jobs={**machine.jobs, **repoints}) if repoints else machine
 
 
 # Replication topology.
@@ -157,9 +157,13 @@ CASCADE_ATTEMPTS = 2
 
 def upstream_for(node: NodeName, machine: Machine, attempt: int) -> NodeName:
     """Return the node that a standby should follow: its cascading upstream, else the primary."""
-    own = machine.memory.upstreams.get(node)
-    if own is not None and machine.view.report(own).is_standby and attempt < CASCADE_ATTEMPTS:
-        return own
+    upstream = machine.memory.upstreams.get(node)
+    if (
+        upstream is not None
+        and machine.view.report(upstream).is_standby
+        and attempt < CASCADE_ATTEMPTS
+    ):
+        return upstream
     assert machine.memory.primary is not None
     return machine.memory.primary
 
@@ -183,12 +187,14 @@ def is_listed(report: NodeReport, primary: NodeName, machine: Machine, policy: P
     if receiver is not None and not follows_primary_directly(receiver, primary, policy):
         upstream = policy.node_at(receiver.sender_host, receiver.sender_port)
     sender = machine.view.server(upstream)
-    known = {n: {n.lower(), machine.memory.name_on_primary(n).lower()} for n in policy.nodes}
-    addresses = {one.host: n for n, one in policy.nodes.items()}
+    names_by_node = {
+        n: {n.lower(), machine.memory.name_on_primary(n).lower()} for n in policy.nodes
+    }
+    addresses = {node.host: n for n, node in policy.nodes.items()}
     for row in () if sender is None else sender.senders:
-        by_name = {n for n, names in known.items() if row.application_name.lower() in names}
-        found = by_name or {addresses.get(row.client_address, report.name)}
-        if row.streams and report.name in found:
+        by_name = {n for n, names in names_by_node.items() if row.application_name.lower() in names}
+        matches = by_name or {addresses.get(row.client_address, report.name)}
+        if row.streams and report.name in matches:
             return True
     return False
 
@@ -221,10 +227,10 @@ def follows_old_primary(report: NodeReport, machine: Machine, policy: Policy) ->
         return False
     if server.receiver is not None and server.receiver.streams:
         return False
-    led_to = policy.node_at(server.upstream_host, server.upstream_port)
-    if led_to is None or led_to in (memory.primary, report.name):
+    upstream = policy.node_at(server.upstream_host, server.upstream_port)
+    if upstream is None or upstream in (memory.primary, report.name):
         return False
-    return not streams_on(machine.view.server(led_to), memory)
+    return not streams_on(machine.view.server(upstream), memory)
 
 
 # Rejoining fenced nodes.
@@ -250,9 +256,9 @@ def _shares_timeline_number(machine: Machine, node: NodeName) -> bool:
 
     Its WAL then looks like the primary's own, and records of equal length might even line up.
     """
-    known = machine.divergences.get(node)
-    found = None if known is None else known.divergence
-    return found is not None and found.timeline >= machine.memory.timeline
+    measurement = machine.divergences.get(node)
+    divergence = None if measurement is None else measurement.divergence
+    return divergence is not None and divergence.timeline >= machine.memory.timeline
 
 
 def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
@@ -260,9 +266,9 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
     for node, job in machine.jobs.items():
         writes = machine.view.report(node).writable and node != machine.memory.primary
         if job.job is Job.REJOINING and writes:
-            said = f"somebody started {node} as a primary while it was rejoining"
-            again = NodeJob(Job.QUARANTINED, job.epoch, failures=job.failures + 1, said=said)
-            machine = machine.with_job(node, again)
+            message = f"{node} was started as a primary while it was rejoining"
+            next_job = NodeJob(Job.QUARANTINED, job.epoch, failures=job.failures + 1, said=message)
+            machine = machine.with_job(node, next_job)
     if policy.rejoin is not RejoinChoice.AUTO or not policy.can_rejoin:
         return machine
     if not isinstance(machine.state, Watching) or machine.diagnosis not in FINE:
@@ -277,6 +283,6 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             at = in_seconds(now, policy.rejoin_delay_s * 2**job.failures)
             machine = machine.with_job(node, replace(job, rejoin_at=at))
         elif job.rejoin_at <= now.monotonic:
-            again = NodeJob(Job.REJOINING, machine.epoch, failures=job.failures)
-            machine = machine.with_job(node, again)
+            next_job = NodeJob(Job.REJOINING, machine.epoch, failures=job.failures)
+            machine = machine.with_job(node, next_job)
     return machine

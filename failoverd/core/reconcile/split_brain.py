@@ -28,27 +28,27 @@ def stale_writers(machine: Machine) -> dict[NodeName, NodeName]:
     The journal decides if it has a record. Of two nodes without a record, the one on the lower
     timeline counts as stale. That justifies a measurement, but never an action.
     """
-    found: dict[NodeName, NodeName] = {}
+    stale: dict[NodeName, NodeName] = {}
     primary = machine.memory.primary
-    writing = machine.writers
-    if primary is not None and primary in writing:
-        found = {
+    writers = machine.writers
+    if primary is not None and primary in writers:
+        stale = {
             n: primary for n, job in machine.jobs.items() if job.job in RECORDED and n != primary
         }
-    unknown = [name for name in writing if name not in found]
+    unknown = [name for name in writers if name not in stale]
     if len(unknown) < 2:
-        return found
+        return stale
     newest = max(unknown, key=lambda name: (timeline_of(machine, name), name == primary, name))
-    return {**found, **{name: newest for name in unknown if name != newest}}
+    return {**stale, **{name: newest for name in unknown if name != newest}}
 
 
 def timeline_of(machine: Machine, node: NodeName) -> Timeline:
     """Return the node's timeline: the higher of what SQL and its control file report."""
     report = machine.view.report(node)
     facts = report.host.facts
-    said = report.server.timeline if report.server is not None else Timeline(0)
-    written = facts.control_timeline if facts is not None else Timeline(0)
-    return Timeline(max(said, written))
+    from_sql = report.server.timeline if report.server is not None else Timeline(0)
+    from_control_file = facts.control_timeline if facts is not None else Timeline(0)
+    return Timeline(max(from_sql, from_control_file))
 
 
 def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
@@ -56,19 +56,19 @@ def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
     if machine.in_procedure or not isinstance(machine.state, (Watching, Suspect, Blocked)):
         return
     for node, against in sorted(stale_writers(machine).items()):
-        report, theirs = machine.view.report(node), timeline_of(machine, against)
+        report, other_timeline = machine.view.report(node), timeline_of(machine, against)
         facts, server = report.host.facts, report.server
         if facts is None or not report.host.look.ok:
             continue
-        if server is not None and server.in_recovery and server.timeline == theirs:
-            continue  # it follows by now: what it has there is the other one's
-        known = machine.divergences.get(node, DivergenceCount())
-        again = known.divergence is None or known.divergence.against != against
-        ran = known.divergence is not None and known.divergence.running
-        ended = ran and not may_write(facts) and facts.seen_at > known.at
-        if known.retry_at is None and (again or ended):
-            own = timeline_of(machine, node)
-            yield MeasureDivergence(node, against, own, theirs, known.attempt)
+        if server is not None and server.in_recovery and server.timeline == other_timeline:
+            continue  # It is a standby now, so its WAL on that timeline came from the other node.
+        previous = machine.divergences.get(node, DivergenceCount())
+        unmeasured = previous.divergence is None or previous.divergence.against != against
+        was_running = previous.divergence is not None and previous.divergence.running
+        ended = was_running and not may_write(facts) and facts.seen_at > previous.at
+        if previous.retry_at is None and (unmeasured or ended):
+            own_timeline = timeline_of(machine, node)
+            yield MeasureDivergence(node, against, own_timeline, other_timeline, previous.attempt)
 
 
 def may_write(facts: HostFacts) -> bool:
@@ -81,8 +81,8 @@ def update_split_brain(machine: Machine, policy: Policy) -> Machine:
     for node in machine.divergences.keys() - machine.jobs.keys():
         if streams_on(machine.view.server(node), machine.memory):
             # The node follows the primary again, so its measurement is obsolete.
-            left = {n: one for n, one in machine.divergences.items() if n != node}
-            machine = replace(machine, divergences=left)
+            remaining = {n: count for n, count in machine.divergences.items() if n != node}
+            machine = replace(machine, divergences=remaining)
     return _fence_replaced_nodes(_open_or_close_incident(machine), policy)
 
 
@@ -95,24 +95,24 @@ def _open_or_close_incident(machine: Machine) -> Machine:
     if not seen or not machine.several_write:
         return machine
     number = machine.next_epoch
-    writing = machine.writers
+    writers = machine.writers
     jobs = {
-        n: replace(job, epoch=number) if n in writing and job.job in RECORDED else job
+        n: replace(job, epoch=number) if n in writers and job.job in RECORDED else job
         for n, job in machine.jobs.items()
     }
     # Discard earlier measurements, so that they are repeated and appear in this incident's report.
-    before = {n: one for n, one in machine.divergences.items() if n not in writing}
-    return replace(machine, split_brain=number, epoch=number, jobs=jobs, divergences=before)
+    kept = {n: count for n, count in machine.divergences.items() if n not in writers}
+    return replace(machine, split_brain=number, epoch=number, jobs=jobs, divergences=kept)
 
 
 def _awaits_measurement(machine: Machine) -> bool:
     """Return whether a node that was still writing when measured can be measured again."""
     return any(
-        one.divergence is not None
-        and one.divergence.running
+        count.divergence is not None
+        and count.divergence.running
         and node in machine.jobs
         and machine.view.report(node).host.look.ok
-        for node, one in machine.divergences.items()
+        for node, count in machine.divergences.items()
     )
 
 
@@ -125,13 +125,13 @@ def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
     watched = isinstance(machine.state, (Watching, Suspect, Blocked))
     if machine.diagnosis is not Diagnosis.SPLIT_BRAIN or not watched:
         return machine
-    writing = machine.writers
-    if machine.memory.primary not in writing:
+    writers = machine.writers
+    if machine.memory.primary not in writers:
         return machine
-    owed = {
-        n: NodeJob(Job.OWED_FENCE, machine.epoch) for n in writing if _is_still_replaced(machine, n)
+    fences = {
+        n: NodeJob(Job.OWED_FENCE, machine.epoch) for n in writers if _is_still_replaced(machine, n)
     }
-    return replace(machine, jobs={**machine.jobs, **owed}) if owed else machine
+    return replace(machine, jobs={**machine.jobs, **fences}) if fences else machine
 
 
 def _is_still_replaced(machine: Machine, node: NodeName) -> bool:
@@ -147,17 +147,17 @@ def _is_still_replaced(machine: Machine, node: NodeName) -> bool:
 
 def split_brain_text(machine: Machine) -> tuple[str, str]:
     """Return a description of the writable nodes, and the commands that end the split brain."""
-    writing = machine.writers
-    each = listed(f"{n} (timeline {timeline_of(machine, n)})" for n in writing)
-    why = f"{each} take writes at the same time"
-    old = [node for node in writing if node in stale_writers(machine)]
+    writers = machine.writers
+    each = listed(f"{n} (timeline {timeline_of(machine, n)})" for n in writers)
+    why = f"{each} are accepting writes at the same time"
+    old = [node for node in writers if node in stale_writers(machine)]
     recorded = [node for node in old if node in machine.jobs and node != machine.memory.primary]
     if recorded and len(recorded) == len(old):
         advice = "; ".join(f"failoverd fence {node}" for node in recorded)
     else:
-        keep = next((stale_writers(machine)[node] for node in old), writing[-1])
-        others = [node for node in writing if node != keep]
+        keep = next((stale_writers(machine)[node] for node in old), writers[-1])
+        others = [node for node in writers if node != keep]
         commands = [f"failoverd adopt {keep}", *(f"failoverd fence {node}" for node in others)]
-        only = f"failoverd report says what only {they(others, 'has', 'have')}"
+        only = f"failoverd report shows the data that only {they(others, 'has', 'have')}"
         advice = f"{' && '.join(commands)}   # {only}"
     return why, advice

@@ -35,8 +35,8 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
     if keeping != machine.memory.keeping:
         machine = replace(machine, memory=replace(machine.memory, keeping=keeping))
     wanted = _wanted_setting(machine, report.server, policy)
-    now = report.server.synchronous_standby_names
-    (count, names), (wanted_count, wanted_names) = _requirement(now), _requirement(wanted)
+    current = report.server.synchronous_standby_names
+    (count, names), (wanted_count, wanted_names) = _requirement(current), _requirement(wanted)
     if (count, names) == (wanted_count, wanted_names):
         return _confirm_in_force(machine, report.server)
     if machine.synchronous is not None and machine.synchronous.names == wanted:
@@ -54,16 +54,18 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
 
 def _requirement(setting: str) -> tuple[int, frozenset[str]]:
     """Return the required number of standbys and their names, ignoring order."""
-    found = parse_setting(setting)
-    return (0, frozenset()) if found is None else (found.count, frozenset(found.names))
+    parsed = parse_setting(setting)
+    return (0, frozenset()) if parsed is None else (parsed.count, frozenset(parsed.names))
 
 
 def _confirm_in_force(machine: Machine, server: ServerFacts) -> Machine:
     """Record that the setting is correct, and restart the guarantee if it had ended."""
     promise = machine.memory.promise
     if promise is not None and promise.void:
-        anew = SyncGuarantee(promise.standby_names, promise.synchronous, since=server.written_lsn)
-        machine = replace(machine, memory=replace(machine.memory, promise=anew))
+        restarted = SyncGuarantee(
+            promise.standby_names, promise.synchronous, since=server.written_lsn
+        )
+        machine = replace(machine, memory=replace(machine.memory, promise=restarted))
     return machine if machine.synchronous is None else replace(machine, synchronous=None)
 
 
@@ -83,32 +85,36 @@ def _keeps_up(
         if s.application_name.lower() == name.lower() and s.streams
     ]
     # Of the standbys that share a name, only as many are connected as there are rows.
-    bearers = sorted(n for n in others if machine.memory.name_on_primary(n).lower() == name.lower())
-    rank = bearers.index(node)
-    found = flushed[rank] if rank < len(flushed) else None
-    known = before.flushed if before is not None else None
-    level = found is not None and (primary.written_lsn is None or found >= primary.written_lsn)
-    ahead = found is not None and (known is None or found > known)
-    if level or ahead:
-        return ManagedStandbys(found, primary.seen_at, None)
+    same_name = sorted(
+        n for n in others if machine.memory.name_on_primary(n).lower() == name.lower()
+    )
+    rank = same_name.index(node)
+    flush_lsn = flushed[rank] if rank < len(flushed) else None
+    previous_lsn = before.flushed if before is not None else None
+    caught_up = flush_lsn is not None and (
+        primary.written_lsn is None or flush_lsn >= primary.written_lsn
+    )
+    advanced = flush_lsn is not None and (previous_lsn is None or flush_lsn > previous_lsn)
+    if caught_up or advanced:
+        return ManagedStandbys(flush_lsn, primary.seen_at, None)
     since = None if before is None else before.away_since
-    return ManagedStandbys(found, primary.seen_at, primary.seen_at if since is None else since)
+    return ManagedStandbys(flush_lsn, primary.seen_at, primary.seen_at if since is None else since)
 
 
 def _wanted_setting(machine: Machine, primary: ServerFacts, policy: Policy) -> str:
-    now = parse_setting(primary.synchronous_standby_names)
+    current = parse_setting(primary.synchronous_standby_names)
     names: list[str] = []
-    for node, one in sorted(policy.nodes.items()):
-        if node == machine.memory.primary or one.never or machine.kept_out(node):
+    for node, node_policy in sorted(policy.nodes.items()):
+        if node == machine.memory.primary or node_policy.never or machine.kept_out(node):
             continue
         if node in machine.memory.maintenance:
             continue
         away = machine.memory.keeping[node].away_since
         gone_s = None if away is None else primary.seen_at - away
         named = (
-            now is not None
-            and "*" not in now.names
-            and now.covers(machine.memory.name_on_primary(node))
+            current is not None
+            and "*" not in current.names
+            and current.covers(machine.memory.name_on_primary(node))
         )
         if gone_s is None or (named and gone_s < policy.threshold_s):
             names.append(machine.memory.name_on_primary(node))
