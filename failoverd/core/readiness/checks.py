@@ -1,6 +1,6 @@
-"""Could a failover succeed right now? Every check, judged by what was looked at.
+"""Run all readiness checks, which determine whether a failover could succeed right now.
 
-A failure on one standby is a warning if another standby has none: that one could take over.
+A failure on one standby is only a warning if another standby has no failures and could take over.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ NAMES = tuple(row.judge.__name__ for row in ROWS)
 
 
 def run_checks(survey: Survey) -> tuple[Check, ...]:
-    """Every check that applies, in the order of the table."""
+    """Run every check that applies, in table order."""
     found = tuple(check for row in ROWS for check in _results(row, survey))
     return tuple(_weigh(found, survey))
 
@@ -65,9 +65,9 @@ def _weigh(found: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
 
 
 ALONE = frozenset({"other_failoverd", "other_manager", "node_address"})
-"""What is a failure of the whole, on whichever node it is found."""
+"""Checks whose failure affects the whole cluster, whichever node it is found on."""
 
 
 def failing(checks: tuple[Check, ...]) -> frozenset[str]:
-    """Names of the checks that fail on any node."""
+    """Return the names of the checks that fail on any node."""
     return frozenset(check.name for check in checks if check.failed)

@@ -1,4 +1,4 @@
-"""Checks of the whole cluster: its primary, fences, redirect targets, and the daemon itself."""
+"""Cluster-wide checks: the primary, fencing, redirect targets and the daemon itself."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ BACKUPS = frozenset({"pg_basebackup", "pg_receivewal", "pg_rewind", "barman", "p
 
 
 def one_primary(survey: Survey) -> Check | None:
-    """Exactly one node takes writes."""
+    """Exactly one node accepts writes."""
     writable = sorted(name for name, report in survey.view.nodes.items() if report.writable)
     said = f"{they(writable, 'takes', 'take')} writes" if writable else "no node takes writes"
     if len(writable) == 1:
@@ -48,7 +48,7 @@ def one_primary(survey: Survey) -> Check | None:
 
 
 def failover_possible(survey: Survey) -> Check | None:
-    """A standby could take over now; cooldown, pause or mode isn't in the way."""
+    """A standby could take over now, and no cooldown, pause or mode prevents it."""
     if not survey.obstacles:
         return passes("if the primary died now, a standby would take over")
     why = "; ".join(survey.obstacles)
@@ -95,7 +95,7 @@ def unknown_walsenders(survey: Survey) -> Check | None:
 
 
 def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
-    """Each step of `fencing.ladder` works, as far as that can be tried without harm."""
+    """Each step of `fencing.ladder` works, as far as it can be tested safely."""
     trials = [*_try_stop(survey, node), *survey.found.rungs.get(node, ())]
     failed = [one for one in trials if one.works is False]
     if len(trials) < len(survey.means.rungs):
@@ -117,7 +117,7 @@ def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
 
 
 def _try_stop(survey: Survey, node: NodeName) -> list[RungTrial]:
-    """`stop` needs the host, and the right to signal PostgreSQL there."""
+    """Test the `stop` step, which needs SSH access and permission to signal PostgreSQL."""
     if all(rung.name != "stop" for rung in survey.means.rungs):
         return []
     host = survey.found.hosts.get(node)
@@ -130,7 +130,7 @@ def _try_stop(survey: Survey, node: NodeName) -> list[RungTrial]:
 
 
 def dead_man(survey: Survey) -> Check | None:
-    """The dead-man is on, if `fencing.ladder` has one."""
+    """The dead-man switch is armed, if `fencing.ladder` has one."""
     if survey.dead_man is None:
         return None
     if survey.dead_man and survey.obstacles:
@@ -158,7 +158,7 @@ def _cost_of_dead_man(survey: Survey) -> str:
 
 
 def _max_data_loss_with_dead_man(survey: Survey) -> str:
-    """What must be allowed for it to stay on under the present load; empty: what is allowed."""
+    """Return the `max_data_loss` that the switch needs at this load, or "" if it is enough."""
     lost = survey.dead_man_loss_bytes
     if lost <= survey.policy.max_data_loss_bytes:
         return ""
@@ -166,7 +166,7 @@ def _max_data_loss_with_dead_man(survey: Survey) -> str:
 
 
 def redirect(survey: Survey) -> Check | None:
-    """What leads applications to the primary answers, and leads there."""
+    """Every redirect target responds and points at the primary."""
     if not survey.policy.targets:
         return None
     wrong: list[str] = []
@@ -187,7 +187,7 @@ def redirect(survey: Survey) -> Check | None:
 
 
 def state_dir(survey: Survey) -> Check | None:
-    """The journal can be written, was never damaged, and has 1 GB of free disk (64 MB: fail)."""
+    """The journal is writable and undamaged, and its disk has 1 GB free (fails below 64 MB)."""
     own = survey.found.own
     fix = here(f"install -d -o failoverd -g failoverd -m 750 {shell_word(own.state_dir)}")
     if own.state_dir_fault:
@@ -217,7 +217,7 @@ def state_dir(survey: Survey) -> Check | None:
 
 
 def reload(survey: Survey) -> Check | None:
-    """The running daemon has taken up the configuration file as it is."""
+    """The running daemon has loaded the current configuration file."""
     if not survey.found.own.in_daemon:
         return None
     if survey.found.own.not_in_force:
@@ -226,8 +226,8 @@ def reload(survey: Survey) -> Check | None:
 
 
 def own_certificates(survey: Survey) -> Check | None:
-    """The certificates of failoverd itself are good for two weeks more (two days: fail)."""
-    # The worst of them; where all are good, the one that ends first.
+    """The daemon's own certificates are valid for two more weeks (fails within two days)."""
+    # Report the worst verdict. Among equal verdicts, report the certificate that expires first.
     ours = sorted(survey.found.own.certificates, key=lambda one: one.ends_at)
     judged = [_own_certificate(one, survey.at) for one in ours]
     return min(judged, key=lambda one: _WORST_FIRST.index(one.verdict), default=None)
@@ -244,7 +244,7 @@ def _own_certificate(one: OwnCertificate, now: WallTime) -> Check:
 
 
 def leadership(survey: Survey) -> Check | None:
-    """Of several daemons one leads, and another could take over."""
+    """With several daemons, one is the leader and another could take over."""
     shared = survey.shared
     if shared is None:
         return passes("this failoverd is the only one")
@@ -266,7 +266,7 @@ def leadership(survey: Survey) -> Check | None:
 
 
 def rto(survey: Survey) -> Check | None:
-    """No fault that is covered can take longer than `failover.rto`."""
+    """The worst-case outage of every covered fault is within `failover.rto`."""
     wanted = survey.means.rto_s
     if wanted is None or not survey.objectives:
         return None
@@ -285,7 +285,7 @@ def rto(survey: Survey) -> Check | None:
 
 
 def not_covered(survey: Survey) -> Check | None:
-    """A primary whose host is lost or cut off could be replaced."""
+    """A primary whose host is lost or isolated could be replaced automatically."""
     if not survey.objectives:
         return None
     gaps = [one for one in survey.objectives if one.worst_s is None]

@@ -1,4 +1,4 @@
-"""Commands that mend a failed check, ready to be pasted."""
+"""Build the commands that fix a failed check, ready to paste."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from failoverd.text import shell_word
 
 @dataclass(frozen=True, slots=True)
 class Fix:
-    """A command, where it is pasted and as whom; or lines of failoverd's configuration."""
+    """A command with the host and user to run it as, or a snippet of failoverd's configuration."""
 
     node: str
-    """On whose host; empty: where failoverd runs."""
+    """The node on whose host to run the command. Empty means failoverd's own host."""
     user: str
     command: str
     note: str = ""
 
     def __str__(self) -> str:
-        """With all else as a comment of the shell, so that the line can be pasted as it is."""
+        """Format the command with everything else as a shell comment, so that it can be pasted."""
         where = [f"on {self.node} as {self.user}"] if self.node else []
         comment = ", ".join([*where, *([self.note] if self.note else [])])
         return f"{self.command}   # {comment}" if comment else self.command
 
 
 def here(command: str, note: str = "") -> Fix:
-    """On failoverd's machine, or in its configuration."""
+    """Return a fix for failoverd's own host or configuration."""
     return Fix("", "", command, note)
 
 
@@ -37,12 +37,15 @@ def as_root(node: str, command: str, note: str = "") -> Fix:
 
 
 def as_postgres(node: str, command: str, note: str = "") -> Fix:
-    """As the owner of the data directory."""
+    """Return a fix to run as the owner of the data directory."""
     return Fix(node, "postgres", command, note)
 
 
 def start_server(node: str, told: Mapping[str, str], unit: str, note: str = "") -> Fix:
-    """As it is run there: `told` is what the host program knows of it, `unit` its systemd unit."""
+    """Return the command that starts the server in the way that its host runs it.
+
+    `arguments` are the host program's arguments for the server, and `unit` is its systemd unit.
+    """
     if told.get("start_command"):
         return as_postgres(node, shlex.join(told["start_command"].split("\n")), note)
     if unit or told.get("service"):
@@ -67,7 +70,7 @@ RELOAD = "select pg_reload_conf()"
 def alter_system(
     node: NodeName, setting: str, value: str, note: str = "", *, restart: bool = False
 ) -> Fix:
-    """`value` as SQL."""
+    """Return a fix that changes a setting with ALTER SYSTEM. `value` must be quoted as SQL."""
     change = f"alter system set {setting} = {value}"
     if restart:
         return as_postgres(node, psql(change), "then restart it")

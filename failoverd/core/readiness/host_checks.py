@@ -1,4 +1,4 @@
-"""Checks of each database host: that it answers, that it is the right one, and what it lacks."""
+"""Checks of each database host: reachability, identity, programs, disks and permissions."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _MAJOR = re.compile(r"\(PostgreSQL\)\s+(\d+)")
 
 
 def server_tools(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """PostgreSQL's programs are there, in the server's own major version.
+    """The PostgreSQL programs are installed and match the server's major version.
 
     Salvage needs `pg_waldump`.
     """
@@ -70,11 +70,11 @@ def _install(node: NodeName, major: int) -> Fix:
 
 
 def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The owner of the data directory may use SQL over the Unix socket."""
+    """The owner of the data directory can connect over the Unix socket."""
     if not host.local_sql:
         return passes("the owner of its data directory may use SQL over the Unix socket")
     if node not in survey.found.servers:
-        # A server that is starting up or down refuses everybody, which is told elsewhere.
+        # A server that is starting or stopping refuses all connections. The sql check reports that.
         return not_known(f"SQL did not answer, here as there: {host.local_sql}")
     return fails(
         "the owner of its data directory can't log in over the Unix socket, which a failover"
@@ -88,7 +88,7 @@ def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | No
 
 
 def epoch_kept(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The host can keep the number of a failover outside the data directory."""
+    """The host can store the number of the latest failover outside the data directory."""
     if not host.epoch_kept:
         return passes("failoverd can write to its own directory there")
     return fails(
@@ -103,7 +103,7 @@ def epoch_kept(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
 
 
 def configuration(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """No mistake in its files keeps a server from reloading or starting."""
+    """The server's configuration files have no errors that prevent a reload or restart."""
     if not host.mistake:
         return passes("its configuration files have no mistake")
     file, _, line = host.mistake_at.rpartition(":")
@@ -129,7 +129,7 @@ def extensions(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
 
 
 def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The server may read every file in its data directory."""
+    """The server can read every file in its data directory."""
     if not host.unreadable:
         return passes("the server may read every file in its data directory")
     files = " ".join(map(shell_word, host.unreadable))
@@ -141,7 +141,7 @@ def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check
 
 
 def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """1 GB is free for WAL (128 MB: fail), and there is room to copy the node anew."""
+    """1 GB is free for WAL (fails below 128 MB), and there is room for a new base backup."""
     free = host.wal_free_bytes
     grow = here(f"enlarge the file system of pg_wal on {node}, or drop what holds WAL back")
     if free is not None and free < LEAST_WAL:
@@ -164,7 +164,7 @@ _LITTLE = "only {} are free for WAL; PostgreSQL stops when nothing is left"
 
 
 def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The unit is known to systemd, which doesn't start it again once it was stopped."""
+    """The systemd unit exists and does not restart the server automatically."""
     if not host.unit:
         return None
     if not host.unit_loaded:
@@ -187,7 +187,7 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 
 
 def host_program(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """An installed host program is that of this release."""
+    """The installed host program, if any, is from this release."""
     if not host.program_outdated:
         return passes("failoverd's program on its host is of this release")
     name = shell_word(node)
@@ -222,7 +222,7 @@ def _unit_of(manager: str) -> str:
 
 
 def own_unit(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The systemd unit that is named runs this server alone."""
+    """The configured systemd unit runs only this server."""
     if not host.shared_unit:
         return passes("its systemd unit runs no other server") if host.unit else None
     own = host.own_unit or "that of this server alone"
@@ -279,7 +279,7 @@ def _answer(who: str, look: Look) -> str:
 
 
 def sql(survey: Survey, node: NodeName) -> Check | None:
-    """The server answers failoverd's role."""
+    """The monitoring role can connect to the server and run queries."""
     look = survey.server_look(node)
     if look.ok:
         return passes("PostgreSQL answers")
@@ -296,7 +296,7 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
 
 
 def _fenced(survey: Survey, node: NodeName) -> Check:
-    """Whoever would start it by hand is told what to do instead."""
+    """Report a fenced node, and what to do instead of starting it manually."""
     if node == survey.primary:
         return fails(
             "a failover from it is under way: don't start it by hand",
@@ -324,7 +324,7 @@ _NO_ENTRY = re.compile(
 
 
 def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
-    """By what the server answered, if it did."""
+    """Choose a fix for a failed SQL probe, based on the server's response, if any."""
     refused = _NO_ENTRY.search(look.detail)
     if refused is not None:
         address, user, database = refused.groups()
@@ -340,7 +340,7 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         )
     if survey.to_do:
         return here(survey.to_do)  # which comes first, and may start it
-    # To start a server that runs is no help.
+    # In the following cases the server is running, so starting it would not help.
     if look.outcome is Outcome.TOO_MANY_CONNECTIONS:
         return as_postgres(node, psql(SESSIONS), "end some, or raise max_connections")
     if look.outcome in (Outcome.STARTING_UP, Outcome.SHUTTING_DOWN):
@@ -364,7 +364,7 @@ SESSIONS = "select usename, state, count(*) from pg_stat_activity group by 1, 2 
 
 
 def ssh_host_key(survey: Survey, node: NodeName) -> Check | None:
-    """The host key is the one in `known_hosts`."""
+    """The SSH host key matches the one in `known_hosts`."""
     look = survey.host_look(node)
     if look.code == HOST_KEY:
         return fails(
@@ -379,7 +379,7 @@ _NO_LOGIN = not_known("failoverd could not log in over SSH")
 
 
 def ssh_login(survey: Survey, node: NodeName) -> Check | None:
-    """The key logs in, and the host program runs there."""
+    """The SSH login works, and the host program runs."""
     look = survey.host_look(node)
     if look.ok:
         return passes("SSH works")
@@ -403,7 +403,7 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
 
 
 def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
-    """By what the host answered, if it did."""
+    """Choose a fix for a failed SSH probe, based on the host's response, if any."""
     host, login = survey.policy.nodes[node].host, survey.found.logins.get(node)
     if look.outcome is Outcome.REJECTED:
         return here(f"set postgres.data_dir and postgres.bin_dir of {node} to what is there")
@@ -418,7 +418,7 @@ def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
 
 
 def sudo(survey: Survey, node: NodeName) -> Check | None:
-    """The SSH user, or by `become` another, owns the data directory and may stop the unit."""
+    """The SSH user (or the `become` user) owns the data directory and can stop the unit."""
     look, host = survey.host_look(node), survey.found.hosts.get(node)
     if look.code == BECOME:
         user = survey.found.logins[node].user if node in survey.found.logins else "SSH_USER"
@@ -449,7 +449,7 @@ def _allow_by_sudo(rule: str) -> str:
 
 
 def identity(survey: Survey, node: NodeName) -> Check | None:
-    """SQL and SSH lead to the same server, of this cluster."""
+    """SQL and SSH reach the same server, and it belongs to this cluster."""
     report = survey.view.report(node)
     server, facts = report.server or report.last_server, report.host.facts
     if server is None or facts is None:
@@ -488,7 +488,7 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
 
 
 def installation(survey: Survey, node: NodeName) -> Check | None:
-    """Where the server lies, if it was found out, has not changed."""
+    """The auto-detected location of the server has not changed."""
     known, now = survey.memory.installations.get(node), survey.memory.moved.get(node)
     if known is None:
         return None
@@ -502,7 +502,7 @@ def installation(survey: Survey, node: NodeName) -> Check | None:
 
 
 def node_address(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The node's address is PostgreSQL's own: no pooler, virtual IP or other node."""
+    """The node's address reaches PostgreSQL directly, not a pooler, virtual IP or other node."""
     named = survey.policy.nodes[node]
     twin = _other_node_at_same_server(survey, node)
     if twin is not None:
@@ -543,7 +543,7 @@ def _other_node_at_same_server(survey: Survey, node: NodeName) -> NodeName | Non
 
 
 def login_shell(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """Network and login shell answer within 250 ms: each step of a failover waits for them."""
+    """An SSH command adds at most 250 ms of overhead. Every step of a failover pays this cost."""
     took = f"{host.login_s * 1000:.0f} ms"
     if host.login_s <= SLOW_LOGIN_S:
         return passes(f"a command over SSH takes {took}")
@@ -558,7 +558,7 @@ def login_shell(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
 
 
 def clock(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The host's clock agrees with failoverd's within 2 s. No decision needs it."""
+    """The host's clock is within 2 s of failoverd's. No decision depends on this."""
     if abs(host.clock_ahead_s) <= CLOCK_S:
         return passes("its clock agrees with failoverd's")
     way = "ahead of" if host.clock_ahead_s > 0 else "behind"
@@ -569,7 +569,7 @@ def clock(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
 
 
 def certificate(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The server's certificate is good for two weeks more (two days: fail)."""
+    """The server's certificate is valid for two more weeks (fails within two days)."""
     if server.certificate_ends_at is None:
         return None
     fix = as_postgres(node, psql(RELOAD), "once ssl_cert_file is renewed")

@@ -1,7 +1,7 @@
-"""The longest outage to expect for each kind of fault.
+"""Estimate the worst-case outage for each kind of fault.
 
-It adds up the configured limits of each step, provided that hosts answer within the time limit of
-a look. WAL to bring over and to replay has no limit, and counts as it is now.
+The estimate adds up the configured limits of all steps, and assumes that hosts respond within the
+probe timeout. The amount of WAL to salvage and replay is unbounded, so the current amount is used.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ MEANING: Mapping[Fault, str] = {
 }
 
 SILENT_HOST = frozenset({Fault.HOST_LOST, Fault.ISOLATED})
-"""Where nothing can be asked of the primary's host."""
+"""The faults in which the primary's host is unreachable."""
 
 
 @dataclass(frozen=True, slots=True)
 class RungTiming:
-    """A step of the fencing ladder. `limit_s`: of the agent or command, or the dead-man's TTL."""
+    """A step of the fencing ladder. `limit_s` is its timeout, or the dead-man switch's TTL."""
 
     name: str
     limit_s: float = 0.0
@@ -48,41 +48,41 @@ class RungTiming:
 
 @dataclass(frozen=True, slots=True)
 class FailoverTiming:
-    """What decides how long a failover takes, besides the policy."""
+    """The settings outside the policy that determine how long a failover takes."""
 
     rungs: tuple[RungTiming, ...] = (RungTiming("stop"),)
     stop_fast_s: float = 5.0
     stop_immediate_s: float = 2.0
     ways_s: float = 0.0
-    """The longest time limit of a way of the applications."""
+    """The longest timeout of any redirect target."""
     dead_man_off: str = ""
-    """Why none is armed now; empty: one is, or the ladder has none."""
+    """Why the dead-man switch is not armed. Empty if it is armed or not configured."""
     rto_s: float | None = None
-    """What an operator wants of it."""
+    """The recovery time objective, `failover.rto`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Backlog:
-    """What the standby that would take over has left to do."""
+    """The WAL that the candidate must still obtain and replay."""
 
     missing_bytes: int = 0
-    """WAL that it has not received."""
+    """WAL that the candidate has not received."""
     unreplayed_bytes: int = 0
     why_disk_is_needed: str = ""
-    """Why nobody could take over without the old primary's disk; empty: somebody could."""
+    """Why no standby could take over without the old primary's disk. Empty if one could."""
 
 
 @dataclass(frozen=True, slots=True)
 class Objective:
     fault: Fault
     worst_s: float | None
-    """None: not covered."""
+    """The worst-case outage, or None if the fault is not handled automatically."""
     by: str
-    """The rung that would fence; empty: none."""
+    """The step of the fencing ladder that would fence the primary. Empty if none would."""
     why: str
-    """Step by step, or why it is not covered."""
+    """The duration of each step, or the reason why the fault is not covered."""
     chosen: bool = False
-    """Not covered since the configuration says so, not for want of a way."""
+    """Whether the fault is uncovered by configuration rather than for lack of a fence."""
 
     @property
     def sentence(self) -> str:
@@ -93,11 +93,11 @@ class Objective:
 
 TWO_LOOKS_S = 0.2
 HESITATION_S = 0.3
-"""What a round with a silent server or host takes beside its time limit."""
+"""The time that a poll of a silent server or host takes beyond its timeout."""
 
 LEAST_LOOK_S = 1.0
 SILENT_STOP_S = 0.5
-"""Rung `stop`, given up at once where the host was silent and another rung follows."""
+"""The time spent on the `stop` step if the host was silent and another step follows."""
 
 FENCE_ROUND_TRIP_S = 1.0
 KILLING_S = 1.0
@@ -105,11 +105,11 @@ FREEZE_S = 1.0
 PROMOTE_S = 1.0
 CONFIRM_S = 1.0
 RENEWAL_AGE_S = 2.0
-"""A renewal of the dead-man may have been sent so long after the last answer."""
+"""The dead-man switch may have been renewed this long after the primary's last response."""
 
 CARRIED_BYTES_S = 10 << 20
 REPLAYED_BYTES_S = 30 << 20
-"""Cautious rates of salvage and of replay, on small machines."""
+"""Conservative rates for salvage and replay on small hosts."""
 
 
 def objectives(policy: Policy, means: FailoverTiming, backlog: Backlog) -> tuple[Objective, ...]:
@@ -133,7 +133,7 @@ def _objective(fault: Fault, policy: Policy, means: FailoverTiming, backlog: Bac
     for name, seconds, _ in tried:
         steps[_STOPPED.format(name)] = seconds
     if by == "dead_man":
-        # It counts from the last renewal, beside our own detection.
+        # The switch's TTL runs from its last renewal, in parallel with our own detection.
         expires_s = RENEWAL_AGE_S + tried[-1][1]
         elapsed_s = sum(steps.values()) - tried[-1][1] + FREEZE_S
         steps[_STOPPED.format(by)] = max(0.0, expires_s - elapsed_s) + FIRES_WITHIN_S
@@ -153,7 +153,7 @@ _STOPPED = "make sure that it is stopped ({})"
 
 
 def _why_left_to_operator(fault: Fault, policy: Policy) -> str:
-    """The configuration says that such a fault waits for an operator."""
+    """Return the setting that leaves this fault to an operator, or "" if there is none."""
     if policy.mode is not Mode.AUTOMATIC:
         return f"failover.mode is {policy.mode}"
     by_choice = {
@@ -183,7 +183,7 @@ def _detect_s(fault: Fault, policy: Policy) -> float:
 
 
 def _rungs_tried(fault: Fault, means: FailoverTiming) -> Iterator[tuple[str, float, bool]]:
-    """Each step of the ladder with its seconds, and whether it gives the proof."""
+    """Yield each ladder step that is tried, its duration, and whether it proves the fence."""
     for number, rung in enumerate(means.rungs):
         last = number == len(means.rungs) - 1
         match rung.name:

@@ -1,4 +1,4 @@
-"""Checks of each server's settings and of our role's rights."""
+"""Checks of each server's settings and of the monitoring role's privileges."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ PRIVILEGES: Mapping[str, tuple[int, str, tuple[str, ...]]] = {
               (f"ALTER SYSTEM ON PARAMETER {MANAGED}",
                "EXECUTE ON FUNCTION pg_catalog.pg_reload_conf()")),
 }  # fmt: skip
-"""Of the monitoring role: since which major version, what for, and what it is granted."""
+"""The monitoring role's privileges: first major version, purpose, and what to grant."""
 
 
 def wanted_privileges(major: int, *, managed: bool) -> list[str]:
-    """Those that this version can grant."""
+    """Return the needed privileges that this major version can grant."""
     return [
         name
         for name, (since, _, _) in PRIVILEGES.items()
@@ -46,12 +46,12 @@ def grant_statements(name: str, role: str) -> list[str]:
 
 
 SPARE_SENDERS = 2
-"""For pg_basebackup or pg_rewind of the node that comes back."""
+"""WAL senders reserved for pg_basebackup or pg_rewind of a rejoining node."""
 
 
 def privileges(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The monitoring role has its rights."""
-    # Rights belong to the whole cluster, so the primary is asked if it answers.
+    """The monitoring role has the privileges it needs."""
+    # Privileges are the same across the cluster, so check only the primary if it responds.
     if survey.primary in survey.found.servers and node != survey.primary:
         return None
     wanted = wanted_privileges(server.version // 10000, managed=survey.policy.synchronous_managed)
@@ -68,9 +68,9 @@ def privileges(survey: Survey, node: NodeName, server: ServerReadiness) -> Check
 
 
 def rewind(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """An old primary can be rewound instead of copied.
+    """An old primary can rejoin with `pg_rewind` instead of a new base backup.
 
-    That takes `wal_log_hints` or checksums, and `full_page_writes`.
+    This requires `full_page_writes`, and either `wal_log_hints` or data checksums.
     """
     told = server.settings
     if "wal_log_hints" not in told:
@@ -88,7 +88,7 @@ def rewind(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | N
 
 
 def max_wal_senders(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """As primary, the node could serve all others, and bring one back."""
+    """As the primary, the node could serve all standbys and a rejoin at the same time."""
     if not server.settings.get("max_wal_senders", "").isdecimal():
         return None
     senders = int(server.settings["max_wal_senders"])
@@ -115,7 +115,7 @@ def max_wal_senders(survey: Survey, node: NodeName, server: ServerReadiness) -> 
 
 
 def hot_standby(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """As a standby, the node answers SQL."""
+    """As a standby, the node accepts queries."""
     if "hot_standby" not in server.settings:
         return None
     if server.settings["hot_standby"] == "on":
@@ -125,7 +125,7 @@ def hot_standby(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
 
 
 def allow_alter_system(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """Settings can be changed by ALTER SYSTEM."""
+    """Settings can be changed with ALTER SYSTEM."""
     if server.settings.get("allow_alter_system", "on") == "on":
         return passes("settings can be changed by ALTER SYSTEM")
     return fails(
@@ -135,7 +135,7 @@ def allow_alter_system(survey: Survey, node: NodeName, server: ServerReadiness) 
 
 
 def durability(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """`fsync` and `synchronous_commit` aren't off."""
+    """Neither `fsync` nor `synchronous_commit` is off."""
     for setting, lost in (
         ("fsync", "a crash of its host may ruin the data directory"),
         ("synchronous_commit", "commits are acknowledged before they are on disk"),
@@ -146,11 +146,14 @@ def durability(survey: Survey, node: NodeName, server: ServerReadiness) -> Check
 
 
 LAST_HARMLESS_STATUS = 125
-"""Of a restore_command. Source: PostgreSQL documentation, "Archive Recovery"."""
+"""A restore_command that exits with a higher status aborts recovery.
+
+Source: PostgreSQL documentation, "Archive Recovery".
+"""
 
 
 def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """`restore_command` can run, and fetches from no other node."""
+    """`restore_command` can run and does not fetch from another node of the cluster."""
     if not server.restore_command:
         return None
     host = survey.found.hosts.get(node)
@@ -177,7 +180,7 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
 
 
 def _names_host(command: str, host: str) -> bool:
-    """Whether a command names the host: as a word, or as in user@host:path."""
+    """Return whether a command mentions the host, as a word or as in user@host:path."""
     at = command.find(host)
     while at >= 0:
         before, after = command[:at][-1:], command[at + len(host) :][:1]
@@ -209,7 +212,7 @@ def archiver(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
 
 
 def long_readers(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """No query on a standby has run for five minutes: a promotion may have to wait for it."""
+    """No query on a standby has run for five minutes. A long query can delay a promotion."""
     if node == survey.primary:
         return None
     reader = server.reader
@@ -228,7 +231,7 @@ LONG_READER_S = 300.0
 
 
 def other_failoverd(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """No other failoverd watches the same servers and would act."""
+    """No independent failoverd daemon monitors the same servers and could act on them."""
     if not server.other_daemons:
         return passes("no other failoverd watches it")
     where = " and ".join(server.other_daemons)
@@ -259,11 +262,13 @@ SETTINGS: tuple[tuple[str, str, str, str], ...] = (
     ("wal_level", "logical replication may end with a failover", UNLIKE_PRIMARY, ""),
     ("shared_preload_libraries", "what applications use may be missing", UNLIKE_PRIMARY, ""),
 )
-"""Those that harm a failover, and that only a person can change: what each harms, by which value,
-and what is better as SQL (empty: the primary's value, after a restart).
+"""Settings that harm a failover and that only an operator can change.
 
-What our own sessions need is set in each (transport/postgres.py), and what a decision depends on is
-asked for by each look. All others of PostgreSQL 13 to 19 make no difference.
+Each row has the name, the harm, the harmful value, and a better value as SQL. An empty better value
+means the primary's value, and needs a restart.
+
+Settings that our own sessions need are set in each session (transport/postgres.py), and those that
+a decision depends on are read by every probe. No other setting of PostgreSQL 13 to 19 matters.
 """
 
 

@@ -1,4 +1,4 @@
-"""Checks of each standby: whether it could take over, and follow another primary."""
+"""Checks of each standby: whether it could be promoted, and could follow a new primary."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from failoverd.core.readiness.survey import (
 from failoverd.text import shell_word, size, sql_literal
 
 MUCH_WAL = 10 << 30
-"""Or a quarter of what is free for it."""
+"""An unused slot may retain this much WAL, or a quarter of the free space if that is less."""
 
 
 def streaming(survey: Survey, node: NodeName) -> Check | None:
-    """The standby streams, on the primary's timeline."""
+    """The standby is streaming on the primary's timeline."""
     server = survey.view.server(node)
     if node == survey.primary or survey.primary is None:
         return None
@@ -65,7 +65,7 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
 
 
 def lag(survey: Survey, node: NodeName) -> Check | None:
-    """With this standby no more would be lost than `failover.max_data_loss`."""
+    """Promoting this standby would lose no more than `failover.max_data_loss`."""
     server = survey.view.server(node)
     if node == survey.primary or survey.primary is None or server is None or not server.in_recovery:
         return None
@@ -85,7 +85,10 @@ def lag(survey: Survey, node: NodeName) -> Check | None:
 
 
 def equal_settings(survey: Survey, node: NodeName) -> Check | None:
-    """`max_connections` and the like are the primary's: a lower value stops a promoted standby."""
+    """`max_connections` and similar settings match the primary's.
+
+    A standby with a lower value shuts down when it is promoted.
+    """
     server = survey.view.server(node)
     required = dict(survey.memory.required)
     if node == survey.primary or server is None or not required or not server.limits:
@@ -109,9 +112,9 @@ def equal_settings(survey: Survey, node: NodeName) -> Check | None:
 
 
 def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The WAL that a standby needs is kept for it.
+    """The primary retains the WAL that each standby needs.
 
-    No unused slot keeps more than 10 GB or a quarter of the free space.
+    No unused slot retains more than 10 GB or a quarter of the free space.
     """
     if node == survey.primary:
         return _left_slots(survey, node)
@@ -183,7 +186,7 @@ def _left_slots(survey: Survey, node: NodeName) -> Check | None:
 
 
 def collations(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The standby sorts text as the primary does, so that its indexes stay right."""
+    """The standby has the same collation versions as the primary, so its indexes stay valid."""
     report, primary = survey.view.server(node), survey.primary
     theirs = survey.view.server(primary)
     if node == primary or report is None or theirs is None:
@@ -198,7 +201,7 @@ def collations(survey: Survey, node: NodeName, server: ServerReadiness) -> Check
 
 
 def logical_slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """`synchronized_standby_slots` names slots that other nodes use."""
+    """`synchronized_standby_slots` names only slots that other nodes use."""
     # Source: PostgreSQL documentation, "synchronized_standby_slots".
     setting = server.settings.get("synchronized_standby_slots", "")
     named = {name.strip() for name in setting.split(",")} - {""}
@@ -222,7 +225,7 @@ def logical_slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Ch
 
 
 def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """`primary_conninfo` has the node's own name, and works after a change of roles."""
+    """`primary_conninfo` includes the node's name and will work after a change of roles."""
     report = survey.view.server(node)
     if report is None:
         return None
@@ -257,7 +260,7 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
 def _replicates_elsewhere(
     survey: Survey, node: NodeName, server: ServerReadiness, upstream: str
 ) -> Check | None:
-    """Over a network of which the configuration has no address: so does the next primary's."""
+    """Warn if replication uses a network whose addresses are not in the configuration."""
     primary = survey.primary
     theirs = survey.view.server(primary)
     known = {one.host for one in survey.policy.nodes.values()}
@@ -268,7 +271,7 @@ def _replicates_elsewhere(
     if len(seen) != 1 or seen & {"", *known}:
         return None
     own = seen.pop()
-    # They may be let in there, too: only a failover shows it.
+    # This is only a warning: the other network may work too, but only a failover would show it.
     return warns(
         f"{own} replicates from {upstream}, addresses that failoverd's configuration doesn't have:"
         " after a failover the standbys would connect to the new primary over another network",
@@ -281,7 +284,7 @@ def _replicates_elsewhere(
 
 
 def _name_in_conninfo(node: NodeName) -> Fix:
-    """Of two settings with one name libpq takes the last."""
+    """Return a fix that appends application_name. If a key is repeated, libpq uses the last."""
     longer = f"current_setting('primary_conninfo') || ' application_name={node}'"
     statement = f"select format('alter system set primary_conninfo = %L', {longer})"
     return as_postgres(node, f"psql -Atc {shell_word(statement)} | psql && {psql(RELOAD)}")
@@ -304,7 +307,7 @@ def _as_standby(survey: Survey, node: NodeName) -> Check | None:
 
 
 def synchronous(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """`synchronous_standby_names` can be kept now, and by each standby as the primary."""
+    """`synchronous_standby_names` can be satisfied now, and after any standby is promoted."""
     setting = server.settings.get("synchronous_standby_names", "")
     if survey.policy.synchronous_managed:
         return None

@@ -1,7 +1,7 @@
-"""What readiness is judged by, and the form of a check.
+"""Define the inputs and the result type of the readiness checks.
 
-A part that couldn't be looked at is missing, and its `Look` says why. Missing never counts as
-well.
+Data that could not be collected is missing, and its `Look` gives the reason. Missing data never
+counts as a pass.
 """
 
 from __future__ import annotations
@@ -29,28 +29,28 @@ from failoverd.core.state.jobs import TargetReport
 class Verdict(enum.StrEnum):
     PASS = "pass"  # noqa: S105 - a word, no password
     WARN = "warn"
-    """A failover would succeed; something after it, or in another case, would not."""
+    """A failover would succeed, but a later step or a different scenario would not."""
     FAIL = "fail"
-    """A failover would not succeed, or not as promised."""
+    """A failover would fail, or would not keep its guarantees."""
     UNKNOWN = "unknown"
-    """It could not be looked at, and another check says why."""
+    """The check could not run. Another check reports why."""
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """What one check came to."""
+    """The result of one check."""
 
     verdict: Verdict
     sentence: str
     fixes: tuple[Fix, ...] = ()
-    """All of them, in this order."""
+    """The fixes to apply: all of them, in this order."""
     name: str = ""
     node: str = ""
-    """Empty for one of the whole cluster."""
+    """The node that was checked. Empty for a cluster-wide check."""
 
     @property
     def fix(self) -> str:
-        """To be pasted, a line each."""
+        """Format the fixes for pasting, one per line."""
         return "\n".join(map(str, self.fixes))
 
     @property
@@ -71,13 +71,13 @@ def fails(sentence: str, *fixes: Fix) -> Check:
 
 
 def not_known(sentence: str) -> Check:
-    """It couldn't be looked at."""
+    """Return the result of a check that could not run."""
     return Check(Verdict.UNKNOWN, sentence)
 
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """The session on a standby whose snapshot is the oldest."""
+    """The session with the oldest snapshot on a standby."""
 
     pid: int
     user: str
@@ -88,83 +88,83 @@ class Reader:
 
 @dataclass(frozen=True, slots=True)
 class ServerReadiness:
-    """What a server tells of its settings and of our role, beside what each poll asks."""
+    """A server's settings and our role's privileges, beyond what the regular poll collects."""
 
     version: int
     settings: Mapping[str, str] = field(default_factory=dict[str, str])
-    """By name, as `current_setting` has them; without primary_conninfo and restore_command."""
+    """Values from `current_setting`, by name. Excludes primary_conninfo and restore_command."""
     privileges: frozenset[str] = frozenset()
-    """Of PRIVILEGES, those that our role has."""
+    """The entries of PRIVILEGES that our role has."""
     role: str = ""
     started_us: int = 0
-    """When it started, in microseconds since 1970: no two servers do so in the same one."""
+    """The start time in microseconds since 1970, which is precise enough to identify a server."""
     reader: Reader | None = None
     other_daemons: tuple[str, ...] = ()
-    """Addresses from which another failoverd watches it."""
+    """The addresses from which other failoverd daemons monitor this server."""
     server_address: str = ""
-    """Where our connection arrived, by the server's word; empty: on a Unix socket."""
+    """The address at which the server received our connection. Empty for a Unix socket."""
     server_port: int = 0
     databases_bytes: int | None = None
-    """Size of all databases, asked of a primary alone."""
+    """The total size of all databases. Collected only from a primary."""
     own_name: str = ""
-    """`application_name` in its primary_conninfo."""
+    """The `application_name` in the server's primary_conninfo."""
     restore_command: str = field(default="", repr=False)
     archiving_fails: str = ""
-    """The WAL file that could not be archived last, and nothing was since."""
+    """The WAL file that last failed to archive, if nothing has been archived since."""
     certificate_ends_at: WallTime | None = None
-    """Of the server, where TLS is used."""
+    """When the server's certificate expires, if TLS is used."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostReadiness:
-    """What a database host tells of its programs, disks and rights."""
+    """A database host's programs, disk space and permissions."""
 
     user: str
     owns_data: bool
-    """Whoever runs there is the owner of the data directory, or root."""
+    """Whether the host program runs as the owner of the data directory or as root."""
     major: int
-    """Of the data directory: PG_VERSION."""
+    """The major version in the data directory's PG_VERSION."""
     tools: Mapping[str, str] = field(default_factory=dict[str, str])
-    """By name, its version as it tells it; empty: it is missing."""
+    """The version string of each program, by name. Empty if the program is missing."""
     data_free_bytes: int | None = None
     wal_free_bytes: int | None = None
     local_sql: str = ""
-    """Why the owner could not ask over the Unix socket; empty: it could."""
+    """Why the owner could not connect over the Unix socket. Empty if it could."""
     epoch_kept: str = ""
-    """Why the host could not keep an epoch; empty: it could."""
+    """Why the host could not store an epoch. Empty if it could."""
     mistake: str = ""
-    """The error for which the server takes no settings anew; empty: it does."""
+    """The configuration error that makes the server ignore reloads. Empty if there is none."""
     mistake_at: str = ""
-    """FILE:LINE of that error."""
+    """The location of that error, as FILE:LINE."""
     unarchived: int = 0
-    """WAL files that wait for the archiver."""
+    """The number of WAL files waiting to be archived."""
     missing_extensions: tuple[str, ...] = ()
-    """DATABASE.EXTENSION that is in use, and whose files this host does not have."""
+    """The extensions in use whose files this host lacks, as DATABASE.EXTENSION."""
     unreadable: tuple[str, ...] = ()
-    """Files in the data directory that its owner may not read."""
+    """Files in the data directory that its owner cannot read."""
     restore_command_ends: int | None = None
-    """The exit status of a standby's restore_command for a file that no archive has."""
+    """The exit status of a standby's restore_command for a file that is not in the archive."""
     unit: str = ""
-    """The systemd unit that runs the server, where systemd does."""
+    """The systemd unit that runs the server, if any."""
     unit_loaded: bool = True
     restart: str = ""
-    """`Restart=` of that unit."""
+    """The unit's `Restart=` setting."""
     shared_unit: str = ""
-    """The unit that was named for it, where that runs other servers, too."""
+    """The configured unit, if it also runs other servers."""
     own_unit: str = ""
-    """The one that runs it, then."""
+    """The unit that runs only this server, if `shared_unit` is set."""
     loses_memory_of: str = ""
-    """Its owner, where systemd removes the shared memory of those who have logged out."""
+    """The server's owner, if systemd removes that user's shared memory at logout."""
     sudo: bool | None = None
-    """Whether the unit may be stopped; None: it need not be asked for."""
+    """Whether we have permission to stop the unit. None if no permission is needed."""
     address_secondary: bool = False
-    """The node's address is a second one of its interface, as a virtual IP is."""
+    """Whether the node's address is a secondary address of its interface, like a virtual IP."""
     program_outdated: bool = False
-    """The host program that was installed there is of another release."""
+    """Whether the installed host program is from another release."""
     login_s: float = 0.0
-    """What a call took beside the time that the host program ran: network and login shell."""
+    """The overhead of a call beyond the host program's run time: network and login shell."""
     clock_ahead_s: float = 0.0
-    """How far its clock is ahead of ours; negative: behind."""
+    """How far the host's clock is ahead of ours. Negative if it is behind."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,41 +172,41 @@ class OwnCertificate:
     file: str
     ends_at: WallTime
     is_needed: bool
-    """Without it nothing can be done; else only whoever asks us is turned away."""
+    """Whether failoverd cannot act without it. Otherwise only API clients are affected."""
 
 
 @dataclass(frozen=True, slots=True)
 class DaemonHostReadiness:
-    """The host of the daemon."""
+    """Facts about the host that runs the daemon."""
 
     in_daemon: bool = True
-    """False: `failoverd check` looks by itself."""
+    """False if `failoverd check` runs the checks itself, without a daemon."""
     state_dir: str = ""
     state_dir_fault: str = ""
-    """Why nothing could be written there; empty: it could."""
+    """Why the state directory is not writable. Empty if it is."""
     state_free_bytes: int | None = None
     damaged_journal: str = ""
-    """One that was set aside; empty: there is none."""
+    """The path of a damaged journal that was set aside. Empty if there is none."""
     certificates: tuple[OwnCertificate, ...] = ()
-    """What we show to others, or believe them by."""
+    """The certificates that we present to peers or use to verify them."""
     not_in_force: str = ""
-    """What the configuration file says by now, and the running daemon does not know."""
+    """Describes changes to the configuration file that the running daemon has not loaded."""
     reload: str = "failoverd reload"
-    """The command that takes it up."""
+    """The command that loads those changes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """As whom failoverd logs in on a database host, and by which key."""
+    """The user and key with which failoverd logs in to a database host."""
 
     user: str
     public_key: str = ""
-    """As it stands in authorized_keys; empty: the key could not be read."""
+    """The key in authorized_keys format. Empty if it could not be read."""
 
 
 @dataclass(frozen=True, slots=True)
 class RungTrial:
-    """A step of the fencing ladder, tried without harm. `works` None: it can't be tried."""
+    """The result of safely testing a fencing ladder step. `works` is None if it is untestable."""
 
     rung: str
     works: bool | None
@@ -215,7 +215,7 @@ class RungTrial:
 
 @dataclass(slots=True)
 class Findings:
-    """What was last found of each node, and of failoverd's own host."""
+    """The latest readiness data for each node and for failoverd's own host."""
 
     server_looks: dict[NodeName, Look] = field(default_factory=dict[NodeName, Look])
     servers: dict[NodeName, ServerReadiness] = field(
@@ -227,11 +227,11 @@ class Findings:
         default_factory=dict[NodeName, tuple[RungTrial, ...]]
     )
     logins: dict[NodeName, Login] = field(default_factory=dict[NodeName, Login])
-    """Of those that SSH leads to."""
+    """The login for each node that is reached over SSH."""
     run_by: dict[NodeName, Mapping[str, str]] = field(
         default_factory=dict[NodeName, Mapping[str, str]]
     )
-    """What the host program is told of each server: how it is started, too."""
+    """The host program's arguments for each server, including how to start it."""
     own: DaemonHostReadiness = field(default_factory=DaemonHostReadiness)
 
 
@@ -246,21 +246,24 @@ class Survey:
         default_factory=dict[TargetName, TargetReport]
     )
     dead_man: str | None = None
-    """Why none is armed; empty: one is; None: the ladder has none, or nobody could arm it."""
+    """Why the dead-man switch is not armed. Empty if it is; None if it cannot apply at all.
+
+    It cannot apply if the ladder has no such step, or if there is no daemon to arm it.
+    """
     dead_man_loss_bytes: int = 0
-    """What may be lost with it, which `max_data_loss` must allow."""
+    """The possible loss with the dead-man switch, which `max_data_loss` must allow."""
     fenced: frozenset[NodeName] = frozenset()
-    """Held down by us: whoever starts them by hand does harm."""
+    """The nodes that we keep stopped. Starting them manually would do harm."""
     to_do: str = ""
-    """What `failoverd status` asks for, while a failover is blocked; empty: nothing."""
+    """The action that `failoverd status` asks for while a failover is blocked, if any."""
     by_hand: str = ""
-    """The command that would replace a primary which is left to people; empty: none is."""
+    """The command that would replace a failed primary that is left to an operator, if any."""
     obstacles: tuple[str, ...] = ()
-    """Why no failover would be begun this second, or would come to nothing."""
+    """The reasons why a failover would not start now, or would not succeed."""
     commands: tuple[str, ...] = ()
-    """What an operator may type to take an obstacle away."""
+    """Commands that an operator can run to remove an obstacle."""
     shared: LeadershipStatus | None = None
-    """None: this daemon is alone, as far as it knows."""
+    """The leadership status, or None if this daemon runs alone as far as it knows."""
     means: FailoverTiming = field(default_factory=FailoverTiming)
     objectives: tuple[Objective, ...] = ()
 
@@ -276,12 +279,12 @@ class Survey:
 
     @property
     def standbys(self) -> tuple[NodeName, ...]:
-        """Nodes in recovery; of those that don't answer, all but the primary."""
+        """Return all configured nodes except the primary, whether or not they respond."""
         return tuple(name for name in sorted(self.policy.nodes) if name != self.primary)
 
 
-# The rows of the table of checks. Each is known by the name of its judge, whose docstring says when
-# it passes; a judge that returns None doesn't apply there.
+# Row types of the table of checks. A check is named after its `judge` function, whose docstring
+# states when it passes. A judge returns None if the check does not apply.
 @dataclass(frozen=True, slots=True)
 class OfNode:
     judge: Callable[[Survey, NodeName], Check | None]
@@ -292,7 +295,7 @@ class OfNode:
 
 @dataclass(frozen=True, slots=True)
 class OfServer:
-    """For each node that answers by SQL; unknown for the others."""
+    """A check of each node that responds to SQL. The result is unknown for the others."""
 
     judge: Callable[[Survey, NodeName, ServerReadiness], Check | None]
 
@@ -305,7 +308,7 @@ class OfServer:
 
 @dataclass(frozen=True, slots=True)
 class OfHost:
-    """For each node whose host answers; unknown for the others."""
+    """A check of each node whose host responds. The result is unknown for the others."""
 
     judge: Callable[[Survey, NodeName, HostReadiness], Check | None]
 
