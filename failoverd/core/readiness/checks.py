@@ -23,43 +23,43 @@ NAMES = tuple(row.judge.__name__ for row in ROWS)
 
 def run_checks(survey: Survey) -> tuple[Check, ...]:
     """Run every check that applies, in table order."""
-    found = tuple(check for row in ROWS for check in _results(row, survey))
-    return tuple(_weigh(found, survey))
+    checks = tuple(check for row in ROWS for check in _results(row, survey))
+    return tuple(_downgrade(checks, survey))
 
 
 def _results(row: Row, survey: Survey) -> Iterator[Check]:
     name = row.judge.__name__
     if isinstance(row, OfCluster):
-        judged = row.judge(survey)
-        if judged is not None:
-            yield replace(judged, name=name)
+        result = row.judge(survey)
+        if result is not None:
+            yield replace(result, name=name)
         return
     for node in sorted(survey.policy.nodes):
         if node in survey.fenced and row not in host.REACH_ROWS:
-            continue  # that it is fenced says it all
-        judged = row.judged(survey, node)
-        if judged is not None:
-            yield replace(judged, name=name, node=node)
+            continue  # The reachability checks already report that it is fenced.
+        result = row.judged(survey, node)
+        if result is not None:
+            yield replace(result, name=name, node=node)
 
 
-def _weigh(found: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
-    failed = {check.node for check in found if check.failed and check.node}
-    worked_on = survey.memory.maintenance
-    able = [
+def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
+    failed = {check.node for check in checks if check.failed and check.node}
+    in_maintenance = survey.memory.maintenance
+    eligible = [
         name
         for name in survey.standbys
-        if name not in failed and name not in worked_on and not survey.policy.nodes[name].never
+        if name not in failed and name not in in_maintenance and not survey.policy.nodes[name].never
     ]
-    for check in found:
-        if check.node in worked_on and check.name not in ALONE:
-            said = f"{check.sentence} (in maintenance)"
-            yield replace(check, verdict=Verdict.PASS, sentence=said, fixes=())
+    for check in checks:
+        if check.node in in_maintenance and check.name not in ALONE:
+            message = f"{check.sentence} (in maintenance)"
+            yield replace(check, verdict=Verdict.PASS, sentence=message, fixes=())
             continue
-        spared = check.failed and check.node in survey.standbys and check.name not in ALONE
-        others = [name for name in able if name != check.node]
-        if spared and others and survey.primary is not None:
-            said = f"{check.sentence} ({' or '.join(others)} could take over)"
-            yield replace(check, verdict=Verdict.WARN, sentence=said)
+        replaceable = check.failed and check.node in survey.standbys and check.name not in ALONE
+        others = [name for name in eligible if name != check.node]
+        if replaceable and others and survey.primary is not None:
+            message = f"{check.sentence} ({' or '.join(others)} could take over)"
+            yield replace(check, verdict=Verdict.WARN, sentence=message)
         else:
             yield check
 

@@ -41,27 +41,27 @@ def as_postgres(node: str, command: str, note: str = "") -> Fix:
     return Fix(node, "postgres", command, note)
 
 
-def start_server(node: str, told: Mapping[str, str], unit: str, note: str = "") -> Fix:
+def start_server(node: str, arguments: Mapping[str, str], unit: str, note: str = "") -> Fix:
     """Return the command that starts the server in the way that its host runs it.
 
     `arguments` are the host program's arguments for the server, and `unit` is its systemd unit.
     """
-    if told.get("start_command"):
-        return as_postgres(node, shlex.join(told["start_command"].split("\n")), note)
-    if unit or told.get("service"):
-        return as_root(node, f"systemctl start {shell_word(unit or told['service'])}", note)
-    if told.get("debian_cluster"):
-        version, _, name = told["debian_cluster"].partition("/")
+    if arguments.get("start_command"):
+        return as_postgres(node, shlex.join(arguments["start_command"].split("\n")), note)
+    if unit or arguments.get("service"):
+        return as_root(node, f"systemctl start {shell_word(unit or arguments['service'])}", note)
+    if arguments.get("debian_cluster"):
+        version, _, name = arguments["debian_cluster"].partition("/")
         return as_root(node, f"pg_ctlcluster {version} {shell_word(name)} start", note)
-    if told.get("bin_dir") and told.get("data_dir"):
-        log = f"{told['data_dir']}/failoverd-start.log"
-        words = [f"{told['bin_dir']}/pg_ctl", "-D", told["data_dir"], "-l", log, "start"]
-        return as_postgres(node, shlex.join(words), note)
+    if arguments.get("bin_dir") and arguments.get("data_dir"):
+        log = f"{arguments['data_dir']}/failoverd-start.log"
+        argv = [f"{arguments['bin_dir']}/pg_ctl", "-D", arguments["data_dir"], "-l", log, "start"]
+        return as_postgres(node, shlex.join(argv), note)
     return as_root(node, "systemctl start postgresql", note)
 
 
 def psql(*statements: str) -> str:
-    return " ".join(["psql", *(f"-c {shell_word(one)}" for one in statements)])
+    return " ".join(["psql", *(f"-c {shell_word(statement)}" for statement in statements)])
 
 
 RELOAD = "select pg_reload_conf()"
@@ -73,5 +73,5 @@ def alter_system(
     """Return a fix that changes a setting with ALTER SYSTEM. `value` must be quoted as SQL."""
     change = f"alter system set {setting} = {value}"
     if restart:
-        return as_postgres(node, psql(change), "then restart it")
+        return as_postgres(node, psql(change), "then restart PostgreSQL")
     return as_postgres(node, psql(change, RELOAD), note)

@@ -43,23 +43,23 @@ def server_tools(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 
     Salvage needs `pg_waldump`.
     """
-    for tool in _wanted(survey.policy):
-        told = host.tools.get(tool, "")
-        found = _MAJOR.search(told)
-        if not told:
-            said = f"{tool} is not installed, or not in postgres.bin_dir"
-        elif found is None or int(found[1]) != host.major:
-            said = f"its data directory is of PostgreSQL {host.major}, and its {told} is not"
+    for tool in _required_tools(survey.policy):
+        version = host.tools.get(tool, "")
+        major = _MAJOR.search(version)
+        if not version:
+            message = f"{tool} is not installed, or not in postgres.bin_dir"
+        elif major is None or int(major[1]) != host.major:
+            message = f"its data directory is for PostgreSQL {host.major}, but it has {version}"
         else:
             continue
         if tool in REJOINING:
-            said = f"{said}: after a failover it could not be made a standby again"
-            return warns(said, _install(node, host.major))
-        return fails(said, _install(node, host.major))
-    return passes(f"the programs of PostgreSQL {host.major} are there")
+            message = f"{message}: it could not rejoin as a standby after a failover"
+            return warns(message, _install(node, host.major))
+        return fails(message, _install(node, host.major))
+    return passes(f"the PostgreSQL {host.major} programs are installed")
 
 
-def _wanted(policy: Policy) -> tuple[str, ...]:
+def _required_tools(policy: Policy) -> tuple[str, ...]:
     salvaging = SALVAGING if policy.salvage else ()
     return (*NEEDED, *salvaging, *(REJOINING if policy.can_rejoin else ()))
 
@@ -72,17 +72,17 @@ def _install(node: NodeName, major: int) -> Fix:
 def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The owner of the data directory can connect over the Unix socket."""
     if not host.local_sql:
-        return passes("the owner of its data directory may use SQL over the Unix socket")
+        return passes("the owner of its data directory can connect over the Unix socket")
     if node not in survey.found.servers:
         # A server that is starting or stopping refuses all connections. The sql check reports that.
-        return not_known(f"SQL did not answer, here as there: {host.local_sql}")
+        return not_known(f"SQL failed both over the network and locally: {host.local_sql}")
     return fails(
-        "the owner of its data directory can't log in over the Unix socket, which a failover"
+        "the owner of its data directory cannot connect over the Unix socket, which a failover"
         f" needs: {host.local_sql}",
         as_postgres(
             node,
             "sed -i '1i local all postgres peer' \"$PGDATA/pg_hba.conf\" && pg_ctl reload",
-            "and see postgres.socket_dir, postgres.superuser",
+            "also check postgres.socket_dir and postgres.superuser",
         ),
     )
 
@@ -90,9 +90,9 @@ def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | No
 def epoch_kept(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The host can store the number of the latest failover outside the data directory."""
     if not host.epoch_kept:
-        return passes("failoverd can write to its own directory there")
+        return passes("failoverd can write to its state directory on the host")
     return fails(
-        "failoverd can't write to its own directory there, and without that does nothing to this"
+        "failoverd cannot write to its state directory on the host, so it will not act on this"
         f" node: {host.epoch_kept}",
         as_root(
             node,
@@ -105,13 +105,15 @@ def epoch_kept(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
 def configuration(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The server's configuration files have no errors that prevent a reload or restart."""
     if not host.mistake:
-        return passes("its configuration files have no mistake")
+        return passes("its configuration files have no errors")
     file, _, line = host.mistake_at.rpartition(":")
     return fails(
-        "a mistake in its configuration: it ignores every reload, and would not start again:"
+        "its configuration has an error, so it ignores reloads and would fail to restart:"
         f" {host.mistake} ({host.mistake_at})",
         as_postgres(
-            node, f"sed -i '{line}s/^/# /' {shell_word(file)} && pg_ctl reload", "or mend it"
+            node,
+            f"sed -i '{line}s/^/# /' {shell_word(file)} && pg_ctl reload",
+            "or correct the line",
         ),
     )
 
@@ -122,20 +124,20 @@ def extensions(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         return passes("it has the files of every extension that is in use")
     missing = ", ".join(host.missing_extensions)
     return fails(
-        f"extensions that are in use are not installed there ({missing}): what uses them would fail"
-        " once it is the primary",
-        as_root(node, "dpkg --get-selections 'postgresql*'", "and install what the primary has"),
+        f"extensions in use are not installed on it ({missing}): anything that uses them would"
+        " fail after its promotion",
+        as_root(node, "dpkg --get-selections 'postgresql*'", "then install the primary's packages"),
     )
 
 
 def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The server can read every file in its data directory."""
     if not host.unreadable:
-        return passes("the server may read every file in its data directory")
+        return passes("the server can read every file in its data directory")
     files = " ".join(map(shell_word, host.unreadable))
     return warns(
-        f"the server can't read {files}, so nothing can be copied from it: with it as the primary,"
-        " backups fail, and an old primary may not come back",
+        f"the server cannot read {files}: while it is the primary, base backups fail and an old"
+        " primary may be unable to rejoin",
         as_root(node, f"chown postgres {files}", "or move it to another directory"),
     )
 
@@ -143,24 +145,29 @@ def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check
 def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """1 GB is free for WAL (fails below 128 MB), and there is room for a new base backup."""
     free = host.wal_free_bytes
-    grow = here(f"enlarge the file system of pg_wal on {node}, or drop what holds WAL back")
+    grow = here(f"enlarge the file system of pg_wal on {node}, or remove whatever retains WAL")
     if free is not None and free < LEAST_WAL:
-        return fails(f"{_LITTLE.format(size(free))}", grow)
+        return fails(f"{_LOW_WAL_SPACE.format(size(free))}", grow)
     if free is not None and free < LITTLE_WAL:
-        return warns(f"{_LITTLE.format(size(free))}", grow)
+        return warns(f"{_LOW_WAL_SPACE.format(size(free))}", grow)
     primary = None if survey.primary is None else survey.found.servers.get(survey.primary)
-    data = None if primary is None else primary.databases_bytes
+    databases_bytes = None if primary is None else primary.databases_bytes
     room = host.data_free_bytes
-    if survey.policy.can_rejoin and data is not None and room is not None and room < data:
+    if (
+        survey.policy.can_rejoin
+        and databases_bytes is not None
+        and room is not None
+        and room < databases_bytes
+    ):
         return warns(
-            f"{size(room)} are free, and the databases have {size(data)}: if it had to be copied"
-            " anew after a failover, there would be no room for that",
+            f"{size(room)} free, but the databases take {size(databases_bytes)}: there would be"
+            " no room for a new base backup after a failover",
             here(f"enlarge the file system of the data directory on {node}"),
         )
-    return passes(f"{size(free)} are free for WAL") if free is not None else None
+    return passes(f"{size(free)} free for WAL") if free is not None else None
 
 
-_LITTLE = "only {} are free for WAL; PostgreSQL stops when nothing is left"
+_LOW_WAL_SPACE = "only {} free for WAL; PostgreSQL shuts down when the disk is full"
 
 
 def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
@@ -169,15 +176,15 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
         return None
     if not host.unit_loaded:
         return fails(
-            f"systemd knows no unit {host.unit}: failoverd could not stop PostgreSQL for good",
+            f"systemd has no unit {host.unit}, so failoverd could not keep PostgreSQL stopped",
             as_root(node, "systemctl list-units 'postgresql*'", "and set postgres.service to it"),
         )
     if host.restart in ("", "no"):
-        return passes(f"systemd does not start {host.unit} again once it was stopped")
+        return passes(f"systemd does not restart {host.unit} automatically")
     folder = shell_word(f"/etc/systemd/system/{host.unit.removesuffix('.service')}.service.d")
     return warns(
-        f"{host.unit} has Restart={host.restart}: in a failover systemd starts it again, though"
-        " read-only, and that takes time",
+        f"{host.unit} has Restart={host.restart}: during a failover systemd restarts it"
+        " read-only, which costs time",
         as_root(
             node,
             f"mkdir -p {folder}; printf '[Service]\\nRestart=no\\n' > {folder}/failoverd.conf;"
@@ -189,28 +196,29 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 def host_program(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The installed host program, if any, is from this release."""
     if not host.program_outdated:
-        return passes("failoverd's program on its host is of this release")
+        return passes("the host program is from this release")
     name = shell_word(node)
     return warns(
-        "failoverd's program on its host is of another release: it works, but lacks what is new",
-        here(f"failoverd host-program {name} > failoverd-host.{name}", "and install it there"),
+        "the host program is from another release: it works, but may lack newer features",
+        here(
+            f"failoverd host-program {name} > failoverd-host.{name}", "then install it on the host"
+        ),
     )
 
 
 def other_manager(survey: Survey, node: NodeName) -> Check | None:
     """No Patroni, repmgrd, Pacemaker, pg_auto_failover or stolon manages the server."""
-    found = survey.memory.other_managers.get(node, "")
-    if not found:
-        return passes("no other program manages failovers there")
+    manager = survey.memory.other_managers.get(node, "")
+    if not manager:
+        return passes("no other failover manager runs on it")
     if survey.policy.mode is Mode.OBSERVE:
-        return passes(f"{found} runs there, and failoverd only observes")
+        return passes(f"{manager} runs on it, and failoverd is in observe mode")
     return fails(
-        f"{found} runs there, and may fail over this server, too: they would work against each"
-        " other",
-        here(f"postgres: {{unrelated_managers: [{found}]}}", "where it has nothing to do with it"),
+        f"{manager} runs on it and may also fail over this server, in conflict with failoverd",
+        here(f"postgres: {{unrelated_managers: [{manager}]}}", "if it does not manage this server"),
         as_root(
             node,
-            f"systemctl disable --now {_unit_of(found)}",
+            f"systemctl disable --now {_unit_of(manager)}",
             "or failover.mode: observe",
         ),
     )
@@ -225,10 +233,10 @@ def own_unit(survey: Survey, node: NodeName, host: HostReadiness) -> Check | Non
     """The configured systemd unit runs only this server."""
     if not host.shared_unit:
         return passes("its systemd unit runs no other server") if host.unit else None
-    own = host.own_unit or "that of this server alone"
+    own = host.own_unit or "the unit that runs only this server"
     return fails(
-        f"{host.shared_unit} runs other servers, too, which would be stopped with this one in a"
-        f" failover; its own unit is {own}",
+        f"{host.shared_unit} also runs other servers, which a failover would stop too; use {own}"
+        " instead",
         here(f"set postgres.service of {node} to {own}"),
     )
 
@@ -239,8 +247,8 @@ def shared_memory(survey: Survey, node: NodeName, host: HostReadiness) -> Check 
         return passes("it keeps its shared memory when its owner logs out")
     owner = host.loses_memory_of
     return warns(
-        f"systemd removes its shared memory when {owner} logs out for the last time (RemoveIPC),"
-        " and PostgreSQL then refuses new sessions; failoverd keeps a login open to prevent that",
+        f"systemd removes its shared memory when {owner}'s last session ends (RemoveIPC), and"
+        " PostgreSQL then refuses new connections; failoverd keeps a login open to prevent this",
         as_root(node, f"loginctl enable-linger {shell_word(owner)}"),
     )
 
@@ -256,57 +264,57 @@ SLOW_LOGIN_S = 0.25
 DAY_S = 86400.0
 CERTIFICATE_WARN_S, CERTIFICATE_FAIL_S = 14 * DAY_S, 2 * DAY_S
 CLOCK_S = 2.0
-OURS = here("put that right on failoverd's own machine: the node was not even asked")
+OURS = here("fix this on failoverd's own host: the node was never contacted")
 
-_ANSWERS = {
-    Outcome.TOO_MANY_CONNECTIONS: "has no connection left for failoverd",
+_OUTCOME_PHRASES = {
+    Outcome.TOO_MANY_CONNECTIONS: "has no free connection for failoverd",
     Outcome.STARTING_UP: "is starting up",
     Outcome.SHUTTING_DOWN: "is shutting down",
-    Outcome.MISCONFIGURED: "does not let failoverd in",
-    Outcome.REJECTED: "answers with an error",
-    Outcome.FAILING: "answers with a grave error",
+    Outcome.MISCONFIGURED: "rejects failoverd's login",
+    Outcome.REJECTED: "returns an error",
+    Outcome.FAILING: "returns a severe error",
     Outcome.REFUSED: "refuses connections",
     Outcome.LOST: "closed the connection",
-    Outcome.TIMED_OUT: "does not answer in time",
-    Outcome.HOST_UNREACHABLE: "can't be reached",
-    Outcome.OUR_FAULT: "could not be asked",
+    Outcome.TIMED_OUT: "timed out",
+    Outcome.HOST_UNREACHABLE: "is unreachable",
+    Outcome.OUR_FAULT: "could not be contacted",
 }
 
 
-def _answer(who: str, look: Look) -> str:
-    said = f"{who} {_ANSWERS.get(look.outcome, 'gave no clear answer')}"
-    return f"{said}: {look.detail}" if look.detail else said
+def _describe_failure(service: str, look: Look) -> str:
+    message = f"{service} {_OUTCOME_PHRASES.get(look.outcome, 'gave no clear response')}"
+    return f"{message}: {look.detail}" if look.detail else message
 
 
 def sql(survey: Survey, node: NodeName) -> Check | None:
     """The monitoring role can connect to the server and run queries."""
     look = survey.server_look(node)
     if look.ok:
-        return passes("PostgreSQL answers")
+        return passes("PostgreSQL is responding")
     if node in survey.fenced:
         return _fenced(survey, node)
     if _silent(survey, node):
-        return not_known("neither SQL nor SSH answers")
-    said = _answer("PostgreSQL", look)
+        return not_known("neither SQL nor SSH is responding")
+    message = _describe_failure("PostgreSQL", look)
     if look.outcome is Outcome.NOT_TRIED:
-        return not_known("SQL was not asked yet")
+        return not_known("SQL has not been probed yet")
     if look.outcome is Outcome.OUR_FAULT:
-        return fails(said, OURS)
-    return fails(said, _sql_fix(survey, node, look))
+        return fails(message, OURS)
+    return fails(message, _sql_fix(survey, node, look))
 
 
 def _fenced(survey: Survey, node: NodeName) -> Check:
     """Report a fenced node, and what to do instead of starting it manually."""
     if node == survey.primary:
         return fails(
-            "a failover from it is under way: don't start it by hand",
+            "a failover from this node is in progress: do not start it manually",
             here(survey.to_do or "failoverd status --watch"),
         )
-    by_itself = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
-    when = "by itself after a while" if by_itself else "when you say so"
+    automatic = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
+    when = "automatically" if automatic else "when you request it"
     return fails(
-        f"failoverd has stopped this old primary: it comes back as a standby {when}",
-        here(f"failoverd rejoin {shell_word(node)}", "never start it by hand"),
+        f"this old primary was replaced and must stay down: it rejoins as a standby {when}",
+        here(f"failoverd rejoin {shell_word(node)}", "never start it manually"),
     )
 
 
@@ -335,24 +343,26 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         primary = survey.primary or "the primary"
         return here(
             "failoverd grants --password-file /etc/failoverd/password",
-            f"and what it prints, into psql on {primary}; see also the section sql, and pg_hba.conf"
-            f" of {node}",
+            f"run its output in psql on {primary}; also check the sql section and pg_hba.conf"
+            f" on {node}",
         )
     if survey.to_do:
-        return here(survey.to_do)  # which comes first, and may start it
+        return here(survey.to_do)  # This takes precedence, and may start the server.
     # In the following cases the server is running, so starting it would not help.
     if look.outcome is Outcome.TOO_MANY_CONNECTIONS:
-        return as_postgres(node, psql(SESSIONS), "end some, or raise max_connections")
+        return as_postgres(
+            node, psql(SESSIONS), "terminate some sessions, or raise max_connections"
+        )
     if look.outcome in (Outcome.STARTING_UP, Outcome.SHUTTING_DOWN):
         return here("failoverd status --watch", "shows when it is done")
     if look.outcome is Outcome.TIMED_OUT:
         processes = "ps -o pid,stat,wchan:20,args -u postgres"
-        return as_postgres(node, processes, "D: it waits for its disk; T: stopped")
+        return as_postgres(node, processes, "state D: waiting for disk; T: suspended")
     manager = survey.memory.other_managers.get(node, "")
     if manager not in ("", "repmgrd"):
         return as_root(node, f"systemctl start {_unit_of(manager)}", "which starts PostgreSQL")
-    named, host = survey.policy.nodes[node], survey.found.hosts.get(node)
-    note = f"it must answer on {named.host}:{named.port}"
+    configured, host = survey.policy.nodes[node], survey.found.hosts.get(node)
+    note = f"it must listen on {configured.host}:{configured.port}"
     if node == survey.primary and survey.by_hand:
         note += f"; or replace it: {survey.by_hand}"
     return start_server(
@@ -368,11 +378,11 @@ def ssh_host_key(survey: Survey, node: NodeName) -> Check | None:
     look = survey.host_look(node)
     if look.code == HOST_KEY:
         return fails(
-            "its SSH host key is not the one in known_hosts, so another machine may be answering"
-            f" ({look.detail or 'that of its address'})",
-            here(f"failoverd accept {shell_word(node)}", "shows the new one first"),
+            "its SSH host key does not match known_hosts, so this may be a different host"
+            f" ({look.detail or 'the entry for its address'})",
+            here(f"failoverd accept {shell_word(node)}", "shows the new key first"),
         )
-    return passes("its SSH host key is the known one") if look.ok else _NO_LOGIN
+    return passes("its SSH host key matches") if look.ok else _NO_LOGIN
 
 
 _NO_LOGIN = not_known("failoverd could not log in over SSH")
@@ -387,28 +397,28 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
         return _NO_LOGIN
     if _silent(survey, node):
         return fails(
-            "neither SQL nor SSH answers: it is off, or cut off from here",
-            here(f"ping {shell_word(survey.policy.nodes[node].host)}", "then look at its console"),
+            "neither SQL nor SSH is responding: the host is down or unreachable from here",
+            here(f"ping {shell_word(survey.policy.nodes[node].host)}", "then check its console"),
         )
     if look.code == HOST_PROGRAM:
         name = shell_word(node)
         return fails(
-            "failoverd's program on its host was made for another server, or otherwise",
-            here("failoverd setup", f"makes it anew; so does failoverd host-program {name}"),
+            "the installed host program was generated for another server or other settings",
+            here("failoverd setup", f"regenerates it, as does failoverd host-program {name}"),
         )
-    said = _answer("SSH", look)
+    message = _describe_failure("SSH", look)
     if look.outcome is Outcome.OUR_FAULT:
-        return fails(said, OURS)
-    return fails(said, _login_fix(survey, node, look))
+        return fails(message, OURS)
+    return fails(message, _login_fix(survey, node, look))
 
 
 def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     """Choose a fix for a failed SSH probe, based on the host's response, if any."""
     host, login = survey.policy.nodes[node].host, survey.found.logins.get(node)
     if look.outcome is Outcome.REJECTED:
-        return here(f"set postgres.data_dir and postgres.bin_dir of {node} to what is there")
+        return here(f"set postgres.data_dir and postgres.bin_dir of {node} to the actual paths")
     if look.outcome is not Outcome.MISCONFIGURED:
-        return as_root(node, "systemctl start ssh", f"it must answer on {host}, also to failoverd")
+        return as_root(node, "systemctl start ssh", f"failoverd must be able to reach it on {host}")
     if login is None or not login.public_key:
         target = shell_word(f"postgres@{host}")
         return here(f"ssh-copy-id -i /etc/failoverd/id_ed25519.pub {target}", "ssh.key_file")
@@ -423,7 +433,7 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
     if look.code == BECOME:
         user = survey.found.logins[node].user if node in survey.found.logins else "SSH_USER"
         return fails(
-            f"the command of postgres.become is refused there: {look.detail}",
+            f"the postgres.become command was refused: {look.detail}",
             as_root(node, _allow_by_sudo(f"{user} ALL=(postgres) NOPASSWD: ALL")),
         )
     if host is None:
@@ -432,16 +442,16 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
         return fails(
             f"failoverd logs in as {host.user}, who does not own the data directory: it could not"
             " stop PostgreSQL in a failover",
-            here("postgres: {become: [sudo, -n, -u, postgres]}", "or ssh: {user: ...}, the owner"),
+            here("postgres: {become: [sudo, -n, -u, postgres]}", "or set ssh.user to the owner"),
         )
     if host.sudo is False:
         rule = f"{host.user} ALL=(root) NOPASSWD: /usr/bin/systemctl * {host.unit}"
         return warns(
-            f"{host.user} may not stop {host.unit} by systemctl, so failoverd would have to kill"
+            f"{host.user} cannot stop {host.unit} with systemctl, so failoverd would have to kill"
             " its processes",
             as_root(node, _allow_by_sudo(rule)),
         )
-    return passes("failoverd's SSH user may stop PostgreSQL")
+    return passes("failoverd's SSH user can stop PostgreSQL")
 
 
 def _allow_by_sudo(rule: str) -> str:
@@ -453,93 +463,95 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
     report = survey.view.report(node)
     server, facts = report.server or report.last_server, report.host.facts
     if server is None or facts is None:
-        return not_known("SQL or host did not answer")
-    directory = server.data_directory or "what SHOW data_directory says"
+        return not_known("SQL or SSH did not respond")
+    directory = server.data_directory or "the output of SHOW data_directory"
     if facts.system_identifier != server.system_identifier:
         return fails(
-            "the data directory that failoverd finds on its host is another server's (system"
+            "the data directory found on its host belongs to another server (system"
             f" identifier {facts.system_identifier}, not {server.system_identifier})",
             here(f"set postgres.data_dir of {node} to {directory}"),
         )
-    known = survey.memory.system_identifier
-    if known is not None and server.system_identifier != known:
+    expected = survey.memory.system_identifier
+    if expected is not None and server.system_identifier != expected:
         return fails(
-            f"it belongs to another cluster ({server.system_identifier}, not {known})",
+            f"it belongs to another cluster ({server.system_identifier}, not {expected})",
             here(
-                f"set the host of {node} to a node of this cluster, or make it anew by"
+                f"set the host of {node} to a node of this cluster, or rebuild it with"
                 " pg_basebackup"
             ),
             here(
-                f"failoverd accept {shell_word(node)}", "if all of it was upgraded or set up anew"
+                f"failoverd accept {shell_word(node)}",
+                "if the whole cluster was upgraded or rebuilt",
             ),
         )
     if node not in survey.memory.calibrations:
         if not report.host_of_now:
-            return not_known("its host was not looked at since it was started")
+            return not_known("its host has not been probed since the server started")
         return fails(
-            "over SSH failoverd does not find the PostgreSQL that answers it by SQL, and so could"
-            " not make sure that it is stopped",
+            "the server that responds to SQL was not found on the host reached over SSH, so"
+            " failoverd could not verify that it is stopped",
             here(
-                f"set postgres.data_dir of {node} to {directory}, and its host to the address of"
-                " that machine itself"
+                f"set postgres.data_dir of {node} to {directory}, and its host to the database"
+                " host's own address"
             ),
         )
-    return passes("SQL and SSH lead to the same server")
+    return passes("SQL and SSH reach the same server")
 
 
 def installation(survey: Survey, node: NodeName) -> Check | None:
     """The auto-detected location of the server has not changed."""
-    known, now = survey.memory.installations.get(node), survey.memory.moved.get(node)
-    if known is None:
+    recorded, moved = survey.memory.installations.get(node), survey.memory.moved.get(node)
+    if recorded is None:
         return None
-    if now is not None:
+    if moved is not None:
         return fails(
-            f"its data directory was {known.data_dir} and is {now.data_dir} now: failoverd does"
-            " nothing to it until you accept that",
+            f"its data directory changed from {recorded.data_dir} to {moved.data_dir}: failoverd"
+            " will not act on this node until you accept the change",
             here(f"failoverd accept {shell_word(node)}"),
         )
-    return passes(f"found: {known}")
+    return passes(f"detected: {recorded}")
 
 
 def node_address(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """The node's address reaches PostgreSQL directly, not a pooler, virtual IP or other node."""
-    named = survey.policy.nodes[node]
+    configured = survey.policy.nodes[node]
     twin = _other_node_at_same_server(survey, node)
     if twin is not None:
         return fails(
-            f"{twin} is the very same server",
+            f"{node} and {twin} are the same server",
             here(
-                f"set hosts of {node} and {twin} to the machines' own addresses, not to a virtual"
-                " IP"
+                f"set the host of {node} and of {twin} to their own addresses, not to a virtual IP"
             ),
         )
-    if server.server_port and server.server_port != named.port:
+    if server.server_port and server.server_port != configured.port:
         return fails(
-            f"the server that answers listens on {server.server_port}, not on {named.port}: a"
+            f"the responding server listens on port {server.server_port}, not {configured.port}: a"
             " pooler or proxy is in between",
             here(
                 f"nodes: {{{node}: {{postgres: {{port: {server.server_port}}}}}}}",
-                "PostgreSQL's own",
+                "PostgreSQL's own port",
             ),
         )
-    if not server.server_address and not named.host.startswith("/"):
+    if not server.server_address and not configured.host.startswith("/"):
         return fails(
-            "failoverd's connection arrives there on a Unix socket: a pooler is in between",
-            here(f"set host and postgres.port of {node} to PostgreSQL's own"),
+            "failoverd's connection arrives over a Unix socket: a pooler is in between",
+            here(f"set host and postgres.port of {node} to PostgreSQL's own address and port"),
         )
     host = survey.found.hosts.get(node)
     if host is not None and host.address_secondary:
         return warns(
-            f"{named.host} is a second address of that machine: a virtual IP may move to another",
-            here(f"set the host of {node} to the first address of that machine"),
+            f"{configured.host} is a secondary address: a virtual IP may move to another host",
+            here(f"set the host of {node} to that host's main address"),
         )
-    return passes("its address leads to PostgreSQL itself")
+    return passes("its address reaches PostgreSQL directly")
 
 
 def _other_node_at_same_server(survey: Survey, node: NodeName) -> NodeName | None:
-    mine = survey.found.servers[node].started_us
-    others = (one for one in sorted(survey.found.servers) if one != node)
-    return next((one for one in others if survey.found.servers[one].started_us == mine), None)
+    started_us = survey.found.servers[node].started_us
+    others = (other for other in sorted(survey.found.servers) if other != node)
+    return next(
+        (other for other in others if survey.found.servers[other].started_us == started_us), None
+    )
 
 
 def login_shell(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
@@ -548,7 +560,7 @@ def login_shell(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     if host.login_s <= SLOW_LOGIN_S:
         return passes(f"a command over SSH takes {took}")
     return warns(
-        f"network and login shell take {took}, in each step of a failover",
+        f"the network and login shell add {took} to every step of a failover",
         as_root(
             node,
             f"chsh -s /bin/sh {shell_word(host.user)}",
@@ -561,9 +573,10 @@ def clock(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The host's clock is within 2 s of failoverd's. No decision depends on this."""
     if abs(host.clock_ahead_s) <= CLOCK_S:
         return passes("its clock agrees with failoverd's")
-    way = "ahead of" if host.clock_ahead_s > 0 else "behind"
+    direction = "ahead of" if host.clock_ahead_s > 0 else "behind"
     return warns(
-        f"its clock is {span(abs(host.clock_ahead_s))} {way} failoverd's: times in logs differ",
+        f"its clock is {span(abs(host.clock_ahead_s))} {direction} failoverd's: log timestamps"
+        " will not match",
         as_root(node, "timedatectl set-ntp true"),
     )
 
@@ -572,17 +585,17 @@ def certificate(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     """The server's certificate is valid for two more weeks (fails within two days)."""
     if server.certificate_ends_at is None:
         return None
-    fix = as_postgres(node, psql(RELOAD), "once ssl_cert_file is renewed")
+    fix = as_postgres(node, psql(RELOAD), "after renewing ssl_cert_file")
     return judge_certificate("its certificate", server.certificate_ends_at - survey.at, fix)
 
 
-def judge_certificate(named: str, left_s: float, fix: Fix) -> Check:
+def judge_certificate(subject: str, left_s: float, fix: Fix) -> Check:
     if left_s > CERTIFICATE_WARN_S:
-        return passes(f"{named} is good for {span(left_s)}")
+        return passes(f"{subject} is valid for {span(left_s)}")
     if left_s <= 0:
-        return fails(f"{named} has expired", fix)
-    said = f"{named} expires in {span(left_s)}"
-    return warns(said, fix) if left_s > CERTIFICATE_FAIL_S else fails(said, fix)
+        return fails(f"{subject} has expired", fix)
+    message = f"{subject} expires in {span(left_s)}"
+    return warns(message, fix) if left_s > CERTIFICATE_FAIL_S else fails(message, fix)
 
 
 REACH_ROWS: tuple[Row, ...] = (

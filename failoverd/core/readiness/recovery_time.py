@@ -25,13 +25,13 @@ class Fault(enum.StrEnum):
 
 
 MEANING: Mapping[Fault, str] = {
-    Fault.CRASH: "the server dies, and its host answers",
-    Fault.HANG: "its processes exist, and answer nobody",
-    Fault.STOP: "it is shut down cleanly and stays down",
-    Fault.HOST_LOST: "its host is gone: power, kernel or hardware",
-    Fault.ISOLATED: "its host is cut off from failoverd and the standbys, and runs on",
-    Fault.HALF_HUNG: "new connections hang, old ones work",
-    Fault.UNWRITABLE: "reads work, commits fail",
+    Fault.CRASH: "the primary crashes, but its host stays up",
+    Fault.HANG: "the primary hangs",
+    Fault.STOP: "the primary is shut down cleanly and stays down",
+    Fault.HOST_LOST: "the primary's host fails (power, kernel or hardware)",
+    Fault.ISOLATED: "the primary's host is isolated from failoverd and the standbys",
+    Fault.HALF_HUNG: "new connections hang, but existing ones work",
+    Fault.UNWRITABLE: "reads work, but commits fail",
 }
 
 SILENT_HOST = frozenset({Fault.HOST_LOST, Fault.ISOLATED})
@@ -86,9 +86,10 @@ class Objective:
 
     @property
     def sentence(self) -> str:
+        fault = MEANING[self.fault]
         if self.worst_s is None:
-            return f"{MEANING[self.fault]}: nobody takes over by itself ({self.why})"
-        return f"{MEANING[self.fault]}: an outage of {self.worst_s:.1f} s at most ({self.why})"
+            return f"no automatic failover if {fault} ({self.why})"
+        return f"worst-case outage if {fault}: {self.worst_s:.1f} s ({self.why})"
 
 
 TWO_LOOKS_S = 0.2
@@ -117,39 +118,39 @@ def objectives(policy: Policy, means: FailoverTiming, backlog: Backlog) -> tuple
 
 
 def _objective(fault: Fault, policy: Policy, means: FailoverTiming, backlog: Backlog) -> Objective:
-    left = _why_left_to_operator(fault, policy)
-    if left:
-        return Objective(fault, None, "", left, chosen=True)
+    reason = _why_left_to_operator(fault, policy)
+    if reason:
+        return Objective(fault, None, "", reason, chosen=True)
     tried = list(_rungs_tried(fault, means))
     if not tried or not tried[-1][2]:
-        why = "nothing in fencing.ladder works without its host: add agent, command or dead_man"
+        why = "no step of fencing.ladder works without the host: add agent, command or dead_man"
         if means.dead_man_off:
-            why = f"the dead-man is off: {means.dead_man_off}"
+            why = f"the dead-man switch is not armed: {means.dead_man_off}"
         return Objective(fault, None, "", why)
     by = tried[-1][0]
     if fault in SILENT_HOST and backlog.why_disk_is_needed:
         return Objective(fault, None, by, backlog.why_disk_is_needed)
-    steps = {"notice": _detect_s(fault, policy)}
+    steps = {"detect": _detect_s(fault, policy)}
     for name, seconds, _ in tried:
-        steps[_STOPPED.format(name)] = seconds
+        steps[_FENCE_STEP.format(name)] = seconds
     if by == "dead_man":
         # The switch's TTL runs from its last renewal, in parallel with our own detection.
         expires_s = RENEWAL_AGE_S + tried[-1][1]
         elapsed_s = sum(steps.values()) - tried[-1][1] + FREEZE_S
-        steps[_STOPPED.format(by)] = max(0.0, expires_s - elapsed_s) + FIRES_WITHIN_S
-    steps["compare standbys"] = FREEZE_S
+        steps[_FENCE_STEP.format(by)] = max(0.0, expires_s - elapsed_s) + FIRES_WITHIN_S
+    steps["elect"] = FREEZE_S
     if policy.salvage and by == "stop":
         rate = min(CARRIED_BYTES_S, policy.limits.salvage_bytes_s or CARRIED_BYTES_S)
         steps["copy missing WAL"] = min(policy.limits.salvage_s, backlog.missing_bytes / rate)
     replay_s = (backlog.unreplayed_bytes + backlog.missing_bytes) / REPLAYED_BYTES_S
     steps["promote"] = min(policy.limits.promote_s, PROMOTE_S + replay_s)
-    steps["test it"] = min(policy.limits.confirm_s, CONFIRM_S)
-    steps["lead applications to it"] = min(policy.limits.redirect_s, means.ways_s)
-    told = ", ".join(f"{name} {seconds:.1f}" for name, seconds in steps.items() if seconds)
-    return Objective(fault, round(sum(steps.values()), 3), by, told)
+    steps["confirm"] = min(policy.limits.confirm_s, CONFIRM_S)
+    steps["redirect"] = min(policy.limits.redirect_s, means.ways_s)
+    breakdown = ", ".join(f"{name} {seconds:.1f}" for name, seconds in steps.items() if seconds)
+    return Objective(fault, round(sum(steps.values()), 3), by, breakdown)
 
 
-_STOPPED = "make sure that it is stopped ({})"
+_FENCE_STEP = "fence by {}"
 
 
 def _why_left_to_operator(fault: Fault, policy: Policy) -> str:
@@ -166,16 +167,16 @@ def _why_left_to_operator(fault: Fault, policy: Policy) -> str:
 
 
 def _detect_s(fault: Fault, policy: Policy) -> float:
-    look_s = max(policy.timeout_s, LEAST_LOOK_S) + HESITATION_S
+    probe_s = max(policy.timeout_s, LEAST_LOOK_S) + HESITATION_S
     if fault is Fault.CRASH and policy.fast_path:
-        return policy.interval_s + TWO_LOOKS_S + look_s
+        return policy.interval_s + TWO_LOOKS_S + probe_s
     threshold_s = (
-        policy.interval_s + (policy.failures - 1) * max(policy.interval_s, look_s) + look_s
+        policy.interval_s + (policy.failures - 1) * max(policy.interval_s, probe_s) + probe_s
     )
     match fault:
         case Fault.HALF_HUNG:
             noticed_s = max(policy.interval_s, policy.fresh_interval_s)
-            return max(threshold_s, noticed_s + policy.half_hung_after_s + look_s)
+            return max(threshold_s, noticed_s + policy.half_hung_after_s + probe_s)
         case Fault.UNWRITABLE:
             return policy.write_check_interval_s + threshold_s
         case _:

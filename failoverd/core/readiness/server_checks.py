@@ -23,9 +23,10 @@ PRIVILEGES: Mapping[str, tuple[int, str, tuple[str, ...]]] = {
     "pg_monitor": (0, "to see replication, settings and sessions", ("pg_monitor",)),
     "pg_promote": (0, "to promote by SQL",
                    ("EXECUTE ON FUNCTION pg_catalog.pg_promote(boolean, integer)",)),
-    "pg_signal_backend": (0, "to end sessions that hold up a promotion", ("pg_signal_backend",)),
-    "pg_checkpoint": (15, "to make a checkpoint before a rewind", ("pg_checkpoint",)),
-    MANAGED: (15, "to keep synchronous replication, where that is managed",
+    "pg_signal_backend": (0, "to terminate sessions that delay a promotion",
+                          ("pg_signal_backend",)),
+    "pg_checkpoint": (15, "to run a checkpoint before a rewind", ("pg_checkpoint",)),
+    MANAGED: (15, "to manage synchronous replication",
               (f"ALTER SYSTEM ON PARAMETER {MANAGED}",
                "EXECUTE ON FUNCTION pg_catalog.pg_reload_conf()")),
 }  # fmt: skip
@@ -42,7 +43,7 @@ def wanted_privileges(major: int, *, managed: bool) -> list[str]:
 
 
 def grant_statements(name: str, role: str) -> list[str]:
-    return [f"GRANT {one} TO {sql_identifier(role)};" for one in PRIVILEGES[name][2]]
+    return [f"GRANT {grant} TO {sql_identifier(role)};" for grant in PRIVILEGES[name][2]]
 
 
 SPARE_SENDERS = 2
@@ -57,14 +58,14 @@ def privileges(survey: Survey, node: NodeName, server: ServerReadiness) -> Check
     wanted = wanted_privileges(server.version // 10000, managed=survey.policy.synchronous_managed)
     missing = [name for name in wanted if name not in server.privileges]
     if not missing:
-        return passes("failoverd's role has the rights that it needs")
-    told = "; ".join(f"{name} ({PRIVILEGES[name][1]})" for name in missing)
-    granted = " ".join(one for name in missing for one in grant_statements(name, server.role))
+        return passes("failoverd's role has the privileges it needs")
+    lacking = "; ".join(f"{name} ({PRIVILEGES[name][1]})" for name in missing)
+    granted = " ".join(grant for name in missing for grant in grant_statements(name, server.role))
     primary = survey.primary or "the primary"
-    fix = as_postgres(primary, psql(granted), "in the database of sql.database")
+    fix = as_postgres(primary, psql(granted), "in the database named by sql.database")
     if "pg_monitor" in missing:
-        return fails(f"failoverd's role lacks {told}", fix)
-    return warns(f"failoverd's role lacks {told}, and has to do it over SSH, which is slower", fix)
+        return fails(f"failoverd's role lacks {lacking}", fix)
+    return warns(f"failoverd's role lacks {lacking}, so it falls back to SSH, which is slower", fix)
 
 
 def rewind(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
@@ -72,17 +73,17 @@ def rewind(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | N
 
     This requires `full_page_writes`, and either `wal_log_hints` or data checksums.
     """
-    told = server.settings
-    if "wal_log_hints" not in told:
+    values = server.settings
+    if "wal_log_hints" not in values:
         return None
-    if told.get("full_page_writes") == "off":
-        return warns("full_page_writes is off: after a failover it must be copied anew as a whole",
+    if values.get("full_page_writes") == "off":
+        return warns("full_page_writes is off: after a failover it would need a new base backup",
                      alter_system(node, "full_page_writes", "on"))  # fmt: skip
-    if "on" in (told["wal_log_hints"], told.get("data_checksums")):
-        return passes("after a failover pg_rewind could make it a standby again")
+    if "on" in (values["wal_log_hints"], values.get("data_checksums")):
+        return passes("after a failover it could rejoin with pg_rewind")
     return warns(
-        "neither wal_log_hints nor data checksums are on: after a failover it must be copied anew"
-        " as a whole",
+        "wal_log_hints and data checksums are both off: after a failover it would need a new base"
+        " backup",
         alter_system(node, "wal_log_hints", "on", restart=True),
     )
 
@@ -102,7 +103,7 @@ def max_wal_senders(survey: Survey, node: NodeName, server: ServerReadiness) -> 
         )
     if senders < enough:
         return warns(
-            f"max_wal_senders is {senders}: none would be left to copy a node anew",
+            f"max_wal_senders is {senders}: too few would be left for a base backup",
             alter_system(node, "max_wal_senders", str(enough), restart=True),
         )
     if slots < others:
@@ -119,29 +120,29 @@ def hot_standby(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     if "hot_standby" not in server.settings:
         return None
     if server.settings["hot_standby"] == "on":
-        return passes("as a standby it answers queries")
+        return passes("as a standby it accepts queries")
     fix = alter_system(node, "hot_standby", "on", restart=True)
-    return warns("hot_standby is off: as a standby it answers nobody, and never takes over", fix)
+    return warns("hot_standby is off: as a standby it refuses queries and is never promoted", fix)
 
 
 def allow_alter_system(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """Settings can be changed with ALTER SYSTEM."""
     if server.settings.get("allow_alter_system", "on") == "on":
-        return passes("settings can be changed by ALTER SYSTEM")
+        return passes("settings can be changed with ALTER SYSTEM")
     return fails(
-        "allow_alter_system is off: failoverd can't make it follow another primary",
-        as_postgres(node, psql(RELOAD), "when allow_alter_system = on is in postgresql.conf"),
+        "allow_alter_system is off: failoverd cannot repoint it to a new primary",
+        as_postgres(node, psql(RELOAD), "after setting allow_alter_system = on in postgresql.conf"),
     )
 
 
 def durability(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """Neither `fsync` nor `synchronous_commit` is off."""
-    for setting, lost in (
-        ("fsync", "a crash of its host may ruin the data directory"),
+    for setting, risk in (
+        ("fsync", "a host crash may corrupt the data directory"),
         ("synchronous_commit", "commits are acknowledged before they are on disk"),
     ):
         if server.settings.get(setting) == "off":
-            return warns(f"{setting} is off: {lost}", alter_system(node, setting, "on"))
+            return warns(f"{setting} is off: {risk}", alter_system(node, setting, "on"))
     return passes("commits are on disk before they are acknowledged")
 
 
@@ -157,15 +158,15 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
     if not server.restore_command:
         return None
     host = survey.found.hosts.get(node)
-    ends = None if host is None else host.restore_command_ends
-    if ends is not None and ends > LAST_HARMLESS_STATUS:
+    exit_status = None if host is None else host.restore_command_ends
+    if exit_status is not None and exit_status > LAST_HARMLESS_STATUS:
         return fails(
-            f"its restore_command cannot run (exit status {ends}): the standby would shut itself"
-            " down as soon as its primary is gone",
+            f"its restore_command cannot run (exit status {exit_status}): the standby would shut"
+            " down as soon as it loses its primary",
             as_postgres(
                 node,
                 psql("alter system reset restore_command", RELOAD),
-                "or have it end with 1 where the archive has no such file",
+                "or make it exit with status 1 if the file is not in the archive",
             ),
         )
     for name, other in sorted(survey.policy.nodes.items()):
@@ -199,15 +200,17 @@ def archiver(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
         return None
     host = survey.found.hosts.get(node)
     waiting = 0 if host is None else host.unarchived
-    look = as_postgres(node, psql("select * from pg_stat_archiver"), "and its log says why")
+    fix = as_postgres(node, psql("select * from pg_stat_archiver"), "also check the server log")
     if server.archiving_fails:
         return warns(
-            f"{server.archiving_fails} could not be archived: WAL fills its disk, and {waiting}"
-            " files would be missing in the archive if its host were lost",
-            look,
+            f"{server.archiving_fails} could not be archived: WAL is accumulating, and {waiting}"
+            " files would be missing from the archive if its host were lost",
+            fix,
         )
     if waiting > MANY_FILES:
-        return warns(f"{waiting} WAL files wait to be archived, and a switchover waits, too", look)
+        return warns(
+            f"{waiting} WAL files are waiting to be archived, which delays a switchover", fix
+        )
     return passes("its WAL is archived")
 
 
@@ -217,12 +220,12 @@ def long_readers(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
         return None
     reader = server.reader
     if reader is None or reader.seconds < LONG_READER_S:
-        return passes("no query there has been running for long")
-    who = f"session {reader.pid} of {reader.user} ({reader.application or 'no name'})"
-    ended = "which only a superuser may end" if reader.superuser else "and then end it"
+        return passes("it has no long-running queries")
+    session = f"session {reader.pid} of {reader.user} ({reader.application or 'unnamed'})"
+    outcome = "and only a superuser can terminate it" if reader.superuser else "then terminate it"
     return warns(
-        f"{who} has been running a query for {span(reader.seconds)}: a failover to this node may"
-        f" have to wait for it, {ended}",
+        f"{session} has been running a query for {span(reader.seconds)}: a failover to this node"
+        f" may have to wait for it, {outcome}",
         as_postgres(node, psql(f"select pg_terminate_backend({reader.pid})")),
     )
 
@@ -233,34 +236,41 @@ LONG_READER_S = 300.0
 def other_failoverd(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """No independent failoverd daemon monitors the same servers and could act on them."""
     if not server.other_daemons:
-        return passes("no other failoverd watches it")
+        return passes("no other failoverd monitors it")
     where = " and ".join(server.other_daemons)
     if survey.shared is not None and len(server.other_daemons) <= len(survey.shared.others):
-        return passes(f"failoverd watches it from {where}, too, and one of them is in charge")
+        return passes(f"failoverd also monitors it from {where}, and only the leader acts")
     if not survey.found.own.in_daemon:
-        return warns(f"failoverd watches it from {where}", here("failoverd status", "there"))
+        return warns(
+            f"failoverd monitors it from {where}", here("failoverd status", "on that host")
+        )
     if survey.policy.mode == "observe":
-        return passes(f"another failoverd watches it from {where}")
+        return passes(f"another failoverd monitors it from {where}")
     return fails(
-        f"another failoverd watches it from {where}: each would stop the primary that the other"
+        f"another failoverd monitors it from {where}: each would stop the primary that the other"
         " one promoted",
-        here("stop one of them, or give it failover.mode: observe"),
+        here("stop one of them, or set its failover.mode to observe"),
     )
 
 
-SET, UNLIKE_PRIMARY = "set", "not the primary's"
+SET, UNLIKE_PRIMARY = "set", "different from the primary's"
 SETTINGS: tuple[tuple[str, str, str, str], ...] = (
-    ("track_activities", "what holds up a promotion isn't seen", "`off`", "on"),
-    ("update_process_title", "how far a crash recovery is isn't seen", "`off`", "on"),
-    ("restart_after_crash", "the crash of one session costs a failover", "`off`", "on"),
-    ("synchronous_commit", "commits don't wait for a standby", "`local`", "on"),
-    ("wal_receiver_status_interval", "nobody hears how far the standby is", "`0`", "'10s'"),
-    ("wal_receiver_timeout", "a standby doesn't notice that its primary is gone", "`0`", "'60s'"),
+    ("track_activities", "queries that delay a promotion are not visible", "`off`", "on"),
+    ("update_process_title", "crash recovery progress is not visible", "`off`", "on"),
+    ("restart_after_crash", "a crash of one session causes a failover", "`off`", "on"),
+    ("synchronous_commit", "commits do not wait for a standby", "`local`", "on"),
+    ("wal_receiver_status_interval", "the standby does not report its position", "`0`", "'10s'"),
+    ("wal_receiver_timeout", "a standby does not notice that its primary is gone", "`0`", "'60s'"),
     ("wal_sender_timeout", "commits wait for a standby that is gone", "`0`", "'60s'"),
-    ("promote_trigger_file", "whoever makes that file makes a second primary", SET, "''"),
-    ("recovery_end_command", "each promotion waits for its end", SET, "''"),
-    ("wal_level", "logical replication may end with a failover", UNLIKE_PRIMARY, ""),
-    ("shared_preload_libraries", "what applications use may be missing", UNLIKE_PRIMARY, ""),
+    ("promote_trigger_file", "creating that file creates a second primary", SET, "''"),
+    ("recovery_end_command", "every promotion waits for that command", SET, "''"),
+    ("wal_level", "logical replication may stop after a failover", UNLIKE_PRIMARY, ""),
+    (
+        "shared_preload_libraries",
+        "libraries that applications use may be missing",
+        UNLIKE_PRIMARY,
+        "",
+    ),
 )
 """Settings that harm a failover and that only an operator can change.
 
@@ -275,19 +285,20 @@ a decision depends on are read by every probe. No other setting of PostgreSQL 13
 def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """No [setting](#settings-that-harm-a-failover) harms a failover."""
     primary = survey.found.servers.get(survey.primary or node, server)
-    said: list[str] = []
+    problems: list[str] = []
     fixes: list[Fix] = []
-    for name, harm, where, better in SETTINGS:
+    for name, harm, harmful, better in SETTINGS:
         value = server.settings.get(name)
         if value is None:
             continue
-        theirs = primary.settings.get(name, value)
-        if {SET: value != "", UNLIKE_PRIMARY: value != theirs}.get(where, where == f"`{value}`"):
-            unlike = "" if better else f", and on the primary {theirs or 'empty'}"
-            said.append(f"{name} is {value or 'empty'}{unlike}: {harm}")
-            change = better or sql_literal(theirs)
+        on_primary = primary.settings.get(name, value)
+        special = {SET: value != "", UNLIKE_PRIMARY: value != on_primary}
+        if special.get(harmful, harmful == f"`{value}`"):
+            unlike = "" if better else f", but {on_primary or 'empty'} on the primary"
+            problems.append(f"{name} is {value or 'empty'}{unlike}: {harm}")
+            change = better or sql_literal(on_primary)
             fixes.append(alter_system(node, name, change, restart=not better))
-    return warns("; ".join(said), *fixes) if said else passes("no setting is in a failover's way")
+    return warns("; ".join(problems), *fixes) if problems else passes("no setting harms a failover")
 
 
 ROWS: tuple[Row, ...] = (

@@ -30,37 +30,37 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
     if node == survey.primary or survey.primary is None:
         return None
     if server is None:
-        return not_known("SQL did not answer")
+        return not_known("PostgreSQL did not respond")
     if survey.view.server(survey.primary) is None:
-        return not_known("the primary does not answer")
+        return not_known("the primary is not responding")
     if not server.in_recovery:
         fence_it = here(f"failoverd fence {node}", f"then failoverd rejoin {node}")
-        return fails("it takes writes, and should be a standby", fence_it)
+        return fails("it accepts writes, but should be a standby", fence_it)
     if not server.receiver_readable:
         return not_known("failoverd's role lacks pg_monitor")
     if server.primary_slot_name.startswith(FROZEN_SLOT):
         return fails(
-            "it follows nobody, since a failover that is over has left it detached",
+            "it has no upstream, because an earlier failover left it detached",
             as_postgres(
                 node,
                 psql("alter system reset primary_slot_name", RELOAD),
-                "and primary_conninfo as it was; first see failoverd status",
+                "also restore primary_conninfo; check failoverd status first",
             ),
         )
     if server.receiver is None or not server.receiver.streams:
         status = "" if server.receiver is None else f" ({server.receiver.status})"
-        leads_to = server.upstream_host or "nobody"
+        upstream = server.upstream_host or "no host"
         return fails(
-            f"it receives no WAL{status}; its primary_conninfo leads to {leads_to}, and its log"
-            " says why",
-            here(f"failoverd rejoin {node}", "if its log says that the timelines differ"),
+            f"it is not receiving WAL{status}; its primary_conninfo points at {upstream}; check"
+            " its log for the cause",
+            here(f"failoverd rejoin {node}", "if its log shows that the timelines differ"),
         )
     if server.timeline and survey.memory.timeline and server.timeline != survey.memory.timeline:
-        said = (
-            f"it follows timeline {server.timeline}, and the primary is on timeline"
+        message = (
+            f"it follows timeline {server.timeline}, but the primary is on timeline"
             f" {survey.memory.timeline}"
         )
-        return fails(said, here(f"failoverd rejoin {node}"))
+        return fails(message, here(f"failoverd rejoin {node}"))
     return passes(f"it streams from {server.receiver.sender_host}")
 
 
@@ -70,18 +70,19 @@ def lag(survey: Survey, node: NodeName) -> Check | None:
     if node == survey.primary or survey.primary is None or server is None or not server.in_recovery:
         return None
     if survey.view.server(survey.primary) is None:
-        return not_known("the primary does not answer")
+        return not_known("the primary is not responding")
     if server.received_lsn is None or survey.memory.primary_lsn is None:
-        return not_known("how far it is behind is not known")
+        return not_known("its lag is unknown")
     lost = wal_loss(server.received_lsn, survey.memory, None).lost_bytes
     limit = survey.policy.max_data_loss_bytes
     if lost <= limit:
         return passes(f"if it took over now, {size(lost) if lost else 'nothing'} would be lost")
-    said = f"it lacks {size(lost)} of WAL, more than failover.max_data_loss"
-    fix = here("failoverd status --watch", f"what holds it up: network, disk or replay of {node}")
+    message = f"it lags by {size(lost)} of WAL, more than failover.max_data_loss"
+    fix = here("failoverd status --watch", f"check the network, disk and WAL replay of {node}")
     if survey.policy.salvage and survey.policy.disk_first:
-        return warns(f"{said}: it takes over only if that can be read from the primary's disk", fix)
-    return fails(f"{said}, and so would not take over", fix)
+        condition = "it can be promoted only if that WAL can be read from the primary's disk"
+        return warns(f"{message}: {condition}", fix)
+    return fails(f"{message}, so it would not be promoted", fix)
 
 
 def equal_settings(survey: Survey, node: NodeName) -> Check | None:
@@ -97,15 +98,15 @@ def equal_settings(survey: Survey, node: NodeName) -> Check | None:
         needed = required.get(name, value)
         if value < needed:
             return fails(
-                f"{name} is {value}, and on the primary {needed}: a promotion would stop it",
+                f"{name} is {value}, but {needed} on the primary: a promotion would shut it down",
                 alter_system(node, name, str(needed), restart=True),
             )
     for name, value in server.limits:
         needed = required.get(name, value)
         if value > needed and survey.primary is not None:
             return warns(
-                f"{name} is {value}, and on the primary {needed}: after a failover to it the old"
-                " primary would not start as its standby",
+                f"{name} is {value}, but {needed} on the primary: after a failover to this node,"
+                " the old primary would not start as its standby",
                 alter_system(survey.primary, name, str(value), restart=True),
             )
     return passes("no setting is below the primary's")
@@ -117,43 +118,46 @@ def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | No
     No unused slot retains more than 10 GB or a quarter of the free space.
     """
     if node == survey.primary:
-        return _left_slots(survey, node)
-    report, primary = survey.view.server(node), survey.primary
-    theirs = survey.view.server(primary)
-    if report is None or theirs is None or primary is None or not report.in_recovery:
+        return _unused_slots(survey, node)
+    facts, primary = survey.view.server(node), survey.primary
+    primary_facts = survey.view.server(primary)
+    if facts is None or primary_facts is None or primary is None or not facts.in_recovery:
         return None
-    if survey.memory.upstreams.get(node) is not None or report.receiver is None:
+    if survey.memory.upstreams.get(node) is not None or facts.receiver is None:
         return None
-    name = report.primary_slot_name
+    name = facts.primary_slot_name
     if not name:
         return _without_slot(survey, primary, node, server)
-    found = next((slot for slot in theirs.slots if slot.name == name), None)
-    made = as_postgres(primary, psql(_create_slot(name)))
-    if found is None:
-        return fails(f"its replication slot {name} is missing on {primary}", made)
-    if found.wal_status == "lost":
+    slot = next((slot for slot in primary_facts.slots if slot.name == name), None)
+    create = as_postgres(primary, psql(_create_slot(name)))
+    if slot is None:
+        return fails(f"its replication slot {name} is missing on {primary}", create)
+    if slot.wal_status == "lost":
         return fails(
-            f"{primary} has removed WAL that it still needs (slot {name}): it can't catch up",
+            f"{primary} has removed WAL that it still needs (slot {name}): it cannot catch up",
             here(f"failoverd rejoin {node}"),
         )
-    if found.wal_status == "unreserved":
+    if slot.wal_status == "unreserved":
         return warns(
             f"{primary} is about to remove WAL that it still needs (slot {name})",
             here("failoverd status --watch", "let it catch up, or raise max_slot_wal_keep_size"),
         )
-    return passes(f"{primary} keeps the WAL that it needs (slot {name})")
+    return passes(f"{primary} retains the WAL that it needs (slot {name})")
 
 
 def _without_slot(
     survey: Survey, primary: NodeName, node: NodeName, server: ServerReadiness
 ) -> Check | None:
-    theirs = survey.found.servers.get(primary)
-    keeps = theirs is None or theirs.settings.get("wal_keep_size", "") not in ("0", "0MB")
+    primary_facts = survey.found.servers.get(primary)
+    keeps = primary_facts is None or primary_facts.settings.get("wal_keep_size", "") not in (
+        "0",
+        "0MB",
+    )
     if keeps or server.restore_command:
-        return passes("it has no replication slot, and WAL is kept for it otherwise")
+        return passes("it has no replication slot, but relies on wal_keep_size or an archive")
     slot = slot_name(node)
     return warns(
-        "it has no replication slot, and wal_keep_size is 0: after a break it can't catch up",
+        "it has no replication slot and wal_keep_size is 0: after a disconnect it may not catch up",
         as_postgres(primary, psql(_create_slot(slot))),
         alter_system(node, "primary_slot_name", sql_literal(slot)),
     )
@@ -163,39 +167,46 @@ def _create_slot(name: str) -> str:
     return f"select pg_create_physical_replication_slot({sql_literal(name)}, true)"
 
 
-def _left_slots(survey: Survey, node: NodeName) -> Check | None:
+def _unused_slots(survey: Survey, node: NodeName) -> Check | None:
     server = survey.view.server(node)
     if server is None:
         return None
     host = survey.found.hosts.get(node)
     free = None if host is None else host.wal_free_bytes
-    much = MUCH_WAL if free is None else min(MUCH_WAL, free // 4)
-    left = [one for one in server.slots if not one.active and (one.retained_bytes or 0) > much]
-    if not left:
-        return passes("no unused replication slot fills its disk")
-    slot = left[0]
+    limit_bytes = MUCH_WAL if free is None else min(MUCH_WAL, free // 4)
+    unused = [
+        slot
+        for slot in server.slots
+        if not slot.active and (slot.retained_bytes or 0) > limit_bytes
+    ]
+    if not unused:
+        return passes("no unused replication slot is filling its disk")
+    slot = unused[0]
     return warns(
-        f"nobody uses its replication slot {slot.name}, which keeps"
-        f" {size(slot.retained_bytes or 0)} of WAL on its disk",
+        f"its replication slot {slot.name} is unused and retains"
+        f" {size(slot.retained_bytes or 0)} of WAL",
         as_postgres(
             node,
             psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})"),
-            "if nobody wants it",
+            "if it is no longer needed",
         ),
     )
 
 
 def collations(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """The standby has the same collation versions as the primary, so its indexes stay valid."""
-    report, primary = survey.view.server(node), survey.primary
-    theirs = survey.view.server(primary)
-    if node == primary or report is None or theirs is None:
+    facts, primary = survey.view.server(node), survey.primary
+    primary_facts = survey.view.server(primary)
+    if node == primary or facts is None or primary_facts is None:
         return None
-    if not (report.collations and theirs.collations) or report.collations == theirs.collations:
-        return passes("it sorts text as the primary does")
+    if (
+        not (facts.collations and primary_facts.collations)
+        or facts.collations == primary_facts.collations
+    ):
+        return passes("no collation version is known to differ from the primary's")
     return warns(
-        f"the collation versions of its libraries are not the primary's ({report.collations}, there"
-        f" {theirs.collations}): once it is the primary, indexes on text may miss rows",
+        f"its collation versions ({facts.collations}) differ from the primary's"
+        f" ({primary_facts.collations}): after its promotion, text indexes may miss rows",
         here("run the same release of the operating system on both", "or REINDEX after a failover"),
     )
 
@@ -208,41 +219,41 @@ def logical_slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Ch
     if not named:
         return None
     others = [name for name in survey.policy.nodes if name != node]
-    known = {slot_name(other) for other in others}
+    used = {slot_name(other) for other in others}
     for other in others:
-        report = survey.view.server(other)
-        known |= set() if report is None else {report.primary_slot_name}
-    if named <= known:
-        return passes("logical replication waits for standbys that are there")
-    unused = " and ".join(sorted(named - known))
+        facts = survey.view.server(other)
+        used |= set() if facts is None else {facts.primary_slot_name}
+    if named <= used:
+        return passes("synchronized_standby_slots names only slots of other nodes")
+    unused = " and ".join(sorted(named - used))
     return warns(
         f"synchronized_standby_slots names {unused}, which no other node uses: once it is the"
-        " primary, logical replication waits for that for ever",
+        " primary, logical replication would wait forever",
         alter_system(
-            node, "synchronized_standby_slots", sql_literal(", ".join(sorted(known - {""})))
+            node, "synchronized_standby_slots", sql_literal(", ".join(sorted(used - {""})))
         ),
     )
 
 
 def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """`primary_conninfo` includes the node's name and will work after a change of roles."""
-    report = survey.view.server(node)
-    if report is None:
+    facts = survey.view.server(node)
+    if facts is None:
         return None
-    if not report.in_recovery:
+    if not facts.in_recovery:
         return _as_standby(survey, node)
-    if not report.upstream_host:
+    if not facts.upstream_host:
         return fails(
             "its primary_conninfo names no host",
             alter_system(node, "primary_conninfo", "'host=PRIMARY user=REPLICATOR ...'"),
         )
-    elsewhere = _replicates_elsewhere(survey, node, server, report.upstream_host)
+    elsewhere = _replicates_elsewhere(survey, node, server, facts.upstream_host)
     if elsewhere is not None:
         return elsewhere
     if not server.own_name:
         return warns(
-            "its primary_conninfo has no application_name: the primary can tell it from other"
-            " standbys by its address alone",
+            "its primary_conninfo has no application_name: the primary can identify it only by"
+            " its address",
             _name_in_conninfo(node),
         )
     if server.own_name != node:
@@ -254,7 +265,7 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
             "its recovery_target_timeline is not latest: it would not follow another primary",
             alter_system(node, "recovery_target_timeline", "'latest'", restart=True),
         )
-    return passes(f"it follows {report.upstream_host} as {server.own_name}")
+    return passes(f"it follows {facts.upstream_host} as {server.own_name}")
 
 
 def _replicates_elsewhere(
@@ -262,18 +273,22 @@ def _replicates_elsewhere(
 ) -> Check | None:
     """Warn if replication uses a network whose addresses are not in the configuration."""
     primary = survey.primary
-    theirs = survey.view.server(primary)
-    known = {one.host for one in survey.policy.nodes.values()}
-    if theirs is None or upstream in known:
+    primary_facts = survey.view.server(primary)
+    configured = {other.host for other in survey.policy.nodes.values()}
+    if primary_facts is None or upstream in configured:
         return None
     names = {node.lower(), server.own_name.lower()}
-    seen = {one.client_address for one in theirs.senders if one.application_name.lower() in names}
-    if len(seen) != 1 or seen & {"", *known}:
+    seen = {
+        sender.client_address
+        for sender in primary_facts.senders
+        if sender.application_name.lower() in names
+    }
+    if len(seen) != 1 or seen & {"", *configured}:
         return None
     own = seen.pop()
     # This is only a warning: the other network may work too, but only a failover would show it.
     return warns(
-        f"{own} replicates from {upstream}, addresses that failoverd's configuration doesn't have:"
+        f"{own} replicates from {upstream}, and neither address is in failoverd's configuration:"
         " after a failover the standbys would connect to the new primary over another network",
         here(
             f"nodes: {{{primary}: {{replication_host: {upstream}}},"
@@ -294,13 +309,13 @@ def _as_standby(survey: Survey, node: NodeName) -> Check | None:
     if node != survey.primary:
         return None
     if survey.policy.can_rejoin:
-        return passes("after a failover it gets the credentials of `replication`")
+        return passes("after a failover it rejoins with the credentials in `replication`")
     return warns(
-        "after a failover it would not become a standby again: failoverd has no credentials for"
-        " replication",
+        "after a failover it could not rejoin as a standby: failoverd has no replication"
+        " credentials",
         here(
             "replication: {user: replicator, password_file: /etc/failoverd/replication}",
-            "in that cluster; failoverd grants --replication replicator makes the role"
+            "in this cluster; failoverd grants --replication replicator prints SQL for the role"
             " (docs/switchover.md)",
         ),
     )
@@ -315,14 +330,14 @@ def synchronous(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     if required is None:
         return passes("no commit waits for a standby")
     if node == survey.primary:
-        return _promised_now(survey, node, setting)
+        return _check_primary_setting(survey, node, setting)
     others = [name for name in survey.policy.nodes if name not in (node, survey.primary)]
-    able = [name for name in others if required.covers(name)]
-    if len(able) >= required.count:
-        return passes(f"as the primary it would wait for {' or '.join(sorted(able))}")
+    matching = [name for name in others if required.covers(name)]
+    if len(matching) >= required.count:
+        return passes(f"as the primary it would wait for {' or '.join(sorted(matching))}")
     return warns(
-        f"as the primary it would hang at each commit: it waits for {setting!r}, and none of those"
-        " would be its standby",
+        f"as the primary its commits would hang: they wait for {setting!r}, and too few of those"
+        " would be its standbys",
         alter_system(
             node,
             "synchronous_standby_names",
@@ -332,15 +347,19 @@ def synchronous(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     )
 
 
-def _promised_now(survey: Survey, node: NodeName, setting: str) -> Check | None:
+def _check_primary_setting(survey: Survey, node: NodeName, setting: str) -> Check | None:
     server, required = survey.view.server(node), parse_setting(setting)
     if server is None or required is None:
         return None
-    able = [one for one in server.senders if one.streams and required.covers(one.application_name)]
-    if len(able) < required.count:
+    matching = [
+        sender
+        for sender in server.senders
+        if sender.streams and required.covers(sender.application_name)
+    ]
+    if len(matching) < required.count:
         return warns(
-            f"commits hang: they wait for {required.count} of {setting!r}, and {len(able)} of them"
-            " stream",
+            f"commits hang: they wait for {required.count} of {setting!r}, but the number"
+            f" streaming is {len(matching)}",
             alter_system(
                 node,
                 "synchronous_standby_names",
@@ -348,7 +367,7 @@ def _promised_now(survey: Survey, node: NodeName, setting: str) -> Check | None:
                 "or start those standbys; without them a failover may lose commits",
             ),
         )
-    if len(able) == required.count:
+    if len(matching) == required.count:
         return passes(f"commits wait for {setting!r}, and hang if one of those stops")
     return passes(f"commits wait for {setting!r}")
 

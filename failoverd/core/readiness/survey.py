@@ -27,7 +27,7 @@ from failoverd.core.state.jobs import TargetReport
 
 
 class Verdict(enum.StrEnum):
-    PASS = "pass"  # noqa: S105 - a word, no password
+    PASS = "pass"  # noqa: S105 - not a password
     WARN = "warn"
     """A failover would succeed, but a later step or a different scenario would not."""
     FAIL = "fail"
@@ -300,10 +300,10 @@ class OfServer:
     judge: Callable[[Survey, NodeName, ServerReadiness], Check | None]
 
     def judged(self, survey: Survey, node: NodeName) -> Check | None:
-        told = survey.found.servers.get(node)
-        if told is None:
-            return not_known("PostgreSQL did not answer")
-        return self.judge(survey, node, told)
+        server = survey.found.servers.get(node)
+        if server is None:
+            return not_known("PostgreSQL did not respond")
+        return self.judge(survey, node, server)
 
 
 @dataclass(frozen=True, slots=True)
@@ -313,10 +313,10 @@ class OfHost:
     judge: Callable[[Survey, NodeName, HostReadiness], Check | None]
 
     def judged(self, survey: Survey, node: NodeName) -> Check | None:
-        told = survey.found.hosts.get(node)
-        if told is None:
-            return not_known("its host did not answer over SSH")
-        return self.judge(survey, node, told)
+        host = survey.found.hosts.get(node)
+        if host is None:
+            return not_known("its host did not respond over SSH")
+        return self.judge(survey, node, host)
 
 
 @dataclass(frozen=True, slots=True)
