@@ -313,7 +313,7 @@ def _fenced(survey: Survey, node: NodeName) -> Check:
     automatic = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
     when = "automatically" if automatic else "when you request it"
     return fails(
-        f"this old primary was replaced and must stay down: it rejoins as a standby {when}",
+        f"this old primary must stay stopped: it rejoins as a standby {when}",
         here(f"failoverd rejoin {shell_word(node)}", "never start it manually"),
     )
 
