@@ -1,7 +1,7 @@
-"""How certificates are verified: alike by every Python, and as libpq does.
+"""Builds TLS contexts that verify certificates as libpq does, on every Python version.
 
-From 3.13 on Python refuses by itself what RFC 5280 asks of extensions and OpenSSL does not, such as
-a server's certificate that does not name the key of its authority.
+Python 3.13 and later enforce RFC 5280 extension rules that OpenSSL does not enforce by default.
+They reject, for example, a server certificate without an authority key identifier.
 """
 
 from __future__ import annotations
@@ -25,16 +25,20 @@ from failoverd.core.facts.cluster import WallTime
 def verifying_context(
     ca_file: Path | str | None, purpose: ssl.Purpose = ssl.Purpose.SERVER_AUTH
 ) -> ssl.SSLContext:
-    """By the authorities in that file, or by the system's. Raises OSError where it holds none."""
+    """Return a context that trusts the CAs in `ca_file`, or the system's CAs if it is None.
+
+    Raises OSError if the file contains no certificates.
+    """
     context = ssl.create_default_context(purpose, cafile=ca_file)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
 
 
 class RenewedContext:
-    """A TLS context that follows its files: what was renewed on disk holds for the next connection.
+    """A TLS context that is rebuilt for the next connection when its files change.
 
-    While a certificate and its key are replaced one after the other, the pair before stays.
+    While the certificate and key do not match, as during a rotation, the previous pair stays in
+    use.
     """
 
     def __init__(
@@ -44,7 +48,7 @@ class RenewedContext:
         key_file: Path | None = None,
         purpose: ssl.Purpose = ssl.Purpose.SERVER_AUTH,
     ) -> None:
-        """Raises OSError where the files are not what they should be."""
+        """Load the files, and raise OSError if they are missing or invalid."""
         self._ca_file, self._cert_file, self._key_file = ca_file, cert_file, key_file
         self._purpose = purpose
         self._seen = self._look()
@@ -56,7 +60,7 @@ class RenewedContext:
         if self._ca_file is not None:
             context.verify_mode = ssl.CERT_REQUIRED
         if self._cert_file is not None:
-            # Without an answer to its question for a passphrase OpenSSL would ask on the terminal.
+            # Without a password callback, OpenSSL would prompt for a passphrase on the terminal.
             context.load_cert_chain(self._cert_file, self._key_file, password=lambda: "")
         return context
 
@@ -69,7 +73,7 @@ class RenewedContext:
         return self._context
 
     def _look(self) -> list[tuple[int, int, int]]:
-        """Something else after each change of a file, also where a link leads elsewhere."""
+        """Return a value that changes whenever a file changes or a symlink is retargeted."""
         system = Path(ssl.get_default_verify_paths().cafile or os.devnull)
         seen = []
         for file in filter(None, (self._ca_file, self._cert_file, self._key_file, system)):
@@ -81,16 +85,19 @@ class RenewedContext:
 
 @dataclass(frozen=True, slots=True)
 class CertificateFile:
-    """One of ours: what we show to others, or believe them by."""
+    """A configured certificate that the daemon presents or uses to verify peers."""
 
     path: Path
     is_needed: bool
-    """Nobody could act without it."""
+    """Whether the daemon would be unable to act if this certificate expired."""
     has_authorities: bool = False
 
 
 def certificate_ends(file: CertificateFile) -> WallTime | None:
-    """None: there is none to read. Of a chain the first end counts, of authorities the last."""
+    """Return when the certificate expires, or None if the file has no readable certificate.
+
+    A chain expires with its earliest certificate, and a CA bundle with its latest.
+    """
     try:
         text = file.path.read_bytes()
         if b"-----BEGIN" in text:

@@ -1,4 +1,4 @@
-"""Checks of the configuration across keys: nodes and addresses, sections, files on this machine."""
+"""Validates rules that span several keys, and the local files that the configuration names."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Wrong = tuple[Place, str]
 
 
 def check_targets(name: str, cluster: models.Cluster) -> Iterator[Wrong]:
-    """Redirect targets: names, nodes, and addresses that must be IP addresses."""
+    """Check redirect targets for duplicate names, unknown nodes and missing IP addresses."""
     called: set[str] = set()
     for number, target in enumerate(cluster.redirect):
         at: Place = ("clusters", name, "redirect", number)
@@ -56,7 +56,7 @@ def _wrong_nodes(section: models.Section, cluster: models.Cluster, at: Place) ->
 
 
 def check_together(configuration: models.Configuration) -> Iterator[Wrong]:
-    """Addresses must differ; some keys are needed for the cluster or for each node."""
+    """Check the rules that involve several keys, such as unique node addresses."""
     daemon = configuration.daemon
     if daemon.token_file is not None and daemon.tls is None:
         told = "would be sent in clear: there is no tls beside it"
@@ -86,7 +86,7 @@ def check_together(configuration: models.Configuration) -> Iterator[Wrong]:
 
 
 def _shared_slots(name: str, cluster: models.Cluster) -> Iterator[Wrong]:
-    """Two names must not give one slot: a node that is brought back uses one named after it."""
+    """Check that node names map to distinct replication slots, which rejoining nodes use."""
     nodes: dict[str, str] = {}
     for node in cluster.nodes if cluster.replication.user else ():
         slot = slot_name(node)
@@ -97,13 +97,13 @@ def _shared_slots(name: str, cluster: models.Cluster) -> Iterator[Wrong]:
 
 
 KILLING_S = 5.0
-"""What SIGKILL and the looks of a fence may take beside the waits for a stop."""
+"""Seconds reserved in a fence for SIGKILL and verification, on top of the shutdown waits."""
 
 
 def _limits(
     name: str, cluster: models.Cluster, every: Mapping[str, models.Node]
 ) -> Iterator[Wrong]:
-    """A fence that is cut off while it waits could never prove anything."""
+    """Check that `limits.fence` covers its shutdown waits, or a fence could never finish."""
     limits = cluster.limits
     commands = [one.postgres.command_timeout for one in every.values() if one.postgres.stop_command]
     clean = max([limits.stop_fast, *commands])
@@ -117,7 +117,7 @@ def _limits(
 
 
 def _wrong_dead_man(name: str, cluster: models.Cluster) -> Iterator[Wrong]:
-    """Its place in the ladder, and whether anybody could take over besides it."""
+    """Check the dead-man switch's position in the ladder and that a candidate exists."""
     ladder = cluster.fencing.ladder
     for number, rung in enumerate(ladder):
         if rung.dead_man is None:
@@ -140,7 +140,7 @@ def _wrong_dead_man(name: str, cluster: models.Cluster) -> Iterator[Wrong]:
 
 
 def check_files(configuration: models.Configuration) -> Iterator[Wrong]:
-    """Files that must exist, and secrets that nobody else may read; each is reported once."""
+    """Check that files exist and that secrets are private, reporting each file once."""
     yield from _files_of_daemon(configuration.daemon)
     said: set[tuple[Path, bool]] = set()
     for name, cluster in configuration.clusters.items():
@@ -160,7 +160,7 @@ def check_files(configuration: models.Configuration) -> Iterator[Wrong]:
 
 
 def _files_of_daemon(daemon: models.Daemon) -> Iterator[Wrong]:
-    """What it names must be there, and belong together."""
+    """Check the files of the `daemon` section, including that certificates match their keys."""
     yield from _programs_and_secrets(daemon.notify, ("daemon", "notify"))
     if daemon.token_file is not None:
         try:
@@ -178,7 +178,7 @@ def _files_of_daemon(daemon: models.Daemon) -> Iterator[Wrong]:
 def _certificates(
     section: models.Tls | models.Leadership, at: Place, build: Callable[[], object], told: str
 ) -> Iterator[Wrong]:
-    """Each file of the section; and, where none is wrong alone, whether `build` takes them."""
+    """Check each file of the section and, if all pass, that `build` can load them together."""
     wrong = [
         ((*at, key), problem)
         for key, file in section
@@ -195,7 +195,7 @@ def _certificates(
 
 
 def _programs_and_secrets(written: Any, at: Place) -> Iterator[Wrong]:
-    """Programs below it that can't be run, and secrets that others may read."""
+    """Check recursively that programs are executable and that secret files are private."""
     if isinstance(written, models.Secret) and written.file is not None:
         if wrong := file_problem(written.file, private=True):
             yield at, wrong
@@ -232,20 +232,23 @@ def _files(settings: models.Node) -> Iterator[tuple[str, str, Path | None, bool]
 
 
 def _place(at: Place, node: models.Node, name: str, section: str, key: str) -> Place:
-    """Where the key that applies to this node was written: at the node or at the cluster."""
+    """Return where the key that applies to the node is set: in the node or in the cluster."""
     if key in getattr(node, section).model_fields_set:
         at = (*at, "nodes", name)
     return (*at, section, key)
 
 
 LONGEST_TTL_S = 30.0
-"""For so long nobody acts where the daemon that did is gone; a dead-man disarms itself after 60."""
+"""Maximum lease duration, during which no daemon acts after the leader dies.
+
+It must stay well below the 60 s after which a dead-man switch disarms itself.
+"""
 
 _AT: Place = ("daemon", "leadership")
 
 
 def _check_leadership(section: models.Leadership) -> Iterator[Wrong]:
-    """What no key can know alone."""
+    """Check that the keys of the `leadership` section are consistent with each other."""
     if section.kind == "none":
         for key in sorted(section.model_fields_set - {"kind"}):
             yield (*_AT, key), "does nothing with kind: none; write kind: etcd, or remove it"
@@ -303,7 +306,7 @@ def _loopback(host: str) -> bool:
 
 
 def _check_notify(told: list[models.Notify]) -> Iterator[Wrong]:
-    """Names must differ."""
+    """Check that notification targets have unique names."""
     taken: set[str] = set()
     for number, one in enumerate(told):
         at: Place = ("daemon", "notify", number)

@@ -1,7 +1,7 @@
-"""Reads YAML with the position of every key, and without YAML 1.1's surprises.
+"""Parses YAML, recording the position of every key and avoiding YAML 1.1's implicit types.
 
-YAML 1.1 reads `1:30` as 90 and `010` as 8. Here only decimal digits are numbers, and everything
-else is the text that was written.
+YAML 1.1 reads `1:30` as 90 and `010` as 8. Here, only plain decimal numbers become numbers, and
+such values stay text.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import yaml
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """`file:line:column: key: what is wrong (got ...); write ... instead`."""
+    """One configuration error, printed as `file:line:column: key: problem; write fix`."""
 
     file: Path
     line: int
@@ -30,7 +30,7 @@ class Message:
 
 
 class ConfigurationErrors(Exception):  # noqa: N818 - every mistake at once
-    """All mistakes of one file, by line. Nothing of the file is used."""
+    """All errors found in one file, sorted by line. No part of the file is applied."""
 
     def __init__(self, messages: list[Message]) -> None:
         self.messages = tuple(sorted(messages, key=lambda m: (m.line, m.column, m.key)))
@@ -40,7 +40,7 @@ class ConfigurationErrors(Exception):  # noqa: N818 - every mistake at once
 Place = tuple[str | int, ...]
 
 LONGEST = 4 << 20
-"""Bytes of a file. A thousand clusters take half a megabyte."""
+"""Maximum file size in bytes. A thousand clusters take about half a megabyte."""
 
 _MOST_VALUES = 100_000
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]{0,17})")
@@ -57,9 +57,11 @@ _MEANT = str.maketrans("\ue000\ue001\ue002", "[]:")
 
 
 def as_yaml(text: str) -> str:
-    """What people paste and YAML has no sense for: blanks of web pages, `[::]:9187`, `{host: ::1}`.
+    """Repair commonly pasted text that is not valid YAML.
 
-    `port:5432` gets its blank. The characters of addresses are given back by `_scalar`.
+    Non-breaking spaces become spaces, and `port:5432` gets a space after the colon. The brackets
+    and colons of IPv6 addresses (`[::]:9187`, `{host: ::1}`) become placeholders, which `_scalar`
+    restores.
     """
     text = _GLUED.sub(r"\1 ", text.translate(_BLANKS))
     return _ADDRESS.sub(lambda found: found[0].translate(_STAND_INS), text)
@@ -67,7 +69,7 @@ def as_yaml(text: str) -> str:
 
 @dataclass(slots=True)
 class Document:
-    """What was written, and where. A place is a tuple of keys and indices."""
+    """The parsed data with its source positions. A place is a tuple of keys and indices."""
 
     file: Path
     data: Any = None
@@ -77,7 +79,7 @@ class Document:
     open_nodes: set[int] = field(default_factory=set)
 
     def message(self, place: Place, text: str, position: tuple[int, int] | None = None) -> Message:
-        """About a place; at that position, or where the nearest place above it was written."""
+        """Build an error for a place, at `position` or else at the nearest enclosing key."""
         nearest = place
         while nearest and nearest not in self.positions:
             nearest = nearest[:-1]
@@ -85,12 +87,12 @@ class Document:
         return Message(self.file, line, column, ".".join(str(part) for part in place), text)
 
     def add(self, place: Place, text: str, position: tuple[int, int] | None = None) -> None:
-        """A mistake, with which the reading goes on."""
+        """Record an error that does not stop the parsing."""
         self.messages.append(self.message(place, text, position))
 
 
 def read(file: Path) -> Document:
-    """Raises ConfigurationErrors if it can't be read or isn't YAML."""
+    """Parse the file, and raise ConfigurationErrors if it is unreadable or not YAML."""
     text = as_yaml(_text(file))
     document = Document(file)
     try:
@@ -104,7 +106,7 @@ def read(file: Path) -> Document:
     except yaml.reader.ReaderError as error:
         before = text[: error.position]
         position = (before.count("\n") + 1, len(before) - before.rfind("\n"))
-        # PyYAML declares a str here and gives the number of the character.
+        # PyYAML's type stubs declare a str, but the value is the code point.
         code = error.character if isinstance(error.character, int) else ord(error.character)
         told = f"has the character #x{code:04x}; write printable text alone"
         raise _refused(file, position, told) from None
@@ -141,7 +143,7 @@ def _problem(error: yaml.MarkedYAMLError) -> str:
     if "\\t" in problem:
         return f"{problem}; indent with spaces, not tabs"
     if "alias" in problem:
-        # The name is not repeated: an unquoted password may begin with an asterisk.
+        # Omit the alias name, because it may be an unquoted password that begins with `*`.
         return "an alias (*) without its anchor (&); put text that begins with * in quotes"
     if "another document" in problem:
         return "a second document begins here; write one, without ---"

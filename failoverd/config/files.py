@@ -1,6 +1,6 @@
-"""Checks files that the configuration names, and reads secrets and certificates from them.
+"""Checks the files that the configuration names, and reads secrets and certificates.
 
-A secret is read when it is used, and kept nowhere.
+Secrets are read each time they are used and are never cached.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ def file_problem(file: Path, *, private: bool) -> str | None:
 
 
 class SecretMissing(Exception):  # noqa: N818 - what happened
-    """A secret can't be read. The message says where it should be, never what it is."""
+    """A secret cannot be read. The message names its source and never includes its value."""
 
 
 def reveal(secret: Secret) -> str:
-    """Raises SecretMissing."""
+    """Return the value of a secret, or raise SecretMissing."""
     if secret.file is not None:
         return first_line(secret.file)
     if secret.env is not None:
@@ -50,7 +50,7 @@ def reveal(secret: Secret) -> str:
 
 
 def first_line(file: Path) -> str:
-    """Raises SecretMissing."""
+    """Return the first line of a secret file, or raise SecretMissing."""
     try:
         found = file.read_text(encoding="utf-8").split("\n", 1)[0]
     except (OSError, UnicodeDecodeError) as error:
@@ -62,11 +62,11 @@ def first_line(file: Path) -> str:
 
 
 SHORTEST = 32
-"""Of a token: what nobody guesses, in hexadecimal 128 bits."""
+"""Minimum length of an API token, which is 128 bits in hexadecimal."""
 
 
 def read_token(file: Path) -> bytes:
-    """The first line. Raises ValueError that says what is wrong with the file, and what to do."""
+    """Return the API token on the file's first line, or raise ValueError with a hint."""
     wrong = file_problem(file, private=True)
     if wrong is not None:
         raise ValueError(wrong)
@@ -81,12 +81,15 @@ def read_token(file: Path) -> bytes:
 
 
 def server_tls(tls: Tls) -> RenewedContext:
-    """Raises OSError (ssl.SSLError is one) where the files are not what they should be."""
+    """Return the HTTPS server's TLS context. Raises OSError if a file is invalid."""
     return RenewedContext(tls.client_ca_file, tls.cert_file, tls.key_file, ssl.Purpose.CLIENT_AUTH)
 
 
 def etcd_tls(section: Leadership) -> RenewedContext | None:
-    """None where no member is asked over TLS. Raises OSError, of which ssl.SSLError is one."""
+    """Return the TLS context for etcd, or None if no endpoint uses HTTPS.
+
+    Raises OSError, which includes ssl.SSLError, if a file is invalid.
+    """
     if not any(one.startswith("https://") for one in section.endpoints):
         return None
     return RenewedContext(section.ca_file, section.cert_file, section.key_file)

@@ -1,10 +1,11 @@
-"""The SQL for the two roles, `failoverd grants`: the one that watches, and the one to replicate by.
+"""Generates the SQL of `failoverd grants` for the monitoring and replication roles.
 
-For the first no superuser, no replication, and ALTER SYSTEM for one setting at most, where it is
-asked for: a standby's settings are changed on its host, by the owner of its data directory. The
-control data functions, LSN functions and pg_logical_emit_message are everybody's. Source:
-PostgreSQL documentation, "Predefined Roles"; pg_promote may be executed by superusers alone until
-it is granted ("Recovery Control Functions"); for the second, "pg_rewind".
+The monitoring role is not a superuser and cannot replicate. It gets ALTER SYSTEM for at most one
+setting, and only on request, because standby settings are changed on the host by the owner of the
+data directory. The control data functions, the LSN functions and pg_logical_emit_message are
+public, but pg_promote must be granted.
+
+Source: PostgreSQL documentation, "Predefined Roles", "Recovery Control Functions" and "pg_rewind".
 """
 
 from __future__ import annotations
@@ -26,10 +27,11 @@ SALT_BYTES = 16
 
 
 def verifier(password: str, salt: bytes | None = None) -> str:
-    """For ALTER ROLE ... PASSWORD: as PostgreSQL keeps it, so that SQL sets it without holding it.
+    """Return the SCRAM verifier of a password, so that SQL never contains the plain text.
 
-    What is such a text already stays as it is, as it does there. Raises ValueError where RFC 4013
-    would have to prepare it.
+    A password that is already a verifier is returned unchanged, as in PostgreSQL. Raises ValueError
+    if the password would need SASLprep (RFC 4013).
+
     Source: RFC 5802, section 3; PostgreSQL, src/common/scram-common.c (scram_build_secret).
     """
     if _VERIFIER.fullmatch(password):
@@ -73,13 +75,14 @@ def grants(
     password: str | None = None,
     exists: bool = False,
 ) -> str:
-    """To be run on the primary, in the database that `sql.database` names: all or nothing.
+    """Return one transaction that sets up the monitoring role.
 
-    `managed`: for `synchronous: managed`, too. What a version cannot grant is done on the host.
-    `password`: set as what PostgreSQL keeps of it; None: it is set apart. `exists`: the role is
-    there, and is given what it lacks.
+    It must run on the primary, in the database `sql.database`. `managed` adds the privileges for
+    `synchronous: managed`; what a version cannot grant is done on the host instead. `password` is
+    included as a SCRAM verifier, unless it is None. `exists` alters the role instead of creating
+    it.
 
-    Raises ValueError for a server version, or a name, that there cannot be.
+    Raises ValueError for an unsupported version or an invalid role name.
     """
     if not OLDEST_MAJOR <= major <= NEWEST_MAJOR:
         raise ValueError(f"PostgreSQL {major} is not known; {OLDEST_MAJOR} to {NEWEST_MAJOR} are")
@@ -109,9 +112,9 @@ def _kept(password: str | None) -> str:
 
 
 def replication_grants(user: str, *, password: str | None = None, exists: bool = False) -> str:
-    """For the role of the section `replication`: the same on every version. Run likewise.
+    """Return one transaction that sets up the replication role, for any supported version.
 
-    Raises ValueError for a name that there cannot be.
+    The arguments are those of `grants`. Raises ValueError for an invalid role name.
     """
     name, make = quoted(user), "ALTER" if exists else "CREATE"
     lines = [
@@ -129,7 +132,7 @@ def replication_grants(user: str, *, password: str | None = None, exists: bool =
 
 
 def has_password(stored: str, password: str) -> bool:
-    """Whether PostgreSQL keeps this password so. False for one that only MD5 was made of."""
+    """Return whether the stored SCRAM verifier matches the password. MD5 never matches."""
     if _VERIFIER.fullmatch(stored) is None:
         return False
     salt = stored.partition(":")[2].partition("$")[0]
@@ -137,7 +140,7 @@ def has_password(stored: str, password: str) -> bool:
 
 
 def quoted(name: str) -> str:
-    """The name as SQL has it. Raises ValueError for one that there cannot be."""
+    """Return a role name as an SQL identifier, or raise ValueError if it is invalid."""
     if not name or any(ord(character) < ord(" ") for character in name):
         raise ValueError("a role's name is one line of text")
     return sql_identifier(name)

@@ -1,7 +1,6 @@
-"""Reads the configuration file, and reports every mistake in it at once.
+"""Loads the configuration file and reports all of its errors at once.
 
-A message says `what is wrong (got ...); write ... instead`. A value that may be a secret is never
-repeated.
+Each error has the form `problem (got ...); write fix`. Values that may be secret are never echoed.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from failoverd.config.places import may_make, own_socket, own_state_dir
 
 
 def _mistakes(error: ValidationError, document: Document) -> tuple[list[Message], frozenset[Place]]:
-    """Messages, and the places that they cover."""
+    """Convert a validation error into messages, and return the places that they cover."""
     details = error.errors(include_url=False, include_context=True)
     meant = {
         (*place[:-1], near)
@@ -35,7 +34,7 @@ def _mistakes(error: ValidationError, document: Document) -> tuple[list[Message]
 
 
 def _place(detail: Mapping[str, Any]) -> Place:
-    """Pydantic puts `[key]` where the key of a map is wrong."""
+    """Return the error's location, without the `[key]` suffix for invalid mapping keys."""
     place: Place = detail["loc"]
     return place[:-1] if place and place[-1] == "[key]" else place
 
@@ -52,7 +51,7 @@ def _sentence(detail: Mapping[str, Any], place: Place) -> str:
 
 
 def _describe(detail: Mapping[str, Any], place: Place, key: str) -> tuple[str, str]:
-    """What is wrong, and what to write."""
+    """Return the problem and the suggested fix for one validation error."""
     got, context = detail["input"], detail.get("ctx", {})
     if key == "ladder" and got == []:
         return "is empty", "[stop]"
@@ -108,7 +107,7 @@ def _word_meant(got: str, expected: str) -> str:
 
 
 def _show_value(value: Any, place: Place) -> str:
-    """Nothing if it may be a secret; of lists and maps only that they are such."""
+    """Describe a value for an error: "" for possible secrets, only the type for collections."""
     if _is_secret(place) or place[-1:] in (("sql",), ("options",)) or "options" in place:
         return ""
     match value:
@@ -130,7 +129,7 @@ def _is_secret(place: Place) -> bool:
 
 
 def _advice_on_keys(key: str, section: type[BaseModel]) -> str:
-    """The key of a section below, such as `port` at a node; or one that is spelt like it."""
+    """Suggest a fix for an unknown key: the subsection that has it, or a similar key."""
     known = list(section.model_fields)
     if section is Configuration and key in Cluster.model_fields:
         return f"write {key} below the cluster's name, indented: clusters: {{main: {{{key}: ...}}}}"
@@ -148,12 +147,12 @@ def _nearest(word: str, known: Sequence[str]) -> str | None:
 
 
 def _section_at(place: Place) -> type[BaseModel]:
-    """What may stand at a place, following sections, and maps and lists of them."""
+    """Return the model for a place, descending through sections, maps and lists."""
     found: Any = Configuration
     in_map = False
     for part in place:
         if in_map:
-            # A name in a map of sections (clusters, nodes), or a number in a list of them.
+            # Skip a name in a map of sections (clusters, nodes) or an index in a list of sections.
             in_map = False
             continue
         annotation = found.model_fields[part].annotation
@@ -165,11 +164,14 @@ def _section_at(place: Place) -> type[BaseModel]:
 
 
 _MOST_ROUNDS = 10
-"""Of leaving out what is wrong; each takes away a level at least, and no key is deeper."""
+"""Limit on rounds of removing invalid keys.
+
+Each round removes at least one level, and no key is nested deeper than this.
+"""
 
 
 def load(file: Path, *, check_files: bool = True) -> Configuration:
-    """The whole file. Raises ConfigurationErrors with every mistake."""
+    """Return the validated configuration, or raise ConfigurationErrors with all errors."""
     document = read(file)
     messages = list(document.messages)
     if not isinstance(document.data, dict):
@@ -199,7 +201,7 @@ def load(file: Path, *, check_files: bool = True) -> Configuration:
 
 
 def _in_own_places(configuration: Configuration) -> Configuration:
-    """An ordinary user, who may not write where the service does, has folders of his own."""
+    """Use per-user paths for state and socket if this user cannot write to the defaults."""
     daemon = configuration.daemon
     own = {
         "state_dir": (daemon.state_dir, own_state_dir()),
@@ -214,7 +216,7 @@ def _in_own_places(configuration: Configuration) -> Configuration:
 
 
 def _without_name(data: dict[str, Any]) -> tuple[Place, str] | None:
-    """A cluster whose name was forgotten, or `clusters:` above it: not a mistake in each key."""
+    """Detect a missing `clusters:` line or cluster name, to report one error instead of many."""
     clusters = data.get("clusters")
     if isinstance(clusters, dict) and _is_cluster(clusters):
         told = "has no name for this cluster; write main: below it, and indent the rest under that"
@@ -228,13 +230,13 @@ def _without_name(data: dict[str, Any]) -> tuple[Place, str] | None:
 
 
 def _is_cluster(section: Any) -> bool:
-    """`nodes` may be the name of a cluster, which has nodes itself."""
+    """Return whether the data looks like a cluster, allowing for a cluster named `nodes`."""
     nodes = section.get("nodes") if isinstance(section, dict) else None
     return isinstance(nodes, dict) and "nodes" not in nodes
 
 
 def schema() -> dict[str, Any]:
-    """The JSON Schema of the file, for editors; with defaults as a user would write them."""
+    """Return the file's JSON Schema for editors, with defaults in configuration syntax."""
     whole = Configuration.model_json_schema()
     for model in (*Section.__subclasses__(), *OneOf.__subclasses__()):
         part = whole["$defs"].get(model.__name__)
@@ -248,7 +250,10 @@ def schema() -> dict[str, Any]:
 
 
 def _well_formed_part(data: dict[str, Any]) -> Configuration | None:
-    """The file without its mistakes, so that the rest is checked, too; None if nothing is left."""
+    """Return the configuration with invalid keys removed, so that the rest can be checked.
+
+    Returns None if no valid configuration remains.
+    """
     left = copy.deepcopy(data)
     for _ in range(_MOST_ROUNDS):
         try:
@@ -261,7 +266,7 @@ def _well_formed_part(data: dict[str, Any]) -> Configuration | None:
 
 
 def _remove_at(data: dict[str, Any], place: Place) -> None:
-    """Remove what stands at a place, or the nearest map above it."""
+    """Remove the value at a place, or the enclosing key if the place is not inside a mapping."""
     here: Any = data
     for part in place[:-1]:
         deeper = here.get(part) if isinstance(here, dict) else None

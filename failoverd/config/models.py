@@ -1,6 +1,6 @@
-"""What may be written in the configuration file, and in which form.
+"""Pydantic models that define every key of the configuration file.
 
-The text under a key is its documentation.
+The docstring under each key is published in the configuration reference and the JSON Schema.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ from failoverd.core.policy import Choice, Mode, OnSplitBrain, RejoinChoice
 from failoverd.text import typed_size
 
 
-# The forms of values.
+# Value types.
 class WrongValueError(ValueError):
-    """What is wrong with a value, and what to write instead: `is too short`, `at least 10ms`."""
+    """An invalid value, with the problem (`is too short`) and the fix (`at least 10ms`)."""
 
     def __init__(self, wrong: str, instead: str) -> None:
         super().__init__(f"{wrong}; write {instead}")
@@ -60,9 +60,9 @@ _LONGEST_S = 366 * 86400.0
 
 
 def duration(value: Any) -> float:
-    """In seconds. Raises ValueError with what to write instead."""
+    """Parse a duration such as `5s` into seconds, or raise WrongValueError."""
     found = _QUANTITY.fullmatch(value) if isinstance(value, str) else None
-    # To systemd, M is a month.
+    # Reject a capital M, which means months in systemd.
     written = "" if found is None or found[2] == "M" else found[2].lower()
     unit = next((u for u, words in _UNITS_OF_TIME.items() if re.fullmatch(words, written)), None)
     if found is None or unit is None:
@@ -76,7 +76,10 @@ def duration(value: Any) -> float:
 
 
 def size(value: Any) -> int:
-    """In bytes; units are powers of 1024, as in PostgreSQL. Raises ValueError."""
+    """Parse a size such as `16MB` into bytes, or raise WrongValueError.
+
+    Units are powers of 1024, as in PostgreSQL.
+    """
     if value == "0" or (value == 0 and not isinstance(value, bool)):
         return 0
     found = _QUANTITY.fullmatch(value) if isinstance(value, str) else None
@@ -88,7 +91,7 @@ def size(value: Any) -> int:
 
 
 def show_duration(seconds: float) -> str:
-    """As a user would write it; the inverse of `duration`, to the millisecond."""
+    """Format seconds in the syntax that `duration` parses, rounded to the millisecond."""
     if seconds < 1:
         return f"{seconds * 1000:.0f}ms"
     for unit in ("d", "min"):
@@ -112,10 +115,10 @@ Duration = Annotated[
     PlainSerializer(show_duration, return_type=str, when_used="json"),
     WithJsonSchema({"type": "string", "pattern": r"^[0-9]+(\.[0-9]+)? ?(ms|s|min|h|d)$"}),
 ]
-"""Seconds; may be none at all."""
+"""A duration in seconds. Zero is allowed."""
 
 Span = Annotated[Duration, _at_least(0.01, "is too short", "10ms")]
-"""Seconds; 10 ms or more, so that nothing is done without a pause or given no time at all."""
+"""A duration in seconds of at least 10 ms, which rules out busy loops and zero timeouts."""
 
 Size = Annotated[
     int,
@@ -125,10 +128,10 @@ Size = Annotated[
         {"anyOf": [{"type": "string", "pattern": "^([0-9]+ ?(B|kB|MB|GB|TB)|0)$"}, {"const": 0}]}
     ),
 ]
-"""Bytes."""
+"""A size in bytes."""
 
 _LONGEST_SOCKET_PATH = 107
-"""Bytes. Source: unix(7), sun_path."""
+"""Maximum length of a Unix socket path in bytes. Source: unix(7), sun_path."""
 
 _HOST = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*|[0-9a-fA-F]*:[0-9a-fA-F:.]*(%\w+)?")
 _SECRET_OPTION = re.compile("passw|secret|token")
@@ -171,7 +174,7 @@ def _socket(path: Path) -> Path:
 
 
 def wrong_name(text: str) -> str:
-    """Why it can't be a host name; empty if it can. Source: RFC 1035, 2.3.4."""
+    """Return why the text is not a valid host name, or "" if it is (RFC 1035, 2.3.4)."""
     labels = text.removesuffix(".").split(".")
     if not all(labels):
         return "has two dots in a row, or begins with one"
@@ -245,7 +248,7 @@ def _words(value: Any) -> Any:
 
 
 def _options(value: Any) -> Any:
-    """For a fence agent `lanplus: true` is 1, and a number is its digits."""
+    """Convert fence agent options to text (`true` becomes `1`) and reject inline secrets."""
     if not isinstance(value, dict):
         return value
     for key in value:
@@ -277,7 +280,7 @@ Name = Annotated[
 ]
 
 Line = Annotated[str, AfterValidator(_one_line)]
-"""Text that is not empty."""
+"""One non-empty line of text."""
 
 Variable = Annotated[
     str, _matches("[A-Za-z_][A-Za-z0-9_]*", "is no variable's name", "letters, digits and _")
@@ -317,7 +320,7 @@ Options = Annotated[
         {"type": "object", "additionalProperties": {"type": ["string", "integer", "boolean"]}}
     ),
 ]
-"""As text, which is how a fence agent reads them."""
+"""Fence agent options, converted to text because agents read them as text."""
 
 Word = Annotated[
     str, _matches("[A-Za-z0-9_.:-]+", "is no name in HAProxy", "letters, digits, _ . : and -")
@@ -340,7 +343,7 @@ Ipv4WithPrefix = Annotated[str, AfterValidator(_ipv4_with_prefix)]
 Port = Annotated[int, Field(ge=1, le=_HIGHEST_PORT)]
 AbsolutePath = Annotated[Path, BeforeValidator(_path)]
 MaybePath = Annotated[str, AfterValidator(_maybe_path)]
-"""An absolute path, or nothing."""
+"""An absolute path or the empty string."""
 
 SocketPath = Annotated[AbsolutePath, AfterValidator(_socket)]
 Host = Annotated[str, AfterValidator(_host)]
@@ -356,7 +359,7 @@ PlainWord = Annotated[
     str, _matches(r"[^\s'\"\\$`*?\[]+", "has a blank or a quote", "a word without them")
 ]
 Prefix = Annotated[tuple[PlainWord, ...], BeforeValidator(_words), _BY_WORDS]
-"""Words that a shell on the host puts before a command as they are."""
+"""A command prefix such as `sudo -n`, which the host's shell uses without quoting."""
 
 Priority = Annotated[
     int | Literal["never"],
@@ -370,11 +373,11 @@ Priority = Annotated[
 
 _TRUE, _FALSE = ("true", "on", "yes", "y"), ("false", "off", "no", "n")
 _ALSO = {"warn": "warning", "auto": "automatic", "automatic": "auto"}
-"""What people write for one of the words, where the other is none of them."""
+"""Alternative spellings that are accepted for enum values."""
 
 
 def _as_meant(written: str, form: Any) -> Any:
-    """`on`, `'5432'` or `WARN`, where the key has a truth value, a number or one of a few words."""
+    """Convert text such as `on`, `'5432'` or `WARN` to the key's boolean, integer or enum type."""
     said = written.lower()
     for one in (form, *get_args(form)):
         if one is bool and said in _TRUE + _FALSE:
@@ -391,7 +394,7 @@ def _as_meant(written: str, form: Any) -> Any:
 
 
 def _is_empty_by_default(field: FieldInfo | None) -> bool:
-    """A section whose keys all have defaults, or a list or text that may be empty."""
+    """Return whether the field defaults to a section or to an empty list, map or string."""
     if field is None or field.is_required():
         return False
     default = field.get_default(call_default_factory=True)
@@ -406,7 +409,7 @@ class Section(BaseModel):
     @model_validator(mode="before")
     @classmethod
     def _as_people_write(cls, written: Any) -> Any:
-        """Below `redirect:` everything may be commented out; a port may stand in quotes."""
+        """Accept quoted scalars, and keys such as `redirect:` whose content is commented out."""
         if not isinstance(written, dict):
             return written
         fields = cls.model_fields
@@ -420,16 +423,16 @@ class Section(BaseModel):
 
 
 OVER = Field(json_schema_extra={"default": {}})
-"""A section of a node: what is not written in it is the cluster's, not the default."""
+"""Marks a node's section whose missing keys come from the cluster instead of the defaults."""
 
 
 class OneOf(Section):
-    """Exactly one of its keys is written, beside its `name`."""
+    """A section in which exactly one key must be set, apart from the optional `name`."""
 
     WRONG: ClassVar[str]
-    """What is wrong where it has none or several."""
+    """The error text for a section with no key or several keys."""
     NONE: ClassVar[str] = ""
-    """What is wrong where it has no keys at all, but is a word or a list."""
+    """The error text for a scalar or list given in place of the section."""
     INSTEAD: ClassVar[str]
 
     @model_validator(mode="before")
@@ -446,87 +449,93 @@ class OneOf(Section):
         return self
 
     def written(self) -> dict[str, Any]:
-        """The one that is, by its key."""
+        """Return the keys that are set, with their values, excluding `name`."""
         return {key: one for key, one in self if key != "name" and one is not None}
 
     @property
     def called(self) -> str:
-        """By its name, or by its kind."""
+        """Return the configured name, or the kind if there is no name."""
         return getattr(self, "name", None) or next(iter(self.written()))
 
 
 class Secret(OneOf):
-    """Where a secret is kept, here and in other sections: exactly one of these."""
+    """The source of a secret. Set exactly one of these keys."""
 
     WRONG, INSTEAD = "must name one place", "one of file, env and credential"
 
     file: AbsolutePath | None = None
-    """A file."""
+    """Path of a file whose first line is the secret."""
     env: Variable | None = None
-    """An environment variable."""
+    """Name of an environment variable that holds the secret."""
     credential: Credential | None = None
-    """A systemd credential (LoadCredential=)."""
+    """Name of a systemd credential (`LoadCredential=`) that holds the secret."""
 
 
 class Ssh(Section):
-    """How the database hosts are reached. Host keys are always verified."""
+    """SSH access to the database hosts. Host keys are always verified."""
 
     user: Line = "postgres"
-    """Best the owner of the data directory."""
+    """SSH user, preferably the owner of the data directory."""
     port: Port = 22
-    """Its port."""
+    """SSH port."""
     key_file: AbsolutePath | None = None
-    """The private key; else /etc/failoverd/id_ed25519."""
+    """Private key file. Defaults to /etc/failoverd/id_ed25519."""
     known_hosts: AbsolutePath | None = None
-    """The hosts' keys; else /etc/failoverd/known_hosts."""
+    """File with the trusted host keys. Defaults to /etc/failoverd/known_hosts."""
     connect_timeout: Span = duration("5s")
-    """For a new connection."""
+    """Timeout for opening an SSH connection."""
 
     @property
     def key(self) -> Path:
-        """The private key's file."""
+        """Return the path of the private key, configured or default."""
         return self.key_file or Path("/etc/failoverd/id_ed25519")
 
     @property
     def host_keys(self) -> Path:
-        """The file with the hosts' keys."""
+        """Return the path of the known_hosts file, configured or default."""
         return self.known_hosts or Path("/etc/failoverd/known_hosts")
 
 
-# `redirect`: the ways by which applications reach the primary.
+# The `redirect` section: targets that route applications to the primary.
 Addresses = dict[Name, Host]
 
 
 class AgentCheck(Section):
-    """Answers HAProxy's `agent-check`, on a port for each node."""
+    """A responder for HAProxy's `agent-check`, with one port per node."""
 
     listen: Host = "127.0.0.1"
-    """The address to listen on."""
+    """Address on which failoverd listens for agent checks."""
     ports: Annotated[dict[Name, Port], Field(min_length=1)]
-    """For each node the `agent-port` of its server."""
+    """Maps each node to the `agent-port` of its HAProxy server."""
 
 
 class Haproxy(Section):
-    """HAProxy, by its runtime API."""
+    """Redirects applications through HAProxy's runtime API."""
 
     socket: SocketPath | None = None
-    """Its `stats socket` of level admin; or else `host` and `port`."""
+    """Path of HAProxy's admin-level `stats socket`. Set either this or `host`."""
     host: Host | None = None
-    """Where its `stats socket ipv4@...` listens."""
+    """Address of HAProxy's TCP `stats socket`."""
     port: Port = 9999
-    """The port there."""
+    """Port of HAProxy's TCP `stats socket`."""
     backend: Word
-    """The backend or `listen` section whose servers are the nodes."""
+    """Name of the backend or `listen` section whose servers are the nodes."""
     servers: dict[Name, Word] = {}
-    """The server of a node that isn't called like it."""
+    """Maps node names to HAProxy server names, where the two differ."""
     server: Word | None = None
-    """If there is one server for all nodes: the one whose address is set."""
+    """Name of a single HAProxy server whose address is set to that of the current primary.
+
+    Use it instead of one server per node.
+    """
     addresses: Addresses = {}
-    """With `server`: IP addresses of nodes as HAProxy reaches them; else the node's `host`."""
+    """With `server`, the IP address at which HAProxy reaches each node.
+
+    Defaults to the node's `host`.
+    """
     agent: AgentCheck | None = None
-    """Answer its agent checks."""
+    """Makes failoverd answer HAProxy's agent checks."""
     timeout: Span = duration("3s")
-    """For one exchange."""
+    """Timeout for one request to HAProxy."""
 
     @model_validator(mode="after")
     def _one_place(self) -> Self:
@@ -538,33 +547,38 @@ class Haproxy(Section):
 
 
 class PgBouncer(Section):
-    """PgBouncer, by its admin console and a file that it includes."""
+    """Redirects applications through PgBouncer's admin console and an included file."""
 
     host: Host
-    """Where it listens, and where its file is."""
+    """Host on which PgBouncer listens and the included file is stored."""
     port: Port = 6432
-    """The port there."""
+    """PgBouncer's port."""
     user: Line = "pgbouncer"
-    """One of its `admin_users`."""
+    """User for the admin console. It must be listed in `admin_users`."""
     password: Secret | None = None
-    """That user's password."""
+    """Password of the admin user."""
     sslmode: Literal["disable", "prefer", "require"] = "prefer"
-    """As libpq has it."""
+    """TLS mode for the admin console, as in libpq."""
     databases: Annotated[dict[DatabaseWords, str], Field(min_length=1)]
-    """The databases to lead to the primary, each with the rest of its line: `{app: "dbname=app
-    pool_size=20"}`."""
+    """The databases to point at the primary, each with its other connection parameters.
+
+    Example: `{app: "dbname=app pool_size=20"}`.
+    """
     file: AbsolutePath
-    """The included file, which only failoverd writes."""
+    """Path of the file that PgBouncer includes. Only failoverd may write to it."""
     transport: Literal["ssh", "local"] = "ssh"
-    """How it is written: ssh, or local if PgBouncer runs beside the daemon."""
+    """How the file is written: `ssh`, or `local` if PgBouncer runs on the daemon's host."""
     ssh: Ssh = Ssh()
-    """How its host is reached; else as the cluster's."""
+    """SSH settings for PgBouncer's host. Defaults to the cluster's settings."""
     addresses: Addresses = {}
-    """Addresses of nodes as PgBouncer reaches them; else the node's `host`."""
+    """The address at which PgBouncer reaches each node. Defaults to the node's `host`."""
     pause_timeout: Span = duration("2s")
-    """Transactions may take so long to end; after a failover their sessions are then killed."""
+    """How long to wait for open transactions to end.
+
+    After a failover, sessions that take longer are killed.
+    """
     timeout: Span = duration("5s")
-    """For one exchange."""
+    """Timeout for one request to PgBouncer."""
 
     @model_validator(mode="after")
     def _no_secret(self) -> Self:
@@ -580,68 +594,68 @@ class PgBouncer(Section):
 
 
 class VirtualIp(Section):
-    """An address that only the primary's host has."""
+    """A virtual IP address that is assigned only to the primary's host."""
 
     address: Ipv4WithPrefix
-    """With its prefix length: 192.0.2.100/24."""
+    """The IPv4 address with its prefix length, such as 192.0.2.100/24."""
     interface: Interface
-    """The network interface that has it."""
+    """Network interface to which the address is assigned."""
     interfaces: dict[Name, Interface] = {}
-    """Of nodes on which it is another."""
+    """Per-node overrides of `interface`."""
     become: Prefix = ("sudo", "-n")
-    """What to put before ip and arping, to become root."""
+    """Command prefix that runs `ip` and `arping` as root."""
     timeout: Span = duration("5s")
-    """For one host."""
+    """Timeout for the commands on one host."""
 
 
 class DnsKey(Section):
     """The TSIG key that signs the updates."""
 
     name: Line
-    """Its name on the server."""
+    """Name of the key on the DNS server."""
     algorithm: Literal["hmac-sha256", "hmac-sha384", "hmac-sha512"] = "hmac-sha256"
-    """As the server has it."""
+    """HMAC algorithm of the key, as configured on the DNS server."""
     secret: Secret
-    """The secret, in base64."""
+    """The base64-encoded secret of the key."""
 
 
 class Dns(Section):
-    """A DNS name, by dynamic updates (RFC 2136). Needs the extra `dns`."""
+    """Redirects applications with dynamic DNS updates (RFC 2136). Requires the `dns` extra."""
 
     server: Host
     """The zone's primary name server."""
     port: Port = 53
-    """Its port."""
+    """Port of the name server."""
     zone: ZoneName
-    """The zone."""
+    """Name of the DNS zone, such as example.com."""
     record: RecordName
-    """The name in the zone, without the zone; `@`: the zone's own."""
+    """Record name relative to the zone, or `@` for the zone itself."""
     ttl: Annotated[int, Field(ge=0, le=3600)] = 5
-    """Seconds that others may remember it."""
+    """Time to live of the record, in seconds."""
     key: DnsKey
-    """What signs the updates."""
+    """TSIG key that signs the updates."""
     addresses: Addresses = {}
-    """IP addresses of nodes as applications reach them; else the node's `host`."""
+    """The IP address at which applications reach each node. Defaults to the node's `host`."""
     timeout: Span = duration("3s")
-    """For one exchange."""
+    """Timeout for one request to the name server."""
 
 
 class RedirectCommand(Section):
-    """A program of your own."""
+    """Redirects applications by running a custom program."""
 
     argv: Annotated[Words, Field(min_length=1)]
-    """Program and arguments; what it is told is in docs/redirect.md."""
+    """Program and arguments. docs/redirect.md describes the program's input."""
     check: bool = False
-    """It can also be asked, every 30 s, where applications are led."""
+    """Whether to also run the program every 30 s to check where applications are routed."""
     timeout: Span = duration("10s")
-    """Then it is killed."""
+    """Time after which the program is killed."""
 
 
 AnyTarget = Haproxy | PgBouncer | VirtualIp | Dns | RedirectCommand
 
 
 class Target(OneOf):
-    """One way by which applications reach the primary: exactly one of these."""
+    """A redirect target, which routes applications to the primary. Set exactly one kind."""
 
     WRONG, NONE = "must be one target", "is no target"
     INSTEAD = (
@@ -649,33 +663,33 @@ class Target(OneOf):
     )
 
     name: Name | None = None
-    """Its name in reports and metrics; else its kind."""
+    """Name of the target in reports and metrics. Defaults to its kind."""
     haproxy: Haproxy | None = None
-    """HAProxy."""
+    """Redirect through HAProxy."""
     pgbouncer: PgBouncer | None = None
-    """PgBouncer."""
+    """Redirect through PgBouncer."""
     virtual_ip: VirtualIp | None = None
-    """An IP address that moves."""
+    """Move a virtual IP address."""
     dns: Dns | None = None
-    """A DNS name that is updated."""
+    """Update a DNS record."""
     command: RedirectCommand | None = None
-    """Your own program."""
+    """Run a custom program."""
 
 
-# `daemon`: access over TCP, leadership, notifications, log.
+# The `daemon` section: HTTP access, leadership, notifications and logging.
 class Tls(Section):
-    """HTTPS on `listen` instead of HTTP."""
+    """Serves HTTPS instead of HTTP on `listen`."""
 
     cert_file: AbsolutePath
-    """The certificate and those between it and its authority; PEM."""
+    """PEM file with the server certificate and any intermediate certificates."""
     key_file: AbsolutePath
-    """Its key."""
+    """Private key of the server certificate."""
     client_ca_file: AbsolutePath | None = None
-    """With it, only whoever shows a certificate of these authorities is let in."""
+    """If set, clients must present a certificate signed by one of the CAs in this file."""
 
 
 def _leads_somewhere(url: str) -> bool:
-    """Whether there can be such a host and port."""
+    """Return whether the URL's host name and port are syntactically valid."""
     try:
         parts = urlsplit(url)
         host = parts.hostname or ""
@@ -692,35 +706,41 @@ def _endpoint(text: str) -> str:
 
 
 class Leadership(Section):
-    """Which of several daemons acts (docs/several-daemons.md)."""
+    """Leader election among several daemons (docs/several-daemons.md)."""
 
     kind: Literal["none", "etcd"] = "none"
-    """none: this one alone; etcd: whichever holds the lease there."""
+    """`none` for a single daemon, or `etcd` to let the holder of an etcd lease act."""
     endpoints: list[Annotated[Line, AfterValidator(_endpoint)]] = []
-    """All members of etcd: `https://192.0.2.21:2379`."""
+    """URLs of all etcd members, such as `https://192.0.2.21:2379`."""
     ttl: Span = duration("5s")
-    """Of the lease, 4s to 30s: nobody acts for so long after the leader has died."""
+    """Duration of the lease, from 4s to 30s.
+
+    After the leader dies, no daemon acts for up to this long.
+    """
     user: Line | None = None
-    """The daemon's user in etcd, if that asks."""
+    """User name, if etcd requires authentication."""
     password_file: AbsolutePath | None = None
-    """That user's password."""
+    """File with the etcd user's password."""
     ca_file: AbsolutePath | None = None
-    """Authorities of the members' certificates; else the machine's own."""
+    """CA certificates for verifying the etcd members. Defaults to the system's CAs."""
     cert_file: AbsolutePath | None = None
-    """The daemon's certificate, if etcd asks for one."""
+    """Client certificate, if etcd requires one."""
     key_file: AbsolutePath | None = None
-    """Its key."""
+    """Private key of the client certificate."""
     plaintext: bool = False
-    """Allow http:// beyond this machine: whoever listens there can lead."""
+    """Allow http:// endpoints on other hosts.
+
+    Anyone who can intercept that traffic can take over the leadership.
+    """
     prefix: Annotated[
         str,
         _matches("/[A-Za-z0-9._/-]*/", "is no prefix of keys", "one that begins and ends with /"),
     ] = "/failoverd/"
-    """Of all keys; the same for all daemons of a cluster."""
+    """Prefix of all etcd keys. It must be the same for all daemons of a cluster."""
     name: Line | None = None
-    """This daemon's name for the others; else its host's."""
+    """Name by which the other daemons know this one. Defaults to the host name."""
     address: Line | None = None
-    """Where people find its page; else `listen`, unless that is loopback."""
+    """URL of this daemon's status page. Defaults to `listen`, unless that is loopback."""
 
     @model_validator(mode="after")
     def _somewhere(self) -> Self:
@@ -730,16 +750,19 @@ class Leadership(Section):
 
 
 class Webhook(Section):
-    """Gets a JSON document by POST, again until it answers 2xx."""
+    """Sends each notification as a JSON POST request, retried until the status is 2xx."""
 
     url: Line | None = None
-    """Its address."""
+    """URL of the webhook. Set either this or `url_secret`."""
     url_secret: Secret | None = None
-    """The address, if that is itself the secret (as with chats)."""
+    """Source of the URL, if the URL is itself a secret, as with most chat services."""
     secret: Secret | None = None
-    """With it the body is signed: `X-Failoverd-Signature: sha256=` and its HMAC in hexadecimal."""
+    """If set, the body is signed with this key.
+
+    The header is `X-Failoverd-Signature: sha256=` followed by the HMAC in hexadecimal.
+    """
     timeout: Span = duration("5s")
-    """For one attempt."""
+    """Timeout for one attempt."""
 
     @field_validator("url")
     @classmethod
@@ -758,194 +781,223 @@ class Webhook(Section):
 
 
 class NotifyCommand(Section):
-    """Gets the JSON document on its standard input, again until its exit status is 0."""
+    """Runs a program with each notification as JSON on stdin, retried until it exits with 0."""
 
     argv: Annotated[Words, Field(min_length=1)]
-    """Program and arguments; its environment has `FAILOVERD_KIND`, `FAILOVERD_CLUSTER`,
-    `FAILOVERD_SENTENCE` and `FAILOVERD_INCIDENT`."""
+    """Program and arguments.
+
+    The environment contains `FAILOVERD_KIND`, `FAILOVERD_CLUSTER`, `FAILOVERD_SENTENCE` and
+    `FAILOVERD_INCIDENT`.
+    """
     timeout: Span = duration("20s")
-    """Then it is killed."""
+    """Time after which the program is killed."""
 
 
 class Notify(OneOf):
-    """Who is told: exactly one of webhook and command."""
+    """A notification target. Set exactly one of `webhook` and `command`."""
 
     WRONG, NONE = "must be one who is told", "is nobody who can be told"
     INSTEAD = "{webhook: {...}} or {command: {...}}"
 
     name: Name | None = None
-    """Its name in log and metrics; else its kind."""
+    """Name of the target in the log and in metrics. Defaults to its kind."""
     webhook: Webhook | None = None
-    """An address."""
+    """Send an HTTP request."""
     command: NotifyCommand | None = None
-    """Your own program."""
+    """Run a custom program."""
 
 
 class Log(Section):
-    """Log lines go to standard output."""
+    """Logging. The log is written to standard output."""
 
     format: Literal["json", "console"] = "json"
-    """json for machines, console for people. On a terminal the default is console."""
+    """`json` for log collectors or `console` for people. A terminal defaults to `console`."""
     level: Literal["debug", "info", "warning", "error"] = "info"
-    """The least that is written."""
+    """Lowest severity that is logged."""
 
 
 class Daemon(Section):
-    """The daemon itself."""
+    """Settings of the daemon that apply to all clusters."""
 
     listen: Listen = "127.0.0.1:9187"
-    """Address and port of status page, metrics and API."""
+    """Address and port of the status page, metrics and HTTP API."""
     tls: Tls | None = None
-    """HTTPS there, and not HTTP."""
+    """Serve HTTPS instead of HTTP."""
     token_file: AbsolutePath | None = None
-    """A token with which one may act over HTTPS (docs/http-api.md)."""
+    """File with the token that authorizes commands over HTTPS (docs/http-api.md)."""
     state_dir: AbsolutePath = STATE_DIR
-    """Journal and reports, on a local disk; ~/.local/state/failoverd for a user who may not write
-    there."""
+    """Directory for the journal and reports. It must be on a local disk.
+
+    A user who cannot write to the default directory gets ~/.local/state/failoverd.
+    """
     journal_size: Annotated[Size, _at_least(32 << 20, "is too small", "32MB")] = size("1GB")
-    """The journal's limit, 32MB or more: what is oldest goes, but for the last ten failovers of
-    each cluster."""
+    """Maximum size of the journal, at least 32MB.
+
+    The oldest entries are deleted first. The last ten failovers of each cluster are always kept.
+    """
     journal_age: Span = duration("366d")
-    """What is older goes, but for those."""
+    """Age at which journal entries are deleted, except each cluster's last ten failovers."""
     control_socket: SocketPath = CONTROL_SOCKET
-    """The command line's Unix socket; else, as above, in that user's folder."""
+    """Unix socket through which the command line reaches the daemon.
+
+    A user who cannot write to the default directory gets ~/.local/state/failoverd/control.sock.
+    """
     ssh_connections: Annotated[int, Field(ge=1, le=100_000)] = 400
-    """So many idle SSH connections are kept open, of all clusters."""
+    """Maximum number of idle SSH connections kept open, across all clusters."""
     log: Log = Log()
     leadership: Leadership = Leadership()
     notify: list[Notify] = []
-    """Who is told at once of what needs a person (docs/monitoring.md)."""
+    """Targets that are notified of events that need an operator (docs/monitoring.md)."""
 
 
-# A cluster.
+# The sections of a cluster.
 Manager = Literal["patroni", "repmgrd", "pg_autoctl", "pacemakerd", "stolon-keeper"]
 
 
 class Postgres(Section):
     """How PostgreSQL is installed.
 
-    Without `bin_dir` or `data_dir`, all that isn't written is found out while the server runs.
+    If `bin_dir` or `data_dir` is omitted, omitted paths and the service are detected from the
+    running server.
     """
 
     port: Port = 5432
-    """Its port."""
+    """Port on which PostgreSQL listens."""
     bin_dir: AbsolutePath | None = None
-    """Where its programs are, such as pg_ctl."""
+    """Directory with the PostgreSQL binaries, such as pg_ctl."""
     data_dir: AbsolutePath | None = None
     """The data directory."""
     service: Unit = ""
-    """The systemd unit that runs it; without one, pg_ctl and signals are used."""
+    """The systemd unit that runs the server. If empty, pg_ctl and signals are used."""
     debian_cluster: DebianCluster = ""
-    """On Debian its name in pg_lsclusters, such as 15/main. The unit is then postgresql@15-main,
-    unless `service` names another."""
+    """On Debian, the version and name from pg_lsclusters, such as 15/main.
+
+    The unit then defaults to postgresql@15-main, unless `service` is set.
+    """
     start_command: Words = ()
-    """Starts it, on its host, instead of the unit or pg_ctl."""
+    """Command that starts the server on its host, replacing the unit or pg_ctl."""
     stop_command: Words = ()
-    """Stops it cleanly; what is left gets signals."""
+    """Command that stops the server cleanly. Remaining processes are stopped with signals."""
     command_timeout: Span = duration("10s")
-    """For each of these two."""
+    """Timeout for `start_command` and for `stop_command`."""
     become: Prefix = ()
-    """Where the SSH user doesn't own the data directory: what to put before commands, such as `sudo
-    -n -u postgres`."""
+    """Command prefix for switching to the owner of the data directory.
+
+    Set it, for example to `sudo -n -u postgres`, if the SSH user is not the owner.
+    """
     superuser: Line = "postgres"
-    """The superuser as whom that owner logs in over the Unix socket."""
+    """Superuser role that the data directory's owner uses over the Unix socket."""
     socket_dir: AbsolutePath = Path("/var/run/postgresql")
-    """The directory of the Unix socket."""
+    """Directory of PostgreSQL's Unix socket."""
     server_log: MaybePath = ""
-    """Its log file, quoted in reports; empty: the server is asked for it."""
+    """Server log file, quoted in reports. If empty, the path is queried from the server."""
     unrelated_managers: list[Manager] = []
-    """Failover managers on its host that don't manage this server: patroni, repmgrd, pg_autoctl,
-    pacemakerd or stolon-keeper."""
+    """Failover managers that run on the host but do not manage this server.
+
+    Allowed values are patroni, repmgrd, pg_autoctl, pacemakerd and stolon-keeper.
+    """
     host_state_dir: MaybePath = ""
-    """Where its host keeps the number of the latest failover; empty: ~/.failoverd of the SSH
-    user."""
+    """Directory on the database host that stores the number of the latest failover.
+
+    If empty, ~/.failoverd of the SSH user is used.
+    """
 
 
 class Sql(Section):
-    """The role that watches; `failoverd grants` prints how to make it."""
+    """The monitoring role. `failoverd grants` prints the SQL that creates it."""
 
     user: Line = "failoverd"
-    """The role's name."""
+    """Name of the monitoring role."""
     password_file: AbsolutePath | None = None
-    """A file with the password alone; else /etc/failoverd/password, if it is there."""
+    """File that contains only the password. Defaults to /etc/failoverd/password if it exists."""
     password: Secret | None = None
-    """The password from another place."""
+    """Source of the password, as an alternative to `password_file`."""
     database: Line = "postgres"
     """The database to connect to."""
     sslmode: Literal["disable", "prefer", "require", "verify-ca", "verify-full"] = "prefer"
-    """As in libpq; only verify-full is safe from somebody in between."""
+    """TLS mode, as in libpq. Only `verify-full` prevents man-in-the-middle attacks."""
     sslrootcert: AbsolutePath | None = None
-    """The certificate authorities for verify-ca and verify-full."""
+    """CA certificates for `verify-ca` and `verify-full`."""
 
 
 class Detection(Section):
-    """How failoverd notices that the primary has failed."""
+    """How failoverd detects that the primary has failed."""
 
     interval: Span = duration("1s")
-    """Between the beginnings of two rounds of looks."""
+    """Polling interval, measured from the start of one round of probes to the next."""
     fresh_interval: Span = duration("1s")
-    """How often a new connection is tried beside the open session; to a standby no more often than
-    its host is looked at, and in doubt always."""
+    """How often a new connection is tested in addition to the persistent session.
+
+    A standby is tested no more often than its host is probed. When a failure is suspected, every
+    round tests one.
+    """
     timeout: Span = duration("1s")
-    """For each look."""
+    """Timeout for each probe."""
     failures: Annotated[int, Field(ge=2, le=1000)] = 3
-    """Failed rounds in a row until evidence that isn't conclusive counts."""
+    """Consecutive failed rounds required to act on inconclusive evidence."""
     write_check: bool = True
-    """Commit a WAL message on the primary now and then, and in doubt."""
+    """Test writes by committing a WAL message on the primary.
+
+    The test runs periodically and whenever a failure is suspected.
+    """
     write_check_interval: Span = duration("10s")
-    """How often."""
+    """Interval between periodic write checks."""
     fast_path: bool = True
-    """Conclusive evidence, seen twice, doesn't wait for `failures`."""
+    """Act on conclusive evidence after two rounds, without waiting for `failures` rounds."""
     busy_limit: Duration = duration("60s")
-    """A primary that has only refused for so long raises an alert."""
+    """How long a running primary may refuse connections before an alert is raised."""
     recovery_limit: Duration = duration("5min")
-    """So long the primary may take for its own crash recovery."""
+    """How long the primary may spend in its own crash recovery."""
     half_hung_after: Duration = duration("30s")
-    """New connections must hang for so long before `failover.on_half_hung` counts."""
+    """How long new connections must hang before `failover.on_half_hung` applies."""
 
 
 class Failover(Section):
-    """When to act, and at what price."""
+    """When to fail over, and how much data loss is acceptable."""
 
     mode: Annotated[Mode, Field(strict=False)] = Mode.AUTOMATIC
-    """automatic | manual (alerts, and waits for you) | observe (acts on nothing)."""
+    """`automatic` fails over, `manual` alerts and waits for you, `observe` never acts."""
     max_data_loss: Size = size("16MB")
-    """WAL that a failover may lose at most; 0: none."""
+    """Maximum amount of WAL that a failover may lose. 0 allows no loss."""
     cooldown: Duration = duration("10min")
-    """No second automatic failover for so long."""
+    """Minimum time after a failover before another automatic one."""
     max_per_day: Annotated[int, Field(ge=1)] = 3
-    """Automatic failovers in 24 hours."""
+    """Maximum number of automatic failovers in 24 hours."""
     salvage: bool = True
-    """Bring missing WAL over from the old primary's disk before the promotion."""
+    """Copy missing WAL from the old primary's disk to the standby before promoting it."""
     salvage_rate: Size = size("0")
-    """At most so much a second over the network, compressed; 0: as fast as it goes."""
+    """Maximum compressed bytes per second for copying missing WAL. 0 means unlimited."""
     rto: Duration | None = None
-    """The longest outage that you accept; `failoverd check` fails where it could take longer
-    (docs/readiness.md)."""
+    """Recovery time objective, the longest acceptable outage.
+
+    `failoverd check` fails if a failover could take longer (docs/readiness.md).
+    """
     on_clean_stop: Annotated[Choice, Field(strict=False)] = Choice.FAILOVER
-    """failover | wait, if the primary was shut down cleanly and stays down."""
+    """Whether to `failover` or `wait` if the primary was shut down cleanly and stays down."""
     on_half_hung: Annotated[Choice, Field(strict=False)] = Choice.WAIT
-    """failover | wait, if only new connections hang."""
+    """Whether to `failover` or `wait` if new connections hang but open sessions work."""
     on_unwritable: Annotated[Choice, Field(strict=False)] = Choice.WAIT
-    """failover | wait, if it can be read and not written."""
+    """Whether to `failover` or `wait` if the primary serves reads but cannot commit writes."""
     on_split_brain: Annotated[OnSplitBrain, Field(strict=False)] = OnSplitBrain.ALERT
-    """alert | fence: stop a former primary that takes writes beside its successor. One that was
-    fenced before is stopped in any case."""
+    """Whether to `alert` or `fence` if a former primary accepts writes beside its successor.
+
+    A node that was fenced before is stopped with either setting.
+    """
 
 
 class Agent(Section):
-    """Turns the host off by a program of the standard fence-agent interface."""
+    """Powers the host off with a program that follows the standard fence agent interface."""
 
     name: ClassVar = "agent"
 
     path: AbsolutePath
-    """The program, such as /usr/sbin/fence_ipmilan."""
+    """Path of the fence agent, such as /usr/sbin/fence_ipmilan."""
     options: Options = {}
-    """Options for all nodes; those of one node (ip, plug) stand at the node."""
+    """Options for all nodes. Set per-node options (ip, plug) in the node's `agent` section."""
     secrets: dict[OptionName, Secret] = {}
-    """Secret options: `password: {file: /etc/failoverd/bmc}`."""
+    """Options whose values are secret, such as `password: {file: /etc/failoverd/bmc}`."""
     timeout: Span = duration("20s")
-    """For `off` and for `status`, each."""
+    """Timeout for each of the `off` and `status` actions."""
 
     @property
     def limit_s(self) -> float:
@@ -953,14 +1005,14 @@ class Agent(Section):
 
 
 class OwnCommand(Section):
-    """A program of your own. Its exit status 0 is your word that the node takes no more writes."""
+    """Fences with a custom program. Exit status 0 asserts that the node accepts no writes."""
 
     name: ClassVar = "command"
 
     argv: Annotated[Words, Field(min_length=1)]
-    """Program and arguments; its environment says which node (docs/fencing.md)."""
+    """Program and arguments. Environment variables identify the node (docs/fencing.md)."""
     timeout: Span = duration("20s")
-    """Then it is killed."""
+    """Time after which the program is killed."""
 
     @property
     def limit_s(self) -> float:
@@ -968,22 +1020,25 @@ class OwnCommand(Section):
 
 
 class Stop(Section):
-    """Guard the data directory and stop the server, over SSH."""
+    """Stops the server over SSH and ensures that it can only restart as a standby."""
 
     name: ClassVar = "stop"
     limit_s: ClassVar = 0.0
-    """The step's own limit is its limit."""
+    """This method adds no time to `limits.fence`."""
 
 
 class DeadMan(Section):
-    """A process on the primary's host that stops the server once it is cut off from everybody."""
+    """A dead-man switch, which stops the primary from its own host once it is isolated."""
 
     name: ClassVar = "dead_man"
 
     ttl: Span = duration("5s")
-    """Without a sign of failoverd for so long it asks the standbys; 3s to 30s."""
+    """Time without a heartbeat from failoverd before the switch checks the standbys.
+
+    The range is 3s to 30s.
+    """
     standbys: Annotated[list[Name], Field(min_length=1)] | None = None
-    """The standbys that it asks; null: all that may take over."""
+    """Standbys that the switch checks. Defaults to all failover candidates."""
 
     @field_validator("ttl")
     @classmethod
@@ -1003,19 +1058,19 @@ AnyRung = Stop | Agent | OwnCommand | DeadMan
 
 
 class Rung(OneOf):
-    """One way to fence: exactly one of these. `stop` may be written as a word."""
+    """One fencing method. Set exactly one of these keys, or write the plain word `stop`."""
 
     WRONG, NONE = "must be one way to stop a server", "is no way to stop a server"
     INSTEAD = "stop, {agent: {...}}, {command: {...}} or {dead_man: {...}}"
 
     stop: Stop | None = None
-    """Guard the data directory and stop the server, over SSH. It comes first."""
+    """Stop the server over SSH, so that it can only restart as a standby. List it first."""
     agent: Agent | None = None
-    """Turn the host off."""
+    """Power the host off with a fence agent."""
     command: OwnCommand | None = None
-    """Your own program."""
+    """Run a custom program."""
     dead_man: DeadMan | None = None
-    """The primary stops itself. Last, and only beside `stop`."""
+    """Let an isolated primary stop itself. This must be last and requires `stop`."""
 
     @model_serializer(mode="wrap")
     def _as_written(self, dump: SerializerFunctionWrapHandler) -> Any:
@@ -1044,14 +1099,14 @@ _REFUSED_RUNGS = {
 
 
 class Fencing(Section):
-    """How the old primary is kept from taking writes (docs/fencing.md)."""
+    """How the old primary is prevented from accepting writes (docs/fencing.md)."""
 
     require: Literal["proof"] = "proof"
-    """Without a proof nobody is promoted."""
+    """No standby is promoted without proof that the old primary is fenced."""
     ladder: Annotated[list[Rung], Field(min_length=1, json_schema_extra={"default": ["stop"]})] = (
         Field(default_factory=lambda: [Rung(stop=Stop())])
     )
-    """What is tried, in this order."""
+    """Fencing methods, tried in order until one succeeds."""
 
     @property
     def dead_man(self) -> DeadMan | None:
@@ -1059,97 +1114,108 @@ class Fencing(Section):
 
 
 class Limits(Section):
-    """How long a step may take before it counts as failed and is tried again."""
+    """Timeouts after which a step counts as failed and is retried."""
 
     fence: Span = duration("20s")
-    """Stop the old primary, and prove it."""
+    """Timeout for stopping the old primary and verifying that it is stopped."""
     freeze: Span = duration("5s")
-    """Detach a standby."""
+    """Timeout for detaching a standby from the old primary."""
     promote: Span = duration("60s")
-    """Until the standby is out of recovery."""
+    """Timeout for the promoted standby to leave recovery."""
     stop_fast: Span = duration("5s")
-    """Of `fence`: a clean stop, before SIGQUIT; only if the server may answer."""
+    """Time within `fence` allowed for a clean shutdown before SIGQUIT is sent.
+
+    It applies only if the server may still respond.
+    """
     stop_immediate: Span = duration("2s")
-    """Of `fence`: from SIGQUIT to SIGKILL."""
+    """Time within `fence` between SIGQUIT and SIGKILL."""
     start: Span = duration("60s")
-    """Until an old primary that is started again answers."""
+    """Timeout for a restarted old primary to respond."""
     confirm: Span = duration("10s")
-    """A committed write on the new primary."""
+    """Timeout for committing a test write on the new primary."""
     salvage: Duration = duration("60s")
-    """Bring missing WAL over; what isn't there in time counts as lost."""
+    """Timeout for copying missing WAL. WAL that is not copied in time counts as lost."""
     redirect: Span = duration("10s")
-    """Lead the applications over; what is late is tried again beside the watch."""
+    """Timeout for redirecting applications. Late targets are retried in the background."""
     rejoin: Span = duration("12h")
-    """pg_rewind, pg_basebackup and the replay before them, each."""
+    """Timeout for each of pg_rewind, pg_basebackup and the WAL replay before them."""
 
 
 class NodeAgent(Section):
-    """What the fence agent is told of this node alone."""
+    """Fence agent options that apply only to this node."""
 
     options: Options = {}
-    """Such as ip or plug."""
+    """Options that identify the node, such as `ip` or `plug`."""
     secrets: dict[OptionName, Secret] = {}
-    """Secret options."""
+    """Options whose values are secret."""
 
 
 class Node(Section):
     """One server of the cluster."""
 
     host: Host
-    """Its address, for SQL, SSH and replication."""
+    """Host name or IP address, used for SQL, SSH and replication."""
     replication_host: Host | None = None
-    """Its address in primary_conninfo, if replication has a network of its own."""
+    """Address to use in primary_conninfo, if replication uses a separate network."""
     priority: Priority = 100
-    """Between equal standbys the higher one takes over; never: this one doesn't."""
+    """Tiebreaker between equally current standbys, where the higher value wins.
+
+    `never` excludes the node from promotion.
+    """
     transport: Literal["ssh", "local"] | None = None
-    """If it differs from the cluster's."""
+    """Overrides the cluster's `transport` for this node."""
     postgres: Annotated[Postgres, OVER] = Postgres()
-    """Keys of `postgres` that differ here."""
+    """Overrides keys of the cluster's `postgres` section for this node."""
     ssh: Annotated[Ssh, OVER] = Ssh()
-    """Keys of `ssh` that differ here."""
+    """Overrides keys of the cluster's `ssh` section for this node."""
     sql: Annotated[Sql, OVER] = Sql()
-    """Keys of `sql` that differ here."""
+    """Overrides keys of the cluster's `sql` section for this node."""
     agent: NodeAgent = NodeAgent()
 
 
 class Replication(Section):
-    """How a standby connects to the primary, when failoverd sets it up."""
+    """How a standby that failoverd configures connects to the primary."""
 
     user: Annotated[str, Field(pattern=r"^[^\x00-\x1f]*$")] = ""
-    """A role with REPLICATION and the functions of pg_rewind (`failoverd grants --replication
-    ROLE`). Without one there is no switchover, and no old primary comes back."""
+    """Role with REPLICATION and access to the functions that pg_rewind needs.
+
+    `failoverd grants --replication ROLE` prints the SQL. Switchover and rejoin require this role.
+    """
     password_file: AbsolutePath | None = None
-    """A file on the daemon's host with the password alone."""
+    """File on the daemon's host that contains only the password."""
     password: Secret | None = None
-    """The password from another place."""
+    """Source of the password, as an alternative to `password_file`."""
     database: Line = "postgres"
     """The database that pg_rewind connects to."""
     sslmode: Literal["disable", "prefer", "require", "verify-ca", "verify-full"] = "prefer"
-    """As libpq has it."""
+    """TLS mode for replication connections, as in libpq."""
     sslrootcert: MaybePath = ""
-    """Certificate authorities; this file and the next two are on the database hosts."""
+    """Path of the CA certificates on the database hosts."""
     sslcert: MaybePath = ""
-    """The role's certificate, if the servers ask for one."""
+    """Path of the role's client certificate on the database hosts, if one is required."""
     sslkey: MaybePath = ""
-    """Its key."""
+    """Path of the client certificate's private key on the database hosts."""
 
 
 class Switchover(Section):
-    """Limits of a planned change of the primary."""
+    """Limits for a planned switchover."""
 
     max_lag: Size = size("16MB")
-    """The standby may be so far behind, received or replayed, when it begins."""
+    """Maximum receive or replay lag of the standby when a switchover begins."""
     checkpoint: Span = duration("60s")
-    """For the checkpoint before the stop; one that takes longer ends the switchover."""
+    """Timeout for the checkpoint before the primary is stopped.
+
+    The switchover is aborted if the checkpoint takes longer.
+    """
 
 
 class Cluster(Section):
     """One primary and its standbys."""
 
     nodes: Annotated[dict[Name, Node], Field(min_length=2)]
-    """By name, which is also a standby's application_name."""
+    """The servers by name. A standby's application_name must match its name here."""
     transport: Literal["ssh", "local"] = "ssh"
-    """ssh, or local if the daemon runs on the database host."""
+    """How host commands run: `ssh`, or `local` if the daemon runs on the database host."""
     postgres: Postgres = Postgres()
     sql: Sql = Sql()
     ssh: Ssh = Ssh()
@@ -1158,26 +1224,35 @@ class Cluster(Section):
     fencing: Fencing = Fencing()
     limits: Limits = Limits()
     synchronous: Literal["unmanaged", "managed"] = "unmanaged"
-    """unmanaged: you set synchronous_standby_names, and it is honoured; managed: failoverd keeps it
-    at ANY `synchronous_count` of the standbys that keep up."""
+    """Who maintains synchronous_standby_names.
+
+    With `unmanaged`, you set it and failoverd respects it. With `managed`, failoverd keeps it at
+    ANY `synchronous_count` of the standbys that are caught up.
+    """
     synchronous_count: Annotated[int, Field(ge=1, le=100)] = 1
-    """So many standbys a commit waits for, if so many keep up."""
+    """With `managed`, the number of standbys a commit waits for, if enough are caught up."""
     replication: Replication = Replication()
     rejoin: Annotated[RejoinChoice, Field(strict=False)] = RejoinChoice.AUTO
-    """auto | manual (`failoverd rejoin NODE`): how an old primary, or a standby that has diverged,
-    comes back. It needs `replication`."""
+    """How an old primary or a diverged standby rejoins the cluster.
+
+    The values are `auto` and `manual` (`failoverd rejoin NODE`). Both require `replication`.
+    """
     rejoin_delay: Duration = duration("60s")
-    """It stays stopped for so long first, so that somebody can look at it; doubled with each
-    failure."""
+    """How long an old primary stays stopped for inspection before it rejoins.
+
+    The delay doubles after each failed attempt.
+    """
     switchover: Switchover = Switchover()
     redirect: list[Target] = []
-    """What leads applications to the primary (docs/redirect.md); nothing is needed if they use
-    target_session_attrs."""
+    """Targets that route applications to the primary (docs/redirect.md).
+
+    None is needed if applications use target_session_attrs.
+    """
 
 
 class Configuration(Section):
-    """The whole file."""
+    """The top level of the configuration file."""
 
     clusters: Annotated[dict[Name, Cluster], Field(min_length=1)]
-    """By name."""
+    """The clusters to monitor, by name."""
     daemon: Daemon = Daemon()

@@ -1,4 +1,4 @@
-"""Where state and socket lie, if the configuration doesn't say it: the service's, or one's own."""
+"""Default paths of the state directory and control socket, for the service and for users."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ CONTROL_SOCKET = Path("/run/failoverd/control.sock")
 
 
 def own_state_dir() -> Path:
-    """Of an ordinary user. Source: XDG Base Directory Specification."""
+    """Return the current user's state directory, per the XDG Base Directory Specification."""
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")  # noqa: PTH111 - there may be no home
     return Path(state) / "failoverd"
 
@@ -20,6 +20,6 @@ def own_socket() -> Path:
 
 
 def may_make(directory: Path) -> bool:
-    """Whether this user may write there, or make it."""
+    """Return whether the current user can write to the directory or create it."""
     there = next(one for one in (directory, *directory.parents) if os.access(one, os.F_OK))
     return os.access(there, os.W_OK)

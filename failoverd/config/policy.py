@@ -1,4 +1,4 @@
-"""From the configuration to the policy that decisions are based on, and to each node's settings."""
+"""Derives the decision policy and each node's effective settings from the configuration."""
 
 from __future__ import annotations
 
@@ -49,11 +49,11 @@ def _rung_timing(rung: AnyRung) -> RungTiming:
 
 AnySection = TypeVar("AnySection", bound=Section)
 _INSTEAD = {"password": "password_file", "password_file": "password"}
-"""Of these a node's own takes the place of the other, too."""
+"""Keys that exclude each other. Setting one on a node clears the other's inherited value."""
 
 
 def node_settings(cluster: Cluster, name: str) -> Node:
-    """With the cluster's keys, where it has none of its own. Raises KeyError for an unknown one."""
+    """Return the node's settings merged over the cluster's. Raises KeyError if it is unknown."""
     node = cluster.nodes[name]
     merged: dict[str, Any] = {
         key: merge_sections(getattr(cluster, key), getattr(node, key))
@@ -63,7 +63,7 @@ def node_settings(cluster: Cluster, name: str) -> Node:
 
 
 def ladder_of(cluster: Cluster, name: str) -> tuple[AnyRung, ...]:
-    """With the fence agent's options for this node."""
+    """Return the fencing ladder with the node's own fence agent options merged in."""
     over = cluster.nodes[name].agent
 
     def own(rung: AnyRung) -> AnyRung:
@@ -82,15 +82,15 @@ def merge_sections(section: AnySection, over: AnySection) -> AnySection:
 
 
 def is_left_out(cluster: Cluster, node: str) -> bool:
-    """Whether the file leaves it to us to find this server; else all that it says is meant."""
+    """Return whether `data_dir` or `bin_dir` is omitted, which enables auto-detection."""
     written = merge_sections(cluster.postgres, cluster.nodes[node].postgres)
     return written.data_dir is None or written.bin_dir is None
 
 
 def with_installations(cluster: Cluster, memory: Memory) -> Cluster:
-    """With what was found of the servers, where the file does not say it.
+    """Return the cluster with detected values filled in for omitted `postgres` keys.
 
-    Of one whose data directory has changed that is left unknown: its host refuses every act.
+    If a node's data directory has changed, it stays unset, so that the host refuses every action.
     """
     found = {
         name: _found(cluster, NodeName(name), memory)
@@ -116,7 +116,7 @@ def _found(cluster: Cluster, name: NodeName, memory: Memory) -> Node:
 
 
 def to_policy(cluster: Cluster) -> Policy:
-    """Plain values; durations in seconds, sizes in bytes."""
+    """Convert a cluster's configuration to a Policy, in seconds and bytes."""
     failover = cluster.failover
     return Policy(
         **_with_units(cluster.detection),
@@ -149,7 +149,7 @@ def to_policy(cluster: Cluster) -> Policy:
 
 
 def _with_units(section: Section, but: Collection[str] = ()) -> dict[str, Any]:
-    """All its keys, as the policy has them: the name of a duration ends with its unit."""
+    """Return the section's keys as Policy arguments, adding `_s` to the names of durations."""
     return {
         f"{key}_s" if isinstance(value, float) else key: value
         for key, value in section
@@ -178,7 +178,10 @@ def _node(cluster: Cluster, name: str) -> NodePolicy:
 
 
 def certificate_files(daemon: Daemon, cluster: Cluster) -> set[CertificateFile]:
-    """Those of our own that end one day; of SSH only a certificate does, beside its key."""
+    """Return the configured certificate files whose expiry should be monitored.
+
+    SSH keys do not expire, so for SSH only a certificate next to the key is included.
+    """
     found: set[CertificateFile] = set()
     if daemon.tls is not None:
         found.add(CertificateFile(daemon.tls.cert_file, is_needed=False))
@@ -196,7 +199,7 @@ def certificate_files(daemon: Daemon, cluster: Cluster) -> set[CertificateFile]:
 
 
 def password(sql: Sql | Replication) -> str | None:
-    """The role's password; None if none is configured. Raises SecretMissing."""
+    """Return the role's password, or None if none is configured. Raises SecretMissing."""
     if sql.password is not None:
         return reveal(sql.password)
     file = password_file(sql)
@@ -207,7 +210,7 @@ USUAL_PASSWORD_FILE = Path("/etc/failoverd/password")
 
 
 def password_file(sql: Sql | Replication) -> Path | None:
-    """The one that is written, or else the usual one of the role that watches, if it is there."""
+    """Return the configured password file, or the monitoring role's default if it exists."""
     if sql.password_file is not None or sql.password is not None or isinstance(sql, Replication):
         return sql.password_file
     return USUAL_PASSWORD_FILE if os.access(USUAL_PASSWORD_FILE, os.F_OK) else None
