@@ -51,7 +51,7 @@ class RenewedContext:
         """Load the files, and raise OSError if they are missing or invalid."""
         self._ca_file, self._cert_file, self._key_file = ca_file, cert_file, key_file
         self._purpose = purpose
-        self._seen = self._look()
+        self._loaded_stamps = self._file_stamps()
         self._context = self._build()
 
     def _build(self) -> ssl.SSLContext:
@@ -65,22 +65,22 @@ class RenewedContext:
         return context
 
     def now(self) -> ssl.SSLContext:
-        seen = self._look()
-        if seen != self._seen:
-            self._seen = seen
+        stamps = self._file_stamps()
+        if stamps != self._loaded_stamps:
+            self._loaded_stamps = stamps
             with contextlib.suppress(OSError):
                 self._context = self._build()
         return self._context
 
-    def _look(self) -> list[tuple[int, int, int]]:
+    def _file_stamps(self) -> list[tuple[int, int, int]]:
         """Return a value that changes whenever a file changes or a symlink is retargeted."""
         system = Path(ssl.get_default_verify_paths().cafile or os.devnull)
-        seen = []
+        stamps = []
         for file in filter(None, (self._ca_file, self._cert_file, self._key_file, system)):
             with contextlib.suppress(OSError):
-                found = file.stat()
-                seen.append((found.st_ino, found.st_size, found.st_mtime_ns))
-        return seen
+                status = file.stat()
+                stamps.append((status.st_ino, status.st_size, status.st_mtime_ns))
+        return stamps
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,9 +101,11 @@ def certificate_ends(file: CertificateFile) -> WallTime | None:
     try:
         text = file.path.read_bytes()
         if b"-----BEGIN" in text:
-            ends = [one.not_valid_after_utc.timestamp() for one in load_pem_x509_certificates(text)]
+            ends = [
+                cert.not_valid_after_utc.timestamp() for cert in load_pem_x509_certificates(text)
+            ]
             return WallTime(max(ends) if file.has_authorities else min(ends))
-        of_ssh = load_ssh_public_identity(text)
+        identity = load_ssh_public_identity(text)
     except (OSError, ValueError, UnsupportedAlgorithm):
         return None
-    return WallTime(float(of_ssh.valid_before)) if isinstance(of_ssh, SSHCertificate) else None
+    return WallTime(float(identity.valid_before)) if isinstance(identity, SSHCertificate) else None

@@ -16,34 +16,36 @@ from failoverd.config.policy import node_settings, password_file
 from failoverd.core.facts.cluster import slot_name
 from failoverd.core.leadership import SHORTEST_TTL_S
 
-Wrong = tuple[Place, str]
+Problem = tuple[Place, str]
 
 
-def check_targets(name: str, cluster: models.Cluster) -> Iterator[Wrong]:
+def check_targets(name: str, cluster: models.Cluster) -> Iterator[Problem]:
     """Check redirect targets for duplicate names, unknown nodes and missing IP addresses."""
-    called: set[str] = set()
+    names: set[str] = set()
     for number, target in enumerate(cluster.redirect):
         at: Place = ("clusters", name, "redirect", number)
-        if target.called in called:
+        if target.called in names:
             yield (
                 (*at, "name"),
-                f"is called like another (got {target.called}); write a name for each",
+                f"is already used by another target (got {target.called}); write a unique name",
             )
-        called.add(target.called)
+        names.add(target.called)
         for kind, section in target.written().items():
-            yield from _wrong_nodes(section, cluster, (*at, kind))
+            yield from _check_target_nodes(section, cluster, (*at, kind))
 
 
-def _wrong_nodes(section: models.Section, cluster: models.Cluster, at: Place) -> Iterator[Wrong]:
+def _check_target_nodes(
+    section: models.Section, cluster: models.Cluster, at: Place
+) -> Iterator[Problem]:
     for key in ("servers", "addresses", "interfaces"):
         for node in getattr(section, key, {}):
             if node not in cluster.nodes:
-                known = " or ".join(sorted(cluster.nodes))
-                yield (*at, key, node), f"is no node of this cluster; write {known}"
-    by_number = isinstance(section, models.Dns) or (
+                choices = " or ".join(sorted(cluster.nodes))
+                yield (*at, key, node), f"is not a node of this cluster; write {choices}"
+    needs_ip = isinstance(section, models.Dns) or (
         isinstance(section, models.Haproxy) and section.server is not None
     )
-    if not by_number:
+    if not needs_ip:
         return
     addresses: Mapping[str, str] = getattr(section, "addresses", {})
     for node, written in cluster.nodes.items():
@@ -51,48 +53,55 @@ def _wrong_nodes(section: models.Section, cluster: models.Cluster, at: Place) ->
         try:
             ipaddress.ip_address(address)
         except ValueError:
-            told = f"has no IP address for {node} (got {address}); write addresses: {{{node}: IP}}"
-            yield (*at, "addresses"), told
+            message = (
+                f"has no IP address for {node} (got {address}); write addresses: {{{node}: IP}}"
+            )
+            yield (*at, "addresses"), message
 
 
-def check_together(configuration: models.Configuration) -> Iterator[Wrong]:
+def check_together(configuration: models.Configuration) -> Iterator[Problem]:
     """Check the rules that involve several keys, such as unique node addresses."""
     daemon = configuration.daemon
     if daemon.token_file is not None and daemon.tls is None:
-        told = "would be sent in clear: there is no tls beside it"
+        message = "requires tls, or the token would be sent unencrypted"
         instead = "tls: {cert_file: ..., key_file: ...} in daemon, or remove it"
-        yield ("daemon", "token_file"), f"{told}; write {instead}"
+        yield ("daemon", "token_file"), f"{message}; write {instead}"
     yield from _check_notify(daemon.notify)
     yield from _check_leadership(daemon.leadership)
     taken: dict[tuple[str, int], str] = {}
     for name, cluster in configuration.clusters.items():
-        every = {node: node_settings(cluster, node) for node in cluster.nodes}
-        for node, settings in every.items():
+        all_settings = {node: node_settings(cluster, node) for node in cluster.nodes}
+        for node, settings in all_settings.items():
             address = (settings.host.lower(), settings.postgres.port)
             if address in taken:
-                told = (
-                    f"is the address of {taken[address]}, too (got {settings.host}:{address[1]});"
+                message = (
+                    f"is also the address of {taken[address]} (got {settings.host}:{address[1]});"
                     " write another host or postgres: {port: N}"
                 )
-                yield ("clusters", name, "nodes", node, "host"), told
+                yield ("clusters", name, "nodes", node, "host"), message
             taken.setdefault(address, f"{name}.{node}")
             if settings.sql.password_file is not None and settings.sql.password is not None:
-                told = "has password and password_file both; write one"
-                yield _place(("clusters", name), cluster.nodes[node], node, "sql", "password"), told
-        yield from _limits(name, cluster, every)
+                message = "has both password and password_file; write only one of them"
+                yield (
+                    _place(("clusters", name), cluster.nodes[node], node, "sql", "password"),
+                    message,
+                )
+        yield from _check_fence_limit(name, cluster, all_settings)
         yield from check_targets(name, cluster)
-        yield from _wrong_dead_man(name, cluster)
-        yield from _shared_slots(name, cluster)
+        yield from _check_dead_man(name, cluster)
+        yield from _check_slot_names(name, cluster)
 
 
-def _shared_slots(name: str, cluster: models.Cluster) -> Iterator[Wrong]:
+def _check_slot_names(name: str, cluster: models.Cluster) -> Iterator[Problem]:
     """Check that node names map to distinct replication slots, which rejoining nodes use."""
     nodes: dict[str, str] = {}
     for node in cluster.nodes if cluster.replication.user else ():
         slot = slot_name(node)
         if slot in nodes:
-            told = f"would share the replication slot {slot} with {nodes[slot]}; write another name"
-            yield ("clusters", name, "nodes", node), told
+            message = (
+                f"would share the replication slot {slot} with {nodes[slot]}; write another name"
+            )
+            yield ("clusters", name, "nodes", node), message
         nodes[slot] = node
 
 
@@ -100,23 +109,27 @@ KILLING_S = 5.0
 """Seconds reserved in a fence for SIGKILL and verification, on top of the shutdown waits."""
 
 
-def _limits(
-    name: str, cluster: models.Cluster, every: Mapping[str, models.Node]
-) -> Iterator[Wrong]:
+def _check_fence_limit(
+    name: str, cluster: models.Cluster, all_settings: Mapping[str, models.Node]
+) -> Iterator[Problem]:
     """Check that `limits.fence` covers its shutdown waits, or a fence could never finish."""
     limits = cluster.limits
-    commands = [one.postgres.command_timeout for one in every.values() if one.postgres.stop_command]
+    commands = [
+        node.postgres.command_timeout
+        for node in all_settings.values()
+        if node.postgres.stop_command
+    ]
     clean = max([limits.stop_fast, *commands])
-    least = clean + limits.stop_immediate + KILLING_S
-    if limits.fence < least:
-        told = (
-            f"is shorter than the waits in it: a clean stop {clean:g} s, stop_immediate"
-            f" {limits.stop_immediate:g} s, and {KILLING_S:g} s; write at least {least:g}s"
+    minimum = clean + limits.stop_immediate + KILLING_S
+    if limits.fence < minimum:
+        message = (
+            f"is shorter than its steps: {clean:g} s for a clean stop, {limits.stop_immediate:g} s"
+            f" for stop_immediate and {KILLING_S:g} s for SIGKILL; write at least {minimum:g}s"
         )
-        yield ("clusters", name, "limits", "fence"), told
+        yield ("clusters", name, "limits", "fence"), message
 
 
-def _wrong_dead_man(name: str, cluster: models.Cluster) -> Iterator[Wrong]:
+def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
     """Check the dead-man switch's position in the ladder and that a candidate exists."""
     ladder = cluster.fencing.ladder
     for number, rung in enumerate(ladder):
@@ -124,101 +137,105 @@ def _wrong_dead_man(name: str, cluster: models.Cluster) -> Iterator[Wrong]:
             continue
         at: Place = ("clusters", name, "fencing", "ladder", number)
         if number != len(ladder) - 1:
-            told = "must be the last in the list: it takes longest, and needs no host that answers"
-            yield at, f"{told}; write the others before it"
-        if not any(one.stop is not None for one in ladder):
-            told = "can't stop PostgreSQL on a host that answers (got a ladder without stop)"
-            yield at, f"{told}; write stop before it"
-        able = [node for node, one in cluster.nodes.items() if one.priority != "never"]
-        if len(able) < 2:
-            told = "has no standby that could take over: every other node has priority: never"
-            yield at, f"{told}; write another priority, or remove dead_man"
+            message = "must be last in the list, because it is the slowest fencing method"
+            yield at, f"{message}; write the other methods before it"
+        if not any(other.stop is not None for other in ladder):
+            message = "cannot stop PostgreSQL on a reachable host (got a ladder without stop)"
+            yield at, f"{message}; write stop before it"
+        candidates = [
+            node for node, settings in cluster.nodes.items() if settings.priority != "never"
+        ]
+        if len(candidates) < 2:
+            message = "has no failover candidate: every other node has priority: never"
+            yield at, f"{message}; write another priority, or remove dead_man"
         for unknown in sorted(set(rung.dead_man.standbys or []) - set(cluster.nodes)):
-            known = ", ".join(sorted(cluster.nodes))
-            told = f"there is no node of that name (got {unknown!r}); write some of {known}"
-            yield (*at, "dead_man", "standbys"), told
+            choices = ", ".join(sorted(cluster.nodes))
+            message = f"there is no node of that name (got {unknown!r}); write any of {choices}"
+            yield (*at, "dead_man", "standbys"), message
 
 
-def check_files(configuration: models.Configuration) -> Iterator[Wrong]:
+def check_files(configuration: models.Configuration) -> Iterator[Problem]:
     """Check that files exist and that secrets are private, reporting each file once."""
-    yield from _files_of_daemon(configuration.daemon)
-    said: set[tuple[Path, bool]] = set()
+    yield from _check_daemon_files(configuration.daemon)
+    checked: set[tuple[Path, bool]] = set()
     for name, cluster in configuration.clusters.items():
         at: Place = ("clusters", name)
-        yield from _programs_and_secrets(cluster.fencing.ladder, (*at, "fencing", "ladder"))
-        yield from _programs_and_secrets(cluster.redirect, (*at, "redirect"))
+        yield from _check_programs_and_secrets(cluster.fencing.ladder, (*at, "fencing", "ladder"))
+        yield from _check_programs_and_secrets(cluster.redirect, (*at, "redirect"))
         for node, written in cluster.nodes.items():
-            yield from _programs_and_secrets(written.agent, (*at, "nodes", node, "agent"))
+            yield from _check_programs_and_secrets(written.agent, (*at, "nodes", node, "agent"))
             settings = node_settings(cluster, node)
             for section, key, file, private in _files(settings):
-                if file is None or (file, private) in said:
+                if file is None or (file, private) in checked:
                     continue
-                said.add((file, private))
-                wrong = file_problem(file, private=private)
-                if wrong is not None:
-                    yield _place(at, written, node, section, key), wrong
+                checked.add((file, private))
+                problem = file_problem(file, private=private)
+                if problem is not None:
+                    yield _place(at, written, node, section, key), problem
 
 
-def _files_of_daemon(daemon: models.Daemon) -> Iterator[Wrong]:
+def _check_daemon_files(daemon: models.Daemon) -> Iterator[Problem]:
     """Check the files of the `daemon` section, including that certificates match their keys."""
-    yield from _programs_and_secrets(daemon.notify, ("daemon", "notify"))
+    yield from _check_programs_and_secrets(daemon.notify, ("daemon", "notify"))
     if daemon.token_file is not None:
         try:
             read_token(daemon.token_file)
         except ValueError as error:
             yield ("daemon", "token_file"), str(error)
     if (tls := daemon.tls) is not None:
-        told = "is no certificate with its key and authorities, in PEM"
-        yield from _certificates(tls, ("daemon", "tls"), lambda: server_tls(tls), told)
+        message = "does not name a valid PEM certificate, key and CA file"
+        yield from _check_certificates(tls, ("daemon", "tls"), lambda: server_tls(tls), message)
     if (etcd := daemon.leadership).kind != "none":
-        told = "has no authorities, or no certificate with its key, in PEM"
-        yield from _certificates(etcd, ("daemon", "leadership"), lambda: etcd_tls(etcd), told)
+        message = "does not name a valid PEM CA file, or certificate and key"
+        yield from _check_certificates(
+            etcd, ("daemon", "leadership"), lambda: etcd_tls(etcd), message
+        )
 
 
-def _certificates(
-    section: models.Tls | models.Leadership, at: Place, build: Callable[[], object], told: str
-) -> Iterator[Wrong]:
+def _check_certificates(
+    section: models.Tls | models.Leadership, at: Place, build: Callable[[], object], message: str
+) -> Iterator[Problem]:
     """Check each file of the section and, if all pass, that `build` can load them together."""
-    wrong = [
+    problems = [
         ((*at, key), problem)
         for key, file in section
         if isinstance(file, Path)
         and (problem := file_problem(file, private=key in ("key_file", "password_file")))
     ]
-    yield from wrong
-    if wrong or (section.cert_file is None) != (section.key_file is None):
+    yield from problems
+    if problems or (section.cert_file is None) != (section.key_file is None):
         return
     try:
         build()
     except OSError as error:
-        yield at, f"{told} ({error.args[-1]}); write files that belong together"
+        yield at, f"{message} ({error.args[-1]}); write the paths of matching files"
 
 
-def _programs_and_secrets(written: Any, at: Place) -> Iterator[Wrong]:
+def _check_programs_and_secrets(value: Any, at: Place) -> Iterator[Problem]:
     """Check recursively that programs are executable and that secret files are private."""
-    if isinstance(written, models.Secret) and written.file is not None:
-        if wrong := file_problem(written.file, private=True):
-            yield at, wrong
-    elif isinstance(written, models.Agent):
-        yield from _wrong_program(written.path, (*at, "path"))
-    elif isinstance(written, models.OwnCommand | models.RedirectCommand | models.NotifyCommand):
-        yield from _wrong_program(Path(written.argv[0]), (*at, "argv"))
-    below: Iterable[tuple[str | int, Any]] = ()
-    if isinstance(written, models.Section):
-        below = written
-    elif isinstance(written, list):
-        below = enumerate(written)
-    elif isinstance(written, dict):
-        below = written.items()
-    for key, one in below:
-        yield from _programs_and_secrets(one, (*at, key))
+    if isinstance(value, models.Secret) and value.file is not None:
+        if problem := file_problem(value.file, private=True):
+            yield at, problem
+    elif isinstance(value, models.Agent):
+        yield from _check_program(value.path, (*at, "path"))
+    elif isinstance(value, models.OwnCommand | models.RedirectCommand | models.NotifyCommand):
+        yield from _check_program(Path(value.argv[0]), (*at, "argv"))
+    children: Iterable[tuple[str | int, Any]] = ()
+    if isinstance(value, models.Section):
+        children = value
+    elif isinstance(value, list):
+        children = enumerate(value)
+    elif isinstance(value, dict):
+        children = value.items()
+    for key, child in children:
+        yield from _check_programs_and_secrets(child, (*at, key))
 
 
-def _wrong_program(program: Path, place: Place) -> Iterator[Wrong]:
+def _check_program(program: Path, place: Place) -> Iterator[Problem]:
     if not program.is_absolute():
-        yield place, f"{program} is no absolute path; write one that begins with /"
+        yield place, f"{program} is not an absolute path; write a path that begins with /"
     elif not (program.is_file() and os.access(program, os.X_OK)):
-        yield place, f"{program} is no program that this user may run; install it, or write another"
+        yield place, f"{program} is not executable by this user; install it, or write another path"
 
 
 def _files(settings: models.Node) -> Iterator[tuple[str, str, Path | None, bool]]:
@@ -244,58 +261,66 @@ LONGEST_TTL_S = 30.0
 It must stay well below the 60 s after which a dead-man switch disarms itself.
 """
 
-_AT: Place = ("daemon", "leadership")
+_LEADERSHIP: Place = ("daemon", "leadership")
 
 
-def _check_leadership(section: models.Leadership) -> Iterator[Wrong]:
+def _check_leadership(section: models.Leadership) -> Iterator[Problem]:
     """Check that the keys of the `leadership` section are consistent with each other."""
     if section.kind == "none":
         for key in sorted(section.model_fields_set - {"kind"}):
-            yield (*_AT, key), "does nothing with kind: none; write kind: etcd, or remove it"
+            yield (
+                (*_LEADERSHIP, key),
+                "has no effect with kind: none; write kind: etcd, or remove it",
+            )
         return
-    yield from _wrong_ttl(section.ttl)
-    yield from _in_clear(section)
-    for one, other in (("user", "password_file"), ("cert_file", "key_file")):
-        given = {key for key in (one, other) if getattr(section, key) is not None}
+    yield from _check_ttl(section.ttl)
+    yield from _check_plaintext(section)
+    for first, second in (("user", "password_file"), ("cert_file", "key_file")):
+        given = {key for key in (first, second) if getattr(section, key) is not None}
         if len(given) == 1:
-            (there,) = given
-            (missing,) = {one, other} - given
-            yield (*_AT, there), f"has no {missing} beside it; write both, or neither"
+            (present,) = given
+            (missing,) = {first, second} - given
+            yield (*_LEADERSHIP, present), f"requires {missing}; write both, or neither"
 
 
-def _wrong_ttl(ttl_s: float) -> Iterator[Wrong]:
-    show, told = models.show_duration, ""
+def _check_ttl(ttl_s: float) -> Iterator[Problem]:
+    show, message = models.show_duration, ""
     got = f"(got {show(ttl_s)})"
     if ttl_s < SHORTEST_TTL_S:
-        told = (
-            f"is too short {got}: an act may be 2 s late, and two renewals must fit before that;"
+        message = (
+            f"is too short {got}: the lease must cover two renewals and a command delayed by 2 s;"
             f" write at least {show(SHORTEST_TTL_S)}"
         )
     elif ttl_s > LONGEST_TTL_S:
-        told = (
-            f"is too long {got}: nobody acts for so long after the leader has died;"
+        message = (
+            f"is too long {got}: no daemon acts for this long after the leader dies;"
             f" write at most {show(LONGEST_TTL_S)}"
         )
     elif ttl_s != round(ttl_s):
-        told = f"has a fraction of a second {got}, which etcd does not know; write whole seconds"
-    if told:
-        yield (*_AT, "ttl"), told
-
-
-def _in_clear(section: models.Leadership) -> Iterator[Wrong]:
-    clear = [one for one in section.endpoints if one.startswith("http://")]
-    beyond = [one for one in clear if not _loopback(urlsplit(one).hostname or "")]
-    if beyond and not section.plaintext:
-        told = f"would be spoken to in clear (got {beyond[0]}): whoever listens there can lead"
-        yield (
-            (*_AT, "endpoints"),
-            f"{told}; write https://, or plaintext: true where nobody else is on that wire",
+        message = (
+            f"has a fraction of a second {got}, which etcd does not support; write whole seconds"
         )
-    if len(clear) != len(section.endpoints):
+    if message:
+        yield (*_LEADERSHIP, "ttl"), message
+
+
+def _check_plaintext(section: models.Leadership) -> Iterator[Problem]:
+    plaintext = [url for url in section.endpoints if url.startswith("http://")]
+    remote = [url for url in plaintext if not _loopback(urlsplit(url).hostname or "")]
+    if remote and not section.plaintext:
+        message = f"is unencrypted (got {remote[0]}), so an eavesdropper could take the leadership"
+        yield (
+            (*_LEADERSHIP, "endpoints"),
+            f"{message}; write https://, or plaintext: true on a trusted network",
+        )
+    if len(plaintext) != len(section.endpoints):
         return
     for key in ("ca_file", "cert_file"):
-        if getattr(section, key) is not None and clear:
-            yield (*_AT, key), "does nothing with http://; write https:// addresses, or remove it"
+        if getattr(section, key) is not None and plaintext:
+            yield (
+                (*_LEADERSHIP, key),
+                "has no effect with http://; write https:// URLs, or remove it",
+            )
 
 
 def _loopback(host: str) -> bool:
@@ -305,11 +330,11 @@ def _loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def _check_notify(told: list[models.Notify]) -> Iterator[Wrong]:
+def _check_notify(targets: list[models.Notify]) -> Iterator[Problem]:
     """Check that notification targets have unique names."""
     taken: set[str] = set()
-    for number, one in enumerate(told):
+    for number, target in enumerate(targets):
         at: Place = ("daemon", "notify", number)
-        if one.called in taken:
-            yield at, f"is the second one called {one.called}; write another name"
-        taken.add(one.called)
+        if target.called in taken:
+            yield at, f"is the second target named {target.called}; write a unique name"
+        taken.add(target.called)

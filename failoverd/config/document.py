@@ -29,7 +29,7 @@ class Message:
         return f"{where}: {self.key}: {self.text}" if self.key else f"{where}: {self.text}"
 
 
-class ConfigurationErrors(Exception):  # noqa: N818 - every mistake at once
+class ConfigurationErrors(Exception):  # noqa: N818  # it carries several errors
     """All errors found in one file, sorted by line. No part of the file is applied."""
 
     def __init__(self, messages: list[Message]) -> None:
@@ -42,7 +42,7 @@ Place = tuple[str | int, ...]
 LONGEST = 4 << 20
 """Maximum file size in bytes. A thousand clusters take about half a megabyte."""
 
-_MOST_VALUES = 100_000
+_MAX_VALUES = 100_000
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]{0,17})")
 _FRACTION = re.compile(r"-?[0-9]{1,18}\.[0-9]{1,18}")
 _YAML = "tag:yaml.org,2002:"
@@ -51,9 +51,9 @@ _PLAIN = {_YAML + word for word in ("str", "bool", "int", "float", "null", "time
 
 _BLANKS = str.maketrans(dict.fromkeys("\u00a0\u2007\u202f", " "))
 _ADDRESS = re.compile(r"(?<=[\s\[{,])\[([0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*)\](?=[\s,}\]:]|$)|(?<=\s)::")
-_GLUED = re.compile(r"^( *[A-Za-z_][A-Za-z0-9_-]*:)(?=[^\s:/])", re.MULTILINE)
-_STAND_INS = str.maketrans("[]:", "\ue000\ue001\ue002")
-_MEANT = str.maketrans("\ue000\ue001\ue002", "[]:")
+_KEY_WITHOUT_SPACE = re.compile(r"^( *[A-Za-z_][A-Za-z0-9_-]*:)(?=[^\s:/])", re.MULTILINE)
+_TO_PLACEHOLDERS = str.maketrans("[]:", "\ue000\ue001\ue002")
+_FROM_PLACEHOLDERS = str.maketrans("\ue000\ue001\ue002", "[]:")
 
 
 def as_yaml(text: str) -> str:
@@ -63,8 +63,8 @@ def as_yaml(text: str) -> str:
     and colons of IPv6 addresses (`[::]:9187`, `{host: ::1}`) become placeholders, which `_scalar`
     restores.
     """
-    text = _GLUED.sub(r"\1 ", text.translate(_BLANKS))
-    return _ADDRESS.sub(lambda found: found[0].translate(_STAND_INS), text)
+    text = _KEY_WITHOUT_SPACE.sub(r"\1 ", text.translate(_BLANKS))
+    return _ADDRESS.sub(lambda match: match[0].translate(_TO_PLACEHOLDERS), text)
 
 
 @dataclass(slots=True)
@@ -102,22 +102,22 @@ def read(file: Path) -> Document:
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
         position = (mark.line + 1, mark.column + 1) if mark else (1, 1)
-        raise _refused(file, position, f"this is not YAML: {_problem(error)}") from None
+        raise _fatal_error(file, position, f"invalid YAML: {_problem(error)}") from None
     except yaml.reader.ReaderError as error:
         before = text[: error.position]
         position = (before.count("\n") + 1, len(before) - before.rfind("\n"))
         # PyYAML's type stubs declare a str, but the value is the code point.
         code = error.character if isinstance(error.character, int) else ord(error.character)
-        told = f"has the character #x{code:04x}; write printable text alone"
-        raise _refused(file, position, told) from None
+        message = f"contains the character #x{code:04x}; write only printable text"
+        raise _fatal_error(file, position, message) from None
     except RecursionError:
-        raise _refused(file, (1, 1), "is nested too deeply; write it flatter") from None
+        raise _fatal_error(file, (1, 1), "is nested too deeply; write fewer levels") from None
     if root is None:
-        raise _refused(file, (1, 1), "the file is empty; write clusters:")
+        raise _fatal_error(file, (1, 1), "the file is empty; write clusters:")
     return document
 
 
-def _refused(file: Path, position: tuple[int, int], text: str) -> ConfigurationErrors:
+def _fatal_error(file: Path, position: tuple[int, int], text: str) -> ConfigurationErrors:
     return ConfigurationErrors([Message(file, *position, "", text)])
 
 
@@ -126,16 +126,16 @@ def _text(file: Path) -> str:
         with file.open("rb") as stream:
             raw = stream.read(LONGEST + 1)
     except OSError as error:
-        raise _refused(file, (0, 0), f"cannot be read: {error.strerror}") from None
+        raise _fatal_error(file, (0, 0), f"cannot be read: {error.strerror}") from None
     if len(raw) > LONGEST:
-        raise _refused(file, (0, 0), "is larger than 4MB; write less")
+        raise _fatal_error(file, (0, 0), "is larger than 4MB; write a smaller file")
     try:
         return raw.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         line = raw[: error.start].count(b"\n") + 1
         column = error.start - raw.rfind(b"\n", 0, error.start)
-        told = "is not UTF-8 here; write the file in UTF-8"
-        raise _refused(file, (line, column), told) from None
+        message = "contains invalid UTF-8; write the file in UTF-8"
+        raise _fatal_error(file, (line, column), message) from None
 
 
 def _problem(error: yaml.MarkedYAMLError) -> str:
@@ -146,7 +146,7 @@ def _problem(error: yaml.MarkedYAMLError) -> str:
         # Omit the alias name, because it may be an unquoted password that begins with `*`.
         return "an alias (*) without its anchor (&); put text that begins with * in quotes"
     if "another document" in problem:
-        return "a second document begins here; write one, without ---"
+        return "a second document begins here; write a single document, without ---"
     return problem
 
 
@@ -154,11 +154,11 @@ def _value(node: yaml.Node, place: Place, document: Document) -> Any:
     position = _position(node)
     document.positions.setdefault(place, position)
     document.values += 1
-    if document.values > _MOST_VALUES:
-        told = f"has more than {_MOST_VALUES} values, aliases counted; write fewer"
-        raise _refused(document.file, position, told)
+    if document.values > _MAX_VALUES:
+        message = f"has more than {_MAX_VALUES} values after expanding aliases; write fewer"
+        raise _fatal_error(document.file, position, message)
     if id(node) in document.open_nodes:
-        document.add(place, "contains itself; write it out")
+        document.add(place, "contains itself through an alias; write the value without the alias")
         return None
     document.open_nodes.add(id(node))
     try:
@@ -182,34 +182,36 @@ def _content(node: yaml.Node, place: Place, document: Document) -> Any:
 
 
 def _mapping(node: yaml.MappingNode, place: Place, document: Document) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    mapping: dict[str, Any] = {}
     pairs: list[tuple[yaml.Node, yaml.Node]] = node.value
     for key_node, written in pairs:
         value_node = written
         position = _position(key_node)
         if not isinstance(key_node, yaml.ScalarNode):
-            told = "has a key that is a list or has keys itself; write a word and a colon"
-            document.add(place, told, position)
+            message = "has a list or a mapping as a key; write a plain key followed by a colon"
+            document.add(place, message, position)
             continue
         key = str(key_node.value)
-        if _GLUED.match(key) and value_node.tag == _YAML + "null":  # {port:5432}
+        if _KEY_WITHOUT_SPACE.match(key) and value_node.tag == _YAML + "null":  # {port:5432}
             key, _, value = key.partition(":")
             value_node = yaml.compose(value, Loader=yaml.SafeLoader) or value_node
         here = (*place, key)
         if key_node.tag == _YAML + "merge":
-            document.add(here, "merges keys, which is not understood; write them out", position)
+            document.add(here, "merge keys are not supported; write each key explicitly", position)
             continue
-        if key in found:
-            told = f"is written twice (first on line {document.positions[here][0]}); write it once"
-            document.add(here, told, position)
+        if key in mapping:
+            message = (
+                f"is written twice (first on line {document.positions[here][0]}); write it once"
+            )
+            document.add(here, message, position)
             continue
         document.positions[here] = position
-        found[key] = _value(value_node, here, document)
-    return found
+        mapping[key] = _value(value_node, here, document)
+    return mapping
 
 
 def _scalar(node: yaml.Node) -> Any:
-    text: str = node.value.translate(_MEANT)
+    text: str = node.value.translate(_FROM_PLACEHOLDERS)
     quoted = getattr(node, "style", None) is not None
     match node.tag.removeprefix(_YAML):
         case "bool" if not quoted and text.lower() in ("true", "false"):

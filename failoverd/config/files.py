@@ -16,21 +16,21 @@ from failoverd.config.models import Leadership, Secret, Tls
 
 def file_problem(file: Path, *, private: bool) -> str | None:
     try:
-        found = file.stat()
-        if not stat.S_ISREG(found.st_mode):
-            return f"{file} is no file; write the path of one"
+        status = file.stat()
+        if not stat.S_ISREG(status.st_mode):
+            return f"{file} is not a regular file; write the path of a file"
         with file.open("rb"):
             pass
     except OSError as error:
-        return f"{file} cannot be read: {error.strerror}; write a file that this user may read"
-    if private and found.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-        return f"{file} is open to others than its owner; run: chmod 600 {file}"
-    if private and found.st_size == 0:
+        return f"{file} cannot be read: {error.strerror}; write the path of a readable file"
+    if private and status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
+        return f"{file} is accessible to other users; run: chmod 600 {file}"
+    if private and status.st_size == 0:
         return f"{file} is empty; write the secret into it"
     return None
 
 
-class SecretMissing(Exception):  # noqa: N818 - what happened
+class SecretMissing(Exception):  # noqa: N818  # named after the condition
     """A secret cannot be read. The message names its source and never includes its value."""
 
 
@@ -45,20 +45,20 @@ def reveal(secret: Secret) -> str:
         return value
     directory = os.environ.get("CREDENTIALS_DIRECTORY")
     if directory is None:
-        raise SecretMissing("there is no $CREDENTIALS_DIRECTORY: not started by systemd?")
+        raise SecretMissing("$CREDENTIALS_DIRECTORY is not set: credentials require systemd")
     return first_line(Path(directory, str(secret.credential)))
 
 
 def first_line(file: Path) -> str:
     """Return the first line of a secret file, or raise SecretMissing."""
     try:
-        found = file.read_text(encoding="utf-8").split("\n", 1)[0]
+        line = file.read_text(encoding="utf-8").split("\n", 1)[0]
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "not UTF-8"
         raise SecretMissing(f"{file} cannot be read: {reason}") from None
-    if not found:
+    if not line:
         raise SecretMissing(f"{file} has no secret in its first line")
-    return found
+    return line
 
 
 SHORTEST = 32
@@ -67,16 +67,16 @@ SHORTEST = 32
 
 def read_token(file: Path) -> bytes:
     """Return the API token on the file's first line, or raise ValueError with a hint."""
-    wrong = file_problem(file, private=True)
-    if wrong is not None:
-        raise ValueError(wrong)
+    problem = file_problem(file, private=True)
+    if problem is not None:
+        raise ValueError(problem)
     try:
         token = file.read_bytes().split(b"\n", 1)[0].strip()
     except OSError as error:
         raise ValueError(f"{file} cannot be read: {error.strerror}") from None
-    if len(token) < SHORTEST or not all(0x21 <= one <= 0x7E for one in token):
-        told = f"has no token of at least {SHORTEST} letters and digits in its first line"
-        raise ValueError(f"{file} {told}; run: openssl rand -hex 32 > {file}")
+    if len(token) < SHORTEST or not all(0x21 <= byte <= 0x7E for byte in token):
+        message = f"has no token of at least {SHORTEST} letters and digits in its first line"
+        raise ValueError(f"{file} {message}; run: openssl rand -hex 32 > {file}")
     return token
 
 
@@ -90,6 +90,6 @@ def etcd_tls(section: Leadership) -> RenewedContext | None:
 
     Raises OSError, which includes ssl.SSLError, if a file is invalid.
     """
-    if not any(one.startswith("https://") for one in section.endpoints):
+    if not any(url.startswith("https://") for url in section.endpoints):
         return None
     return RenewedContext(section.ca_file, section.cert_file, section.key_file)

@@ -37,13 +37,13 @@ def verifier(password: str, salt: bytes | None = None) -> str:
     if _VERIFIER.fullmatch(password):
         return password
     if not (password.isascii() and password.isprintable()):
-        raise ValueError("a password with other than printable ASCII is set by: \\password ROLE")
+        raise ValueError("the password is not printable ASCII; set it in psql: \\password ROLE")
     salt = secrets.token_bytes(SALT_BYTES) if salt is None else salt
     salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, ITERATIONS)
     client_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
-    told = (salt, client_key, hmac.digest(salted, b"Server Key", "sha256"))
-    kept_salt, stored_key, server_key = (base64.b64encode(one).decode() for one in told)
-    return f"SCRAM-SHA-256${ITERATIONS}:{kept_salt}${stored_key}:{server_key}"
+    parts = (salt, client_key, hmac.digest(salted, b"Server Key", "sha256"))
+    encoded_salt, stored_key, server_key = (base64.b64encode(part).decode() for part in parts)
+    return f"SCRAM-SHA-256${ITERATIONS}:{encoded_salt}${stored_key}:{server_key}"
 
 
 OLDEST_MAJOR, NEWEST_MAJOR = 13, 19
@@ -56,13 +56,11 @@ OF_PG_REWIND = (
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 )
 
-_APART = "-- The password is set apart, so that it stands in no file: \\password {}"
+_PASSWORD_HINT = "-- Set the password separately, to keep it out of files: \\password {}"  # noqa: S105
 
 _COMMENTS = {
-    "pg_signal_backend": (
-        "-- So that sessions that hold up a promotion can be ended (never those of superusers):",
-    ),
-    "pg_checkpoint": ("-- So that the old primary can be rewound at once:",),
+    "pg_signal_backend": ("-- Allows terminating non-superuser sessions that delay a promotion:",),
+    "pg_checkpoint": ("-- Allows a checkpoint, so that the old primary can be rewound at once:",),
     "synchronous_standby_names": ("-- For synchronous: managed:",),
 }
 
@@ -85,29 +83,31 @@ def grants(
     Raises ValueError for an unsupported version or an invalid role name.
     """
     if not OLDEST_MAJOR <= major <= NEWEST_MAJOR:
-        raise ValueError(f"PostgreSQL {major} is not known; {OLDEST_MAJOR} to {NEWEST_MAJOR} are")
-    name, make = quoted(user), "ALTER" if exists else "CREATE"
+        raise ValueError(
+            f"PostgreSQL {major} is not supported; use {OLDEST_MAJOR} to {NEWEST_MAJOR}"
+        )
+    name, verb = quoted(user), "ALTER" if exists else "CREATE"
     lines = [
-        f"-- For PostgreSQL {major}; on the primary, in the database of sql.database.",
-        *([_APART.format(name)] if password is None else []),
-        "-- Every node's pg_hba.conf must let the role in from failoverd's host.",
+        f"-- For PostgreSQL {major}. Run this on the primary, in the database of sql.database.",
+        *([_PASSWORD_HINT.format(name)] if password is None else []),
+        "-- pg_hba.conf on every node must allow this role from failoverd's host.",
         "BEGIN;",
-        f"{make} ROLE {name} LOGIN CONNECTION LIMIT 20{_kept(password)};",
-        "-- So that no object of another user's can be taken for one of PostgreSQL's own:",
+        f"{verb} ROLE {name} LOGIN CONNECTION LIMIT 20{_password_clause(password)};",
+        "-- Prevents other users' objects from shadowing the system catalog:",
         f"ALTER ROLE {name} SET search_path = pg_catalog;",
     ]
-    for one in wanted_privileges(major, managed=managed):
-        lines += [*_COMMENTS.get(one, ()), *grant_statements(one, user)]
+    for privilege in wanted_privileges(major, managed=managed):
+        lines += [*_COMMENTS.get(privilege, ()), *grant_statements(privilege, user)]
     if major >= RESERVED_CONNECTIONS_SINCE:
         lines += [
-            "-- So that a server whose connection slots are full can still be watched, where its",
-            "-- setting reserved_connections is above 0 (the default is 0):",
+            "-- Allows monitoring when all connection slots are in use, provided that",
+            "-- reserved_connections is above 0 (the default is 0):",
             f"GRANT pg_use_reserved_connections TO {name};",
         ]
     return "\n".join([*lines, "COMMIT;"])
 
 
-def _kept(password: str | None) -> str:
+def _password_clause(password: str | None) -> str:
     return "" if password is None else f" PASSWORD '{verifier(password)}'"
 
 
@@ -116,18 +116,20 @@ def replication_grants(user: str, *, password: str | None = None, exists: bool =
 
     The arguments are those of `grants`. Raises ValueError for an invalid role name.
     """
-    name, make = quoted(user), "ALTER" if exists else "CREATE"
+    name, verb = quoted(user), "ALTER" if exists else "CREATE"
     lines = [
-        "-- By this one standbys stream, and an old primary is rewound or copied.",
-        *([_APART.format(name)] if password is None else []),
-        "-- Every node's pg_hba.conf must let the role in from every node, for replication and for",
+        "-- Standbys stream with this role, and it is used to rewind or copy an old primary.",
+        *([_PASSWORD_HINT.format(name)] if password is None else []),
+        "-- pg_hba.conf on each node must allow this role from every node, for replication and for",
         "-- the database of replication.database.",
         "BEGIN;",
-        f"{make} ROLE {name} LOGIN REPLICATION{_kept(password)};",
+        f"{verb} ROLE {name} LOGIN REPLICATION{_password_clause(password)};",
         f"ALTER ROLE {name} SET search_path = pg_catalog;",
-        "-- For pg_rewind, which reads any file of the data directory by them:",
+        "-- pg_rewind uses these functions, which can read any file in the data directory:",
     ]
-    lines += [f"GRANT EXECUTE ON FUNCTION pg_catalog.{it} TO {name};" for it in OF_PG_REWIND]
+    lines += [
+        f"GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {name};" for function in OF_PG_REWIND
+    ]
     return "\n".join([*lines, "COMMIT;"])
 
 
@@ -142,5 +144,5 @@ def has_password(stored: str, password: str) -> bool:
 def quoted(name: str) -> str:
     """Return a role name as an SQL identifier, or raise ValueError if it is invalid."""
     if not name or any(ord(character) < ord(" ") for character in name):
-        raise ValueError("a role's name is one line of text")
+        raise ValueError("a role name must be one non-empty line of text")
     return sql_identifier(name)

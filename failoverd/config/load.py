@@ -14,23 +14,25 @@ from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
-from failoverd.config import checks as crosswise
+from failoverd.config import checks
 from failoverd.config.document import ConfigurationErrors, Document, Message, Place, read
 from failoverd.config.models import Cluster, Configuration, OneOf, Section, WrongValueError
 from failoverd.config.places import may_make, own_socket, own_state_dir
 
 
-def _mistakes(error: ValidationError, document: Document) -> tuple[list[Message], frozenset[Place]]:
+def _validation_messages(
+    error: ValidationError, document: Document
+) -> tuple[list[Message], frozenset[Place]]:
     """Convert a validation error into messages, and return the places that they cover."""
     details = error.errors(include_url=False, include_context=True)
-    meant = {
-        (*place[:-1], near)
+    misspelled = {
+        (*place[:-1], closest)
         for place in (_place(d) for d in details if d["type"] == "extra_forbidden")
-        if (near := _nearest(str(place[-1]), list(_section_at(place[:-1]).model_fields)))
+        if (closest := _nearest(str(place[-1]), list(_section_at(place[:-1]).model_fields)))
     }
-    told = [d for d in details if not (d["type"] == "missing" and _place(d) in meant)]
-    messages = [document.message(_place(d), _sentence(d, _place(d))) for d in told]
-    return messages, frozenset({*(_place(d) for d in details), *meant})
+    reported = [d for d in details if not (d["type"] == "missing" and _place(d) in misspelled)]
+    messages = [document.message(_place(d), _error_text(d, _place(d))) for d in reported]
+    return messages, frozenset({*(_place(d) for d in details), *misspelled})
 
 
 def _place(detail: Mapping[str, Any]) -> Place:
@@ -39,12 +41,12 @@ def _place(detail: Mapping[str, Any]) -> Place:
     return place[:-1] if place and place[-1] == "[key]" else place
 
 
-def _sentence(detail: Mapping[str, Any], place: Place) -> str:
+def _error_text(detail: Mapping[str, Any], place: Place) -> str:
     key = str(place[-1]) if place else ""
     if detail["type"] == "extra_forbidden":
-        return f"there is no such key; {_advice_on_keys(key, _section_at(place[:-1]))}"
+        return f"unknown key; {_advice_on_keys(key, _section_at(place[:-1]))}"
     if detail["type"] == "missing":
-        return "is missing; write it"
+        return "is missing; write a value for it"
     wrong, instead = _describe(detail, place, key)
     got = _show_value(detail["input"], place)
     return f"{wrong}{f' (got {got})' if got else ''}; write {instead}"
@@ -61,49 +63,49 @@ def _describe(detail: Mapping[str, Any], place: Place, key: str) -> tuple[str, s
         error: WrongValueError = context["error"]
         return error.wrong, error.instead
     if detail["type"] in ("model_type", "dict_type") and _is_secret(place):
-        place_for_it = "{file: /path}, {env: NAME} or {credential: NAME}"
-        return f"must say where the {key} is kept, never what it is", place_for_it
+        sources = "{file: /path}, {env: NAME} or {credential: NAME}"
+        return f"must name the source of the {key}, not its value", sources
     if got is None:
-        return "has no value", "one, or remove the key if it has a default"
-    return _not_of_its_form(detail, got, context)
+        return "has no value", "a value, or remove the key if it has a default"
+    return _describe_type_error(detail, got, context)
 
 
-def _not_of_its_form(detail: Mapping[str, Any], got: Any, context: Any) -> tuple[str, str]:
+def _describe_type_error(detail: Mapping[str, Any], got: Any, context: Any) -> tuple[str, str]:
     match detail["type"]:
         case "bool_type":
             return "is neither true nor false", "true or false"
         case "int_type":
-            return "is no whole number", _number_meant(got)
+            return "is not a whole number", _number_hint(got)
         case "greater_than_equal":
             return "is too small", f"{context['ge']} or more"
         case "less_than_equal":
             return "is too large", f"{context['le']} or less"
         case "string_type" | "path_type" | "is_instance_of":
-            return "is no text", "it in quotes"
+            return "is not text", "it in quotes"
         case "literal_error" | "enum":
-            return "is not one of the words", _word_meant(str(got), context["expected"])
+            return "is not an allowed value", _choice_hint(str(got), context["expected"])
         case "model_type" | "dict_type":
-            return "must have keys of its own", "them indented below it, as key: value"
+            return "must be a mapping", "its keys indented below it, as key: value"
         case "list_type" | "tuple_type":
-            return "is no list", "one, such as [a, b]"
+            return "is not a list", "a list, such as [a, b]"
         case "too_short":
-            return "are too few", f"at least {context['min_length']}"
+            return "has too few entries", f"at least {context['min_length']}"
         case _:
-            return str(detail["msg"]), "something else"
+            return str(detail["msg"]), "a valid value"
 
 
-def _number_meant(got: Any) -> str:
+def _number_hint(got: Any) -> str:
     text = str(got)
     if isinstance(got, str) and re.fullmatch("[0-9]{1,18}", text):
-        return f"{int(text)}, without a zero before it"
-    return "digits alone, such as 3"
+        return f"{int(text)}, without a leading zero"
+    return "only digits, such as 3"
 
 
-def _word_meant(got: str, expected: str) -> str:
+def _choice_hint(got: str, expected: str) -> str:
     words = re.findall("'([^']*)'", expected)
-    near = _nearest(got, words)
+    closest = _nearest(got, words)
     choice = f"{', '.join(words[:-1])} or {words[-1]}" if len(words) > 1 else expected.strip("'")
-    return f"{choice} (did you mean {near}?)" if near is not None else choice
+    return f"{choice} (did you mean {closest}?)" if closest is not None else choice
 
 
 def _show_value(value: Any, place: Place) -> str:
@@ -114,7 +116,7 @@ def _show_value(value: Any, place: Place) -> str:
         case None:
             return ""
         case Mapping():
-            return "keys"
+            return "a mapping"
         case list() if place[-1:] != ("ladder",):
             return "a list" if value else "an empty list"
         case bool():
@@ -130,7 +132,7 @@ def _is_secret(place: Place) -> bool:
 
 def _advice_on_keys(key: str, section: type[BaseModel]) -> str:
     """Suggest a fix for an unknown key: the subsection that has it, or a similar key."""
-    known = list(section.model_fields)
+    choices = list(section.model_fields)
     if section is Configuration and key in Cluster.model_fields:
         return f"write {key} below the cluster's name, indented: clusters: {{main: {{{key}: ...}}}}"
     for name, field in section.model_fields.items():
@@ -138,32 +140,32 @@ def _advice_on_keys(key: str, section: type[BaseModel]) -> str:
         if key in below:
             value = "N" if below[key].annotation is int else "..."
             return f"write {name}: {{{key}: {value}}}"
-    near = _nearest(key, known)
-    return f"did you mean {near}?" if near else f"there are {', '.join(sorted(known))}"
+    closest = _nearest(key, choices)
+    return f"did you mean {closest}?" if closest else f"valid keys are {', '.join(sorted(choices))}"
 
 
-def _nearest(word: str, known: Sequence[str]) -> str | None:
-    return next(iter(difflib.get_close_matches(word, known, 1)), None)
+def _nearest(word: str, choices: Sequence[str]) -> str | None:
+    return next(iter(difflib.get_close_matches(word, choices, 1)), None)
 
 
 def _section_at(place: Place) -> type[BaseModel]:
     """Return the model for a place, descending through sections, maps and lists."""
-    found: Any = Configuration
+    model: Any = Configuration
     in_map = False
     for part in place:
         if in_map:
             # Skip a name in a map of sections (clusters, nodes) or an index in a list of sections.
             in_map = False
             continue
-        annotation = found.model_fields[part].annotation
+        annotation = model.model_fields[part].annotation
         arguments = getattr(annotation, "__args__", ())
-        found = next(a for a in (annotation, *arguments) if hasattr(a, "model_fields"))
+        model = next(a for a in (annotation, *arguments) if hasattr(a, "model_fields"))
         in_map = getattr(annotation, "__origin__", None) in (dict, list)
-    section: type[BaseModel] = found
+    section: type[BaseModel] = model
     return section
 
 
-_MOST_ROUNDS = 10
+_MAX_PRUNING_ROUNDS = 10
 """Limit on rounds of removing invalid keys.
 
 Each round removes at least one level, and no key is nested deeper than this.
@@ -175,52 +177,54 @@ def load(file: Path, *, check_files: bool = True) -> Configuration:
     document = read(file)
     messages = list(document.messages)
     if not isinstance(document.data, dict):
-        told = "must have keys at the top; write clusters:"
-        raise ConfigurationErrors([*messages, document.message((), told)])
-    unnamed = _without_name(document.data)
+        message = "must be a mapping at the top level; write clusters:"
+        raise ConfigurationErrors([*messages, document.message((), message)])
+    unnamed = _missing_cluster_level(document.data)
     if unnamed is not None:
         raise ConfigurationErrors([*messages, document.message(*unnamed)])
-    told_of: frozenset[Place] = frozenset()  # places that need no second message
+    reported: frozenset[Place] = frozenset()  # places that need no second message
     configuration: Configuration | None
     try:
         configuration = Configuration.model_validate(document.data)
     except ValidationError as error:
-        found, told_of = _mistakes(error, document)
-        messages += found
+        invalid, reported = _validation_messages(error, document)
+        messages += invalid
         configuration = _well_formed_part(document.data)
     if configuration is not None:
-        wrong = list(crosswise.check_together(configuration))
+        problems = list(checks.check_together(configuration))
         if check_files:
-            wrong += crosswise.check_files(configuration)
-        for place, text in dict.fromkeys(wrong):
-            if not any(place[: len(told)] == told for told in told_of):
+            problems += checks.check_files(configuration)
+        for place, text in dict.fromkeys(problems):
+            if not any(place[: len(prefix)] == prefix for prefix in reported):
                 messages.append(document.message(place, text))
     if configuration is None or messages:
         raise ConfigurationErrors(messages)
-    return _in_own_places(configuration)
+    return _with_user_paths(configuration)
 
 
-def _in_own_places(configuration: Configuration) -> Configuration:
+def _with_user_paths(configuration: Configuration) -> Configuration:
     """Use per-user paths for state and socket if this user cannot write to the defaults."""
     daemon = configuration.daemon
-    own = {
+    paths = {
         "state_dir": (daemon.state_dir, own_state_dir()),
         "control_socket": (daemon.control_socket.parent, own_socket()),
     }
-    instead = {
+    overrides = {
         key: place
-        for key, (usual, place) in own.items()
-        if key not in daemon.model_fields_set and not may_make(usual)
+        for key, (default, place) in paths.items()
+        if key not in daemon.model_fields_set and not may_make(default)
     }
-    return configuration.model_copy(update={"daemon": daemon.model_copy(update=instead)})
+    return configuration.model_copy(update={"daemon": daemon.model_copy(update=overrides)})
 
 
-def _without_name(data: dict[str, Any]) -> tuple[Place, str] | None:
+def _missing_cluster_level(data: dict[str, Any]) -> tuple[Place, str] | None:
     """Detect a missing `clusters:` line or cluster name, to report one error instead of many."""
     clusters = data.get("clusters")
     if isinstance(clusters, dict) and _is_cluster(clusters):
-        told = "has no name for this cluster; write main: below it, and indent the rest under that"
-        return ("clusters",), told
+        message = (
+            "has no name for this cluster; write main: below it, and indent the rest under that"
+        )
+        return ("clusters",), message
     if "clusters" not in data:
         for name, section in data.items():
             if name == "nodes" or _is_cluster(section):
@@ -254,14 +258,14 @@ def _well_formed_part(data: dict[str, Any]) -> Configuration | None:
 
     Returns None if no valid configuration remains.
     """
-    left = copy.deepcopy(data)
-    for _ in range(_MOST_ROUNDS):
+    remaining = copy.deepcopy(data)
+    for _ in range(_MAX_PRUNING_ROUNDS):
         try:
-            return Configuration.model_validate(left)
+            return Configuration.model_validate(remaining)
         except ValidationError as error:
             for detail in error.errors(include_url=False):
                 loc = detail["loc"]
-                _remove_at(left, loc[:-1] if detail["type"] == "missing" else loc)
+                _remove_at(remaining, loc[:-1] if detail["type"] == "missing" else loc)
     return None
 
 

@@ -61,15 +61,15 @@ _LONGEST_S = 366 * 86400.0
 
 def duration(value: Any) -> float:
     """Parse a duration such as `5s` into seconds, or raise WrongValueError."""
-    found = _QUANTITY.fullmatch(value) if isinstance(value, str) else None
+    match = _QUANTITY.fullmatch(value) if isinstance(value, str) else None
     # Reject a capital M, which means months in systemd.
-    written = "" if found is None or found[2] == "M" else found[2].lower()
-    unit = next((u for u, words in _UNITS_OF_TIME.items() if re.fullmatch(words, written)), None)
-    if found is None or unit is None:
+    suffix = "" if match is None or match[2] == "M" else match[2].lower()
+    unit = next((u for u, words in _UNITS_OF_TIME.items() if re.fullmatch(words, suffix)), None)
+    if match is None or unit is None:
         raise WrongValueError(
-            "is no duration", "a number with its unit, such as 250ms, 5s, 10min or 1h"
+            "is not a duration", "a number with its unit, such as 250ms, 5s, 10min or 1h"
         )
-    seconds = float(found[1]) * _SECONDS[unit]
+    seconds = float(match[1]) * _SECONDS[unit]
     if seconds > _LONGEST_S:
         raise WrongValueError("is too long", "at most 366d")
     return seconds
@@ -82,12 +82,14 @@ def size(value: Any) -> int:
     """
     if value == "0" or (value == 0 and not isinstance(value, bool)):
         return 0
-    found = _QUANTITY.fullmatch(value) if isinstance(value, str) else None
-    written = "" if found is None else re.sub("(?<=[kmgt])(i?b)?$", "b", found[2].lower())
-    unit = next((u for u in _BYTES if u.lower() == written), None)
-    if found is None or unit is None:
-        raise WrongValueError("is no size", "a number with its unit, such as 64kB, 16MB, 1GB, or 0")
-    return round(float(found[1]) * _BYTES[unit])
+    match = _QUANTITY.fullmatch(value) if isinstance(value, str) else None
+    suffix = "" if match is None else re.sub("(?<=[kmgt])(i?b)?$", "b", match[2].lower())
+    unit = next((u for u in _BYTES if u.lower() == suffix), None)
+    if match is None or unit is None:
+        raise WrongValueError(
+            "is not a size", "a number with its unit, such as 64kB, 16MB, 1GB, or 0"
+        )
+    return round(float(match[1]) * _BYTES[unit])
 
 
 def show_duration(seconds: float) -> str:
@@ -100,11 +102,11 @@ def show_duration(seconds: float) -> str:
     return f"{seconds:.3f}".rstrip("0").rstrip(".") + "s"
 
 
-def _at_least(least: float, wrong: str, instead: str) -> AfterValidator:
-    def check(found: float) -> float:
-        if found < least:
+def _at_least(minimum: float, wrong: str, instead: str) -> AfterValidator:
+    def check(value: float) -> float:
+        if value < minimum:
             raise WrongValueError(wrong, f"at least {instead}")
-        return found
+        return value
 
     return AfterValidator(check)
 
@@ -159,7 +161,7 @@ def _path(value: Any) -> Any:
     if not isinstance(value, str):
         return value
     if not value.startswith("/"):
-        raise WrongValueError("is no absolute path", "one that begins with /")
+        raise WrongValueError("is not an absolute path", "a path that begins with /")
     return Path(_one_line(value))
 
 
@@ -177,9 +179,9 @@ def wrong_name(text: str) -> str:
     """Return why the text is not a valid host name, or "" if it is (RFC 1035, 2.3.4)."""
     labels = text.removesuffix(".").split(".")
     if not all(labels):
-        return "has two dots in a row, or begins with one"
+        return "has two dots in a row, or begins with a dot"
     if any(len(label) > _LONGEST_LABEL for label in labels) or len(text) > _LONGEST_NAME:
-        return f"is too long for a name: {_LONGEST_LABEL} letters between two dots at most"
+        return f"is too long for a DNS name (at most {_LONGEST_LABEL} characters between dots)"
     return ""
 
 
@@ -189,7 +191,7 @@ _LONGEST_LABEL, _LONGEST_NAME = 63, 253
 def _zone(text: str) -> str:
     wrong = wrong_name(text)
     if wrong or re.search(r"[^A-Za-z0-9._-]", text):
-        raise WrongValueError(wrong or "is no zone", "its name, such as example.com")
+        raise WrongValueError(wrong or "is not a DNS zone", "a zone name, such as example.com")
     return text.removesuffix(".")
 
 
@@ -198,23 +200,23 @@ def _record(text: str) -> str:
         return text
     if text.endswith("."):
         raise WrongValueError(
-            "ends with a dot", "the name within the zone alone, or @ for the zone"
+            "ends with a dot", "the name relative to the zone, or @ for the zone itself"
         )
     wrong = wrong_name(text)
     if wrong or re.search(r"[^A-Za-z0-9._*-]", text):
-        raise WrongValueError(wrong or "is no name in a zone", "one such as primary, or @")
+        raise WrongValueError(wrong or "is not a DNS record name", "a name such as primary, or @")
     return text
 
 
 def _host(text: str) -> str:
     if re.fullmatch(r"\[[^\]]*:[^\]]*\]", text):
-        text = text[1:-1]  # as it stands in addresses of pages
+        text = text[1:-1]  # an IPv6 address in URL notation
     if re.fullmatch(r"[^\s/:\[\]]+:[0-9]+", text):
         raise WrongValueError(
-            "has a port", "the address alone, and the port as postgres: {port: N}"
+            "includes a port", "only the address, and set the port with postgres: {port: N}"
         )
     if _HOST.fullmatch(text) is None:
-        raise WrongValueError("is no address", "a host name or an IP address")
+        raise WrongValueError("is not a valid address", "a host name or an IP address")
     wrong = "" if ":" in text else wrong_name(text)
     if wrong:
         raise WrongValueError(wrong, "a host name or an IP address")
@@ -229,7 +231,9 @@ def _ipv4_with_prefix(text: str) -> str:
     except ValueError:
         slash = ""
     if not slash:
-        raise WrongValueError("is no IPv4 address with its prefix", "one like 192.0.2.100/24")
+        raise WrongValueError(
+            "is not an IPv4 address with a prefix length", "an address such as 192.0.2.100/24"
+        )
     return text
 
 
@@ -237,7 +241,9 @@ def _listen(text: str) -> str:
     host, _, port = text.rpartition(":")
     plain = re.fullmatch(r"\[[0-9a-fA-F:.]+\]|[^\s:\[\]]+", host) is not None
     if not plain or not re.fullmatch("[0-9]{1,5}", port) or int(port) > _HIGHEST_PORT:
-        raise WrongValueError("is no address with a port", "one like 127.0.0.1:9187 or [::1]:9187")
+        raise WrongValueError(
+            "is not an address with a port", "an address such as 127.0.0.1:9187 or [::1]:9187"
+        )
     return text
 
 
@@ -253,17 +259,24 @@ def _options(value: Any) -> Any:
         return value
     for key in value:
         if _SECRET_OPTION.search(str(key)) and not str(key).endswith(("_script", "_file")):
-            raise WrongValueError(f"has the secret {key}", f"secrets: {{{key}: {{file: /path}}}}")
-    return {key: str(int(one)) if isinstance(one, int) else one for key, one in value.items()}
+            raise WrongValueError(
+                f"contains the secret {key}", f"secrets: {{{key}: {{file: /path}}}}"
+            )
+    return {
+        key: str(int(option)) if isinstance(option, int) else option
+        for key, option in value.items()
+    }
 
 
 def _priority(value: Any) -> Any:
     if value == "never":
         return value
     if not isinstance(value, int) or isinstance(value, bool):
-        raise WrongValueError("is no priority", "a whole number, or never")
+        raise WrongValueError("is not a priority", "a whole number, or never")
     if not 0 <= value <= _HIGHEST_PRIORITY:
-        raise WrongValueError("is no priority", f"a number from 0 to {_HIGHEST_PRIORITY}, or never")
+        raise WrongValueError(
+            "is out of range", f"a number from 0 to {_HIGHEST_PRIORITY}, or never"
+        )
     return value
 
 
@@ -274,7 +287,7 @@ Name = Annotated[
     Field(json_schema_extra={"pattern": f"^{NAME}$"}),
     _matches(
         NAME,
-        "is no name",
+        "is not a valid name",
         "at most 63 of a-z, 0-9, _ and -, beginning with a letter or a digit",
     ),
 ]
@@ -283,19 +296,23 @@ Line = Annotated[str, AfterValidator(_one_line)]
 """One non-empty line of text."""
 
 Variable = Annotated[
-    str, _matches("[A-Za-z_][A-Za-z0-9_]*", "is no variable's name", "letters, digits and _")
+    str,
+    _matches(
+        "[A-Za-z_][A-Za-z0-9_]*", "is not an environment variable name", "letters, digits and _"
+    ),
 ]
 
 Credential = Annotated[
-    str, _matches(r"(?!\.\.?$)[^/\x00-\x1f]+", "is no credential's name", "it without a path")
+    str,
+    _matches(r"(?!\.\.?$)[^/\x00-\x1f]+", "is not a credential name", "the name without a path"),
 ]
 
 Unit = Annotated[
     str,
     _matches(
         r"([A-Za-z0-9:_@][A-Za-z0-9:_.@\\-]*)?",
-        "is no systemd unit",
-        "its name, such as postgresql-17",
+        "is not a systemd unit",
+        "a unit name, such as postgresql-17",
     ),
 ]
 
@@ -303,14 +320,18 @@ DebianCluster = Annotated[
     str,
     _matches(
         r"([0-9]+(\.[0-9]+)?/[A-Za-z0-9_][A-Za-z0-9_.-]*)?",
-        "is no cluster of Debian's",
-        "it as pg_lsclusters has it, such as 15/main",
+        "is not a Debian cluster name",
+        "the version and name from pg_lsclusters, such as 15/main",
     ),
 ]
 
 OptionName = Annotated[
     str,
-    _matches("(?!action$)[A-Za-z][A-Za-z0-9_.-]*", "is no option", "its name as `metadata` has it"),
+    _matches(
+        "(?!action$)[A-Za-z][A-Za-z0-9_.-]*",
+        "is not an allowed fence agent option",
+        "a name from the agent's `metadata` output",
+    ),
 ]
 
 Options = Annotated[
@@ -323,20 +344,20 @@ Options = Annotated[
 """Fence agent options, converted to text because agents read them as text."""
 
 Word = Annotated[
-    str, _matches("[A-Za-z0-9_.:-]+", "is no name in HAProxy", "letters, digits, _ . : and -")
+    str, _matches("[A-Za-z0-9_.:-]+", "is not a valid HAProxy name", "letters, digits, _ . : and -")
 ]
 
 DatabaseWords = Annotated[
     str,
     _matches(
         "[A-Za-z0-9_-]+",
-        "has other characters than letters, digits, _ and -",
-        "another name, in PgBouncer, too, and dbname=... beside it",
+        "contains characters other than letters, digits, _ and -",
+        "an alias, here and in PgBouncer, with the real name in dbname=...",
     ),
 ]
 
 Interface = Annotated[
-    str, _matches(r"[A-Za-z0-9_.:-]{1,15}", "is no interface", "its name, such as eth0")
+    str, _matches(r"[A-Za-z0-9_.:-]{1,15}", "is not a network interface", "a name such as eth0")
 ]
 
 Ipv4WithPrefix = Annotated[str, AfterValidator(_ipv4_with_prefix)]
@@ -351,14 +372,15 @@ ZoneName = Annotated[str, AfterValidator(_zone)]
 RecordName = Annotated[str, AfterValidator(_record)]
 Listen = Annotated[str, AfterValidator(_listen)]
 
-_BY_WORDS = WithJsonSchema(
+_LIST_OR_STRING = WithJsonSchema(
     {"anyOf": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]}
 )
-Words = Annotated[tuple[Line, ...], BeforeValidator(_words), _BY_WORDS]
+Words = Annotated[tuple[Line, ...], BeforeValidator(_words), _LIST_OR_STRING]
 PlainWord = Annotated[
-    str, _matches(r"[^\s'\"\\$`*?\[]+", "has a blank or a quote", "a word without them")
+    str,
+    _matches(r"[^\s'\"\\$`*?\[]+", "contains whitespace or a shell metacharacter", "a plain word"),
 ]
-Prefix = Annotated[tuple[PlainWord, ...], BeforeValidator(_words), _BY_WORDS]
+Prefix = Annotated[tuple[PlainWord, ...], BeforeValidator(_words), _LIST_OR_STRING]
 """A command prefix such as `sudo -n`, which the host's shell uses without quoting."""
 
 Priority = Annotated[
@@ -372,24 +394,24 @@ Priority = Annotated[
 
 
 _TRUE, _FALSE = ("true", "on", "yes", "y"), ("false", "off", "no", "n")
-_ALSO = {"warn": "warning", "auto": "automatic", "automatic": "auto"}
+_SYNONYMS = {"warn": "warning", "auto": "automatic", "automatic": "auto"}
 """Alternative spellings that are accepted for enum values."""
 
 
-def _as_meant(written: str, form: Any) -> Any:
+def _coerce(written: str, annotation: Any) -> Any:
     """Convert text such as `on`, `'5432'` or `WARN` to the key's boolean, integer or enum type."""
-    said = written.lower()
-    for one in (form, *get_args(form)):
-        if one is bool and said in _TRUE + _FALSE:
-            return said in _TRUE
-        if one is int and re.fullmatch("0|[1-9][0-9]{0,17}", said):
-            return int(said)
-        is_enum = isinstance(one, type) and issubclass(one, enum.Enum)
-        words = [str(w) for w in one] if is_enum else get_args(one)
-        if is_enum or get_origin(one) is Literal:
-            said = said.replace("_", "-")
-            near = (word for word in words if word in (said, _ALSO.get(said)))
-            return next(near, written)
+    normalized = written.lower()
+    for option in (annotation, *get_args(annotation)):
+        if option is bool and normalized in _TRUE + _FALSE:
+            return normalized in _TRUE
+        if option is int and re.fullmatch("0|[1-9][0-9]{0,17}", normalized):
+            return int(normalized)
+        is_enum = isinstance(option, type) and issubclass(option, enum.Enum)
+        words = [str(w) for w in option] if is_enum else get_args(option)
+        if is_enum or get_origin(option) is Literal:
+            normalized = normalized.replace("_", "-")
+            matches = (word for word in words if word in (normalized, _SYNONYMS.get(normalized)))
+            return next(matches, written)
     return written
 
 
@@ -408,13 +430,13 @@ class Section(BaseModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _as_people_write(cls, written: Any) -> Any:
+    def _normalize(cls, written: Any) -> Any:
         """Accept quoted scalars, and keys such as `redirect:` whose content is commented out."""
         if not isinstance(written, dict):
             return written
         fields = cls.model_fields
         return {
-            key: _as_meant(value, fields[key].annotation)
+            key: _coerce(value, fields[key].annotation)
             if key in fields and isinstance(value, str)
             else value
             for key, value in written.items()
@@ -422,7 +444,7 @@ class Section(BaseModel):
         }
 
 
-OVER = Field(json_schema_extra={"default": {}})
+NODE_OVERRIDE = Field(json_schema_extra={"default": {}})
 """Marks a node's section whose missing keys come from the cluster instead of the defaults."""
 
 
@@ -450,7 +472,7 @@ class OneOf(Section):
 
     def written(self) -> dict[str, Any]:
         """Return the keys that are set, with their values, excluding `name`."""
-        return {key: one for key, one in self if key != "name" and one is not None}
+        return {key: value for key, value in self if key != "name" and value is not None}
 
     @property
     def called(self) -> str:
@@ -461,7 +483,7 @@ class OneOf(Section):
 class Secret(OneOf):
     """The source of a secret. Set exactly one of these keys."""
 
-    WRONG, INSTEAD = "must name one place", "one of file, env and credential"
+    WRONG, INSTEAD = "must have exactly one source", "one of file, env and credential"
 
     file: AbsolutePath | None = None
     """Path of a file whose first line is the secret."""
@@ -538,11 +560,11 @@ class Haproxy(Section):
     """Timeout for one request to HAProxy."""
 
     @model_validator(mode="after")
-    def _one_place(self) -> Self:
+    def _check_exclusive_keys(self) -> Self:
         if (self.socket is None) == (self.host is None):
-            raise WrongValueError("must be reached in one way", "socket, or host and port")
+            raise WrongValueError("must have exactly one address", "socket, or host and port")
         if self.server is not None and self.servers:
-            raise WrongValueError("has server and servers both", "one")
+            raise WrongValueError("has both server and servers", "only one of them")
         return self
 
 
@@ -581,15 +603,19 @@ class PgBouncer(Section):
     """Timeout for one request to PgBouncer."""
 
     @model_validator(mode="after")
-    def _no_secret(self) -> Self:
-        for name, words in self.databases.items():
-            if any(character < " " or character == "\x7f" for character in words):
+    def _check_databases(self) -> Self:
+        for name, parameters in self.databases.items():
+            if any(character < " " or character == "\x7f" for character in parameters):
                 raise WrongValueError(f"databases: {name} has control characters", "one line")
-            keys = set(re.findall(r"([^\s=']+)\s*=", re.sub("'[^']*'", "", words)))
+            keys = set(re.findall(r"([^\s=']+)\s*=", re.sub("'[^']*'", "", parameters)))
             if "password" in keys:
-                raise WrongValueError("databases has a password", "it into PgBouncer's auth_file")
+                raise WrongValueError(
+                    "databases contains a password", "it in PgBouncer's auth_file"
+                )
             if keys & {"host", "port"}:
-                raise WrongValueError("databases has a host or a port", "the other words alone")
+                raise WrongValueError(
+                    "databases contains a host or a port", "only the other parameters"
+                )
         return self
 
 
@@ -657,7 +683,7 @@ AnyTarget = Haproxy | PgBouncer | VirtualIp | Dns | RedirectCommand
 class Target(OneOf):
     """A redirect target, which routes applications to the primary. Set exactly one kind."""
 
-    WRONG, NONE = "must be one target", "is no target"
+    WRONG, NONE = "must be exactly one redirect target", "is not a redirect target"
     INSTEAD = (
         "{haproxy: {...}}, {pgbouncer: {...}}, {virtual_ip: ...}, {dns: ...} or {command: ...}"
     )
@@ -688,7 +714,7 @@ class Tls(Section):
     """If set, clients must present a certificate signed by one of the CAs in this file."""
 
 
-def _leads_somewhere(url: str) -> bool:
+def _has_valid_address(url: str) -> bool:
     """Return whether the URL's host name and port are syntactically valid."""
     try:
         parts = urlsplit(url)
@@ -700,8 +726,8 @@ def _leads_somewhere(url: str) -> bool:
 
 def _endpoint(text: str) -> str:
     form = r"https?://(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):[0-9]{1,5}/?"
-    if re.fullmatch(form, text) is None or not _leads_somewhere(text):
-        raise WrongValueError("is no address of etcd", "one like https://192.0.2.21:2379")
+    if re.fullmatch(form, text) is None or not _has_valid_address(text):
+        raise WrongValueError("is not an etcd endpoint", "a URL such as https://192.0.2.21:2379")
     return text.rstrip("/")
 
 
@@ -734,7 +760,9 @@ class Leadership(Section):
     """
     prefix: Annotated[
         str,
-        _matches("/[A-Za-z0-9._/-]*/", "is no prefix of keys", "one that begins and ends with /"),
+        _matches(
+            "/[A-Za-z0-9._/-]*/", "is not a key prefix", "a prefix that begins and ends with /"
+        ),
     ] = "/failoverd/"
     """Prefix of all etcd keys. It must be the same for all daemons of a cluster."""
     name: Line | None = None
@@ -743,7 +771,7 @@ class Leadership(Section):
     """URL of this daemon's status page. Defaults to `listen`, unless that is loopback."""
 
     @model_validator(mode="after")
-    def _somewhere(self) -> Self:
+    def _require_endpoints(self) -> Self:
         if self.kind == "etcd" and not self.endpoints:
             raise WrongValueError("has no endpoints", "endpoints: [https://192.0.2.21:2379]")
         return self
@@ -768,15 +796,17 @@ class Webhook(Section):
     @classmethod
     def _over_http(cls, url: str | None) -> str | None:
         if url is not None and not url.startswith(("http://", "https://")):
-            raise WrongValueError("is no address of a webhook", "one like https://example.com/hook")
-        if url is not None and not _leads_somewhere(url):
-            raise WrongValueError("has no valid host name", "one like https://example.com/hook")
+            raise WrongValueError("is not an HTTP URL", "a URL such as https://example.com/hook")
+        if url is not None and not _has_valid_address(url):
+            raise WrongValueError(
+                "has an invalid host or port", "a URL such as https://example.com/hook"
+            )
         return url
 
     @model_validator(mode="after")
     def _exactly_one(self) -> Self:
         if (self.url is None) == (self.url_secret is None):
-            raise WrongValueError("must have one address", "url or url_secret")
+            raise WrongValueError("must have exactly one URL", "url or url_secret")
         return self
 
 
@@ -796,7 +826,7 @@ class NotifyCommand(Section):
 class Notify(OneOf):
     """A notification target. Set exactly one of `webhook` and `command`."""
 
-    WRONG, NONE = "must be one who is told", "is nobody who can be told"
+    WRONG, NONE = "must be exactly one notification target", "is not a notification target"
     INSTEAD = "{webhook: {...}} or {command: {...}}"
 
     name: Name | None = None
@@ -1060,7 +1090,7 @@ AnyRung = Stop | Agent | OwnCommand | DeadMan
 class Rung(OneOf):
     """One fencing method. Set exactly one of these keys, or write the plain word `stop`."""
 
-    WRONG, NONE = "must be one way to stop a server", "is no way to stop a server"
+    WRONG, NONE = "must be exactly one fencing method", "is not a fencing method"
     INSTEAD = "stop, {agent: {...}}, {command: {...}} or {dead_man: {...}}"
 
     stop: Stop | None = None
@@ -1080,21 +1110,21 @@ class Rung(OneOf):
     @classmethod
     def _from_word(cls, written: Any) -> Any:
         words = written if isinstance(written, list | dict) else [written]
-        for word, why in _REFUSED_RUNGS.items():
+        for word, reason in _REFUSED_RUNGS.items():
             if word in words:
-                raise WrongValueError(why, cls.INSTEAD)
+                raise WrongValueError(reason, cls.INSTEAD)
         if isinstance(written, dict):  # `- dead_man:` with nothing below it
             return {kind: {} if keys is None else keys for kind, keys in written.items()}
         return {"stop": {}} if written == "stop" else written
 
     @property
     def section(self) -> AnyRung:
-        found: AnyRung = next(iter(self.written().values()))
-        return found
+        section: AnyRung = next(iter(self.written().values()))
+        return section
 
 
 _REFUSED_RUNGS = {
-    "quorum": "is not available before it has been simulated: it proves only that commits wait"
+    "quorum": "is not supported: it would prove only that commits on the old primary wait"
 }
 
 
@@ -1164,11 +1194,11 @@ class Node(Section):
     """
     transport: Literal["ssh", "local"] | None = None
     """Overrides the cluster's `transport` for this node."""
-    postgres: Annotated[Postgres, OVER] = Postgres()
+    postgres: Annotated[Postgres, NODE_OVERRIDE] = Postgres()
     """Overrides keys of the cluster's `postgres` section for this node."""
-    ssh: Annotated[Ssh, OVER] = Ssh()
+    ssh: Annotated[Ssh, NODE_OVERRIDE] = Ssh()
     """Overrides keys of the cluster's `ssh` section for this node."""
-    sql: Annotated[Sql, OVER] = Sql()
+    sql: Annotated[Sql, NODE_OVERRIDE] = Sql()
     """Overrides keys of the cluster's `sql` section for this node."""
     agent: NodeAgent = NodeAgent()
 

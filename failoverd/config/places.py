@@ -21,5 +21,5 @@ def own_socket() -> Path:
 
 def may_make(directory: Path) -> bool:
     """Return whether the current user can write to the directory or create it."""
-    there = next(one for one in (directory, *directory.parents) if os.access(one, os.F_OK))
-    return os.access(there, os.W_OK)
+    existing = next(path for path in (directory, *directory.parents) if os.access(path, os.F_OK))
+    return os.access(existing, os.W_OK)

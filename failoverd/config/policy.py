@@ -29,7 +29,9 @@ from failoverd.core.readiness.recovery_time import FailoverTiming, RungTiming
 
 
 def failover_timing(cluster: Cluster) -> FailoverTiming:
-    limits = [one.timeout for target in cluster.redirect for one in target.written().values()]
+    limits = [
+        section.timeout for target in cluster.redirect for section in target.written().values()
+    ]
     return FailoverTiming(
         rungs=tuple(_rung_timing(rung.section) for rung in cluster.fencing.ladder),
         stop_fast_s=cluster.limits.stop_fast,
@@ -48,7 +50,7 @@ def _rung_timing(rung: AnyRung) -> RungTiming:
 
 
 AnySection = TypeVar("AnySection", bound=Section)
-_INSTEAD = {"password": "password_file", "password_file": "password"}
+_EXCLUSIVE_KEYS = {"password": "password_file", "password_file": "password"}
 """Keys that exclude each other. Setting one on a node clears the other's inherited value."""
 
 
@@ -64,20 +66,20 @@ def node_settings(cluster: Cluster, name: str) -> Node:
 
 def ladder_of(cluster: Cluster, name: str) -> tuple[AnyRung, ...]:
     """Return the fencing ladder with the node's own fence agent options merged in."""
-    over = cluster.nodes[name].agent
+    overrides = cluster.nodes[name].agent
 
-    def own(rung: AnyRung) -> AnyRung:
+    def with_overrides(rung: AnyRung) -> AnyRung:
         if not isinstance(rung, Agent):
             return rung
-        options, secrets = rung.options | over.options, rung.secrets | over.secrets
+        options, secrets = rung.options | overrides.options, rung.secrets | overrides.secrets
         return rung.model_copy(update={"options": options, "secrets": secrets})
 
-    return tuple(own(rung.section) for rung in cluster.fencing.ladder)
+    return tuple(with_overrides(rung.section) for rung in cluster.fencing.ladder)
 
 
 def merge_sections(section: AnySection, over: AnySection) -> AnySection:
     written = {key: getattr(over, key) for key in over.model_fields_set}
-    replaced = {_INSTEAD[key] for key in written if key in _INSTEAD} - written.keys()
+    replaced = {_EXCLUSIVE_KEYS[key] for key in written if key in _EXCLUSIVE_KEYS} - written.keys()
     return section.model_copy(update={**dict.fromkeys(replaced), **written})
 
 
@@ -92,26 +94,28 @@ def with_installations(cluster: Cluster, memory: Memory) -> Cluster:
 
     If a node's data directory has changed, it stays unset, so that the host refuses every action.
     """
-    found = {
-        name: _found(cluster, NodeName(name), memory)
+    detected = {
+        name: _with_detected_settings(cluster, NodeName(name), memory)
         for name in cluster.nodes
         if NodeName(name) in memory.installations and is_left_out(cluster, name)
     }
-    return cluster.model_copy(update={"nodes": {**cluster.nodes, **found}}) if found else cluster
+    return (
+        cluster.model_copy(update={"nodes": {**cluster.nodes, **detected}}) if detected else cluster
+    )
 
 
-def _found(cluster: Cluster, name: NodeName, memory: Memory) -> Node:
-    node, found = cluster.nodes[name], memory.installations[name]
-    told = {
-        "data_dir": None if name in memory.moved else Path(found.data_dir),
-        "bin_dir": Path(found.bin_dir),
-        "port": found.port,
-        "socket_dir": Path(found.socket_dir),
-        "service": found.service,
-        "debian_cluster": found.debian_cluster,
+def _with_detected_settings(cluster: Cluster, name: NodeName, memory: Memory) -> Node:
+    node, installation = cluster.nodes[name], memory.installations[name]
+    detected = {
+        "data_dir": None if name in memory.moved else Path(installation.data_dir),
+        "bin_dir": Path(installation.bin_dir),
+        "port": installation.port,
+        "socket_dir": Path(installation.socket_dir),
+        "service": installation.service,
+        "debian_cluster": installation.debian_cluster,
     }
     written = cluster.postgres.model_fields_set | node.postgres.model_fields_set
-    update = {key: value for key, value in told.items() if key not in written}
+    update = {key: value for key, value in detected.items() if key not in written}
     return node.model_copy(update={"postgres": node.postgres.model_copy(update=update)})
 
 
@@ -140,10 +144,10 @@ def to_policy(cluster: Cluster) -> Policy:
             salvage_bytes_s=failover.salvage_rate,
         ),
         targets={
-            TargetName(one.called): TargetPolicy(
-                closes=one.haproxy is not None, pauses=one.pgbouncer is not None
+            TargetName(target.called): TargetPolicy(
+                closes=target.haproxy is not None, pauses=target.pgbouncer is not None
             )
-            for one in cluster.redirect
+            for target in cluster.redirect
         },
     )
 
@@ -161,7 +165,7 @@ def _dead_man(cluster: Cluster) -> DeadManPolicy | None:
     rung = cluster.fencing.dead_man
     if rung is None:
         return None
-    named = None if rung.standbys is None else frozenset(NodeName(one) for one in rung.standbys)
+    named = None if rung.standbys is None else frozenset(NodeName(name) for name in rung.standbys)
     return DeadManPolicy(rung.ttl, named)
 
 
@@ -182,20 +186,20 @@ def certificate_files(daemon: Daemon, cluster: Cluster) -> set[CertificateFile]:
 
     SSH keys do not expire, so for SSH only a certificate next to the key is included.
     """
-    found: set[CertificateFile] = set()
+    files: set[CertificateFile] = set()
     if daemon.tls is not None:
-        found.add(CertificateFile(daemon.tls.cert_file, is_needed=False))
+        files.add(CertificateFile(daemon.tls.cert_file, is_needed=False))
     etcd = daemon.leadership
     if etcd.cert_file is not None:
-        found.add(CertificateFile(etcd.cert_file, is_needed=True))
-    believed = {etcd.ca_file}
+        files.add(CertificateFile(etcd.cert_file, is_needed=True))
+    ca_files = {etcd.ca_file}
     for node in cluster.nodes:
         settings = node_settings(cluster, node)
-        believed.add(settings.sql.sslrootcert)
+        ca_files.add(settings.sql.sslrootcert)
         if settings.transport == "ssh":
-            found.add(CertificateFile(Path(f"{settings.ssh.key}-cert.pub"), is_needed=True))
-    authorities = {CertificateFile(file, True, has_authorities=True) for file in believed if file}
-    return found | authorities
+            files.add(CertificateFile(Path(f"{settings.ssh.key}-cert.pub"), is_needed=True))
+    authorities = {CertificateFile(file, True, has_authorities=True) for file in ca_files if file}
+    return files | authorities
 
 
 def password(sql: Sql | Replication) -> str | None:
