@@ -1,7 +1,7 @@
-"""`failoverd`, and `python -m failoverd`.
+"""The entry point of `failoverd` and `python -m failoverd`.
 
-Before anything slow is imported, the signals that operators send are held back: their default
-action would kill a daemon that is only just starting.
+Operator signals are blocked before the slow imports, because their default action would kill a
+daemon that is still starting.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The only place that reads a clock."""
+"""Clock access for the daemon, kept in one module."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from failoverd.core.facts.cluster import Instant, Now, WallTime
 
 
 def monotonic() -> Instant:
-    """Seconds that only grow; comparable only on this host since its last boot."""
+    """Return monotonic seconds, which are comparable only within one boot of this host."""
     return Instant(time.monotonic())
 
 
 def boottime() -> Instant:
-    """Seconds since boot, including those in which this machine slept. Source: clock_gettime(2)."""
+    """Return the seconds since boot, including time suspended. Source: clock_gettime(2)."""
     return Instant(time.clock_gettime(time.CLOCK_BOOTTIME))
 
 
 def wall() -> WallTime:
-    """Seconds since 1970, for people and for the cooldown."""
+    """Return Unix time, which is used for display and for the cooldown."""
     return WallTime(time.time())
 
 
@@ -28,5 +28,5 @@ def now() -> Now:
 
 
 def iso_time(at: float) -> str:
-    """A wall time in UTC, to the millisecond."""
+    """Format a Unix time as ISO 8601 in UTC, with milliseconds."""
     return datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds")

@@ -1,7 +1,7 @@
-"""How numbers are said to people, and how text that others chose stays text wherever it goes.
+"""Formats values for people, and escapes untrusted text for terminals, shells, SQL and Markdown.
 
-Names, paths, reasons and what a program printed may hold anything. HTML and SVG have `html.escape`,
-libpq's connection strings have failoverd.effects.conninfo.
+Names, paths, reasons and program output may contain any character. Use `html.escape` for HTML and
+SVG, and failoverd.effects.conninfo for libpq connection strings.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _UNITS = {"TB": 1 << 40, "GB": 1 << 30, "MB": 1 << 20, "kB": 1 << 10}
 
 
 def size(count: float) -> str:
-    """Bytes, as PostgreSQL names their units: 1.8 kB, 16 MB."""
+    """Format a byte count with PostgreSQL's units, such as `1.8 kB` or `16 MB`."""
     for unit, bytes_ in _UNITS.items():
         if count >= bytes_:
             return f"{_short(count / bytes_)} {unit}"
@@ -22,7 +22,7 @@ def size(count: float) -> str:
 
 
 def typed_size(count: int) -> str:
-    """As options and the configuration take it: 16MB."""
+    """Format a byte count exactly, in the syntax of options and the configuration (`16MB`)."""
     for unit, bytes_ in _UNITS.items():
         if count and count % bytes_ == 0:
             return f"{count // bytes_}{unit}"
@@ -30,7 +30,7 @@ def typed_size(count: int) -> str:
 
 
 def span(seconds: float) -> str:
-    """A time as a person says it: 0.4 s, 22 s, 3 min, 2 h, 5 days."""
+    """Format a duration approximately, such as `0.4 s`, `3 min` or `5 days`."""
     for unit, size_s in (("days", 86400.0), ("h", 3600.0), ("min", 60.0)):
         if seconds >= 2 * size_s:
             return f"{seconds / size_s:.0f} {unit}"
@@ -38,28 +38,28 @@ def span(seconds: float) -> str:
 
 
 def _short(number: float) -> str:
-    """One decimal where it tells something."""
+    """Format a number with one decimal below 10, and as a whole number otherwise."""
     return f"{number:.1f}".removesuffix(".0") if number < 9.95 else f"{number:.0f}"
 
 
 def listed(names: Iterable[str], none: str = "nobody") -> str:
-    """pg1, pg2 and pg3."""
+    """Join names as in `pg1, pg2 and pg3`, or return `none` if there are no names."""
     *first, last = list(names) or [none]
     return f"{', '.join(first)} and {last}" if first else last
 
 
 def they(names: Sequence[str], does: str, do: str) -> str:
-    """pg1 takes, pg1 and pg2 take."""
+    """Join names and append the matching verb form: `pg1 is`, `pg1 and pg2 are`."""
     return f"{listed(names)} {does if len(names) == 1 else do}"
 
 
 def capital(text: str) -> str:
-    """Of a clause that begins with a common word, never with a name."""
+    """Capitalize the first letter. Do not use it on text that begins with a node name."""
     return text[:1].upper() + text[1:]
 
 
 def as_sentence(text: str) -> str:
-    """With a full stop, unless it has one, or ends with a command that is to be pasted."""
+    """Append a period, unless the text already has one or ends with a command to paste."""
     return text if not text or text.endswith(".") or _ENDS_WITH_COMMAND.search(text) else f"{text}."
 
 
@@ -67,9 +67,10 @@ _ENDS_WITH_COMMAND = re.compile(r"(^|: )(failoverd|psql|systemctl) [^;]*$")
 
 
 def visible(text: str) -> str:
-    r"""What no reader shows as text, as its code: `\x1b`, and `\xdf` for a byte that isn't UTF-8.
+    r"""Replace unprintable characters and non-UTF-8 bytes with escapes such as `\x1b`.
 
-    Control characters give orders to a terminal and are no XML; line breaks and tabs stay.
+    Control characters could manipulate a terminal and are invalid in XML. Newlines and tabs are
+    kept.
     """
     return _NOT_SHOWN.sub(_code, text.replace("\r\n", "\n"))
 
@@ -91,7 +92,7 @@ def on_one_line(text: str) -> str:
 
 
 def shortened(text: str, most: int) -> str:
-    """Its beginning and its end, where it is longer: either may say what went wrong."""
+    """Cut the middle out of text longer than `most`, because either end may hold the error."""
     if len(text) <= most:
         return text
     half = most // 2
@@ -99,7 +100,7 @@ def shortened(text: str, most: int) -> str:
 
 
 def shell_word(text: str) -> str:
-    """One word of a POSIX shell's command line; in double quotes where that reads better."""
+    """Quote text as one POSIX shell word, using double quotes if that is more readable."""
     if "'" in text and not _SPECIAL_IN_DOUBLE_QUOTES.search(text):
         return f'"{text}"'
     return shlex.quote(text)
@@ -109,20 +110,21 @@ _SPECIAL_IN_DOUBLE_QUOTES = re.compile(r'["$`\\!]')
 
 
 def sql_identifier(name: str) -> str:
-    """Source: PostgreSQL documentation, "Identifiers and Key Words"."""
+    """Quote an SQL identifier (PostgreSQL documentation, "Identifiers and Key Words")."""
     return '"' + name.replace('"', '""') + '"'
 
 
 def sql_literal(text: str) -> str:
-    """The same text whatever standard_conforming_strings is, as quote_literal() has it."""
+    """Quote an SQL string like quote_literal(), regardless of standard_conforming_strings."""
     quoted = "'" + text.replace("'", "''") + "'"
     return "E" + quoted.replace("\\", "\\\\") if "\\" in text else quoted
 
 
 def hba_rule(database: str, user: str, address: str, *, replication: bool = False) -> str:
-    """A line of pg_hba.conf that lets a user in. Names are quoted: else `all` would be everybody.
+    """Return a pg_hba.conf line that admits a user from one address.
 
-    Source: PostgreSQL documentation, "The pg_hba.conf File".
+    Names are quoted, because an unquoted `all` would match everything. Source: PostgreSQL
+    documentation, "The pg_hba.conf File".
     """
     databases = ("replication," if replication else "") + sql_identifier(database)
     width = 128 if ":" in address else 32
@@ -130,9 +132,9 @@ def hba_rule(database: str, user: str, address: str, *, replication: bool = Fals
 
 
 def markdown(text: str) -> str:
-    """Text within a paragraph: no tag, code, emphasis or link comes of it.
+    """Escape inline text so that Markdown renders no tag, code, emphasis or link from it.
 
-    What Markdown takes for text anyhow, such as `no_fence_proof`, stays as it is.
+    Text that is already safe, such as `no_fence_proof`, is left unchanged.
     """
     return _MARKDOWN.sub(r"\\\g<0>", text)
 

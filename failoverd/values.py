@@ -1,4 +1,4 @@
-"""`replace` for values of many fields, of which a daemon makes thousands a second."""
+"""A faster `dataclasses.replace`, for large values copied thousands of times per second."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:  # by which the names and types of the fields are checked
 else:
 
     def replace(value: Any, /, **changes: Any) -> Any:
-        """As that of dataclasses, in a sixth of the time where the class has no slots."""
+        """Return a copy with changed fields, about six times faster for classes without slots."""
         if not hasattr(value, "__dict__"):
             return dataclasses.replace(value, **changes)
         changed = object.__new__(type(value))

@@ -1,4 +1,4 @@
-"""Pins the PostgreSQL that demo and tests fetch, and all it needs, at its newest release."""
+"""Updates the lock file of the PostgreSQL packages that the demo and the tests download."""
 
 import asyncio
 
@@ -7,7 +7,7 @@ import rattler
 from failoverd.demo.binaries import CHANNEL, LOCK, WANTED
 
 OLDEST = {"__unix": "0", "__linux": "4.18", "__glibc": "2.28"}
-"""The machines that it must run on."""
+"""The oldest kernel and glibc that the packages must support."""
 MACHINE = "linux-64"
 
 

@@ -1,1 +1,1 @@
-"""A real PostgreSQL pair on this machine, a writer, a fault, a failover: to watch."""
+"""Demonstrates a failover on a real local primary and standby under write load."""

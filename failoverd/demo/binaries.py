@@ -1,8 +1,7 @@
-"""Where PostgreSQL's programs are: this machine's own, else those of conda-forge.
+"""Finds the PostgreSQL binaries on this machine, or downloads them from conda-forge.
 
-The latter are fetched once, by whoever needs them first, and kept in the user's cache.
-`postgresql.lock` names each of their packages with its hash. A kind of machine that it doesn't
-list gets what conda-forge has now.
+A download happens once and is kept in the user's cache. `postgresql.lock` pins each package by
+hash. A platform that is not in the lock file gets conda-forge's current packages.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _FETCH_LIMIT_S = 300
 
 
 def complete_in(directory: Path) -> Binaries | None:
-    """None: a program is missing there, or it is too old."""
+    """Return the binaries in a directory, or None if they are incomplete or too old."""
     if not all(os.access(directory / program, os.X_OK) for program in _NEEDED):
         return None
     try:
@@ -46,7 +45,7 @@ def complete_in(directory: Path) -> Binaries | None:
 
 
 def of_this_machine() -> tuple[Binaries, ...]:
-    """One directory for each major version, the newest first."""
+    """Return the installed binaries, one directory per major version, newest first."""
     on_path = shutil.which("postgres")
     directories = [Path(on_path).resolve().parent] if on_path else []
     directories += [path for glob in _SYSTEM_GLOBS for path in Path("/").glob(glob)]
@@ -59,7 +58,7 @@ def of_this_machine() -> tuple[Binaries, ...]:
 
 
 def find(directory: Path | None = None, tell: Callable[[str], None] = print) -> Binaries:
-    """Those in `directory`; without one this machine's newest, else conda-forge's."""
+    """Return the binaries in `directory`, or else the newest installed or downloaded ones."""
     if directory is None:
         return next(iter(of_this_machine()), None) or of_conda_forge(tell)
     binaries = complete_in(directory)
@@ -72,7 +71,7 @@ def find(directory: Path | None = None, tell: Callable[[str], None] = print) -> 
 
 
 def of_conda_forge(tell: Callable[[str], None] = print) -> Binaries:
-    """The same ones wherever this version of failoverd runs. PostgresFailed: why not."""
+    """Return the pinned binaries, downloading them if necessary. Raises PostgresFailed."""
     pinned = hashlib.sha256(LOCK.read_bytes()).hexdigest()[:8]
     place = cache_directory() / f"postgresql-{pinned}"
     whole = place / "whole"
@@ -103,7 +102,7 @@ def _nowhere(why: str) -> PostgresFailed:
 
 
 def cache_directory() -> Path:
-    """As root one that everybody may read, since PostgreSQL runs as another user then."""
+    """Return the download cache. Root's is world-readable, as PostgreSQL runs as another user."""
     if os.geteuid() == 0:
         return Path("/var/cache/failoverd")
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "failoverd")
@@ -111,7 +110,7 @@ def cache_directory() -> Path:
 
 @contextlib.contextmanager
 def alone_in(cache: Path) -> Iterator[None]:
-    """One process fetches at a time, and everybody may read what comes."""
+    """Lock the cache against other processes, and make new files world-readable."""
     before = os.umask(0o022)
     try:
         cache.mkdir(parents=True, exist_ok=True)
@@ -123,7 +122,10 @@ def alone_in(cache: Path) -> Iterator[None]:
 
 
 async def fetch(place: Path, wanted: str = "") -> None:
-    """Into a new directory, which must stay where it is. Without `wanted`: what is pinned."""
+    """Install the pinned packages, or those matching `wanted`, into a new directory.
+
+    The installation cannot be moved afterwards.
+    """
     import rattler  # noqa: PLC0415  (only whoever fetches needs it)
 
     async with asyncio.timeout(_FETCH_LIMIT_S):
@@ -137,7 +139,7 @@ async def fetch(place: Path, wanted: str = "") -> None:
 
 
 def _pinned() -> list[rattler.RepoDataRecord]:
-    """Those of the lock for this kind of machine; none if it isn't listed."""
+    """Return the lock file's packages for this platform, or [] if it is not listed."""
     import rattler  # noqa: PLC0415
 
     channel, machine = rattler.Channel(CHANNEL).base_url, str(rattler.Subdir.current())

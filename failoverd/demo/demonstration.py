@@ -1,7 +1,7 @@
-"""`failoverd demo`: a real primary and standby, a writer, the daemon; a fault; what happens then.
+"""Implements `failoverd demo`: start a cluster, inject a fault and show the failover.
 
-Nothing is acted here: the daemon is the one of production, with a configuration file, and the demo
-looks at its HTTP interface and its log as any operator could.
+Nothing is simulated. The demo runs the production daemon with a configuration file, and observes it
+through its HTTP API and log as an operator would.
 """
 
 from __future__ import annotations
@@ -37,21 +37,21 @@ _AFTERMATH_COMMITS = 100
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Everything that the summary shows, read from outside of the daemon."""
+    """The data for the summary, collected from outside the daemon."""
 
     outage: Outage | None
     acknowledged: int
     lost: frozenset[int]
-    """Numbers that the writer was told are committed, and that the new primary does not have."""
+    """Row numbers that were acknowledged to the writer but are missing on the new primary."""
     timelines: tuple[int, int | None]
-    """Before and after it; None: the standby is still one."""
+    """The timelines before and after the failover. The second is None without a promotion."""
     incident: Mapping[str, Any]
-    """The failover, as the daemon tells of it; empty: there was none."""
+    """The daemon's record of the failover, or an empty mapping if there was none."""
     report: Path | None
 
     @property
     def shortcomings(self) -> tuple[str, ...]:
-        """Why this was not a failover as it should be; empty if it was."""
+        """Return the reasons why the demo failed, or an empty tuple if it succeeded."""
         outcome = self.incident.get("outcome", "not begun")
         checks = (
             (outcome == "succeeded", f"the failover was {outcome}"),
@@ -63,7 +63,7 @@ class Result:
 
 
 def show(result: Result) -> bool:
-    """Print the summary; True if all is as it should be."""
+    """Print the summary and return whether the demo succeeded."""
     pause = "-" if result.outage is None else f"{result.outage.milliseconds:.0f} ms"
     incident, (before, after) = result.incident, result.timelines
     primary = incident.get("new_primary") or "-"
@@ -91,7 +91,7 @@ def show(result: Result) -> bool:
 
 
 def demonstrate(fault: str, *, keep: bool, directory: Path | None) -> int:
-    """The exit status: 0 only if the failover happened, was confirmed and lost no commit."""
+    """Run the demo, and return 0 only if the failover succeeded without losing a commit."""
     if not sys.platform.startswith("linux"):
         print("the demo needs Linux: it looks at the servers' processes in /proc", file=sys.stderr)
         return 1
@@ -115,15 +115,15 @@ _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def _interrupt(_: int, __: FrameType | None) -> None:
-    """The first signal interrupts; later ones do not disturb the clearing up, which is short."""
+    """Interrupt on the first signal, and ignore later ones so that the cleanup can finish."""
     for number in _ENDING:
         signal.signal(number, signal.SIG_IGN)
     raise KeyboardInterrupt
 
 
 def _perform(fault: Fault, binaries: postgres.Binaries, *, keep: bool) -> bool:
-    """Whether all went as it should. Whatever was started is stopped, unless it is kept."""
-    # Short, since the path of a Unix socket may have no more than 107 bytes.
+    """Run the demo and return whether it succeeded. Stop all processes unless `keep` is set."""
+    # Keep the path short, because a Unix socket path is limited to 107 bytes.
     usual = tempfile.gettempdir()
     parent = usual if len(usual) <= 40 else "/tmp"
     place = Path(tempfile.mkdtemp(prefix="failoverd-demo-", dir=parent))
@@ -158,7 +158,7 @@ def _perform(fault: Fault, binaries: postgres.Binaries, *, keep: bool) -> bool:
 
 
 def _clear_up(place: Path) -> None:
-    """Data and passwords go, logs and reports stay."""
+    """Delete the data directories and passwords, keeping logs and reports."""
     for data in place.glob("*/data"):
         shutil.rmtree(data, ignore_errors=True)
     for name in ("pgpass", "monitor-password"):
@@ -166,7 +166,7 @@ def _clear_up(place: Path) -> None:
 
 
 def _fail_over(fault: Fault, pair: Pair, narration: Narration, writer: Writer) -> Result:
-    """The fault, once all is well; and what comes of it."""
+    """Wait until the cluster is ready, inject the fault and collect the result."""
     _warm_up(narration, writer)
     timeline = servers.timeline(pair.primary)
     say()
@@ -196,11 +196,11 @@ def _fail_over(fault: Fault, pair: Pair, narration: Narration, writer: Writer) -
 
 
 def _warm_up(narration: Narration, writer: Writer) -> None:
-    """Until the daemon is ready and has seen both hosts, and the writer writes."""
+    """Wait until the daemon is ready to fail over and the writer is committing."""
     daemon, now = narration.daemon, dict[str, Any]()
 
     def ready() -> bool:
-        """Watching, every host seen with its server alive, nothing in the way of a failover."""
+        """Return whether the daemon has seen every server alive and could fail over."""
         nonlocal now
         narration.tell()
         if daemon.exit_status is not None:
@@ -225,7 +225,7 @@ def _warm_up(narration: Narration, writer: Writer) -> None:
 
 
 def _follow(pair: Pair, fault_at_s: float, narration: Narration, writer: Writer) -> None:
-    """Tell what happens until the daemon watches again and the writer has gone on for a while."""
+    """Print events until the failover is complete and the writer has resumed."""
     daemon, standby = narration.daemon, pair.standby.name
     told = False
 
@@ -252,7 +252,7 @@ def _follow(pair: Pair, fault_at_s: float, narration: Narration, writer: Writer)
 
 
 def _say_what_is_left(pair: Pair, daemon: Daemon) -> None:
-    """A script that stops all of it, and where to look until then."""
+    """Write a script that stops the demo, and print commands for exploring it."""
     stop = pair.directory / "stop"
     data_dirs = " ".join(f"'{server.data_dir}'" for server in pair.servers)
     stop.write_text(

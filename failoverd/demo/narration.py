@@ -1,6 +1,6 @@
-"""What the demo prints while the daemon works: a line a thing, with the seconds since the fault.
+"""Prints the daemon's events during the demo, each with the time since the fault.
 
-It is taken from the daemon's log and HTTP interface, as anybody outside of it sees them.
+The events come only from the daemon's log and HTTP API.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ class Daemon:
 
     @property
     def exit_status(self) -> int | None:
-        """None while it runs."""
+        """Return the exit status, or None while the daemon runs."""
         return self.process.poll()
 
     def get(self, path: str, *, timeout_s: float = 5) -> str | None:
-        """The body; None: no answer, or a refusal."""
+        """Return the body of a GET response, or None after a connection or HTTP error."""
         try:
             with urllib.request.urlopen(self.url + path, timeout=timeout_s) as answer:
                 return str(answer.read().decode())
@@ -49,11 +49,11 @@ class Daemon:
             return None
 
     def status(self) -> dict[str, Any]:
-        """`/api/v1/clusters/demo`; empty while there is no answer."""
+        """Return the demo cluster's status from the API, or {} if the request fails."""
         return dict(json.loads(self.get(f"/api/v1/clusters/{CLUSTER}") or "{}"))
 
     def new_log_lines(self) -> Iterator[str]:
-        """The lines written since the last time, whole ones only."""
+        """Yield the complete log lines written since the previous call."""
         with self.log.open("rb") as file:
             file.seek(self._log_position)
             data = file.read()
@@ -62,7 +62,7 @@ class Daemon:
         yield from whole.decode(errors="replace").splitlines()
 
     def stop(self, *, timeout_s: float = 8) -> None:
-        """SIGTERM; SIGKILL where that is not obeyed in time."""
+        """Send SIGTERM, followed by SIGKILL if the daemon does not exit in time."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
             try:
@@ -73,7 +73,7 @@ class Daemon:
 
 
 def start(configuration: Path, port: int, log: Path) -> Daemon:
-    """The real daemon, `failoverd run`, as a process of its own session."""
+    """Start `failoverd run` as a process in its own session."""
     environment = {
         name: value
         for name, value in clean_environment().items()
@@ -92,28 +92,28 @@ def start(configuration: Path, port: int, log: Path) -> Daemon:
 
 
 def say(text: str = "", **style: Any) -> None:
-    """At once; in `style`, which click.style knows, on a terminal that may have it."""
+    """Print a line, with `click.style` options applied if the terminal allows color."""
     click.secho(text, color=False if os.environ.get("NO_COLOR") else None, **style)
 
 
 _COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
 OF_THE_NEXT_ONE = "readiness"
-"""Lines of this kind say what a pair of which one is dead lacks for another failover."""
+"""Log events that are not shown, because they concern readiness for a second failover."""
 
 
 @dataclass(slots=True)
 class Narration:
     daemon: Daemon
     fault_at_s: float | None = None
-    """Monotonic; from then on every line shows the time since."""
+    """The monotonic time of the fault. Once it is set, each line shows the elapsed time."""
 
     def event(self, who: str, text: str, at_s: float, **style: Any) -> None:
-        """Something happened at `at_s` (monotonic)."""
+        """Print an event that happened at the monotonic time `at_s`."""
         when = "" if self.fault_at_s is None else f"{at_s - self.fault_at_s:+9.3f} s"
         say(f"{when:11}  {who:10}  {text}", **style)
 
     def tell(self) -> None:
-        """Print what is new in the log."""
+        """Print the new events in the daemon's log."""
         for line in self.daemon.new_log_lines():
             self._tell_line(line)
 

@@ -1,4 +1,4 @@
-"""A primary and its synchronous standby on loopback, as a DBA would set them up; and the faults."""
+"""Sets up a primary and a synchronous standby on loopback, and injects faults."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ REPLICATOR = "replicator"
 
 
 class Fault(enum.Enum):
-    """What is done to the primary."""
+    """A fault to inject into the primary."""
 
     CRASH = "SIGKILL to the postmaster of the primary"
     HANG = "SIGSTOP to every process of the primary: it keeps its port and says nothing"
@@ -35,9 +35,9 @@ class Fault(enum.Enum):
 class Pair:
     directory: Path
     servers: tuple[Server, Server]
-    """The primary first."""
+    """The primary and the standby, in that order."""
     passwords: Mapping[str, str]
-    """By role."""
+    """The password of each role."""
 
     @property
     def primary(self) -> Server:
@@ -49,17 +49,17 @@ class Pair:
 
     @property
     def passfile(self) -> Path:
-        """For the standby's replication, in the format of libpq."""
+        """Return the path of the libpq password file for replication."""
         return self.directory / "pgpass"
 
     @property
     def password_file(self) -> Path:
-        """The monitoring role's password alone, for failoverd."""
+        """Return the path of the file with the monitoring role's password."""
         return self.directory / "monitor-password"
 
 
 def lay_out(directory: Path, binaries: Binaries) -> Pair:
-    """Folders and passwords; neither server has data or runs yet."""
+    """Create the directories and password files, without initializing the servers."""
     one, two = (
         Server(name, binaries, directory / name, port, directory / name)
         for name, port in zip(("pg1", "pg2"), postgres.free_ports(2), strict=True)
@@ -78,7 +78,7 @@ def lay_out(directory: Path, binaries: Binaries) -> Pair:
 
 
 def bring_up(pair: Pair) -> None:
-    """Both servers, running and streaming, with roles and a table."""
+    """Initialize and start both servers, with roles, a table and synchronous replication."""
     postgres.initdb(pair.primary)
     postgres.start(pair.primary)
     postgres.sql(
@@ -97,7 +97,7 @@ def bring_up(pair: Pair) -> None:
     postgres.clone(pair.primary, pair.standby, user=REPLICATOR, passfile=pair.passfile)
     postgres.start(pair.standby)
     postgres.wait_until_streaming(pair.primary, pair.standby)
-    # After the clone, so that the promoted standby does not wait for itself.
+    # Set this after cloning, so that the promoted standby does not wait for itself.
     synchronous = f"ALTER SYSTEM SET synchronous_standby_names = {pair.standby.name};"
     postgres.sql(pair.primary, synchronous)
     postgres.sql(pair.primary, "SELECT pg_reload_conf();")
@@ -106,9 +106,9 @@ def bring_up(pair: Pair) -> None:
 
 
 def write_configuration(pair: Pair, port: int) -> Path:
-    """`config.yaml` in the pair's directory, and the directories that it names."""
+    """Write the demo's `config.yaml` and create the directories that it names."""
     state = pair.directory / "state"
-    # Each plays a host of its own.
+    # Each server gets its own host state, as if it ran on a separate host.
     host_states = {server.name: server.directory / "host-state" for server in pair.servers}
     for made in (state, *host_states.values()):
         made.mkdir(mode=0o700)
@@ -149,7 +149,7 @@ def write_configuration(pair: Pair, port: int) -> Path:
 
 
 def inject(pair: Pair, fault: Fault) -> None:
-    """Do this to the primary, now. `stop` returns when it has stopped, the others at once."""
+    """Inject the fault into the primary. Only STOP waits until it has taken effect."""
     match fault:
         case Fault.CRASH:
             postmaster = postgres.postmaster_pid(pair.primary)
@@ -163,17 +163,17 @@ def inject(pair: Pair, fault: Fault) -> None:
 
 
 def take_down(pair: Pair) -> None:
-    """Nothing of either server is left running."""
+    """Kill all processes of both servers."""
     for server in reversed(pair.servers):
         postgres.kill(server)
 
 
 def timeline(server: Server) -> int:
-    """The timeline that a primary writes now; its control file lags behind a promotion."""
+    """Return a primary's current timeline from SQL, as pg_control lags behind a promotion."""
     segment = postgres.sql(server, "SELECT pg_walfile_name(pg_current_wal_lsn());")
     return int(segment[:8], 16)
 
 
 def committed(server: Server) -> frozenset[int]:
-    """The numbers that are in the demo's table."""
+    """Return the row numbers in the demo's table."""
     return frozenset(map(int, postgres.sql(server, f"SELECT n FROM {TABLE};").split()))

@@ -1,7 +1,7 @@
-"""Real PostgreSQL servers on this machine, for the demo and the tests.
+"""Runs real PostgreSQL servers on this machine for the demo and the tests.
 
-Wraps initdb, pg_ctl, pg_basebackup and psql. Nothing here is used by the daemon. Every call has
-a time limit and raises `PostgresFailed` with what was said.
+It wraps initdb, pg_ctl, pg_basebackup and psql, and is not used by the daemon. Every call has a
+timeout and raises `PostgresFailed` with the program's output.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from failoverd.text import sql_literal
 SUPERUSER = "postgres"
 _IPC_RMID = 0
 LISTENED_ON = range(15_000, 32_000)
-"""Below what Linux (32768, ip_local_port_range) and macOS (49152) give to connections."""
+"""Ports below the ephemeral ranges of Linux (from 32768) and macOS (from 49152)."""
 
 _turn = itertools.count(os.getpid() * 7919)  # far apart for numbers that follow each other
 
 
 class PostgresFailed(Exception):  # noqa: N818  (what happened, not a kind of error)
-    """A PostgreSQL program is missing, failed or took too long; says which and what it said."""
+    """A PostgreSQL program is missing, failed or timed out. The message includes its output."""
 
 
 @dataclass(frozen=True, slots=True)
 class Binaries:
-    """A directory with every program that is needed here, of one PostgreSQL version."""
+    """A directory with all required programs of one PostgreSQL version."""
 
     directory: Path
     version: str
@@ -45,17 +45,17 @@ class Binaries:
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """One server: where its files are and how to talk to it. A value; nothing runs by itself."""
+    """The paths and address of one server. Creating an instance starts nothing."""
 
     name: str
     binaries: Binaries
     directory: Path
-    """Of this server alone: `data/` and `server.log` are in it."""
+    """The server's own directory, which contains `data/` and `server.log`."""
     port: int
     socket_dir: Path
-    """At most about 80 characters long: a socket's path may have 107 bytes."""
+    """The socket directory. Keep it under 80 characters, as socket paths have a 107-byte limit."""
     become: tuple[str, ...] = ()
-    """Put before initdb, pg_ctl and pg_basebackup, which refuse to run as root."""
+    """A command prefix for initdb, pg_ctl and pg_basebackup, which refuse to run as root."""
     settings: Mapping[str, str] = field(default_factory=dict)
 
     @property
@@ -68,7 +68,7 @@ class Server:
 
 
 def run(command: Sequence[str | Path], *, stdin: str = "", timeout_s: float = 30) -> str:
-    """What the command said on standard output, stripped. It must end with status 0 in time."""
+    """Run a command and return its stripped stdout. Raises PostgresFailed on any failure."""
     words = [str(word) for word in command]
     name = Path(words[0]).name if len(words) < 2 else " ".join(words)
     try:
@@ -94,17 +94,17 @@ def run(command: Sequence[str | Path], *, stdin: str = "", timeout_s: float = 30
 
 
 def clean_environment() -> dict[str, str]:
-    """Ours, without the PG... variables that would lead psql elsewhere."""
+    """Return the environment without the PG* variables, which could redirect psql."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
     return {**kept, "LC_ALL": "C"}
 
 
 def free_ports(count: int) -> tuple[int, ...]:
-    """Ports on 127.0.0.1 that nobody listens on now, all different.
+    """Return distinct unused ports on 127.0.0.1.
 
-    None that the system gives to outgoing connections: one of those would have it while a
-    server is down for a moment, and keep it from starting again. Nor one that was given a while
-    ago, here or by a process that was begun beside this one: it may not be listened on yet.
+    Ephemeral ports are avoided, because an outgoing connection could take one while a server
+    restarts. Ports recently returned by this or a concurrent process are avoided too, because they
+    may not be bound yet.
     """
     found: list[socket.socket] = []
     try:
@@ -124,7 +124,7 @@ def free_ports(count: int) -> tuple[int, ...]:
 
 
 def initdb(server: Server, *more: str) -> None:
-    """A new cluster: superuser `postgres`, trusted on the socket, passwords needed over TCP."""
+    """Initialize a cluster with trust authentication on the socket and passwords over TCP."""
     program = server.binaries.directory / "initdb"
     run(
         [
@@ -140,7 +140,7 @@ def initdb(server: Server, *more: str) -> None:
 
 
 def write_settings(server: Server) -> None:
-    """Append this server's address and `settings` to its postgresql.conf; the last line wins."""
+    """Append the server's address and `settings` to postgresql.conf, overriding earlier lines."""
     settings = {
         "listen_addresses": "127.0.0.1",
         "port": str(server.port),
@@ -159,7 +159,7 @@ def write_settings(server: Server) -> None:
 
 
 def start(server: Server, *, timeout_s: int = 30) -> None:
-    """Start it and wait until it takes connections (a standby: read-only ones)."""
+    """Start the server and wait until it accepts connections."""
     options = ("-w", "-t", str(timeout_s), "-l", server.log)
     try:
         pg_ctl(server, "start", *options, timeout_s=timeout_s + 5)
@@ -175,7 +175,7 @@ def _last_lines(log: Path, count: int = 10) -> str:
 
 
 def stop(server: Server, mode: str = "fast", *, timeout_s: int = 30) -> None:
-    """`pg_ctl stop -m mode`, and wait for it."""
+    """Stop the server with `pg_ctl stop -m mode` and wait until it is down."""
     pg_ctl(server, "stop", "-w", "-m", mode, "-t", str(timeout_s), timeout_s=timeout_s + 5)
 
 
@@ -187,10 +187,10 @@ def pg_ctl(server: Server, action: str, *options: str | Path, timeout_s: float =
 
 
 def clone(primary: Server, standby: Server, *, user: str, passfile: Path) -> None:
-    """Make `standby` a streaming standby of `primary`, over TCP as `user`. Does not start it.
+    """Clone `primary` into `standby` over TCP as `user`, without starting the standby.
 
-    `passfile` (libpq's format, 0600) is named in the standby's `primary_conninfo`, so it must
-    stay. The standby's name is its `application_name`, which `synchronous_standby_names` means.
+    `passfile` (libpq format, mode 0600) must remain in place, because `primary_conninfo` refers to
+    it. The standby's name becomes its `application_name`.
     """
     conninfo = (
         f"host=127.0.0.1 port={primary.port} user={user} "
@@ -212,7 +212,7 @@ def clone(primary: Server, standby: Server, *, user: str, passfile: Path) -> Non
 def sql(
     server: Server, statement: str, *, database: str = "postgres", timeout_s: float = 30
 ) -> str:
-    """Run SQL as the superuser over the Unix socket; rows as lines, columns parted by `|`."""
+    """Run SQL as the superuser, and return one line per row with `|` between columns."""
     return run(
         [
             server.binaries.directory / "psql",
@@ -225,7 +225,7 @@ def sql(
 
 
 def postmaster_pid(server: Server) -> int | None:
-    """From postmaster.pid, if that process has the data directory as its working directory."""
+    """Return the PID in postmaster.pid, or None if that process is not part of the server."""
     try:
         pid = int((server.data_dir / "postmaster.pid").read_text().split("\n", 1)[0])
     except (OSError, ValueError):
@@ -234,7 +234,7 @@ def postmaster_pid(server: Server) -> int | None:
 
 
 def processes(server: Server) -> tuple[int, ...]:
-    """Every live process (zombies aside) whose working directory is the data directory."""
+    """Return the PIDs of non-zombie processes whose working directory is the data directory."""
     wanted = str(server.data_dir.resolve())
     found = []
     for entry in Path("/proc").iterdir():
@@ -253,7 +253,7 @@ def _state_letter(process: Path) -> str:
 
 
 def signal_all(server: Server, number: signal.Signals) -> tuple[int, ...]:
-    """Send a signal to every process of the server; says which there were."""
+    """Send a signal to every process of the server and return their PIDs."""
     found = processes(server)
     for pid in found:
         try:
@@ -264,7 +264,7 @@ def signal_all(server: Server, number: signal.Signals) -> tuple[int, ...]:
 
 
 def kill(server: Server, *, timeout_s: float = 20) -> None:
-    """End every process of the server at once. Says so if one is left after `timeout_s`."""
+    """Kill every process of the server. Raises PostgresFailed if one survives `timeout_s`."""
     segment = _shared_memory_id(server)
 
     def gone() -> bool:
@@ -276,7 +276,10 @@ def kill(server: Server, *, timeout_s: float = 20) -> None:
 
 
 def _shared_memory_id(server: Server) -> int | None:
-    """The System V segment that a killed postmaster leaves behind: postmaster.pid, line 7."""
+    """Return the ID of the server's System V segment, from line 7 of postmaster.pid.
+
+    A killed postmaster leaves this segment behind.
+    """
     try:
         return int((server.data_dir / "postmaster.pid").read_text().split("\n")[6].split()[1])
     except (OSError, ValueError, IndexError):
@@ -284,7 +287,7 @@ def _shared_memory_id(server: Server) -> int | None:
 
 
 def wait_until_streaming(primary: Server, standby: Server, *, timeout_s: float = 30) -> None:
-    """Until the primary lists the standby, by its name, as `streaming`."""
+    """Wait until pg_stat_replication on the primary shows the standby as `streaming`."""
     statement = (
         "SELECT count(*) FROM pg_stat_replication "
         f"WHERE state = 'streaming' AND application_name = {sql_literal(standby.name)};"
@@ -297,7 +300,7 @@ def wait_until_streaming(primary: Server, standby: Server, *, timeout_s: float =
 
 
 def wait_for(condition: Callable[[], bool], what: str, *, timeout_s: float = 30) -> None:
-    """Until the condition holds; asks every 20 ms. PostgresFailed says what did not come."""
+    """Poll the condition every 20 ms until it holds. Raises PostgresFailed on a timeout."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline:

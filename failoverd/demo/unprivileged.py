@@ -1,10 +1,9 @@
-"""PostgreSQL refuses to run as root; here root finds a way to be somebody else.
+"""Reruns the demo as a non-root user, because PostgreSQL refuses to run as root.
 
-First choice: a change of user, with the right to read files under /root. Where that right can't be
-given: a user namespace in which root's own user id goes by another number; else a mere change of
-user.
-As a program, `python -m failoverd.demo.unprivileged UID GID COMMAND...` runs a command in such a
-namespace.
+The first choice is to switch users while keeping the capability to read files under /root. The
+second is a user namespace that maps root to another user ID. The last is a plain user switch.
+
+`python -m failoverd.demo.unprivileged UID GID COMMAND...` runs a command in such a namespace.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ _CLONE_NEWUSER = 0x10000000
 
 
 def needed() -> bool:
-    """True where initdb would refuse: root, or a user id without a name."""
+    """Return whether initdb would refuse the current user: root, or a user ID without a name."""
     try:
         pwd.getpwuid(os.geteuid())
     except KeyError:
@@ -31,17 +30,17 @@ def needed() -> bool:
 
 
 def another_user() -> pwd.struct_passwd:
-    """Somebody who is not root and has a name, which initdb asks for."""
+    """Return a named non-root user, preferring `postgres` and then `nobody`."""
     others = [one for one in pwd.getpwall() if one.pw_uid != 0]
     return max(others, key=lambda one: (one.pw_name == "postgres", one.pw_name == "nobody"))
 
 
 def prefixes() -> tuple[tuple[str, ...], ...]:
-    """What to put before a command so that root does not run it; the last is a mere change of user.
+    """Return the command prefixes that drop root, in order of preference.
 
-    A process in one such namespace cannot see the working directory of a process in another
-    (the kernel asks for CAP_SYS_PTRACE): two demos in namespaces at once are never sure which
-    servers are their own.
+    A process in one user namespace cannot read the working directory of a process in another
+    without CAP_SYS_PTRACE. Two concurrent demos in namespaces therefore cannot reliably identify
+    their own servers.
     """
     user = another_user()
     uid, gid = str(user.pw_uid), str(user.pw_gid)
@@ -54,9 +53,10 @@ def prefixes() -> tuple[tuple[str, ...], ...]:
 
 
 def run_instead(*words: str) -> NoReturn:
-    """`failoverd` with these words, in place of this process. Raises PermissionError."""
+    """Replace this process with `failoverd` run as a non-root user, or raise PermissionError."""
     for prefix in prefixes():
-        # What the prefix itself starts is still read with root's rights; what that starts is not.
+        # The prefix executes its command while still privileged. Going through `env` tests whether
+        # the new user can execute Python.
         program = (*prefix, "env", sys.executable)
         with contextlib.suppress(OSError, subprocess.CalledProcessError):
             trial = [*program, "-c", "import failoverd"]

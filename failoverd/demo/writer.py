@@ -1,7 +1,7 @@
-"""An application: commits numbered rows to whichever server takes them, and keeps its own account.
+"""A sample application that commits numbered rows and records each acknowledgement.
 
-It knows nothing of failoverd: it has a session with each server, as a driver with two hosts in its
-connection string may.
+It is independent of failoverd. It keeps a session to each server and writes to whichever is the
+primary, like a driver with two hosts in its connection string.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from failoverd.demo.postgres import Server
 _PACE_S = 0.002
 _STANDBY_ASKED_EVERY_S = 0.01
 _BACK_OFF_S = 0.1
-"""Before a server that let nobody in is tried again."""
+"""The delay before reconnecting after a connection error."""
 
 _LOGIN_S = 10.0
-"""A busy machine needs long for it; what hangs holds up nobody meanwhile."""
+"""Generous enough for a busy machine. A hung connection does not block the other session."""
 
 
 @dataclass(frozen=True, slots=True)
 class Acknowledgement:
     number: int
     at_s: float
-    """Monotonic seconds of this machine."""
+    """The monotonic time of the acknowledgement, in seconds."""
     server: str
 
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """The longest pause between two acknowledgements around an instant."""
+    """The gap between the last commit on the failed server and the first on its successor."""
 
     last_before: Acknowledgement
     first_after: Acknowledgement
@@ -48,10 +48,7 @@ class Outage:
 
 
 def outage(acknowledged: Sequence[Acknowledgement], fault_at_s: float) -> Outage | None:
-    """From the last acknowledgement of the server that failed to the first of another one.
-
-    None while no other server than the one before the fault has acknowledged anything.
-    """
+    """Return the outage caused by a fault, or None until another server has acknowledged."""
     before = [each for each in acknowledged if each.at_s <= fault_at_s]
     if not before:
         return None
@@ -67,7 +64,7 @@ def outage(acknowledged: Sequence[Acknowledgement], fault_at_s: float) -> Outage
 
 
 class Writer(threading.Thread):
-    """Writes from `start` to `stop`."""
+    """A thread that commits rows continuously between `start` and `stop`."""
 
     def __init__(self, pair: Pair) -> None:
         super().__init__(daemon=True)
@@ -75,7 +72,7 @@ class Writer(threading.Thread):
         self._numbers = itertools.count(1)
         self._ended = threading.Event()
         self.acknowledged: list[Acknowledgement] = []
-        """What it was told is committed, in order."""
+        """The acknowledged commits, in order."""
 
     def stop(self) -> None:
         self._ended.set()
@@ -87,14 +84,15 @@ class Writer(threading.Thread):
 
     async def _write(self) -> None:
         sessions = [asyncio.create_task(self._use(server)) for server in self._pair.servers]
-        # Not in a thread of its own, which would keep an interrupted demo from ending.
+        # Poll the event, because a thread blocked on it would keep an interrupted demo from
+        # exiting.
         while not self._ended.is_set():  # noqa: ASYNC110
             await asyncio.sleep(_STANDBY_ASKED_EVERY_S)
         for session in sessions:
             session.cancel()
 
     async def _use(self, server: Server) -> None:
-        """Commit there as long as it is the primary; a session that breaks is opened again."""
+        """Commit to the server whenever it is the primary, and reconnect after errors."""
         while True:
             try:
                 session = await asyncpg.connect(

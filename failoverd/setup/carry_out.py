@@ -1,4 +1,4 @@
-"""Looks at hosts, and runs steps on them. What was done is kept, so that it can be taken back."""
+"""Inspects hosts, runs setup steps on them, and records each step so that it can be undone."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ _LOOK = [Path(__file__).parent / name for name in ("steps/server.sh", "look.sh")
 
 
 def look_at(machine: Machine, roles: Sequence[str]) -> Found:
-    """`roles`: whose passwords are compared. Raises SetupError."""
+    """Inspect a host and its servers, including the password hashes of `roles`.
+
+    Raises SetupError if the inspection fails.
+    """
     program = "".join(file.read_text() for file in _LOOK)
     told = machine.run(f"ROLES={shlex.quote(','.join(roles))}\n{program}")
     if told.status != 0:
@@ -29,7 +32,10 @@ def look_at(machine: Machine, roles: Sequence[str]) -> Found:
 
 
 def read_secrets(here: Machine, key: Path, *passwords: Path | None) -> Secrets:
-    """Of those files; new ones where there is none yet. Nothing is written. Raises SetupError."""
+    """Read the SSH key and passwords, generating missing ones without writing them.
+
+    Raises SetupError if the existing key is unusable.
+    """
     new = asyncssh.generate_private_key("ssh-ed25519", comment="failoverd")
     private = _content(here, str(key)) or new.export_private_key().decode()
     try:
@@ -50,7 +56,10 @@ def _content(here: Machine, file: str) -> str:
 
 
 def what_is_left(plan: Sequence[Step], machines: Mapping[str, Machine]) -> list[Step]:
-    """The steps that have something to do. Changes nothing. Raises SetupError."""
+    """Return the steps that are still pending, without changing anything.
+
+    Raises SetupError if the state of a step cannot be determined.
+    """
     left = []
     for node in dict.fromkeys(step.node for step in plan):
         steps = [step for step in plan if step.node == node]
@@ -69,7 +78,7 @@ def what_is_left(plan: Sequence[Step], machines: Mapping[str, Machine]) -> list[
 def carry_out(
     plan: Sequence[Step], machines: Mapping[str, Machine], record: Record
 ) -> Iterator[Step]:
-    """Each step, once it is done. Raises SetupError at the first that fails."""
+    """Run and record the steps, yielding each when done. Raises SetupError on a failure."""
     for step in plan:
         told = machines[step.node].run(step.act)
         if told.status != 0:
@@ -82,7 +91,10 @@ def carry_out(
 
 
 class Record:
-    """What `setup` has made, in a file of failoverd's machine that only root may read."""
+    """The changes that `setup` has made, stored in a file that only its owner can read.
+
+    Entries are identified by node and step title, so titles must not be reworded.
+    """
 
     def __init__(self, here: Machine, folder: str) -> None:
         self._here = here
@@ -91,7 +103,7 @@ class Record:
         self.made: list[dict[str, str]] = json.loads(written) if written else []
 
     def add(self, step: Step, target: str) -> None:
-        """Each thing once, by its newest form."""
+        """Record a reversible step, replacing any earlier entry with the same node and title."""
         if not step.reversible:
             return
         one = {
@@ -112,7 +124,7 @@ class Record:
             raise SetupError(f"{self._path} could not be written: {told.complaint}")
 
     def forget(self, one: Mapping[str, str]) -> None:
-        """It is gone; the file itself, with the last."""
+        """Remove an entry that was undone, and delete the file once it is empty."""
         self.made.remove(dict(one))
         if self.made:
             self._write()
@@ -121,7 +133,10 @@ class Record:
 
 
 def take_back(record: Record, machines: Mapping[str, Machine]) -> Iterator[tuple[str, str]]:
-    """The newest first; of each what it was, and why it stays: empty where it is gone."""
+    """Undo the recorded steps, newest first.
+
+    Yields each step's title with the reason why it was kept, or "" if it was undone.
+    """
     for one in list(reversed(record.made)):
         targets = [one["target"]]
         if one["on"] == "primary":

@@ -1,4 +1,4 @@
-"""`failoverd setup`, from the first login to what `check` says: looks, shows, asks, acts."""
+"""Implements `failoverd setup`: inspect the hosts, show a plan, confirm, apply and check."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ How do applications find the primary?
   2  by HAProxy, PgBouncer, a virtual IP, DNS or a program of yours
   3  that is not decided yet"""
 Existing = tuple[str, Cluster]
-"""A cluster of the file, by its name."""
+"""The name and settings of a cluster in an existing configuration file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What was typed."""
+    """The command-line options of `failoverd setup`."""
 
     hosts: tuple[str, ...]
     file: Path
@@ -60,13 +60,13 @@ class Wanted:
     port: int | None = None
     data_dir: str | None = None
     to_print: bool = False
-    """What is to be done on the hosts is printed instead."""
+    """Whether to print the commands for the database hosts instead of running them."""
     yes: bool = False
     before: tuple[Path, ...] = ()
-    """Files of another tool, which say of their nodes what it knows."""
+    """Configuration files of the previous failover manager, which describe its nodes."""
 
     def say(self, text: str) -> None:
-        """Beside commands that are printed, not among them."""
+        """Print a message, on stderr if stdout is reserved for commands to paste."""
         click.echo(text, err=self.to_print)
 
     @property
@@ -75,9 +75,9 @@ class Wanted:
 
 
 def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
-    """The exit status of `check`. `confirm` ends the program where the answer is no.
+    """Set up the cluster and return the exit status of `failoverd check`.
 
-    Raises SetupError, with what to do.
+    `confirm` exits the program if the operator declines. Raises SetupError with a hint.
     """
     existing = _existing(wanted)
     told = [read_other(file.read_text(), str(file)) for file in wanted.before]
@@ -115,7 +115,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
 
 
 def _to_paste(by_hand: Sequence[Step], machines: Mapping[str, Machine]) -> Iterator[str]:
-    """Commands, each with what it changes and where."""
+    """Yield the commands to run by hand, each under a comment with its host and purpose."""
     for step in by_hand:
         user = "root" if step.needs_root else f"root or {machines[step.node].user}"
         title = step.title.replace("\n", "\n#   ")
@@ -125,11 +125,10 @@ def _to_paste(by_hand: Sequence[Step], machines: Mapping[str, Machine]) -> Itera
 def take_all_back(
     file: Path, confirm: Callable[[str], None], end_daemon: Callable[[Machine, Path], None]
 ) -> int:
-    """What `set_up` has made, where it is unchanged and unused.
+    """Undo the changes of `set_up` that are unmodified and not in use.
 
-    `end_daemon` is told of its state's place, and raises SetupError where it must go on.
-
-    Returns 1 where something stays.
+    `end_daemon` receives the state directory and raises SetupError if the daemon must keep running.
+    Returns 1 if any change was kept, and 0 otherwise.
     """
     here = this_machine(file.parent)
     record = Record(here, str(file.parent))
@@ -153,7 +152,10 @@ def take_all_back(
 
 
 def _existing(wanted: Wanted) -> Existing | None:
-    """Raises SetupError where it can't be told which cluster of the file is meant."""
+    """Return the selected cluster from the configuration file, or None without a file.
+
+    Raises SetupError if the file is invalid or the selection is ambiguous.
+    """
     if not wanted.file.exists():
         return None
     try:
@@ -170,7 +172,7 @@ def _existing(wanted: Wanted) -> Existing | None:
 def _find(
     wanted: Wanted, existing: Existing | None, told: Sequence[Told], logins: Logins
 ) -> tuple[Member, ...]:
-    """Logs in to each host, also to those that belong to the cluster and weren't named."""
+    """Inspect the listed hosts, and offer to add cluster members that were not listed."""
     roles = [MONITORING, REPLICATION]
     hosts = [*wanted.hosts, *(one.host for one in told if one.host not in wanted.hosts)]
     if existing is not None:
@@ -205,7 +207,7 @@ def _find(
 
 
 def _as_configured(found: Sequence[Member], existing: Existing) -> tuple[Member, ...]:
-    """Under the names of the file. Raises SetupError for a server that isn't in it."""
+    """Give the servers their configured names. Raises SetupError for an unconfigured one."""
     known_as, cluster = existing
     by_host = {node.host: name for name, node in cluster.nodes.items()}
     renamed = []
@@ -223,7 +225,10 @@ def _as_configured(found: Sequence[Member], existing: Existing) -> tuple[Member,
 
 
 def _as_called(found: Sequence[Member], told: Sequence[Told]) -> tuple[Member, ...]:
-    """The primary by its former name; a standby tells its own. With their priorities."""
+    """Apply the previous manager's priorities, and its name for the primary.
+
+    Standbys keep the names that were detected.
+    """
     by_host = {one.host: one for one in told}
     called = []
     for one in found:
@@ -243,7 +248,7 @@ def _plan(
     here: Machine,
     found: Sequence[Member],
 ) -> list[Step]:
-    """Hosts first: a configuration is there once it can work."""
+    """Return all steps, with the configuration file last so that it exists only once usable."""
     folder = str(wanted.file.parent)
     plan: list[Step] = []
     if existing is None:
@@ -275,7 +280,7 @@ def _plan(
 
 
 def _known_hosts(path: str, found: Sequence[Member]) -> Step:
-    """As they were read over logins that your own ssh has verified."""
+    """Return the step that stores host keys read over the operator's verified SSH logins."""
     lines, told = [], [f"{path}: the keys of the hosts"]
     for one in found:
         machine = one.host.machine
@@ -286,14 +291,17 @@ def _known_hosts(path: str, found: Sequence[Member]) -> Step:
 
 
 def _fingerprint(key: str) -> str:
-    """As ssh-keygen -l shows it."""
+    """Return the key's fingerprint in the format of `ssh-keygen -l`."""
     kind, blob = key.split()[:2]
     digest = hashlib.sha256(base64.b64decode(blob)).digest()
     return f"{kind} SHA256:{base64.b64encode(digest).decode().rstrip('=')}"
 
 
 def _only_observes(wanted: Wanted, told: Sequence[Told], found: Sequence[Member]) -> bool:
-    """Where another manager acts, or where nobody would lead the applications to a new primary."""
+    """Return whether to start in observe mode, asking the operator if necessary.
+
+    That is the case if another manager is active, or if applications would not find a new primary.
+    """
     managers = dict.fromkeys(manager for one in found for manager in one.host.managers)
     tools = dict.fromkeys([*(one.tool for one in told), *(TOOLS.get(one, one) for one in managers)])
     for tool in tools:
@@ -315,7 +323,7 @@ def _only_observes(wanted: Wanted, told: Sequence[Told], found: Sequence[Member]
 
 
 def _told(left: Sequence[Step], machines: Mapping[str, Machine]) -> Iterator[str]:
-    """What will be changed, by host."""
+    """Yield the lines that list the pending changes, grouped by host."""
     for node in dict.fromkeys(step.node for step in left):
         where = f"{node} ({machines[node].called})" if node else "this machine"
         yield f"\nTo be changed on {where}:"
@@ -331,7 +339,7 @@ def _has_service(here: Machine) -> bool:
 
 
 def _check(here: Machine, file: Path) -> int:
-    """Its exit status."""
+    """Run `failoverd check`, print its output and return its exit status."""
     program = (
         [sys.argv[0]] if os.access(sys.argv[0], os.X_OK) else [sys.executable, "-m", "failoverd"]
     )

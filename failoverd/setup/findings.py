@@ -1,4 +1,4 @@
-"""What was found on the hosts, and which of it is one cluster. Pure."""
+"""Parses the results of host inspections and groups the servers into a cluster, without I/O."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from failoverd.text import visible
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """A PostgreSQL server that runs, by what its host and itself say of it."""
+    """A running PostgreSQL server, as reported by its host and by SQL."""
 
     data_dir: str
     bin_dir: str = ""
@@ -25,12 +25,12 @@ class Server:
     owner: str = ""
     superuser: str = ""
     unit: str = ""
-    """systemd's; empty: something else started it."""
+    """The systemd unit, or "" if systemd did not start the server."""
     debian_cluster: str = ""
     sql: Mapping[str, Any] = field(default_factory=dict)
-    """See `look.sh`."""
+    """The result of the query in `look.sh`."""
     trouble: str = ""
-    """Why nothing can be done with it; empty: nothing is in the way."""
+    """The reason why the server cannot be set up, or "" if it can."""
 
     @property
     def major(self) -> int:
@@ -39,24 +39,24 @@ class Server:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A host."""
+    """The result of inspecting one host."""
 
     machine: Machine
     host_name: str
     servers: tuple[Server, ...]
     program: str = ""
-    """The path of failoverd's own program there."""
+    """The path at which the host program is or will be installed."""
     watched: str = ""
-    """The data directory that it is for, where it is there."""
+    """The data directory that an installed host program is pinned to, or "" if none."""
     addresses: frozenset[str] = frozenset()
-    """All that it has."""
+    """All IP addresses of the host."""
     host_keys: tuple[str, ...] = ()
     managers: tuple[str, ...] = ()
-    """Others that would fail over."""
+    """Other failover managers that run on the host."""
 
     @property
     def target(self) -> str:
-        """As it was typed."""
+        """Return the host as it was given on the command line."""
         return self.machine.called
 
 
@@ -64,7 +64,7 @@ _OF_HOSTS = ("host_name", "program", "watched", "host_key", "manager", "addresse
 
 
 def read_host(machine: Machine, text: str) -> Found:
-    """`text`: the lines that `look.sh` prints."""
+    """Parse the output of `look.sh`."""
     servers: list[dict[str, str]] = []
     several: dict[str, list[str]] = {name: [] for name in _OF_HOSTS}
     for line in text.splitlines():
@@ -99,13 +99,13 @@ def _server(said: Mapping[str, str]) -> Server:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A server of the cluster, under the name that failoverd will call it."""
+    """A server of the cluster, with its node name."""
 
     name: str
     host: Found
     server: Server
     priority: int | Literal["never"] | None = None
-    """None: the default."""
+    """The failover priority, or None for the default."""
 
     @property
     def is_primary(self) -> bool:
@@ -115,7 +115,7 @@ class Member:
 def choose_servers(
     hosts: Sequence[Found], data_dir: str | None = None, port: int | None = None
 ) -> list[tuple[Found, Server]]:
-    """Where several run on a host, the one that was named, or that is a copy of another host's."""
+    """Choose one server per host, by the given options or by another host's system identifier."""
     clusters = {
         str(one.servers[0].sql["system_identifier"])
         for one in hosts
@@ -125,7 +125,7 @@ def choose_servers(
 
 
 def _choose(host: Found, data_dir: str | None, port: int | None, clusters: set[str]) -> Server:
-    """Raises SetupError where that would be a guess."""
+    """Choose the host's server, or raise SetupError if none or several match."""
     named = [
         one
         for one in host.servers
@@ -158,7 +158,10 @@ def _choose(host: Found, data_dir: str | None, port: int | None, clusters: set[s
 
 
 def members(chosen: Sequence[tuple[Found, Server]]) -> tuple[Member, ...]:
-    """The primary first. Raises SetupError where they are not one cluster with one primary."""
+    """Return the named members, primary first.
+
+    Raises SetupError if the system identifiers differ or there are several primaries.
+    """
     clusters = {server.sql["system_identifier"] for _, server in chosen}
     if len(clusters) > 1:
         told = ", ".join(f"{host.target}: {one.sql['system_identifier']}" for host, one in chosen)
@@ -174,7 +177,7 @@ def members(chosen: Sequence[tuple[Found, Server]]) -> tuple[Member, ...]:
 
 
 def _names(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
-    """As a standby calls itself to its primary, else as its host is called."""
+    """Name each node after its application_name if it is a standby, or else after its host."""
     names: list[str] = []
     for host, server in chosen:
         own = server.sql["own_name"] if server.sql["in_recovery"] else ""
@@ -185,7 +188,7 @@ def _names(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
 
 
 def _plain(host: str) -> str:
-    """`pg1` of `pg1.example.com`; an address is no name."""
+    """Return the first label of a host name, or "" for an IP address."""
     first = host.lower().partition(".")[0]
     return "" if first.isdigit() or ":" in host else first
 
@@ -195,7 +198,10 @@ def is_name(text: str) -> bool:
 
 
 def not_named(found: Sequence[Member]) -> tuple[str, ...]:
-    """Addresses of servers that stream from these; without a primary, of those that they follow."""
+    """Return the addresses of replication peers that are not among the members.
+
+    These are the members' standbys and, if no member is a primary, their upstream servers.
+    """
     told = {str(standby["address"]) for one in found for standby in one.server.sql["standbys"]}
     if not found[0].is_primary:
         told |= {str(up["host"]) for one in found if (up := one.server.sql["upstream"])}
@@ -204,7 +210,7 @@ def not_named(found: Sequence[Member]) -> tuple[str, ...]:
 
 
 def replicates_from(one: Member, found: Sequence[Member]) -> tuple[str, ...]:
-    """Addresses by which the others see it: for SSH, and as replication already uses them."""
+    """Return the member's SSH address and any of its addresses that replication uses."""
     servers = [other.server.sql for other in found]
     used = {str(standby["address"]) for sql in servers for standby in sql["standbys"]}
     used |= {str(sql["upstream"]["host"]) for sql in servers if sql["upstream"]}

@@ -1,7 +1,7 @@
-"""A machine at which `failoverd setup` works as root: this one, or one that `ssh` reaches.
+"""Runs shell scripts for `failoverd setup`, locally or over SSH, as root if possible.
 
-The system's own `ssh` is used, since the configuration, the agent and the known hosts of whoever
-runs this count. Each machine is logged in to once, so that a passphrase is typed once.
+It uses the system's `ssh`, so that the operator's SSH configuration, agent and known hosts apply.
+Each host gets one shared connection, so a passphrase is entered only once.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from failoverd.text import visible
 
 CONNECT_S, COMMAND_S = 15, 120
 TARGET = re.compile(r"(?:[^\s@-][^\s@]*@)?[A-Za-z0-9_\[:][A-Za-z0-9_.:%\]-]*")
-"""A host as ssh takes it; what begins with a hyphen would be an option."""
+"""An SSH destination. A leading hyphen is rejected because ssh would read it as an option."""
 
 
 class SetupError(Exception):
-    """What is in the way, what it means and what to do."""
+    """An error that stops setup. Its message states the problem and the next step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,36 +38,36 @@ class Answer:
 
     @property
     def complaint(self) -> str:
-        """The last thing that was said, mostly the reason."""
+        """Return the last line of output, which usually states why the script failed."""
         lines = [line for line in (self.errors or self.output).splitlines() if line.strip()]
         return visible(lines[-1]) if lines else f"it ended with {self.status}"
 
 
 @dataclass
 class Machine:
-    """`run` feeds a script to a shell of root's, or of the data directory's owner."""
+    """Runs scripts on one host, as root or as the owner of the data directory."""
 
     called: str
-    """As it was typed; empty for this machine."""
+    """The host as given on the command line, or "" for the local host."""
     words: tuple[str, ...] = ()
-    """Before what is run there."""
+    """The ssh command that precedes each remote command. It is empty for the local host."""
     become: tuple[str, ...] = ()
     password: str | None = field(default=None, repr=False)
     user: str = "root"
-    """As whom things are run there."""
+    """The user that scripts run as."""
     address: str = ""
-    """Where failoverd finds it."""
+    """The host name or address to put in failoverd's configuration."""
     port: int = 22
     own_address: str = ""
-    """As this machine sees it."""
+    """The host's IP address in the SSH connection."""
     seen_from: str = ""
-    """This machine, as it sees it."""
+    """The local host's IP address, as seen by the remote host."""
 
     def run(self, script: str, timeout_s: float = COMMAND_S) -> Answer:
-        """As root, after `become_root`. Raises SetupError where it is not answered in time."""
+        """Run a script, as root after `become_root`. Raises SetupError on a timeout."""
         if self.password is not None:
             script = f"{self.password}\n{script}"
-        # The script is read whole before it runs: no command in it can eat the rest.
+        # Read the whole script first, so that a command that reads stdin cannot consume the rest.
         command = [*self.become, "sh", "-c", 'eval "$(cat)"']
         if self.words:
             command = [*self.words, shlex.join(command)]
@@ -83,7 +83,10 @@ class Machine:
         return Answer(done.returncode, done.stdout, done.stderr)
 
     def become_root(self) -> None:
-        """By sudo where need be; its password is asked for once. Without it, as whoever logs in."""
+        """Switch to root with sudo if necessary, asking for its password once.
+
+        If sudo is unavailable, scripts keep running as the login user.
+        """
         asked = 'id -u; id -un; echo "${SSH_CONNECTION-}"; sudo -n true 2>/dev/null && echo sudo'
         told = self.run(asked, CONNECT_S)
         lines = told.output.splitlines()
@@ -125,10 +128,10 @@ def this_machine(folder: Path) -> Machine:
 
 @contextlib.contextmanager
 def logged_in() -> Iterator[Logins]:
-    """The logins end with this."""
+    """Provide SSH connections that are closed when the context exits."""
     if shutil.which("ssh") is None:
         raise SetupError("there is no `ssh` on this machine: install openssh-client")
-    # The path of a Unix socket is short, whatever $TMPDIR is.
+    # Use /tmp, because $TMPDIR may be too long for the path of a Unix socket.
     with tempfile.TemporaryDirectory(prefix="failoverd-", dir="/tmp") as folder:
         logins = Logins(Path(folder))
         try:
@@ -144,14 +147,15 @@ class Logins:
         self._targets: list[str] = []
 
     def to(self, target: str) -> Machine:
-        """Raises SetupError with the reason, where nobody can log in."""
+        """Connect to a host and return its shell. Raises SetupError if the login fails."""
         if TARGET.fullmatch(target) is None:
             raise SetupError(f"{target!r} is no host; write its name or address, or USER@HOST")
         errors = self._folder / "errors"
         command = ["ssh", "-M", "-N", "-f", *self._options, "-o", f"ConnectTimeout={CONNECT_S}"]
         if not sys.stdin.isatty():
             command += ["-o", "BatchMode=yes"]
-        # What asks for a passphrase asks on the terminal. A pipe would be held open for ever.
+        # Capture output in a file, because the background ssh would hold a pipe open forever.
+        # Passphrase prompts still go to the terminal.
         with errors.open("w+") as said:
             done = subprocess.run(
                 [*command, "--", target], stdin=subprocess.DEVNULL, stdout=said, stderr=said,
@@ -165,7 +169,7 @@ class Logins:
             )
         self._targets.append(target)
         machine = Machine(target, ("ssh", *self._options, "--", target))
-        # What ~/.ssh/config makes of it.
+        # Resolve the host name and port through ~/.ssh/config.
         asked = ["ssh", "-G", "--", target]
         told = subprocess.run(asked, capture_output=True, text=True, check=False).stdout
         options = dict(line.split(" ", 1) for line in told.splitlines() if " " in line)

@@ -1,5 +1,6 @@
-# What a host knows of its PostgreSQL servers, as lines of name=value. Changes nothing. Run by root, or by
-# the owner of a data directory, who sees his own servers. Behind steps/server.sh, by which it asks them.
+# Prints facts about the host and its PostgreSQL servers as name=value lines, and changes nothing.
+# Root sees all servers, and other users see only their own. steps/server.sh must be prepended,
+# because it defines `sql`.
 set -u
 LC_ALL=C PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin PGCONNECT_TIMEOUT=5
 export LC_ALL PATH PGCONNECT_TIMEOUT
@@ -7,8 +8,8 @@ cd /
 
 say() { printf '%s=%s\n' "$1" "$(printf '%s' "$2" | tr '\n' ' ')"; }
 
-# Everything that SQL knows, as one line of JSON. The second try is for a cluster that was made by
-# another user than `postgres`.
+# Prints the query result as one line of JSON. The second attempt covers clusters whose superuser is
+# not `postgres`.
 ask() {
 	for superuser in postgres "$owner"; do
 		answer=$(sql -c "$QUESTION" 2>&1) && say superuser "$superuser" && say sql "$answer" && return
@@ -40,7 +41,8 @@ select json_build_object(
                  where rolname = any(string_to_array('$ROLES', ',')))
 )"
 
-# Each postmaster: its working directory is the data directory, whose lock file has its number.
+# Find the postmasters. A postmaster's working directory is the data directory, and postmaster.pid
+# contains its PID.
 for process in /proc/[0-9]*; do
 	program=$(readlink "$process/exe") || continue
 	program=${program% (deleted)}
@@ -68,7 +70,8 @@ for process in /proc/[0-9]*; do
 	say socket_dir "$socket_dir"
 	owner=$(stat -L -c %U "$process/cwd")
 	say owner "$owner"
-	# What somebody has started by hand runs in the unit of sshd, which is not to be stopped with it.
+	# Use the unit only if the postmaster is its main process. A server started by hand runs in sshd's
+	# unit, which must not be stopped.
 	unit=$(sed -n 's,.*/\([^/]*\)\.service$,\1,p' "$process/cgroup" | head -n 1)
 	[ -n "$unit" ] && [ "$(systemctl show -p MainPID "$unit" 2>/dev/null)" = "MainPID=$pid" ] || unit=
 	say unit "$unit"
@@ -77,7 +80,7 @@ for process in /proc/[0-9]*; do
 done
 
 say host_name "$(uname -n)"
-# Where a program of ours may lie; some systems have a /usr that nobody writes.
+# Choose a path for the host program. Some systems have a read-only /usr.
 if [ -w /usr/local ]; then
 	program=/usr/local/libexec/failoverd-host
 elif [ "$(id -u)" = 0 ]; then

@@ -1,7 +1,7 @@
-"""What the configuration of another tool says of its node, and how to hand over. Pure.
+"""Parses repmgr and Patroni configurations, and explains how to migrate from them.
 
-Source: repmgr.conf.sample; Patroni documentation, "YAML Configuration Settings", "Pause/Resume
-mode": a Patroni that ends while it is paused leaves PostgreSQL running.
+Source: repmgr.conf.sample; Patroni documentation, "YAML Configuration Settings" and "Pause/Resume
+mode". A Patroni that exits while paused leaves PostgreSQL running.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import yaml
 from failoverd.setup.hosts import SetupError
 
 TOOLS = {"repmgrd": "repmgr", "pg_autoctl": "pg_auto_failover", "pacemakerd": "Pacemaker"}
-"""By what runs on a host; others are called alike."""
+"""Maps process names to product names, where the two differ."""
 
 _STOP = {
     "repmgr": """\
@@ -30,7 +30,7 @@ Until then Patroni may write pg_hba.conf anew: put failoverd's rules into its `p
 
 
 def hand_over(tool: str) -> str:
-    """What to stop first, so that two never act at once."""
+    """Return instructions for switching to failoverd without both managers being active."""
     stop = _STOP.get(tool, f"  stop {tool} on every node, standbys first, and keep it stopped")
     return (
         f"{tool} goes on as before, and failoverd only observes beside it. To hand over, later:\n"
@@ -44,17 +44,17 @@ _SETTING = re.compile(r"^\s*(\w+)\s*=\s*'?((?:[^'#\n]|'')*?)'?\s*(?:#.*)?$", re.
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """Of one node."""
+    """One node, as described by another failover manager's configuration."""
 
     tool: str
     name: str
     host: str
     priority: int | Literal["never"] | None = None
-    """As failoverd has it; None: the default."""
+    """The priority converted to failoverd's values, or None for the default."""
 
 
 def read_other(text: str, file: str) -> Told:
-    """Of a repmgr.conf or a Patroni's YAML. Raises SetupError for anything else."""
+    """Parse a repmgr.conf or a Patroni YAML file. Raises SetupError for anything else."""
     try:
         document = yaml.safe_load(text)
     except yaml.YAMLError:

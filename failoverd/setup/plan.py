@@ -1,4 +1,4 @@
-"""From what was found to a configuration, and to the steps that make it work. Pure."""
+"""Derives a configuration and the setup steps from the inspected hosts, without I/O."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from failoverd.setup.steps import Step
 from failoverd.text import hba_rule
 
 USUAL_FOLDER = str(USUAL_PASSWORD_FILE.parent)
-"""The key, the password and the known hosts are found there without being named."""
+"""The directory in which the SSH key, password and known_hosts are found by default."""
 MONITORING, REPLICATION = "failoverd", "failoverd_replication"
 
 
 @dataclass(frozen=True, slots=True)
 class Secrets:
-    """Of failoverd's own; new ones are written by the steps. Empty: kept elsewhere, or not used."""
+    """The daemon's credentials. A password is empty if it is unused or not stored in a file."""
 
     private_key: str
     public_key: str
@@ -36,7 +36,10 @@ class Secrets:
 
 
 def configuration_text(found: Sequence[Member], folder: str, name: str, *, observe: bool) -> str:
-    """The file: what the nodes have in common is said once, what their hosts tell isn't said."""
+    """Return the YAML configuration, with settings common to all nodes at the cluster level.
+
+    Settings that the daemon can detect are omitted.
+    """
     nodes = {one.name: _node(one) for one in sorted(found, key=lambda one: one.name)}
     shared: dict[str, dict[str, Any]] = {}
     for section in ("postgres", "ssh"):
@@ -62,13 +65,13 @@ def configuration_text(found: Sequence[Member], folder: str, name: str, *, obser
 
 
 def cluster_of(text: str) -> Cluster:
-    """The one that this configuration is of."""
+    """Parse a generated configuration and return its only cluster."""
     (cluster,) = Configuration.model_validate(yaml.safe_load(text)).clusters.values()
     return cluster
 
 
 def with_found(cluster: Cluster, found: Sequence[Member]) -> Cluster:
-    """What the file leaves out of how a server lies: as its host says, like the daemon."""
+    """Fill in omitted `postgres` keys from the inspection, as the daemon does at run time."""
     told = {
         NodeName(one.name): Installation(
             one.server.data_dir, one.server.bin_dir, one.server.port, one.server.socket_dir,
@@ -81,7 +84,7 @@ def with_found(cluster: Cluster, found: Sequence[Member]) -> Cluster:
 
 
 def _node(one: Member) -> dict[str, Any]:
-    """Its section, without what is so by default."""
+    """Return the member's node section, without default values."""
     server, machine = one.server, one.host.machine
     node = Node(
         host=machine.address,
@@ -93,10 +96,11 @@ def _node(one: Member) -> dict[str, Any]:
 
 
 def refuse(found: Sequence[Member], has_made: Callable[[str, str], bool]) -> None:
-    """Raises SetupError where something must be mended first.
+    """Raise SetupError if a server has a problem that must be fixed before setup.
 
-    `has_made`: whether that file of that node is `setup`'s own. It is renewed where a server lies
-    elsewhere now; another's is for another server.
+    `has_made(node, path)` returns whether setup created that file. A host program that setup
+    created is replaced if the data directory has moved. Any other is assumed to belong to a
+    different server.
     """
     for one in found:
         major = one.server.major
@@ -121,7 +125,7 @@ def refuse(found: Sequence[Member], has_made: Callable[[str, str], bool]) -> Non
 
 
 def steps_of(cluster: Cluster, found: Sequence[Member], secrets: Secrets) -> Iterator[Step]:
-    """On the database hosts."""
+    """Yield the steps to run on the database hosts."""
     primary = found[0]
     yield from _roles(cluster, primary, secrets)
     for one in found:
@@ -134,7 +138,7 @@ def steps_of(cluster: Cluster, found: Sequence[Member], secrets: Secrets) -> Ite
             yield steps.sudo_rules(one, one.server.unit)
     standbys = [one for one in found if not one.is_primary]
     if any(not (one.server.sql["slot"] or one.server.sql["keeps_wal"]) for one in standbys):
-        # Each may be the primary next.
+        # Configure every node, because any of them may become the primary.
         yield from (steps.kept_wal(one) for one in found if not one.server.sql["keeps_wal"])
     if not primary.server.sql["synchronous"]:
         yield from (steps.own_name(one) for one in standbys if not one.server.sql["own_name"])
@@ -152,7 +156,7 @@ def _roles(section: Cluster, primary: Member, secrets: Secrets) -> Iterator[Step
 
 
 def _kept(primary: Member, user: str, password: str, file: str) -> str:
-    """What the server keeps of the password. Raises SetupError where the role has another one."""
+    """Return the password's SCRAM verifier. Raises SetupError if the role's password differs."""
     stored = primary.server.sql["passwords"].get(user, "")
     if not stored:
         return verifier(password)
@@ -167,7 +171,7 @@ def _kept(primary: Member, user: str, password: str, file: str) -> str:
 
 
 def _rules(section: Cluster, one: Member, found: Sequence[Member]) -> list[str]:
-    """Who must be let in: failoverd, and each other node, for its way back."""
+    """Return the pg_hba.conf rules that admit failoverd and replication from the other nodes."""
     rules = [hba_rule(section.sql.database, section.sql.user, one.host.machine.seen_from)]
     if user := section.replication.user:
         others = {

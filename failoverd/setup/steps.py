@@ -1,7 +1,7 @@
-"""What `failoverd setup` changes, each by a small shell program in `steps/`, run by root.
+"""Defines the changes that `failoverd setup` makes, each as a shell script in `steps/`.
 
-Each has `is_done`, `act` and `take_back`, so the same text is run, is printed to be pasted, and is
-kept for `--undo`.
+Every script defines `is_done`, `act` and `take_back`. The same text is executed, printed for
+pasting, and recorded for `--undo`.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ _FOLDER = Path(__file__).parent / "steps"
 @dataclass(frozen=True, slots=True)
 class Step:
     node: str
-    """On whose host; empty: on failoverd's own."""
+    """The node on whose host the step runs, or "" for failoverd's own host."""
     title: str
-    """What is changed there."""
+    """A description of the change. It also identifies the step in setup.json, so keep it stable."""
     program: str
     arguments: Mapping[str, str] = field(default_factory=dict)
     reversible: bool = True
     needs_root: bool = False
-    """Else the owner of the data directory can do it."""
+    """Whether the step requires root. Otherwise the owner of the data directory can run it."""
     on_primary: bool = False
-    """To be taken back on whichever node is the primary then."""
+    """Whether the step must be undone on whichever node is the primary at that time."""
     instead: str = ""
-    """To be pasted where the program itself is too long to be read."""
+    """A shorter equivalent to print for pasting, if the script is too long to review."""
 
     def _text(self, *without: str) -> str:
-        """The functions, and what they are told."""
+        """Return the script's variables and functions, omitting the arguments in `without`."""
         told = {name: value for name, value in self.arguments.items() if name not in without}
         parts = [f"{name}={shlex.quote(value)}\n" for name, value in told.items()]
         files = ["server"] if "owner" in self.arguments else []
@@ -47,7 +47,7 @@ class Step:
 
     @property
     def look(self) -> str:
-        """Ends with DONE or TO_DO, else something is in the way."""
+        """Return a script that exits with DONE or TO_DO. Any other status is an error."""
         return f"{self._text('content', 'statements')}is_done || exit {TO_DO}\n"
 
     @property
@@ -56,19 +56,23 @@ class Step:
 
     @property
     def take_back(self) -> str:
-        """Ends with TO_DO where it is no longer as it was made."""
+        """Return the undo script, which exits with TO_DO if the change was modified since."""
         return f"{self.look}set -e\ntake_back\n"
 
     @property
     def to_paste(self) -> str:
-        """In a shell of its own, which an error ends."""
+        """Return the commands to paste, in a subshell so that an error does not end the session."""
         return self.instead or f"(\n{self.act.rstrip()}\n)"
 
 
 def new_file(
     node: str, title: str, path: str, text: str, *, mode: str, owner: str = "", check: str = ""
 ) -> Step:
-    """`owner`: as chown has it, where there is such a user or group. `check`: a command for it."""
+    """Return a step that writes a file.
+
+    `owner` uses the syntax of chown. `check` is a command that validates the file before it is
+    installed.
+    """
     arguments = {
         "path": path, "sum": hashlib.sha256(text.encode()).hexdigest(), "content": text,
         "mode": mode, "owned_by": owner, "check": check,
@@ -81,7 +85,7 @@ def known_hosts(path: str, lines: Sequence[str], title: str) -> Step:
 
 
 def _of(one: Member) -> dict[str, str]:
-    """How its server is reached on its host."""
+    """Return the script arguments for connecting to the member's server on its host."""
     server = one.server
     return {
         "owner": server.owner, "bin_dir": server.bin_dir, "socket_dir": server.socket_dir,
@@ -90,7 +94,7 @@ def _of(one: Member) -> dict[str, str]:
 
 
 def _sql(one: Member, title: str, query: str, statements: str, opposite: str = "") -> Step:
-    """`query`: t where it is done."""
+    """Return a step that runs SQL. `query` must return true once the step is done."""
     told = {"query": query, "statements": statements, "opposite": opposite}
     server, text = one.server, statements.rstrip()
     psql = f"psql -h {server.socket_dir} -p {server.port} -U {server.superuser} -d postgres"
@@ -103,7 +107,7 @@ def _sql(one: Member, title: str, query: str, statements: str, opposite: str = "
 def _role(
     primary: Member, user: str, title: str, secret: str, query: str, grants: str, revokes: str
 ) -> Step:
-    """`secret`: what PostgreSQL keeps of its password."""
+    """Return a step that creates or updates a role. `secret` is its SCRAM verifier."""
     name = sql_literal(user)
     kept = f"select rolpassword = {sql_literal(secret)} from pg_authid where rolname = {name}"
     used = f"exists (select from pg_stat_activity where usename = {name})"
@@ -116,7 +120,7 @@ def _role(
             f" end if; end $$; {revokes} drop role {quoted(user)}; commit;",
         ),
         on_primary=True,
-        # One that was there before is not ours to remove.
+        # Never drop a role that existed before setup.
         reversible=user not in primary.server.sql["passwords"],
     )  # fmt: skip
 
@@ -173,7 +177,7 @@ def authorized_key(one: Member, public_key: str) -> Step:
 
 
 def sudo_rules(one: Member, unit: str) -> Step:
-    """The owner of the data directory may have systemd stop and start his own server."""
+    """Return a step that lets the data directory's owner control the server's systemd unit."""
     owner = one.server.owner
     text = "".join(
         f"{owner} ALL=(root) NOPASSWD: /usr/bin/systemctl {verb} {unit}\n"
@@ -185,7 +189,7 @@ def sudo_rules(one: Member, unit: str) -> Step:
 
 
 def kept_wal(one: Member) -> Step:
-    """A slot could fill the disk; this can't."""
+    """Return a step that sets wal_keep_size, which unlike a slot cannot fill the disk."""
     reload = "select pg_reload_conf() \\g /dev/null\n"
     return _sql(
         one,
@@ -197,7 +201,10 @@ def kept_wal(one: Member) -> Step:
 
 
 def own_name(standby: Member) -> Step:
-    """By which the primary tells its standbys apart. Of a conninfo, what stands last counts."""
+    """Return a step that sets the application_name by which the primary identifies a standby.
+
+    Appending it is enough, because the last occurrence of a key in a conninfo wins.
+    """
     own = f" application_name={standby.name}"
     return _sql(
         standby,

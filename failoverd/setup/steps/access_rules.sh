@@ -1,4 +1,5 @@
-# The lines stand at the top of pg_hba.conf, since the first rule that fits counts. Each failoverd has its own.
+# The rules go at the top of pg_hba.conf, because the first match wins. Each failoverd host has its
+# own block.
 begin="# failoverd at $from: begin" end="# failoverd at $from: end"
 
 find_file() {
@@ -13,7 +14,8 @@ is_done() {
 
 mistakes() { sql -c "select format('line %s: %s', line_number, error) from pg_hba_file_rules where error is not null"; }
 
-# The server is asked what it makes of the file before it takes it up: one mistake, and it takes nothing.
+# Install the new file and validate it before reloading, because PostgreSQL rejects the whole file
+# if one line is invalid.
 put() {
 	chown --reference="$file" "$file.new"
 	chmod --reference="$file" "$file.new"

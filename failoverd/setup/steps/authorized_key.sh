@@ -11,14 +11,14 @@ is_done() {
 	grep -qxF "$line" "$file" 2>/dev/null
 }
 
-# What stays: other keys, and this one where it is let in from another address, by another failoverd.
+# Print the lines to keep: other keys, and this key's entries for other failoverd hosts.
 others() {
 	blob=$(echo "$key" | cut -d ' ' -f 2)
 	grep -vF "$blob" "$file" 2>/dev/null
 	grep -F "$blob" "$file" 2>/dev/null | grep -F 'from="' | grep -vF "from=\"$from\""
 }
 
-# As the owner, so that a link of his leads root nowhere.
+# Write as the owner, so that a symlink in the owner's home cannot redirect a write by root.
 write() {
 	# shellcheck disable=SC2016 # for the inner shell
 	as_owner sh -c 'umask 077; mkdir -p "${1%/*}"; cat >"$1.new" && mv "$1.new" "$1"' sh "$file"
