@@ -15,10 +15,10 @@ HELD = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP)
 
 def main() -> None:
     if not sys.warnoptions:
-        warnings.simplefilter("ignore")  # of libraries, to their authors
+        warnings.simplefilter("ignore")  # library warnings are not meant for operators
     if "run" in sys.argv[1:]:
         signal.pthread_sigmask(signal.SIG_BLOCK, HELD)
-    from failoverd.cli.main import cli  # noqa: PLC0415 - after the signals are held
+    from failoverd.cli.main import cli  # noqa: PLC0415 - imported after blocking the signals
 
     cli(prog_name="failoverd")
 

@@ -72,17 +72,17 @@ def visible(text: str) -> str:
     Control characters could manipulate a terminal and are invalid in XML. Newlines and tabs are
     kept.
     """
-    return _NOT_SHOWN.sub(_code, text.replace("\r\n", "\n"))
+    return _UNPRINTABLE.sub(_escape, text.replace("\r\n", "\n"))
 
 
-_NOT_SHOWN = re.compile(
+_UNPRINTABLE = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff]"
 )
 
 
-def _code(found: re.Match[str]) -> str:
-    code = ord(found[0])
-    if 0xDC80 <= code <= 0xDCFF:  # a byte, as Python's `surrogateescape` keeps it
+def _escape(match: re.Match[str]) -> str:
+    code = ord(match[0])
+    if 0xDC80 <= code <= 0xDCFF:  # an undecodable byte, as stored by `surrogateescape`
         code -= 0xDC00
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
 
@@ -141,11 +141,11 @@ def markdown(text: str) -> str:
 
 _MARKDOWN = re.compile(
     r"""
-    \\(?=[!-/:-@\[-`{-~])       # would escape what follows
+    \\(?=[!-/:-@\[-`{-~])       # a backslash that would escape the next character
     | `
-    | <(?=[A-Za-z/!?])          # a tag, or an address in brackets
+    | <(?=[A-Za-z/!?])          # a tag, or an autolink
     | &(?=\#?\w+;)              # an entity
-    | \*(?=\S) | (?<=\S)\*      # emphasis; an underscore within a word is none
+    | \*(?=\S) | (?<=\S)\*      # emphasis; underscores inside a word are safe
     | (?<![^\W_])_ | _(?![^\W_])
     | ~(?=~) | (?<=~)~
     | \[(?=[^\]]*\][(\[:]) | \](?=[(\[:])

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 __all__ = ["replace"]
 
-if TYPE_CHECKING:  # by which the names and types of the fields are checked
+if TYPE_CHECKING:  # lets type checkers validate field names and types
     from dataclasses import replace
 else:
 

@@ -21,7 +21,9 @@ async def main() -> None:
     packages = await rattler.solve(
         [CHANNEL], [WANTED], platforms=[MACHINE, "noarch"], virtual_packages=machine
     )
-    lines = [f"{one.sha256.hex()}  {one.subdir}/{one.file_name}\n" for one in packages]
+    lines = [
+        f"{package.sha256.hex()}  {package.subdir}/{package.file_name}\n" for package in packages
+    ]
     LOCK.write_text("".join(sorted(lines, key=lambda line: line.split()[1])))
 
 

@@ -53,8 +53,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "cluster": "main"}
             exp_annotations:
-              summary: "main: no standby answers"
-              description: "If the primary of main dies now, nobody can take over."
+              summary: "main: no standby is available"
+              description: "If the primary of main fails now, there is no standby to promote."
               runbook_url: "docs/recovery.md#failoverdnostandby"
   - name: another reason alerts although a standby is in maintenance
     interval: 10s
@@ -89,7 +89,7 @@ tests:
           - exp_labels: {"severity": "warning", "cluster": "main"}
             exp_annotations:
               summary: "main: paused for more than an hour"
-              description: "A primary that dies now is not replaced. Was it forgotten? `failoverd resume` ends the pause."
+              description: "A failed primary is not replaced while the cluster is paused. Run `failoverd resume` if the pause is no longer needed."
               runbook_url: "docs/recovery.md#failoverdpaused"
   - name: a daemon that is not there
     interval: 10s
@@ -100,8 +100,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical"}
             exp_annotations:
-              summary: "Nobody watches the PostgreSQL clusters"
-              description: "Prometheus gets no metrics from failoverd. PostgreSQL goes on, but a primary that dies now is not replaced. `systemctl status failoverd` on its machine says why."
+              summary: "failoverd is not reporting metrics"
+              description: "Prometheus gets no metrics from failoverd. If the daemon is down, PostgreSQL keeps running, but this daemon cannot replace a failed primary. Run `systemctl status failoverd` on its host."
               runbook_url: "docs/recovery.md#failoverdabsent"
   - name: a daemon that does not answer
     interval: 10s
@@ -114,8 +114,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "job": "failoverd", "instance": "a"}
             exp_annotations:
-              summary: "Nobody watches the PostgreSQL clusters"
-              description: "Prometheus gets no metrics from failoverd. PostgreSQL goes on, but a primary that dies now is not replaced. `systemctl status failoverd` on its machine says why."
+              summary: "failoverd is not reporting metrics"
+              description: "Prometheus gets no metrics from failoverd. If the daemon is down, PostgreSQL keeps running, but this daemon cannot replace a failed primary. Run `systemctl status failoverd` on its host."
               runbook_url: "docs/recovery.md#failoverdabsent"
   - name: two primaries
     interval: 10s
@@ -128,8 +128,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "cluster": "main"}
             exp_annotations:
-              summary: "main: two nodes take writes"
-              description: "Two nodes of cluster main answer as primaries. What is committed on one of them will be lost: stop the applications' writes to the wrong one first. `failoverd status` names both."
+              summary: "main: more than one node is a primary"
+              description: "Several nodes of cluster main are running as primaries, and only one node's commits can be kept. Run `failoverd status` to identify them, then stop application writes to the wrong one."
               runbook_url: "docs/recovery.md#failoverdsplitbrain"
   - name: a failover that waits for a proof
     interval: 10s
@@ -141,8 +141,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "cluster": "main", "reason": "no_fence_proof"}
             exp_annotations:
-              summary: "main: a failover is needed and can't go on (no_fence_proof)"
-              description: "failoverd can't go on safely by itself. `failoverd status` says why, and prints the command that ends it."
+              summary: "main: failoverd is blocked (no_fence_proof)"
+              description: "failoverd cannot continue safely without an operator. Run `failoverd status` for the reason and the command that resolves it."
               runbook_url: "docs/recovery.md#failoverdblocked"
   - name: a primary that is suspect for a minute
     interval: 10s
@@ -154,8 +154,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "cluster": "main", "state": "suspect"}
             exp_annotations:
-              summary: "main: something is wrong with the primary, and it lasts"
-              description: "The primary of main does not answer as it should, and no failover has begun: it may still be working, or `failover.mode` leaves it to you. `failoverd status` says which."
+              summary: "main: the primary is unhealthy"
+              description: "The primary of main is failing its health checks, but no failover has started. It may still be serving clients, or `failover.mode` may require an operator. Run `failoverd status` for the reason."
               runbook_url: "docs/recovery.md#failoverdprimarysuspect"
   - name: a failover
     interval: 10s
@@ -167,8 +167,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "warning", "cluster": "main", "trigger": "automatic", "outcome": "succeeded"}
             exp_annotations:
-              summary: "main: a standby took over as primary (automatic)"
-              description: "`failoverd report` says why, whether data is lost, and what is left to do."
+              summary: "main: a standby was promoted to primary (automatic)"
+              description: "Run `failoverd report` for the cause, any data loss and the remaining steps."
               runbook_url: "docs/recovery.md#failoverdfailoverhappened"
   - name: a failover that was taken back
     interval: 10s
@@ -180,8 +180,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "cluster": "main", "trigger": "automatic", "outcome": "reverted"}
             exp_annotations:
-              summary: "main: a failover was needed and did not happen (reverted)"
-              description: "refused: nothing was touched. reverted: no standby could take over in the end, and what had been done was undone. `failoverd report` says why."
+              summary: "main: a failover did not complete (reverted)"
+              description: "A refused failover changed nothing. A reverted failover could not promote a standby and undid its changes. Run `failoverd report` for the reason."
               runbook_url: "docs/recovery.md#failoverdfailoverfailed"
   - name: a cluster that is not ready for six minutes
     interval: 10s
@@ -193,8 +193,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "warning", "cluster": "main"}
             exp_annotations:
-              summary: "main: a failover would not work now"
-              description: "For five minutes something has been in the way of an automatic failover. `failoverd status` and `failoverd check` say what, and what to do."
+              summary: "main: not ready for automatic failover"
+              description: "An automatic failover has not been possible for five minutes. Run `failoverd status` or `failoverd check` for the cause and the fix."
               runbook_url: "docs/recovery.md#failoverdnotready"
   - name: no standby
     interval: 10s
@@ -207,8 +207,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "cluster": "main"}
             exp_annotations:
-              summary: "main: no standby answers"
-              description: "If the primary of main dies now, nobody can take over."
+              summary: "main: no standby is available"
+              description: "If the primary of main fails now, there is no standby to promote."
               runbook_url: "docs/recovery.md#failoverdnostandby"
   - name: every standby far behind
     interval: 10s
@@ -221,8 +221,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "warning", "cluster": "main"}
             exp_annotations:
-              summary: "main: every standby is 32MiB behind"
-              description: "If the primary's host were lost now, so much would be lost with it; above `failover.max_data_loss` (16 MB by default) no standby takes over without you. `failoverd status` shows who is behind."
+              summary: "main: every standby is at least 32MiB behind"
+              description: "This much WAL would be lost if the primary's host were lost now. Above `failover.max_data_loss` (16 MB by default), a promotion requires an operator. Run `failoverd status` for the lag of each standby."
               runbook_url: "docs/recovery.md#failoverdlag"
   - name: nobody may act
     interval: 10s
@@ -235,8 +235,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "cluster": "main"}
             exp_annotations:
-              summary: "main: no failoverd may act"
-              description: "None of its failoverd holds the lock in etcd, so a primary that dies now is not replaced. `etcdctl endpoint health` says whether etcd works."
+              summary: "main: no failoverd daemon is the leader"
+              description: "No daemon holds the leader lock in etcd, so a failed primary would not be replaced. Check etcd with `etcdctl endpoint health`."
               runbook_url: "docs/recovery.md#failoverdleaselost"
   - name: a refused configuration
     interval: 10s
@@ -248,8 +248,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "warning", "outcome": "refused"}
             exp_annotations:
-              summary: "A new configuration was refused"
-              description: "failoverd goes on with the old one. `failoverd check` names file, line and key of every mistake."
+              summary: "A configuration reload was rejected"
+              description: "failoverd is still using the previous configuration. Run `failoverd check` for the file, line and key of each error."
               runbook_url: "docs/recovery.md#failoverdreloadfailed"
   - name: a late loop
     interval: 10s
@@ -261,8 +261,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "warning"}
             exp_annotations:
-              summary: "failoverd's own machine is too busy (400ms late)"
-              description: "failoverd does not get the processor in time, and needs longer to see that a primary is dead. Find out what keeps that machine busy."
+              summary: "failoverd's event loop is running 400ms late"
+              description: "failoverd is not getting enough CPU time, which delays the detection of a failed primary. Check the load on its host."
               runbook_url: "docs/recovery.md#failoverdlooplate"
   - name: a pause that was forgotten
     interval: 10s
@@ -275,7 +275,7 @@ tests:
           - exp_labels: {"severity": "warning", "cluster": "main"}
             exp_annotations:
               summary: "main: paused for more than an hour"
-              description: "A primary that dies now is not replaced. Was it forgotten? `failoverd resume` ends the pause."
+              description: "A failed primary is not replaced while the cluster is paused. Run `failoverd resume` if the pause is no longer needed."
               runbook_url: "docs/recovery.md#failoverdpaused"
   - name: a stumble of ten seconds
     interval: 10s

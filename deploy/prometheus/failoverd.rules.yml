@@ -1,6 +1,6 @@
-# Alerts on failoverd. Durations and limits are for the default configuration: change them here.
-# What comes of a node's maintenance alerts nobody, and always ends; the other nodes alert as ever.
-# `runbook_url` is the path in this repository; put the address of your copy in front of it.
+# Prometheus alerts for failoverd. The thresholds assume the default configuration; adjust as needed.
+# A node in maintenance raises no alerts until its maintenance expires. Other nodes alert as usual.
+# Each `runbook_url` is a path in the repository. Prefix it with the URL of your copy of the docs.
 groups:
   - name: failoverd
     rules:
@@ -9,10 +9,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Nobody watches the PostgreSQL clusters
+          summary: "failoverd is not reporting metrics"
           description: >-
-            Prometheus gets no metrics from failoverd. PostgreSQL goes on, but a primary that dies now
-            is not replaced. `systemctl status failoverd` on its machine says why.
+            Prometheus gets no metrics from failoverd. If the daemon is down, PostgreSQL keeps
+            running, but this daemon cannot replace a failed primary. Run `systemctl status
+            failoverd` on its host.
           runbook_url: docs/recovery.md#failoverdabsent
 
       - alert: FailoverdSplitBrain
@@ -21,11 +22,11 @@ groups:
           or sum by (instance, job, cluster) (failoverd_node_role{role="primary"}) > 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: two nodes take writes"
+          summary: "{{ $labels.cluster }}: more than one node is a primary"
           description: >-
-            Two nodes of cluster {{ $labels.cluster }} answer as primaries. What is committed on one
-            of them will be lost: stop the applications' writes to the wrong one first. `failoverd
-            status` names both.
+            Several nodes of cluster {{ $labels.cluster }} are running as primaries, and only one
+            node's commits can be kept. Run `failoverd status` to identify them, then stop
+            application writes to the wrong one.
           runbook_url: docs/recovery.md#failoverdsplitbrain
 
       - alert: FailoverdBlocked
@@ -33,10 +34,10 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: a failover is needed and can't go on ({{ $labels.reason }})"
+          summary: "{{ $labels.cluster }}: failoverd is blocked ({{ $labels.reason }})"
           description: >-
-            failoverd can't go on safely by itself. `failoverd status` says why, and prints the command
-            that ends it.
+            failoverd cannot continue safely without an operator. Run `failoverd status` for the
+            reason and the command that resolves it.
           runbook_url: docs/recovery.md#failoverdblocked
 
       - alert: FailoverdPrimarySuspect
@@ -44,30 +45,30 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: something is wrong with the primary, and it lasts"
+          summary: "{{ $labels.cluster }}: the primary is unhealthy"
           description: >-
-            The primary of {{ $labels.cluster }} does not answer as it should, and no failover has
-            begun: it may still be working, or `failover.mode` leaves it to you. `failoverd status`
-            says which.
+            The primary of {{ $labels.cluster }} is failing its health checks, but no failover has
+            started. It may still be serving clients, or `failover.mode` may require an operator.
+            Run `failoverd status` for the reason.
           runbook_url: docs/recovery.md#failoverdprimarysuspect
 
       - alert: FailoverdFailoverHappened
         expr: increase(failoverd_failovers_total{outcome="succeeded",trigger!="switchover"}[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: a standby took over as primary ({{ $labels.trigger }})"
+          summary: "{{ $labels.cluster }}: a standby was promoted to primary ({{ $labels.trigger }})"
           description: >-
-            `failoverd report` says why, whether data is lost, and what is left to do.
+            Run `failoverd report` for the cause, any data loss and the remaining steps.
           runbook_url: docs/recovery.md#failoverdfailoverhappened
 
       - alert: FailoverdFailoverFailed
         expr: increase(failoverd_failovers_total{outcome=~"reverted|refused"}[10m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: a failover was needed and did not happen ({{ $labels.outcome }})"
+          summary: "{{ $labels.cluster }}: a failover did not complete ({{ $labels.outcome }})"
           description: >-
-            refused: nothing was touched. reverted: no standby could take over in the end, and what
-            had been done was undone. `failoverd report` says why.
+            A refused failover changed nothing. A reverted failover could not promote a standby and
+            undid its changes. Run `failoverd report` for the reason.
           runbook_url: docs/recovery.md#failoverdfailoverfailed
 
       - alert: FailoverdNotReady
@@ -78,10 +79,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: a failover would not work now"
+          summary: "{{ $labels.cluster }}: not ready for automatic failover"
           description: >-
-            For five minutes something has been in the way of an automatic failover. `failoverd
-            status` and `failoverd check` say what, and what to do.
+            An automatic failover has not been possible for five minutes. Run `failoverd status` or
+            `failoverd check` for the cause and the fix.
           runbook_url: docs/recovery.md#failoverdnotready
 
       - alert: FailoverdNoStandby
@@ -93,8 +94,9 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: no standby answers"
-          description: If the primary of {{ $labels.cluster }} dies now, nobody can take over.
+          summary: "{{ $labels.cluster }}: no standby is available"
+          description: >-
+            If the primary of {{ $labels.cluster }} fails now, there is no standby to promote.
           runbook_url: docs/recovery.md#failoverdnostandby
 
       - alert: FailoverdLag
@@ -106,11 +108,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: every standby is {{ $value | humanize1024 }}B behind"
+          summary: "{{ $labels.cluster }}: every standby is at least {{ $value | humanize1024 }}B behind"
           description: >-
-            If the primary's host were lost now, so much would be lost with it; above
-            `failover.max_data_loss` (16 MB by default) no standby takes over without you. `failoverd
-            status` shows who is behind.
+            This much WAL would be lost if the primary's host were lost now. Above
+            `failover.max_data_loss` (16 MB by default), a promotion requires an operator. Run
+            `failoverd status` for the lag of each standby.
           runbook_url: docs/recovery.md#failoverdlag
 
       - alert: FailoverdLeaseLost
@@ -118,20 +120,20 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: no failoverd may act"
+          summary: "{{ $labels.cluster }}: no failoverd daemon is the leader"
           description: >-
-            None of its failoverd holds the lock in etcd, so a primary that dies now is not replaced.
-            `etcdctl endpoint health` says whether etcd works.
+            No daemon holds the leader lock in etcd, so a failed primary would not be replaced.
+            Check etcd with `etcdctl endpoint health`.
           runbook_url: docs/recovery.md#failoverdleaselost
 
       - alert: FailoverdReloadFailed
         expr: increase(failoverd_config_reloads_total{outcome="refused"}[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: A new configuration was refused
+          summary: "A configuration reload was rejected"
           description: >-
-            failoverd goes on with the old one. `failoverd check` names file, line and key of every
-            mistake.
+            failoverd is still using the previous configuration. Run `failoverd check` for the file,
+            line and key of each error.
           runbook_url: docs/recovery.md#failoverdreloadfailed
 
       - alert: FailoverdLoopLate
@@ -139,10 +141,10 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: failoverd's own machine is too busy ({{ $value | humanizeDuration }} late)
+          summary: "failoverd's event loop is running {{ $value | humanizeDuration }} late"
           description: >-
-            failoverd does not get the processor in time, and needs longer to see that a primary is
-            dead. Find out what keeps that machine busy.
+            failoverd is not getting enough CPU time, which delays the detection of a failed
+            primary. Check the load on its host.
           runbook_url: docs/recovery.md#failoverdlooplate
 
       - alert: FailoverdPaused
@@ -153,5 +155,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.cluster }}: paused for more than an hour"
-          description: A primary that dies now is not replaced. Was it forgotten? `failoverd resume` ends the pause.
+          description: >-
+            A failed primary is not replaced while the cluster is paused. Run `failoverd resume` if
+            the pause is no longer needed.
           runbook_url: docs/recovery.md#failoverdpaused

@@ -24,7 +24,15 @@ if TYPE_CHECKING:
 
 LOCK = Path(__file__).with_name("postgresql.lock")
 CHANNEL, WANTED = "conda-forge", "postgresql 18.*"
-_NEEDED = ("postgres", "initdb", "pg_ctl", "pg_basebackup", "pg_controldata", "pg_isready", "psql")
+_REQUIRED_PROGRAMS = (
+    "postgres",
+    "initdb",
+    "pg_ctl",
+    "pg_basebackup",
+    "pg_controldata",
+    "pg_isready",
+    "psql",
+)
 _OLDEST_MAJOR = 13
 _SYSTEM_GLOBS = ("usr/lib/postgresql/*/bin", "usr/pgsql-*/bin", "usr/local/pgsql/bin")
 _FETCH_LIMIT_S = 300
@@ -32,16 +40,16 @@ _FETCH_LIMIT_S = 300
 
 def complete_in(directory: Path) -> Binaries | None:
     """Return the binaries in a directory, or None if they are incomplete or too old."""
-    if not all(os.access(directory / program, os.X_OK) for program in _NEEDED):
+    if not all(os.access(directory / program, os.X_OK) for program in _REQUIRED_PROGRAMS):
         return None
     try:
-        said = run([directory / "postgres", "--version"], timeout_s=10)
+        output = run([directory / "postgres", "--version"], timeout_s=10)
     except PostgresFailed:
         return None
-    found = re.search(r"(\d+)(\.\d+|devel|beta\d+|rc\d+)?", said)
-    if found is None or int(found[1]) < _OLDEST_MAJOR:
+    match = re.search(r"(\d+)(\.\d+|devel|beta\d+|rc\d+)?", output)
+    if match is None or int(match[1]) < _OLDEST_MAJOR:
         return None
-    return Binaries(directory.resolve(), f"{found[1]}{found[2] or ''}")
+    return Binaries(directory.resolve(), f"{match[1]}{match[2] or ''}")
 
 
 def of_this_machine() -> tuple[Binaries, ...]:
@@ -49,12 +57,12 @@ def of_this_machine() -> tuple[Binaries, ...]:
     on_path = shutil.which("postgres")
     directories = [Path(on_path).resolve().parent] if on_path else []
     directories += [path for glob in _SYSTEM_GLOBS for path in Path("/").glob(glob)]
-    found: dict[int, Binaries] = {}
+    by_major: dict[int, Binaries] = {}
     for directory in directories:
         binaries = complete_in(directory)
         if binaries is not None:
-            found.setdefault(binaries.major, binaries)
-    return tuple(found[major] for major in sorted(found, reverse=True))
+            by_major.setdefault(binaries.major, binaries)
+    return tuple(by_major[major] for major in sorted(by_major, reverse=True))
 
 
 def find(directory: Path | None = None, tell: Callable[[str], None] = print) -> Binaries:
@@ -64,8 +72,8 @@ def find(directory: Path | None = None, tell: Callable[[str], None] = print) -> 
     binaries = complete_in(directory)
     if binaries is None:
         raise PostgresFailed(
-            f"{directory} doesn't have PostgreSQL {_OLDEST_MAJOR} or later with all of "
-            + ", ".join(_NEEDED)
+            f"{directory} does not contain PostgreSQL {_OLDEST_MAJOR} or later with all of "
+            + ", ".join(_REQUIRED_PROGRAMS)
         )
     return binaries
 
@@ -74,30 +82,32 @@ def of_conda_forge(tell: Callable[[str], None] = print) -> Binaries:
     """Return the pinned binaries, downloading them if necessary. Raises PostgresFailed."""
     pinned = hashlib.sha256(LOCK.read_bytes()).hexdigest()[:8]
     place = cache_directory() / f"postgresql-{pinned}"
-    whole = place / "whole"
+    complete_marker = place / "whole"
     try:
-        if not whole.exists():
+        if not complete_marker.exists():
             with alone_in(place.parent):
-                if not whole.exists():
+                if not complete_marker.exists():
                     tell(f"Fetching PostgreSQL from conda-forge, once (45 MB), into {place}")
                     shutil.rmtree(place, ignore_errors=True)
                     asyncio.run(fetch(place))
-                    whole.touch()
+                    complete_marker.touch()
     except ImportError:
-        raise _nowhere("fetching it needs py-rattler: pip install 'failoverd[demo]'") from None
-    except Exception as error:  # each of py-rattler's is a kind of its own
-        why = (str(error) or type(error).__name__).splitlines()[-1]
-        raise _nowhere(f"it can't be fetched from conda-forge: {why}") from error
+        raise _not_available(
+            "downloading it requires py-rattler: pip install 'failoverd[demo]'"
+        ) from None
+    except Exception as error:  # py-rattler's exceptions have no common base class
+        reason = (str(error) or type(error).__name__).splitlines()[-1]
+        raise _not_available(f"the download from conda-forge failed: {reason}") from error
     binaries = complete_in(place / "bin")
     if binaries is None:
-        raise _nowhere(f"what was fetched from conda-forge doesn't run: see {place}/bin")
+        raise _not_available(f"the download from conda-forge does not run: see {place}/bin")
     return binaries
 
 
-def _nowhere(why: str) -> PostgresFailed:
+def _not_available(reason: str) -> PostgresFailed:
     return PostgresFailed(
-        f"PostgreSQL {_OLDEST_MAJOR} or later isn't installed here, and {why}. Install your "
-        "distribution's package (postgresql), or name a directory that has it: --postgres DIR"
+        f"PostgreSQL {_OLDEST_MAJOR} or later is not installed, and {reason}. Install your "
+        "distribution's package (postgresql), or pass its bin directory with --postgres DIR"
     )
 
 
@@ -111,14 +121,14 @@ def cache_directory() -> Path:
 @contextlib.contextmanager
 def alone_in(cache: Path) -> Iterator[None]:
     """Lock the cache against other processes, and make new files world-readable."""
-    before = os.umask(0o022)
+    previous_umask = os.umask(0o022)
     try:
         cache.mkdir(parents=True, exist_ok=True)
         with (cache / "lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
     finally:
-        os.umask(before)
+        os.umask(previous_umask)
 
 
 async def fetch(place: Path, wanted: str = "") -> None:
@@ -126,31 +136,33 @@ async def fetch(place: Path, wanted: str = "") -> None:
 
     The installation cannot be moved afterwards.
     """
-    import rattler  # noqa: PLC0415  (only whoever fetches needs it)
+    import rattler  # noqa: PLC0415  (optional dependency)
 
     async with asyncio.timeout(_FETCH_LIMIT_S):
-        records = [] if wanted else _pinned()
+        records = [] if wanted else _pinned_records()
         if not records:
-            machine = rattler.VirtualPackage.detect()
-            records = await rattler.solve([CHANNEL], [wanted or WANTED], virtual_packages=machine)
-        packages = place.with_name(f"{place.name}.packages")  # stay for the next try
+            virtual_packages = rattler.VirtualPackage.detect()
+            records = await rattler.solve(
+                [CHANNEL], [wanted or WANTED], virtual_packages=virtual_packages
+            )
+        packages = place.with_name(f"{place.name}.packages")  # kept if the download fails
         await rattler.install(records, place, cache_dir=packages, show_progress=False)
         shutil.rmtree(packages, ignore_errors=True)
 
 
-def _pinned() -> list[rattler.RepoDataRecord]:
+def _pinned_records() -> list[rattler.RepoDataRecord]:
     """Return the lock file's packages for this platform, or [] if it is not listed."""
     import rattler  # noqa: PLC0415
 
-    channel, machine = rattler.Channel(CHANNEL).base_url, str(rattler.Subdir.current())
-    found = []
+    channel, platform = rattler.Channel(CHANNEL).base_url, str(rattler.Subdir.current())
+    records = []
     for line in LOCK.read_text().splitlines():
         digest, path = line.split()
-        kind, file = path.split("/")
+        subdir, file = path.split("/")
         name, version, build = file.removesuffix(".conda").rsplit("-", 2)
         package = rattler.PackageRecord(
-            name, version, rattler.BuildString(build), 0, kind, sha256=bytes.fromhex(digest)
+            name, version, rattler.BuildString(build), 0, subdir, sha256=bytes.fromhex(digest)
         )
-        if kind in (machine, "noarch"):
-            found.append(rattler.RepoDataRecord(package, file, f"{channel}{path}", channel))
-    return found if any(one.subdir == machine for one in found) else []
+        if subdir in (platform, "noarch"):
+            records.append(rattler.RepoDataRecord(package, file, f"{channel}{path}", channel))
+    return records if any(record.subdir == platform for record in records) else []

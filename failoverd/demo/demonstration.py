@@ -52,25 +52,28 @@ class Result:
     @property
     def shortcomings(self) -> tuple[str, ...]:
         """Return the reasons why the demo failed, or an empty tuple if it succeeded."""
-        outcome = self.incident.get("outcome", "not begun")
+        outcome = self.incident.get("outcome", "not started")
         checks = (
-            (outcome == "succeeded", f"the failover was {outcome}"),
-            (self.outage is not None, "the writer could not go on"),
+            (outcome == "succeeded", f"the outcome of the failover is: {outcome}"),
+            (self.outage is not None, "the writer could not resume"),
             (not self.lost, f"{len(self.lost)} acknowledged commits are lost"),
             (self.report is not None, "there is no report"),
         )
-        return tuple(wrong for holds, wrong in checks if not holds)
+        return tuple(problem for passed, problem in checks if not passed)
 
 
 def show(result: Result) -> bool:
     """Print the summary and return whether the demo succeeded."""
-    pause = "-" if result.outage is None else f"{result.outage.milliseconds:.0f} ms"
+    gap = "-" if result.outage is None else f"{result.outage.milliseconds:.0f} ms"
     incident, (before, after) = result.incident, result.timelines
     primary = incident.get("new_primary") or "-"
-    moves = [one for one in incident.get("entries", ()) if one["kind"] == "transition"]
-    states = [*(one["from_state"] for one in moves[:1]), *(one["to_state"] for one in moves)]
+    transitions = [entry for entry in incident.get("entries", ()) if entry["kind"] == "transition"]
+    states = [
+        *(entry["from_state"] for entry in transitions[:1]),
+        *(entry["to_state"] for entry in transitions),
+    ]
     rows = {
-        "outage": f"{pause}, from the writer's last acknowledgement to its next",
+        "outage": f"{gap}, from the writer's last acknowledgement to its next",
         "acknowledged commits": f"{result.acknowledged}, of which lost: {len(result.lost)}",
         "timeline": f"{before} before, {after or '-'} after",
         "primary now": primary,
@@ -83,9 +86,9 @@ def show(result: Result) -> bool:
         say(f"  {name:24}{value}")
     say()
     for sentence in result.shortcomings:
-        say(f"Not as it should be: {sentence}.", fg="red", bold=True)
+        say(f"The demo failed: {sentence}.", fg="red", bold=True)
     if not result.shortcomings:
-        done = f"{primary} is the primary, nothing acknowledged is lost."
+        done = f"{primary} is the primary, and no acknowledged commit was lost."
         say(f"Failover done and confirmed: {done}", fg="green")
     return not result.shortcomings
 
@@ -93,51 +96,51 @@ def show(result: Result) -> bool:
 def demonstrate(fault: str, *, keep: bool, directory: Path | None) -> int:
     """Run the demo, and return 0 only if the failover succeeded without losing a commit."""
     if not sys.platform.startswith("linux"):
-        print("the demo needs Linux: it looks at the servers' processes in /proc", file=sys.stderr)
+        print("the demo requires Linux, because it finds processes in /proc", file=sys.stderr)
         return 1
-    for number in _ENDING:
+    for number in _STOP_SIGNALS:
         signal.signal(number, _interrupt)
     try:
         binaries = find(directory, say)
         if unprivileged.needed():
             options = ("--fault", fault, "--postgres", str(binaries.directory))
             unprivileged.run_instead("demo", *options, *(("--keep",) if keep else ()))
-        return 0 if _perform(Fault[fault.upper()], binaries, keep=keep) else 1
+        return 0 if _run_demo(Fault[fault.upper()], binaries, keep=keep) else 1
     except KeyboardInterrupt:
         say("Interrupted; nothing is left running.", fg="yellow")
         return 128 + signal.SIGINT
     except (PostgresFailed, PermissionError) as failure:
-        say(f"The demo could not go on: {failure}", fg="red", bold=True)
+        say(f"The demo failed: {failure}", fg="red", bold=True)
         return 1
 
 
-_ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def _interrupt(_: int, __: FrameType | None) -> None:
     """Interrupt on the first signal, and ignore later ones so that the cleanup can finish."""
-    for number in _ENDING:
+    for number in _STOP_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     raise KeyboardInterrupt
 
 
-def _perform(fault: Fault, binaries: postgres.Binaries, *, keep: bool) -> bool:
+def _run_demo(fault: Fault, binaries: postgres.Binaries, *, keep: bool) -> bool:
     """Run the demo and return whether it succeeded. Stop all processes unless `keep` is set."""
     # Keep the path short, because a Unix socket path is limited to 107 bytes.
-    usual = tempfile.gettempdir()
-    parent = usual if len(usual) <= 40 else "/tmp"
+    temp_dir = tempfile.gettempdir()
+    parent = temp_dir if len(temp_dir) <= 40 else "/tmp"
     place = Path(tempfile.mkdtemp(prefix="failoverd-demo-", dir=parent))
     with contextlib.ExitStack() as running:
-        running.callback(_clear_up, place)
+        running.callback(_clean_up, place)
         say(f"PostgreSQL {binaries.version} from {binaries.directory}", dim=True)
         pair = servers.lay_out(place, binaries)
         running.callback(servers.take_down, pair)
         servers.bring_up(pair)
-        one, two = pair.servers
+        primary, standby = pair.servers
         say(
-            f"{one.name} (port {one.port}) is the primary, {two.name} (port {two.port}) its"
-            " synchronous standby: a commit is acknowledged\n"
-            "once both have it, so none that was acknowledged may be lost."
+            f"{primary.name} (port {primary.port}) is the primary, {standby.name}"
+            f" (port {standby.port}) its synchronous standby. A commit is acknowledged\n"
+            "only when both have it, so the failover must not lose any."
         )
         (port,) = postgres.free_ports(1)
         configuration = servers.write_configuration(pair, port)
@@ -145,19 +148,19 @@ def _perform(fault: Fault, binaries: postgres.Binaries, *, keep: bool) -> bool:
         running.callback(daemon.stop)
         say(f"failoverd run -c {configuration}   (process {daemon.process.pid})")
         writer = Writer(pair)
-        running.callback(writer.stop)  # first: an interruption may come while it starts
+        running.callback(writer.stop)  # registered first, in case start() is interrupted
         writer.start()
-        good = show(_fail_over(fault, pair, Narration(daemon), writer))
+        succeeded = show(_fail_over(fault, pair, Narration(daemon), writer))
         if keep:
             writer.stop()
             running.pop_all()
-            _say_what_is_left(pair, daemon)
-            return good
+            _leave_running(pair, daemon)
+            return succeeded
     say(f"Nothing is left running; logs and the report stay in {place}", dim=True)
-    return good
+    return succeeded
 
 
-def _clear_up(place: Path) -> None:
+def _clean_up(place: Path) -> None:
     """Delete the data directories and passwords, keeping logs and reports."""
     for data in place.glob("*/data"):
         shutil.rmtree(data, ignore_errors=True)
@@ -182,7 +185,7 @@ def _fail_over(fault: Fault, pair: Pair, narration: Narration, writer: Writer) -
     reports = pair.directory / "state" / "reports"
     with contextlib.suppress(PostgresFailed):
         wait_for(lambda: any(reports.glob("*.md")), "the report", timeout_s=_REPORT_LIMIT_S)
-    numbers = frozenset(each.number for each in writer.acknowledged)
+    numbers = frozenset(commit.number for commit in writer.acknowledged)
     return Result(
         outage=outage(writer.acknowledged, fault_at_s),
         acknowledged=len(numbers),
@@ -197,21 +200,21 @@ def _fail_over(fault: Fault, pair: Pair, narration: Narration, writer: Writer) -
 
 def _warm_up(narration: Narration, writer: Writer) -> None:
     """Wait until the daemon is ready to fail over and the writer is committing."""
-    daemon, now = narration.daemon, dict[str, Any]()
+    daemon, status = narration.daemon, dict[str, Any]()
 
     def ready() -> bool:
         """Return whether the daemon has seen every server alive and could fail over."""
-        nonlocal now
+        nonlocal status
         narration.tell()
         if daemon.exit_status is not None:
             raise PostgresFailed(
-                f"the daemon ended with status {daemon.exit_status}: see {daemon.log}"
+                f"the daemon exited with status {daemon.exit_status}: see {daemon.log}"
             )
-        now = daemon.status()
+        status = daemon.status()
         return (
-            now.get("state") == "watching"
-            and all(node["calibrated"] for node in now["nodes"].values())
-            and now["outlook"]["obstacles"] == []
+            status.get("state") == "watching"
+            and all(node["calibrated"] for node in status["nodes"].values())
+            and status["outlook"]["obstacles"] == []
         )
 
     wait_for(ready, f"the daemon is ready ({daemon.log})", timeout_s=_READY_LIMIT_S)
@@ -219,39 +222,39 @@ def _warm_up(narration: Narration, writer: Writer) -> None:
     wait_for(lambda: len(writer.acknowledged) >= _WARM_UP_COMMITS, enough)
     narration.tell()
     say(
-        f"All is well, {len(writer.acknowledged)} commits acknowledged so far. "
-        f"If the primary died now, failoverd would: {now['outlook']['would']}."
+        f"The cluster is healthy, with {len(writer.acknowledged)} commits acknowledged so far. "
+        f"If the primary died now, failoverd would: {status['outlook']['would']}."
     )
 
 
 def _follow(pair: Pair, fault_at_s: float, narration: Narration, writer: Writer) -> None:
     """Print events until the failover is complete and the writer has resumed."""
     daemon, standby = narration.daemon, pair.standby.name
-    told = False
+    announced = False
 
-    def over() -> bool:
-        nonlocal told
+    def finished() -> bool:
+        nonlocal announced
         narration.tell()
         if daemon.exit_status is not None:
             return True
-        pause = outage(writer.acknowledged, fault_at_s)
-        if pause is None:
+        gap = outage(writer.acknowledged, fault_at_s)
+        if gap is None:
             return False
-        first = pause.first_after
-        if not told:
-            told = True
+        first = gap.first_after
+        if not announced:
+            announced = True
             text = f"commit {first.number} acknowledged by {first.server}"
             narration.event("writer", text, first.at_s, fg="green")
-        on_standby = sum(each.server == standby for each in writer.acknowledged)
+        on_standby = sum(commit.server == standby for commit in writer.acknowledged)
         settled = {"state": "watching", "primary": standby, "diagnosis": "healthy"}
         return on_standby >= _AFTERMATH_COMMITS and settled.items() <= daemon.status().items()
 
-    with contextlib.suppress(PostgresFailed):  # the summary says what is missing
-        wait_for(over, "the failover", timeout_s=_FAILOVER_LIMIT_S)
+    with contextlib.suppress(PostgresFailed):  # the summary reports a timeout
+        wait_for(finished, "the failover", timeout_s=_FAILOVER_LIMIT_S)
     narration.tell()
 
 
-def _say_what_is_left(pair: Pair, daemon: Daemon) -> None:
+def _leave_running(pair: Pair, daemon: Daemon) -> None:
     """Write a script that stops the demo, and print commands for exploring it."""
     stop = pair.directory / "stop"
     data_dirs = " ".join(f"'{server.data_dir}'" for server in pair.servers)
@@ -273,4 +276,4 @@ def _say_what_is_left(pair: Pair, daemon: Daemon) -> None:
     say(f"  failoverd status -c {pair.directory}/config.yaml")
     say(f"  curl {daemon.url}/metrics")
     say(f"  {psql} -h {standby.socket_dir} -p {standby.port} -U {postgres.SUPERUSER}")
-    say(f"  {stop}   stops all of it")
+    say(f"  {stop}   # stops everything")

@@ -40,8 +40,8 @@ class Daemon:
     def get(self, path: str, *, timeout_s: float = 5) -> str | None:
         """Return the body of a GET response, or None after a connection or HTTP error."""
         try:
-            with urllib.request.urlopen(self.url + path, timeout=timeout_s) as answer:
-                return str(answer.read().decode())
+            with urllib.request.urlopen(self.url + path, timeout=timeout_s) as response:
+                return str(response.read().decode())
         except urllib.error.HTTPError as refusal:
             refusal.close()
             return None
@@ -57,9 +57,9 @@ class Daemon:
         with self.log.open("rb") as file:
             file.seek(self._log_position)
             data = file.read()
-        whole = data[: data.rfind(b"\n") + 1]
-        self._log_position += len(whole)
-        yield from whole.decode(errors="replace").splitlines()
+        complete = data[: data.rfind(b"\n") + 1]
+        self._log_position += len(complete)
+        yield from complete.decode(errors="replace").splitlines()
 
     def stop(self, *, timeout_s: float = 8) -> None:
         """Send SIGTERM, followed by SIGKILL if the daemon does not exit in time."""
@@ -97,7 +97,7 @@ def say(text: str = "", **style: Any) -> None:
 
 
 _COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
-OF_THE_NEXT_ONE = "readiness"
+_HIDDEN_KIND = "readiness"
 """Log events that are not shown, because they concern readiness for a second failover."""
 
 
@@ -115,17 +115,17 @@ class Narration:
     def tell(self) -> None:
         """Print the new events in the daemon's log."""
         for line in self.daemon.new_log_lines():
-            self._tell_line(line)
+            self._print_log_line(line)
 
-    def _tell_line(self, line: str) -> None:
+    def _print_log_line(self, line: str) -> None:
         try:
-            told = json.loads(line)
-        except ValueError:  # a traceback, a message of the interpreter
+            entry = json.loads(line)
+        except ValueError:  # not JSON, such as a traceback
             say(line, fg="red")
             return
-        if told.get("kind") == OF_THE_NEXT_ONE:
+        if entry.get("kind") == _HIDDEN_KIND:
             return
-        ago_s = time.time() - datetime.fromisoformat(told["timestamp"]).timestamp()
-        state = told["state"] if "from_state" in told else ""
-        colour = _COLOURS.get(told["level"])
-        self.event(state, told["event"], time.monotonic() - ago_s, fg=colour, bold=bool(state))
+        ago_s = time.time() - datetime.fromisoformat(entry["timestamp"]).timestamp()
+        state = entry["state"] if "from_state" in entry else ""
+        colour = _COLOURS.get(entry["level"])
+        self.event(state, entry["event"], time.monotonic() - ago_s, fg=colour, bold=bool(state))

@@ -27,8 +27,8 @@ class Fault(enum.Enum):
     """A fault to inject into the primary."""
 
     CRASH = "SIGKILL to the postmaster of the primary"
-    HANG = "SIGSTOP to every process of the primary: it keeps its port and says nothing"
-    STOP = "pg_ctl stop -m fast on the primary: somebody stops it and walks away"
+    HANG = "SIGSTOP to every process of the primary: its port stays open but does not respond"
+    STOP = "pg_ctl stop -m fast on the primary: a clean shutdown without a restart"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,12 +60,12 @@ class Pair:
 
 def lay_out(directory: Path, binaries: Binaries) -> Pair:
     """Create the directories and password files, without initializing the servers."""
-    one, two = (
+    primary, standby = (
         Server(name, binaries, directory / name, port, directory / name)
         for name, port in zip(("pg1", "pg2"), postgres.free_ports(2), strict=True)
     )
     passwords = {user: secrets.token_urlsafe(18) for user in (MONITOR, APPLICATION, REPLICATOR)}
-    pair = Pair(directory, (one, two), passwords)
+    pair = Pair(directory, (primary, standby), passwords)
     for server in pair.servers:
         server.directory.mkdir(mode=0o700)
     for file, text in (
@@ -101,8 +101,8 @@ def bring_up(pair: Pair) -> None:
     synchronous = f"ALTER SYSTEM SET synchronous_standby_names = {pair.standby.name};"
     postgres.sql(pair.primary, synchronous)
     postgres.sql(pair.primary, "SELECT pg_reload_conf();")
-    asked = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync';"
-    postgres.wait_for(lambda: postgres.sql(pair.primary, asked) == "1", "a synchronous standby")
+    query = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync';"
+    postgres.wait_for(lambda: postgres.sql(pair.primary, query) == "1", "a synchronous standby")
 
 
 def write_configuration(pair: Pair, port: int) -> Path:
@@ -110,8 +110,8 @@ def write_configuration(pair: Pair, port: int) -> Path:
     state = pair.directory / "state"
     # Each server gets its own host state, as if it ran on a separate host.
     host_states = {server.name: server.directory / "host-state" for server in pair.servers}
-    for made in (state, *host_states.values()):
-        made.mkdir(mode=0o700)
+    for directory in (state, *host_states.values()):
+        directory.mkdir(mode=0o700)
     nodes = {
         server.name: {
             "host": "127.0.0.1",

@@ -24,10 +24,10 @@ _IPC_RMID = 0
 LISTENED_ON = range(15_000, 32_000)
 """Ports below the ephemeral ranges of Linux (from 32768) and macOS (from 49152)."""
 
-_turn = itertools.count(os.getpid() * 7919)  # far apart for numbers that follow each other
+_port_counter = itertools.count(os.getpid() * 7919)  # spreads out processes with consecutive PIDs
 
 
-class PostgresFailed(Exception):  # noqa: N818  (what happened, not a kind of error)
+class PostgresFailed(Exception):  # noqa: N818  (named after the condition)
     """A PostgreSQL program is missing, failed or timed out. The message includes its output."""
 
 
@@ -106,21 +106,21 @@ def free_ports(count: int) -> tuple[int, ...]:
     restarts. Ports recently returned by this or a concurrent process are avoided too, because they
     may not be bound yet.
     """
-    found: list[socket.socket] = []
+    sockets: list[socket.socket] = []
     try:
         for _ in LISTENED_ON:
-            if len(found) == count:
+            if len(sockets) == count:
                 break
-            port = LISTENED_ON[next(_turn) % len(LISTENED_ON)]
-            found.append(socket.socket())
+            port = LISTENED_ON[next(_port_counter) % len(LISTENED_ON)]
+            sockets.append(socket.socket())
             try:
-                found[-1].bind(("127.0.0.1", port))
+                sockets[-1].bind(("127.0.0.1", port))
             except OSError:
-                found.pop().close()
-        return tuple(each.getsockname()[1] for each in found)
+                sockets.pop().close()
+        return tuple(bound.getsockname()[1] for bound in sockets)
     finally:
-        for each in found:
-            each.close()
+        for bound in sockets:
+            bound.close()
 
 
 def initdb(server: Server, *more: str) -> None:
@@ -164,7 +164,9 @@ def start(server: Server, *, timeout_s: int = 30) -> None:
     try:
         pg_ctl(server, "start", *options, timeout_s=timeout_s + 5)
     except PostgresFailed as failed:
-        raise PostgresFailed(f"{failed}\nIts log ends so:\n{_last_lines(server.log)}") from None
+        raise PostgresFailed(
+            f"{failed}\nEnd of the server log:\n{_last_lines(server.log)}"
+        ) from None
 
 
 def _last_lines(log: Path, count: int = 10) -> str:
@@ -236,16 +238,16 @@ def postmaster_pid(server: Server) -> int | None:
 def processes(server: Server) -> tuple[int, ...]:
     """Return the PIDs of non-zombie processes whose working directory is the data directory."""
     wanted = str(server.data_dir.resolve())
-    found = []
+    pids = []
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
         try:
             if str((entry / "cwd").readlink()) == wanted and _state_letter(entry) not in "ZX":
-                found.append(int(entry.name))
-        except (OSError, IndexError):  # it ended while we looked, or it is not ours to see
+                pids.append(int(entry.name))
+        except (OSError, IndexError):  # the process exited or belongs to another user
             continue
-    return tuple(sorted(found))
+    return tuple(sorted(pids))
 
 
 def _state_letter(process: Path) -> str:
@@ -254,13 +256,13 @@ def _state_letter(process: Path) -> str:
 
 def signal_all(server: Server, number: signal.Signals) -> tuple[int, ...]:
     """Send a signal to every process of the server and return their PIDs."""
-    found = processes(server)
-    for pid in found:
+    pids = processes(server)
+    for pid in pids:
         try:
             os.kill(pid, number)
         except ProcessLookupError:
             continue
-    return found
+    return pids
 
 
 def kill(server: Server, *, timeout_s: float = 20) -> None:
@@ -304,5 +306,5 @@ def wait_for(condition: Callable[[], bool], what: str, *, timeout_s: float = 30)
     deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline:
-            raise PostgresFailed(f"not within {timeout_s:g} s: {what}")
+            raise PostgresFailed(f"timed out after {timeout_s:g} s waiting for: {what}")
         time.sleep(0.02)

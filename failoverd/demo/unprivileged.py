@@ -31,8 +31,8 @@ def needed() -> bool:
 
 def another_user() -> pwd.struct_passwd:
     """Return a named non-root user, preferring `postgres` and then `nobody`."""
-    others = [one for one in pwd.getpwall() if one.pw_uid != 0]
-    return max(others, key=lambda one: (one.pw_name == "postgres", one.pw_name == "nobody"))
+    others = [user for user in pwd.getpwall() if user.pw_uid != 0]
+    return max(others, key=lambda user: (user.pw_name == "postgres", user.pw_name == "nobody"))
 
 
 def prefixes() -> tuple[tuple[str, ...], ...]:
@@ -63,8 +63,8 @@ def run_instead(*words: str) -> NoReturn:
             subprocess.run(trial, check=True, capture_output=True)
             os.execvp(program[0], [*program, "-m", "failoverd", *words])
     raise PermissionError(
-        "PostgreSQL does not run as root, and there is no other user here who may run failoverd;"
-        " run the demo as a user that is not root"
+        "PostgreSQL does not run as root, and no other user on this machine can run failoverd;"
+        " run the demo as a non-root user"
     )
 
 

@@ -19,11 +19,11 @@ from failoverd.demo.pair import APPLICATION, TABLE, Pair
 from failoverd.demo.postgres import Server
 
 _PACE_S = 0.002
-_STANDBY_ASKED_EVERY_S = 0.01
+_POLL_INTERVAL_S = 0.01
 _BACK_OFF_S = 0.1
 """The delay before reconnecting after a connection error."""
 
-_LOGIN_S = 10.0
+_CONNECT_TIMEOUT_S = 10.0
 """Generous enough for a busy machine. A hung connection does not block the other session."""
 
 
@@ -49,7 +49,7 @@ class Outage:
 
 def outage(acknowledged: Sequence[Acknowledgement], fault_at_s: float) -> Outage | None:
     """Return the outage caused by a fault, or None until another server has acknowledged."""
-    before = [each for each in acknowledged if each.at_s <= fault_at_s]
+    before = [commit for commit in acknowledged if commit.at_s <= fault_at_s]
     if not before:
         return None
     failed = before[-1].server
@@ -70,12 +70,12 @@ class Writer(threading.Thread):
         super().__init__(daemon=True)
         self._pair = pair
         self._numbers = itertools.count(1)
-        self._ended = threading.Event()
+        self._stop_requested = threading.Event()
         self.acknowledged: list[Acknowledgement] = []
         """The acknowledged commits, in order."""
 
     def stop(self) -> None:
-        self._ended.set()
+        self._stop_requested.set()
         if self.is_alive():
             self.join()
 
@@ -83,24 +83,25 @@ class Writer(threading.Thread):
         asyncio.run(self._write())
 
     async def _write(self) -> None:
-        sessions = [asyncio.create_task(self._use(server)) for server in self._pair.servers]
+        sessions = [asyncio.create_task(self._write_to(server)) for server in self._pair.servers]
         # Poll the event, because a thread blocked on it would keep an interrupted demo from
         # exiting.
-        while not self._ended.is_set():  # noqa: ASYNC110
-            await asyncio.sleep(_STANDBY_ASKED_EVERY_S)
+        while not self._stop_requested.is_set():  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_INTERVAL_S)
         for session in sessions:
             session.cancel()
 
-    async def _use(self, server: Server) -> None:
+    async def _write_to(self, server: Server) -> None:
         """Commit to the server whenever it is the primary, and reconnect after errors."""
         while True:
             try:
                 session = await asyncpg.connect(
                     host="127.0.0.1", port=server.port, user=APPLICATION, database="postgres",
-                    password=self._pair.passwords[APPLICATION], ssl=False, timeout=_LOGIN_S,
+                    password=self._pair.passwords[APPLICATION], ssl=False,
+                    timeout=_CONNECT_TIMEOUT_S,
                 )  # fmt: skip
                 while await session.fetchval("SELECT pg_is_in_recovery()"):  # noqa: ASYNC110
-                    await asyncio.sleep(_STANDBY_ASKED_EVERY_S)
+                    await asyncio.sleep(_POLL_INTERVAL_S)
                 while True:
                     number = next(self._numbers)
                     await session.execute(f"INSERT INTO {TABLE} (n) VALUES ({number})")

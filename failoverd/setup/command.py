@@ -27,7 +27,7 @@ from failoverd.setup.carry_out import (
     what_is_left,
 )
 from failoverd.setup.findings import Found, Member, choose_servers, is_name, members, not_named
-from failoverd.setup.hosts import Logins, Machine, SetupError, logged_in, this_machine
+from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in, this_machine
 from failoverd.setup.other_tools import TOOLS, Told, hand_over, read_other
 from failoverd.setup.plan import (
     MONITORING,
@@ -40,11 +40,11 @@ from failoverd.setup.plan import (
 )
 from failoverd.setup.steps import Step
 
-HOW = """
+APPLICATIONS_QUESTION = """
 How do applications find the primary?
-  1  their connection strings name all nodes, with target_session_attrs=read-write
-  2  by HAProxy, PgBouncer, a virtual IP, DNS or a program of yours
-  3  that is not decided yet"""
+  1  Their connection strings list all nodes, with target_session_attrs=read-write
+  2  Through HAProxy, PgBouncer, a virtual IP, DNS or a custom program
+  3  Not decided yet"""
 Existing = tuple[str, Cluster]
 """The name and settings of a cluster in an existing configuration file."""
 
@@ -79,79 +79,83 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
 
     `confirm` exits the program if the operator declines. Raises SetupError with a hint.
     """
-    existing = _existing(wanted)
-    told = [read_other(file.read_text(), str(file)) for file in wanted.before]
-    here = this_machine(wanted.file.parent)
+    existing = _existing_cluster(wanted)
+    imported = [read_other(file.read_text(), str(file)) for file in wanted.before]
+    local = this_machine(wanted.file.parent)
     with logged_in() as logins:
-        found = _find(wanted, existing, told, logins)
-        record = Record(here, str(wanted.file.parent))
-        refuse(found, record.has_made)
-        plan = _plan(wanted, existing, told, here, found)
-        machines = {"": here, **{one.name: one.host.machine for one in found}}
-        left = what_is_left(plan, machines)
+        servers = _discover_members(wanted, existing, imported, logins)
+        record = Record(local, str(wanted.file.parent))
+        refuse(servers, record.has_made)
+        plan = _plan(wanted, existing, imported, local, servers)
+        shells = {"": local, **{member.name: member.host.machine for member in servers}}
+        pending = what_is_left(plan, shells)
         by_hand = [
             step
-            for step in left
+            for step in pending
             if step.node
-            and (wanted.to_print or (step.needs_root and machines[step.node].user != "root"))
+            and (wanted.to_print or (step.needs_root and shells[step.node].user != "root"))
         ]
-        left = [step for step in left if step not in by_hand]
-        idle = here.run("systemctl is-active failoverd").status != 0
-        ours = any(step.node == "" for step in left)
-        if not by_hand and _has_service(here) and (ours or idle):
-            left.append(Step("", "the service failoverd: started, and in the boot", "service"))
-        if left:
-            confirm("\n".join(_told(left, machines)))
-            for step in carry_out(left, machines, record):
+        pending = [step for step in pending if step not in by_hand]
+        is_stopped = local.run("systemctl is-active failoverd").status != 0
+        changes_locally = any(step.node == "" for step in pending)
+        if not by_hand and _has_service(local) and (changes_locally or is_stopped):
+            pending.append(Step("", "the service failoverd: started, and in the boot", "service"))
+        if pending:
+            confirm("\n".join(_describe_plan(pending, shells)))
+            for step in carry_out(pending, shells, record):
                 wanted.say(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
         elif not by_hand:
-            wanted.say("Everything is as it should be.")
+            wanted.say("Everything is already set up.")
         if by_hand:
-            click.echo("\n".join(_to_paste(by_hand, machines)))
+            click.echo("\n".join(_to_paste(by_hand, shells)))
     if wanted.to_print:
-        wanted.say("\nOnce that is done, run `failoverd setup` again: it starts the watch.")
+        wanted.say(
+            "\nAfter running these commands, run `failoverd setup` again to start monitoring."
+        )
         return 0
-    return _check(here, wanted.file)
+    return _run_check(local, wanted.file)
 
 
-def _to_paste(by_hand: Sequence[Step], machines: Mapping[str, Machine]) -> Iterator[str]:
+def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[str]:
     """Yield the commands to run by hand, each under a comment with its host and purpose."""
     for step in by_hand:
-        user = "root" if step.needs_root else f"root or {machines[step.node].user}"
+        user = "root" if step.needs_root else f"root or {shells[step.node].user}"
         title = step.title.replace("\n", "\n#   ")
         yield f"\n# On {step.node}, as {user.removesuffix(' or root')}: {title}\n{step.to_paste}"
 
 
 def take_all_back(
-    file: Path, confirm: Callable[[str], None], end_daemon: Callable[[Machine, Path], None]
+    file: Path, confirm: Callable[[str], None], end_daemon: Callable[[Shell, Path], None]
 ) -> int:
     """Undo the changes of `set_up` that are unmodified and not in use.
 
     `end_daemon` receives the state directory and raises SetupError if the daemon must keep running.
     Returns 1 if any change was kept, and 0 otherwise.
     """
-    here = this_machine(file.parent)
-    record = Record(here, str(file.parent))
+    local = this_machine(file.parent)
+    record = Record(local, str(file.parent))
     if not record.made:
-        raise SetupError(f"`failoverd setup` has made nothing that {file.parent} knows of")
-    told = [f"  - {one['node'] or 'here'}: {one['title'].splitlines()[0]}" for one in record.made]
-    confirm("\n".join(["To be removed, newest first:", *reversed(told), ""]))
+        raise SetupError(f"nothing to undo: `failoverd setup` has no record in {file.parent}")
+    lines = [
+        f"  - {entry['node'] or 'here'}: {entry['title'].splitlines()[0]}" for entry in record.made
+    ]
+    confirm("\n".join(["To be removed, newest first:", *reversed(lines), ""]))
     try:
         state_dir = load(file, check_files=False).daemon.state_dir
     except ConfigurationErrors:
         state_dir = Daemon().state_dir
-    end_daemon(here, state_dir)
-    stays = False
+    end_daemon(local, state_dir)
+    any_kept = False
     with logged_in() as logins:
-        targets = dict.fromkeys(one["target"] for one in record.made if one["target"])
-        machines = {"": here, **{target: logins.to(target) for target in targets}}
-        for title, why in take_back(record, machines):
-            click.echo(f"kept  {title}\n      {why}" if why else f"gone  {title}")
-            stays = stays or bool(why)
-    return int(stays)
+        targets = dict.fromkeys(entry["target"] for entry in record.made if entry["target"])
+        shells = {"": local, **{target: logins.to(target) for target in targets}}
+        for title, reason in take_back(record, shells):
+            click.echo(f"kept  {title}\n      {reason}" if reason else f"gone  {title}")
+            any_kept = any_kept or bool(reason)
+    return int(any_kept)
 
 
-def _existing(wanted: Wanted) -> Existing | None:
+def _existing_cluster(wanted: Wanted) -> Existing | None:
     """Return the selected cluster from the configuration file, or None without a file.
 
     Raises SetupError if the file is invalid or the selection is ambiguous.
@@ -161,117 +165,123 @@ def _existing(wanted: Wanted) -> Existing | None:
     try:
         configuration = load(wanted.file, check_files=False)
     except ConfigurationErrors as errors:
-        raise SetupError(f"{errors}\nMend the file, or move it away, then try again.") from None
-    names = [one for one in configuration.clusters if wanted.cluster in (None, one)]
+        raise SetupError(f"{errors}\nFix the file, or move it away, then try again.") from None
+    names = [name for name in configuration.clusters if wanted.cluster in (None, name)]
     if len(names) != 1:
-        known = ", ".join(configuration.clusters)
-        raise SetupError(f"{wanted.file} has these clusters: {known}. Say --cluster NAME")
+        choices = ", ".join(configuration.clusters)
+        raise SetupError(f"{wanted.file} has these clusters: {choices}. Choose one: --cluster NAME")
     return names[0], configuration.clusters[names[0]]
 
 
-def _find(
-    wanted: Wanted, existing: Existing | None, told: Sequence[Told], logins: Logins
+def _discover_members(
+    wanted: Wanted, existing: Existing | None, imported: Sequence[Told], logins: Logins
 ) -> tuple[Member, ...]:
     """Inspect the listed hosts, and offer to add cluster members that were not listed."""
     roles = [MONITORING, REPLICATION]
-    hosts = [*wanted.hosts, *(one.host for one in told if one.host not in wanted.hosts)]
+    hosts = [*wanted.hosts, *(node.host for node in imported if node.host not in wanted.hosts)]
     if existing is not None:
         _, cluster = existing
         roles = [cluster.sql.user, cluster.replication.user]
         hosts = hosts or [node.host for node in cluster.nodes.values()]
     if not hosts:
         raise SetupError("name the hosts of your PostgreSQL servers: failoverd setup pg1 pg2")
-    looked: list[Found] = []
+    inspected: list[Found] = []
     while True:
-        for target in hosts[len(looked) :]:
-            wanted.say(f"Looking at {target} ...")
-            looked.append(look_at(logins.to(target), roles))
-        found = members(choose_servers(looked, wanted.data_dir, wanted.port))
-        beside = not_named(found)
-        if beside and wanted.asks:
-            wanted.say(f"Of the same cluster, and not named: {', '.join(beside)}")
-            if click.confirm("Watch them, too?", default=True, err=wanted.to_print):
-                hosts += beside
+        for target in hosts[len(inspected) :]:
+            wanted.say(f"Inspecting {target} ...")
+            inspected.append(look_at(logins.to(target), roles))
+        servers = members(choose_servers(inspected, wanted.data_dir, wanted.port))
+        unlisted = not_named(servers)
+        if unlisted and wanted.asks:
+            wanted.say(f"These hosts also belong to the cluster: {', '.join(unlisted)}")
+            if click.confirm("Monitor them too?", default=True, err=wanted.to_print):
+                hosts += unlisted
                 continue
-        elif beside:
-            wanted.say(f"Not named, so not watched: {', '.join(beside)}")
+        elif unlisted:
+            wanted.say(
+                f"These hosts were not listed and will not be monitored: {', '.join(unlisted)}"
+            )
         if existing is not None:
-            found = _as_configured(found, existing)
-        elif told:
-            found = _as_called(found, told)
-        if len(found) < 2 or not found[0].is_primary:
-            seen = [f"{one.name} ({'primary' if one.is_primary else 'standby'})" for one in found]
-            wanted_is = "a primary and a standby of it are needed, and these were found"
-            raise SetupError(f"{wanted_is}: {', '.join(seen)}")
-        return found
+            servers = _with_configured_names(servers, existing)
+        elif imported:
+            servers = _with_imported_names(servers, imported)
+        if len(servers) < 2 or not servers[0].is_primary:
+            seen = [
+                f"{member.name} ({'primary' if member.is_primary else 'standby'})"
+                for member in servers
+            ]
+            raise SetupError(
+                f"a primary and at least one standby are required; found {', '.join(seen)}"
+            )
+        return servers
 
 
-def _as_configured(found: Sequence[Member], existing: Existing) -> tuple[Member, ...]:
+def _with_configured_names(servers: Sequence[Member], existing: Existing) -> tuple[Member, ...]:
     """Give the servers their configured names. Raises SetupError for an unconfigured one."""
-    known_as, cluster = existing
+    cluster_name, cluster = existing
     by_host = {node.host: name for name, node in cluster.nodes.items()}
     renamed = []
-    for one in found:
-        addresses = (one.host.machine.address, one.host.target, *one.host.addresses)
+    for member in servers:
+        addresses = (member.host.machine.address, member.host.target, *member.host.addresses)
         names = [by_host[address] for address in addresses if address in by_host]
         if not names:
             raise SetupError(
-                f"{one.host.target} is no node of cluster {known_as} in the configuration."
-                f" Add it there, below nodes:\n"
-                f"  {one.name}: {{host: {one.host.machine.address}}}\nThen run this again."
+                f"{member.host.target} is not a node of cluster {cluster_name} in the"
+                " configuration. Add this line under nodes:\n"
+                f"  {member.name}: {{host: {member.host.machine.address}}}\nThen run this again."
             )
-        renamed.append(Member(names[0], one.host, one.server))
+        renamed.append(Member(names[0], member.host, member.server))
     return tuple(renamed)
 
 
-def _as_called(found: Sequence[Member], told: Sequence[Told]) -> tuple[Member, ...]:
+def _with_imported_names(servers: Sequence[Member], imported: Sequence[Told]) -> tuple[Member, ...]:
     """Apply the previous manager's priorities, and its name for the primary.
 
     Standbys keep the names that were detected.
     """
-    by_host = {one.host: one for one in told}
-    called = []
-    for one in found:
-        known = by_host.get(one.host.target)
-        if known is not None:
-            renames = one.is_primary and is_name(known.name)
-            name = known.name if renames else one.name
-            one = replace(one, name=name, priority=known.priority)  # noqa: PLW2901
-        called.append(one)
-    return tuple(called)
+    by_host = {node.host: node for node in imported}
+    renamed = []
+    for member in servers:
+        previous = by_host.get(member.host.target)
+        if previous is not None:
+            renames = member.is_primary and is_name(previous.name)
+            name = previous.name if renames else member.name
+            member = replace(member, name=name, priority=previous.priority)  # noqa: PLW2901
+        renamed.append(member)
+    return tuple(renamed)
 
 
 def _plan(
     wanted: Wanted,
     existing: Existing | None,
-    told: Sequence[Told],
-    here: Machine,
-    found: Sequence[Member],
+    imported: Sequence[Told],
+    local: Shell,
+    servers: Sequence[Member],
 ) -> list[Step]:
     """Return all steps, with the configuration file last so that it exists only once usable."""
     folder = str(wanted.file.parent)
     plan: list[Step] = []
     if existing is None:
-        observe = _only_observes(wanted, told, found)
-        text = configuration_text(found, folder, wanted.cluster or "main", observe=observe)
+        observe = _should_only_observe(wanted, imported, servers)
+        text = configuration_text(servers, folder, wanted.cluster or "main", observe=observe)
         cluster = cluster_of(text)
     else:
         text, (_, cluster) = "", existing
-    cluster = with_found(cluster, found)
+    cluster = with_found(cluster, servers)
     password = None if cluster.sql.password else cluster.sql.password_file or USUAL_PASSWORD_FILE
     replication = cluster.replication.password_file
-    secrets = read_secrets(here, cluster.ssh.key, password, replication)
-    daemon = "failoverd" if here.run("id -u failoverd").status == 0 else ""
+    secrets = read_secrets(local, cluster.ssh.key, password, replication)
+    daemon = "failoverd" if local.run("id -u failoverd").status == 0 else ""
     for file, content, title in (
         (cluster.ssh.key, secrets.private_key, "failoverd's own SSH key"),
         (password, f"{secrets.password}\n", "the password of its role"),
         (replication, f"{secrets.replication_password}\n", "the password for replication"),
     ):
-        if file is not None and here.run(f"test -s {shlex.quote(str(file))}").status != 0:
+        if file is not None and local.run(f"test -s {shlex.quote(str(file))}").status != 0:
             what = f"{file}: {title}"
             plan.append(steps.new_file("", what, str(file), content, mode="400", owner=daemon))
-    plan.append(_known_hosts(str(cluster.ssh.host_keys), found))
-    plan += steps_of(cluster, found, secrets)
+    plan.append(_known_hosts(str(cluster.ssh.host_keys), servers))
+    plan += steps_of(cluster, servers, secrets)
     if existing is None:
         mode, group = "640", f":{daemon}" if daemon else ""
         title = f"{wanted.file}: the configuration"
@@ -279,15 +289,15 @@ def _plan(
     return plan
 
 
-def _known_hosts(path: str, found: Sequence[Member]) -> Step:
+def _known_hosts(path: str, servers: Sequence[Member]) -> Step:
     """Return the step that stores host keys read over the operator's verified SSH logins."""
-    lines, told = [], [f"{path}: the keys of the hosts"]
-    for one in found:
-        machine = one.host.machine
-        at = machine.address if machine.port == 22 else f"[{machine.address}]:{machine.port}"
-        lines += [f"{at} {key}" for key in one.host.host_keys]
-        told += [f"{at} {_fingerprint(key)}" for key in one.host.host_keys]
-    return steps.known_hosts(path, lines, "\n".join(told))
+    lines, title = [], [f"{path}: the keys of the hosts"]
+    for member in servers:
+        shell = member.host.machine
+        at = shell.address if shell.port == 22 else f"[{shell.address}]:{shell.port}"
+        lines += [f"{at} {key}" for key in member.host.host_keys]
+        title += [f"{at} {_fingerprint(key)}" for key in member.host.host_keys]
+    return steps.known_hosts(path, lines, "\n".join(title))
 
 
 def _fingerprint(key: str) -> str:
@@ -297,54 +307,57 @@ def _fingerprint(key: str) -> str:
     return f"{kind} SHA256:{base64.b64encode(digest).decode().rstrip('=')}"
 
 
-def _only_observes(wanted: Wanted, told: Sequence[Told], found: Sequence[Member]) -> bool:
+def _should_only_observe(
+    wanted: Wanted, imported: Sequence[Told], servers: Sequence[Member]
+) -> bool:
     """Return whether to start in observe mode, asking the operator if necessary.
 
     That is the case if another manager is active, or if applications would not find a new primary.
     """
-    managers = dict.fromkeys(manager for one in found for manager in one.host.managers)
-    tools = dict.fromkeys([*(one.tool for one in told), *(TOOLS.get(one, one) for one in managers)])
+    managers = dict.fromkeys(manager for member in servers for manager in member.host.managers)
+    detected = [TOOLS.get(manager, manager) for manager in managers]
+    tools = dict.fromkeys([*(node.tool for node in imported), *detected])
     for tool in tools:
         wanted.say(f"\n{hand_over(tool)}")
     if tools:
         return True
     direct = wanted.applications == "direct"
     if wanted.applications is None and wanted.asks:
-        wanted.say(HOW)
+        wanted.say(APPLICATIONS_QUESTION)
         direct = (
             click.prompt("Which", type=click.Choice(["1", "2", "3"]), err=wanted.to_print) == "1"
         )
     if not direct:
         wanted.say(
-            "Until failoverd knows how applications follow, it will only observe: see"
-            " docs/redirect.md, then remove `failover: {mode: observe}`."
+            "failoverd will only observe until applications can be redirected. Set that up"
+            " (docs/redirect.md), then remove `failover: {mode: observe}`."
         )
     return not direct
 
 
-def _told(left: Sequence[Step], machines: Mapping[str, Machine]) -> Iterator[str]:
+def _describe_plan(pending: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[str]:
     """Yield the lines that list the pending changes, grouped by host."""
-    for node in dict.fromkeys(step.node for step in left):
-        where = f"{node} ({machines[node].called})" if node else "this machine"
+    for node in dict.fromkeys(step.node for step in pending):
+        where = f"{node} ({shells[node].called})" if node else "this machine"
         yield f"\nTo be changed on {where}:"
-        for step in left:
+        for step in pending:
             if step.node == node:
                 yield "  - " + step.title.replace("\n", "\n      ")
     yield ""
 
 
-def _has_service(here: Machine) -> bool:
-    asked = "[ -d /run/systemd/system ] && systemctl cat failoverd >/dev/null 2>&1"
-    return here.run(asked).status == 0
+def _has_service(local: Shell) -> bool:
+    script = "[ -d /run/systemd/system ] && systemctl cat failoverd >/dev/null 2>&1"
+    return local.run(script).status == 0
 
 
-def _check(here: Machine, file: Path) -> int:
+def _run_check(local: Shell, file: Path) -> int:
     """Run `failoverd check`, print its output and return its exit status."""
     program = (
         [sys.argv[0]] if os.access(sys.argv[0], os.X_OK) else [sys.executable, "-m", "failoverd"]
     )
-    told = here.run(shlex.join([*program, "-c", str(file), "check"]))
-    click.echo(f"\n{told.output}{told.errors}", nl=False)
-    if not _has_service(here):
+    result = local.run(shlex.join([*program, "-c", str(file), "check"]))
+    click.echo(f"\n{result.output}{result.errors}", nl=False)
+    if not _has_service(local):
         click.echo(f"\nStart it: failoverd -c {shlex.quote(str(file))} run")
-    return told.status
+    return result.status

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Literal
 
 from failoverd.config.models import NAME
-from failoverd.setup.hosts import Machine, SetupError
+from failoverd.setup.hosts import SetupError, Shell
 from failoverd.text import visible
 
 
@@ -41,7 +41,7 @@ class Server:
 class Found:
     """The result of inspecting one host."""
 
-    machine: Machine
+    machine: Shell
     host_name: str
     servers: tuple[Server, ...]
     program: str = ""
@@ -60,39 +60,39 @@ class Found:
         return self.machine.called
 
 
-_OF_HOSTS = ("host_name", "program", "watched", "host_key", "manager", "addresses")
+_HOST_FIELDS = ("host_name", "program", "watched", "host_key", "manager", "addresses")
 
 
-def read_host(machine: Machine, text: str) -> Found:
+def read_host(shell: Shell, text: str) -> Found:
     """Parse the output of `look.sh`."""
     servers: list[dict[str, str]] = []
-    several: dict[str, list[str]] = {name: [] for name in _OF_HOSTS}
+    values: dict[str, list[str]] = {name: [] for name in _HOST_FIELDS}
     for line in text.splitlines():
         name, _, value = line.partition("=")
         if name == "server":
             servers.append({})
-        elif name in several:
-            several[name].append(value)
+        elif name in values:
+            values[name].append(value)
         elif servers:
             servers[-1][name] = value
     return Found(
-        machine, "".join(several["host_name"]), tuple(map(_server, servers)),
-        "".join(several["program"]),
-        "".join(shlex.split("".join(several["watched"]))),
-        frozenset(" ".join(several["addresses"]).split()), tuple(several["host_key"]),
-        tuple(dict.fromkeys(several["manager"])),
+        shell, "".join(values["host_name"]), tuple(map(_server, servers)),
+        "".join(values["program"]),
+        "".join(shlex.split("".join(values["watched"]))),
+        frozenset(" ".join(values["addresses"]).split()), tuple(values["host_key"]),
+        tuple(dict.fromkeys(values["manager"])),
     )  # fmt: skip
 
 
-def _server(said: Mapping[str, str]) -> Server:
-    trouble = "it runs in a container" if "container" in said else ""
-    if "sql_error" in said:
-        trouble = f"its owner can't use psql there: {visible(said['sql_error'])}"
-    texts = {one.name for one in fields(Server)} - {"port", "sql", "trouble"}
+def _server(values: Mapping[str, str]) -> Server:
+    trouble = "it runs in a container" if "container" in values else ""
+    if "sql_error" in values:
+        trouble = f"its owner cannot connect with psql: {visible(values['sql_error'])}"
+    texts = {attribute.name for attribute in fields(Server)} - {"port", "sql", "trouble"}
     return Server(
-        **{name: said[name] for name in texts & said.keys()},
-        port=int(said.get("port", 0)),
-        sql=json.loads(said.get("sql", "{}")),
+        **{name: values[name] for name in texts & values.keys()},
+        port=int(values.get("port", 0)),
+        sql=json.loads(values.get("sql", "{}")),
         trouble=trouble,
     )
 
@@ -117,41 +117,46 @@ def choose_servers(
 ) -> list[tuple[Found, Server]]:
     """Choose one server per host, by the given options or by another host's system identifier."""
     clusters = {
-        str(one.servers[0].sql["system_identifier"])
-        for one in hosts
-        if len(one.servers) == 1 and one.servers[0].sql
+        str(host.servers[0].sql["system_identifier"])
+        for host in hosts
+        if len(host.servers) == 1 and host.servers[0].sql
     }
     return [(host, _choose(host, data_dir, port, clusters)) for host in hosts]
 
 
 def _choose(host: Found, data_dir: str | None, port: int | None, clusters: set[str]) -> Server:
     """Choose the host's server, or raise SetupError if none or several match."""
-    named = [
-        one
-        for one in host.servers
-        if len(host.servers) == 1 or (data_dir in (None, one.data_dir) and port in (None, one.port))
+    matching = [
+        candidate
+        for candidate in host.servers
+        if len(host.servers) == 1
+        or (data_dir in (None, candidate.data_dir) and port in (None, candidate.port))
     ]
-    copies = [one for one in named if one.sql.get("system_identifier") in clusters]
-    if len(named) > 1 and len(copies) == 1:
-        named = copies
+    copies = [
+        candidate for candidate in matching if candidate.sql.get("system_identifier") in clusters
+    ]
+    if len(matching) > 1 and len(copies) == 1:
+        matching = copies
     if not host.servers:
-        seen = "runs" if host.machine.user == "root" else f"that {host.machine.user} may see runs"
+        visibility = "" if host.machine.user == "root" else f" visible to {host.machine.user}"
         raise SetupError(
-            f"no PostgreSQL server {seen} on {host.target}. Start it, or log in as root or as the"
-            " owner of the data directory, then try again"
+            f"no PostgreSQL server{visibility} runs on {host.target}. Start it, or log in as"
+            " root or as the owner of the data directory, then try again"
         )
-    listed = "\n".join(f"  port {one.port or '?'}: {one.data_dir}" for one in host.servers)
-    if not named:
-        raise SetupError(f"no server of {host.target} is the one that was named:\n{listed}")
-    if len(named) > 1:
+    listed = "\n".join(
+        f"  port {candidate.port or '?'}: {candidate.data_dir}" for candidate in host.servers
+    )
+    if not matching:
+        raise SetupError(f"no server on {host.target} matches --port and --data-dir:\n{listed}")
+    if len(matching) > 1:
         raise SetupError(
-            f"{len(named)} PostgreSQL servers run on {host.target}:\n{listed}\n"
-            "Say which one is meant: --port PORT, or --data-dir DIRECTORY"
+            f"{len(matching)} PostgreSQL servers run on {host.target}:\n{listed}\n"
+            "Choose one with --port PORT or --data-dir DIRECTORY"
         )
-    (server,) = named
+    (server,) = matching
     if server.trouble:
         raise SetupError(
-            f"the server of {host.target} ({server.data_dir}) can't be set up from here:"
+            f"the server on {host.target} ({server.data_dir}) cannot be set up automatically:"
             f" {server.trouble}. Configure it by hand (docs/install.md)"
         )
     return server
@@ -164,16 +169,18 @@ def members(chosen: Sequence[tuple[Found, Server]]) -> tuple[Member, ...]:
     """
     clusters = {server.sql["system_identifier"] for _, server in chosen}
     if len(clusters) > 1:
-        told = ", ".join(f"{host.target}: {one.sql['system_identifier']}" for host, one in chosen)
-        raise SetupError(f"these servers are not copies of each other ({told}): name one cluster")
+        listed = ", ".join(
+            f"{host.target}: {server.sql['system_identifier']}" for host, server in chosen
+        )
+        raise SetupError(f"the system identifiers differ ({listed}): list the hosts of one cluster")
     primaries = [host.target for host, server in chosen if not server.sql["in_recovery"]]
     if len(primaries) > 1:
         raise SetupError(
-            f"{' and '.join(primaries)} both take writes: they are no primary and standby"
+            f"{' and '.join(primaries)} are each a primary: a cluster must have only one"
         )
     names = _names(chosen)
-    found = [Member(name, *one) for name, one in zip(names, chosen, strict=True)]
-    return tuple(sorted(found, key=lambda one: not one.is_primary))
+    unsorted = [Member(name, *pair) for name, pair in zip(names, chosen, strict=True)]
+    return tuple(sorted(unsorted, key=lambda member: not member.is_primary))
 
 
 def _names(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
@@ -181,13 +188,17 @@ def _names(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
     names: list[str] = []
     for host, server in chosen:
         own = server.sql["own_name"] if server.sql["in_recovery"] else ""
-        choices = [own, _plain(host.target.rpartition("@")[2]), _plain(host.host_name)]
-        fit = [one for one in choices if is_name(one) and one not in names]
-        names.append(fit[0] if fit else f"node{len(names) + 1}")
+        choices = [
+            own,
+            _short_host_name(host.target.rpartition("@")[2]),
+            _short_host_name(host.host_name),
+        ]
+        usable = [name for name in choices if is_name(name) and name not in names]
+        names.append(usable[0] if usable else f"node{len(names) + 1}")
     return names
 
 
-def _plain(host: str) -> str:
+def _short_host_name(host: str) -> str:
     """Return the first label of a host name, or "" for an IP address."""
     first = host.lower().partition(".")[0]
     return "" if first.isdigit() or ":" in host else first
@@ -197,21 +208,25 @@ def is_name(text: str) -> bool:
     return re.fullmatch(NAME, text) is not None
 
 
-def not_named(found: Sequence[Member]) -> tuple[str, ...]:
+def not_named(cluster: Sequence[Member]) -> tuple[str, ...]:
     """Return the addresses of replication peers that are not among the members.
 
     These are the members' standbys and, if no member is a primary, their upstream servers.
     """
-    told = {str(standby["address"]) for one in found for standby in one.server.sql["standbys"]}
-    if not found[0].is_primary:
-        told |= {str(up["host"]) for one in found if (up := one.server.sql["upstream"])}
-    known = {address for one in found for address in (*one.host.addresses, one.host.target)}
-    return tuple(sorted(told - known))
+    peers = {
+        str(standby["address"]) for member in cluster for standby in member.server.sql["standbys"]
+    }
+    if not cluster[0].is_primary:
+        peers |= {str(up["host"]) for member in cluster if (up := member.server.sql["upstream"])}
+    listed = {
+        address for member in cluster for address in (*member.host.addresses, member.host.target)
+    }
+    return tuple(sorted(peers - listed))
 
 
-def replicates_from(one: Member, found: Sequence[Member]) -> tuple[str, ...]:
+def replicates_from(member: Member, cluster: Sequence[Member]) -> tuple[str, ...]:
     """Return the member's SSH address and any of its addresses that replication uses."""
-    servers = [other.server.sql for other in found]
+    servers = [other.server.sql for other in cluster]
     used = {str(standby["address"]) for sql in servers for standby in sql["standbys"]}
     used |= {str(sql["upstream"]["host"]) for sql in servers if sql["upstream"]}
-    return tuple(sorted({one.host.machine.own_address} | (used & one.host.addresses)))
+    return tuple(sorted({member.host.machine.own_address} | (used & member.host.addresses)))

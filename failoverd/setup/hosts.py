@@ -40,11 +40,11 @@ class Answer:
     def complaint(self) -> str:
         """Return the last line of output, which usually states why the script failed."""
         lines = [line for line in (self.errors or self.output).splitlines() if line.strip()]
-        return visible(lines[-1]) if lines else f"it ended with {self.status}"
+        return visible(lines[-1]) if lines else f"exit status {self.status}"
 
 
 @dataclass
-class Machine:
+class Shell:
     """Runs scripts on one host, as root or as the owner of the data directory."""
 
     called: str
@@ -87,14 +87,16 @@ class Machine:
 
         If sudo is unavailable, scripts keep running as the login user.
         """
-        asked = 'id -u; id -un; echo "${SSH_CONNECTION-}"; sudo -n true 2>/dev/null && echo sudo'
-        told = self.run(asked, CONNECT_S)
-        lines = told.output.splitlines()
+        script = 'id -u; id -un; echo "${SSH_CONNECTION-}"; sudo -n true 2>/dev/null && echo sudo'
+        result = self.run(script, CONNECT_S)
+        lines = result.output.splitlines()
         if len(lines) < 3:
-            raise SetupError(f"{self.called or 'this machine'} runs no command: {told.complaint}")
+            raise SetupError(
+                f"cannot run commands on {self.called or 'this machine'}: {result.complaint}"
+            )
         self.user = lines[1]
-        if ends := lines[2].split():  # source: ssh(1), SSH_CONNECTION
-            self.seen_from, self.own_address = ends[0], ends[2]
+        if connection := lines[2].split():  # source: ssh(1), SSH_CONNECTION
+            self.seen_from, self.own_address = connection[0], connection[2]
         if lines[0] == "0":
             return
         if lines[3:] == ["sudo"]:
@@ -104,7 +106,7 @@ class Machine:
 
     def _ask_for_sudo(self) -> None:
         where = self.called or "this machine"
-        question = f"Password for sudo on {where} (empty: go on as {self.user}): "
+        question = f"Password for sudo on {where} (leave empty to continue as {self.user}): "
         self.password = getpass.getpass(question) or None
         if self.password is None:
             return
@@ -117,20 +119,24 @@ class Machine:
         self.user = "root"
 
 
-def this_machine(folder: Path) -> Machine:
-    """As root, unless whoever runs this may write in `folder`. Raises SetupError."""
-    machine = Machine("")
-    nearest = next(one for one in (folder, *folder.parents) if one.exists())
+Machine = Shell
+"""An alias for importers that use this name."""
+
+
+def this_machine(folder: Path) -> Shell:
+    """Return a local shell, which uses sudo only if the user cannot write to `folder`."""
+    shell = Shell("")
+    nearest = next(path for path in (folder, *folder.parents) if path.exists())
     if not os.access(nearest, os.W_OK):
-        machine.become_root()
-    return machine
+        shell.become_root()
+    return shell
 
 
 @contextlib.contextmanager
 def logged_in() -> Iterator[Logins]:
     """Provide SSH connections that are closed when the context exits."""
     if shutil.which("ssh") is None:
-        raise SetupError("there is no `ssh` on this machine: install openssh-client")
+        raise SetupError("`ssh` is not installed on this machine: install openssh-client")
     # Use /tmp, because $TMPDIR may be too long for the path of a Unix socket.
     with tempfile.TemporaryDirectory(prefix="failoverd-", dir="/tmp") as folder:
         logins = Logins(Path(folder))
@@ -146,37 +152,37 @@ class Logins:
         self._options = ("-o", f"ControlPath={folder}/%C", "-o", "ControlPersist=60")
         self._targets: list[str] = []
 
-    def to(self, target: str) -> Machine:
+    def to(self, target: str) -> Shell:
         """Connect to a host and return its shell. Raises SetupError if the login fails."""
         if TARGET.fullmatch(target) is None:
-            raise SetupError(f"{target!r} is no host; write its name or address, or USER@HOST")
+            raise SetupError(f"{target!r} is not a host; write a name, an address or USER@HOST")
         errors = self._folder / "errors"
         command = ["ssh", "-M", "-N", "-f", *self._options, "-o", f"ConnectTimeout={CONNECT_S}"]
         if not sys.stdin.isatty():
             command += ["-o", "BatchMode=yes"]
         # Capture output in a file, because the background ssh would hold a pipe open forever.
         # Passphrase prompts still go to the terminal.
-        with errors.open("w+") as said:
+        with errors.open("w+") as output:
             done = subprocess.run(
-                [*command, "--", target], stdin=subprocess.DEVNULL, stdout=said, stderr=said,
+                [*command, "--", target], stdin=subprocess.DEVNULL, stdout=output, stderr=output,
                 check=False,
             )  # fmt: skip
         if done.returncode != 0:
-            why = Answer(done.returncode, errors.read_text(errors="replace"), "").complaint
+            reason = Answer(done.returncode, errors.read_text(errors="replace"), "").complaint
             raise SetupError(
-                f"can't log in to {target}: {why}\n"
-                f"Try it by `ssh {target}`; `failoverd setup` logs in as that does."
+                f"can't log in to {target}: {reason}\n"
+                f"`failoverd setup` uses your SSH configuration. Test it with: ssh {target}"
             )
         self._targets.append(target)
-        machine = Machine(target, ("ssh", *self._options, "--", target))
+        shell = Shell(target, ("ssh", *self._options, "--", target))
         # Resolve the host name and port through ~/.ssh/config.
-        asked = ["ssh", "-G", "--", target]
-        told = subprocess.run(asked, capture_output=True, text=True, check=False).stdout
-        options = dict(line.split(" ", 1) for line in told.splitlines() if " " in line)
-        machine.address = options.get("hostname", target.rpartition("@")[2])
-        machine.port = int(options.get("port", "22"))
-        machine.become_root()
-        return machine
+        query = ["ssh", "-G", "--", target]
+        resolved = subprocess.run(query, capture_output=True, text=True, check=False).stdout
+        options = dict(line.split(" ", 1) for line in resolved.splitlines() if " " in line)
+        shell.address = options.get("hostname", target.rpartition("@")[2])
+        shell.port = int(options.get("port", "22"))
+        shell.become_root()
+        return shell
 
     def end(self) -> None:
         for target in self._targets:

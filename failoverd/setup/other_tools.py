@@ -20,12 +20,12 @@ TOOLS = {"repmgrd": "repmgr", "pg_autoctl": "pg_auto_failover", "pacemakerd": "P
 
 _STOP = {
     "repmgr": """\
-  repmgr service pause                  # on any node: from now on it promotes nobody
+  repmgr service pause                  # on any node: disables automatic failover
   systemctl disable --now repmgrd       # on every node, standbys first""",
     "patroni": """\
-  patronictl pause --wait               # on any node: from now on PostgreSQL outlives Patroni
+  patronictl pause --wait               # on any node: PostgreSQL keeps running when Patroni stops
   systemctl disable --now patroni       # on every node, standbys first
-Until then Patroni may write pg_hba.conf anew: put failoverd's rules into its `pg_hba`, too.""",
+Until then, Patroni may overwrite pg_hba.conf, so add failoverd's rules to its `pg_hba` too.""",
 }
 
 
@@ -33,7 +33,7 @@ def hand_over(tool: str) -> str:
     """Return instructions for switching to failoverd without both managers being active."""
     stop = _STOP.get(tool, f"  stop {tool} on every node, standbys first, and keep it stopped")
     return (
-        f"{tool} goes on as before, and failoverd only observes beside it. To hand over, later:\n"
+        f"{tool} stays in control, and failoverd only observes. To switch to failoverd later:\n"
         f"{stop}\nThen remove `failover: {{mode: observe}}` from the configuration, and:\n"
         "  failoverd reload\n  failoverd check"
     )
@@ -64,13 +64,13 @@ def read_other(text: str, file: str) -> Told:
     settings = dict(_SETTING.findall(text))
     if "conninfo" in settings:
         return _repmgr(settings, file)
-    raise SetupError(f"{file} is neither a repmgr.conf nor the YAML of a Patroni")
+    raise SetupError(f"{file} is neither a repmgr.conf nor a Patroni configuration")
 
 
 def _repmgr(settings: Mapping[str, str], file: str) -> Told:
     host = re.search(r"(?:^|\s)host(?:addr)?\s*=\s*(\S+)", settings["conninfo"])
     if host is None:
-        raise SetupError(f"{file}: its conninfo names no host")
+        raise SetupError(f"{file}: conninfo has no host")
     priority = settings.get("priority", "")
     return Told(
         "repmgr",

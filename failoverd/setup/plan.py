@@ -35,12 +35,14 @@ class Secrets:
     replication_password: str
 
 
-def configuration_text(found: Sequence[Member], folder: str, name: str, *, observe: bool) -> str:
+def configuration_text(members: Sequence[Member], folder: str, name: str, *, observe: bool) -> str:
     """Return the YAML configuration, with settings common to all nodes at the cluster level.
 
     Settings that the daemon can detect are omitted.
     """
-    nodes = {one.name: _node(one) for one in sorted(found, key=lambda one: one.name)}
+    nodes = {
+        member.name: _node(member) for member in sorted(members, key=lambda member: member.name)
+    }
     shared: dict[str, dict[str, Any]] = {}
     for section in ("postgres", "ssh"):
         own = [node.pop(section, {}) for node in nodes.values()]
@@ -70,92 +72,99 @@ def cluster_of(text: str) -> Cluster:
     return cluster
 
 
-def with_found(cluster: Cluster, found: Sequence[Member]) -> Cluster:
+def with_found(cluster: Cluster, members: Sequence[Member]) -> Cluster:
     """Fill in omitted `postgres` keys from the inspection, as the daemon does at run time."""
-    told = {
-        NodeName(one.name): Installation(
-            one.server.data_dir, one.server.bin_dir, one.server.port, one.server.socket_dir,
-            service="" if one.server.debian_cluster else one.server.unit,
-            debian_cluster=one.server.debian_cluster,
+    installations = {
+        NodeName(member.name): Installation(
+            member.server.data_dir, member.server.bin_dir, member.server.port,
+            member.server.socket_dir,
+            service="" if member.server.debian_cluster else member.server.unit,
+            debian_cluster=member.server.debian_cluster,
         )
-        for one in found
+        for member in members
     }  # fmt: skip
-    return with_installations(cluster, Memory(installations=told))
+    return with_installations(cluster, Memory(installations=installations))
 
 
-def _node(one: Member) -> dict[str, Any]:
+def _node(member: Member) -> dict[str, Any]:
     """Return the member's node section, without default values."""
-    server, machine = one.server, one.host.machine
+    server, shell = member.server, member.host.machine
     node = Node(
-        host=machine.address,
-        priority=100 if one.priority is None else one.priority,
+        host=shell.address,
+        priority=100 if member.priority is None else member.priority,
         postgres=Postgres(port=server.port, superuser=server.superuser),
-        ssh=Ssh(user=server.owner, port=machine.port),
+        ssh=Ssh(user=server.owner, port=shell.port),
     )
     return node.model_dump(mode="json", exclude_defaults=True)
 
 
-def refuse(found: Sequence[Member], has_made: Callable[[str, str], bool]) -> None:
+def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> None:
     """Raise SetupError if a server has a problem that must be fixed before setup.
 
     `has_made(node, path)` returns whether setup created that file. A host program that setup
     created is replaced if the data directory has moved. Any other is assumed to belong to a
     different server.
     """
-    for one in found:
-        major = one.server.major
+    for member in members:
+        major = member.server.major
         if not OLDEST_MAJOR <= major <= NEWEST_MAJOR:
             raise SetupError(
-                f"{one.name} runs PostgreSQL {major}; failoverd knows {OLDEST_MAJOR} to"
+                f"{member.name} runs PostgreSQL {major}; failoverd supports {OLDEST_MAJOR} to"
                 f" {NEWEST_MAJOR}"
             )
-        if one.host.watched not in ("", one.server.data_dir) and not has_made(
-            one.name, one.host.program
+        if member.host.watched not in ("", member.server.data_dir) and not has_made(
+            member.name, member.host.program
         ):
             raise SetupError(
-                f"failoverd watches another server of {one.name} already ({one.host.watched}), by"
-                f" {one.host.program}. Set a second one up by hand: docs/install.md"
+                f"{member.host.program} on {member.name} is already set up for another server"
+                f" ({member.host.watched}). Set up a second server by hand: docs/install.md"
             )
-        if one.server.sql["hba_errors"]:
+        if member.server.sql["hba_errors"]:
             raise SetupError(
-                f"{one.server.sql['hba_file']} of {one.name} has a mistake, so PostgreSQL takes up"
-                f" no change of it: {'; '.join(one.server.sql['hba_errors'])}.\n"
-                "Mend that line, then run this again. Nothing was changed."
+                f"{member.server.sql['hba_file']} on {member.name} has an error, so"
+                f" PostgreSQL cannot reload it: {'; '.join(member.server.sql['hba_errors'])}.\n"
+                "Fix that line, then run this again. Nothing was changed."
             )
 
 
-def steps_of(cluster: Cluster, found: Sequence[Member], secrets: Secrets) -> Iterator[Step]:
+def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> Iterator[Step]:
     """Yield the steps to run on the database hosts."""
-    primary = found[0]
+    primary = members[0]
     yield from _roles(cluster, primary, secrets)
-    for one in found:
-        settings = node_settings(cluster, one.name)
-        if settings.ssh.user == one.server.owner:
-            yield steps.host_program(one, installed_program(cluster, one.name))
-            yield steps.authorized_key(one, secrets.public_key)
-        yield steps.access_rules(one, _rules(cluster, one, found))
-        if one.server.unit:
-            yield steps.sudo_rules(one, one.server.unit)
-    standbys = [one for one in found if not one.is_primary]
-    if any(not (one.server.sql["slot"] or one.server.sql["keeps_wal"]) for one in standbys):
+    for member in members:
+        settings = node_settings(cluster, member.name)
+        if settings.ssh.user == member.server.owner:
+            yield steps.host_program(member, installed_program(cluster, member.name))
+            yield steps.authorized_key(member, secrets.public_key)
+        yield steps.access_rules(member, _rules(cluster, member, members))
+        if member.server.unit:
+            yield steps.sudo_rules(member, member.server.unit)
+    standbys = [member for member in members if not member.is_primary]
+    if any(
+        not (member.server.sql["slot"] or member.server.sql["keeps_wal"]) for member in standbys
+    ):
         # Configure every node, because any of them may become the primary.
-        yield from (steps.kept_wal(one) for one in found if not one.server.sql["keeps_wal"])
+        yield from (
+            steps.kept_wal(member) for member in members if not member.server.sql["keeps_wal"]
+        )
     if not primary.server.sql["synchronous"]:
-        yield from (steps.own_name(one) for one in standbys if not one.server.sql["own_name"])
+        yield from (
+            steps.own_name(member) for member in standbys if not member.server.sql["own_name"]
+        )
 
 
-def _roles(section: Cluster, primary: Member, secrets: Secrets) -> Iterator[Step]:
+def _roles(cluster: Cluster, primary: Member, secrets: Secrets) -> Iterator[Step]:
     if secrets.password:
-        user = section.sql.user
-        secret = _kept(primary, user, secrets.password, "password")
+        user = cluster.sql.user
+        secret = _password_verifier(primary, user, secrets.password, "password")
         yield steps.monitoring_role(primary, user, secret)
     if secrets.replication_password:
-        user = section.replication.user
-        secret = _kept(primary, user, secrets.replication_password, "replication")
+        user = cluster.replication.user
+        secret = _password_verifier(primary, user, secrets.replication_password, "replication")
         yield steps.replication_role(primary, user, secret)
 
 
-def _kept(primary: Member, user: str, password: str, file: str) -> str:
+def _password_verifier(primary: Member, user: str, password: str, file: str) -> str:
     """Return the password's SCRAM verifier. Raises SetupError if the role's password differs."""
     stored = primary.server.sql["passwords"].get(user, "")
     if not stored:
@@ -163,20 +172,23 @@ def _kept(primary: Member, user: str, password: str, file: str) -> str:
     if has_password(stored, password):
         return str(stored)
     raise SetupError(
-        f"{primary.name} has a role {user} already, with another password than the file {file}"
-        " here: another failoverd may use it. Either write its password into that file; or, if"
-        f" nobody uses it, run on {primary.name} as postgres:\n"
+        f"the role {user} already exists on {primary.name}, and its password differs from the"
+        f" local file `{file}`. Another failoverd may be using it. Write its password into that"
+        f" file or, if the role is unused, run on {primary.name} as postgres:\n"
         f"  psql -c 'alter role {user} password null'\nThen run this again. Nothing was changed."
     )
 
 
-def _rules(section: Cluster, one: Member, found: Sequence[Member]) -> list[str]:
+def _rules(cluster: Cluster, member: Member, members: Sequence[Member]) -> list[str]:
     """Return the pg_hba.conf rules that admit failoverd and replication from the other nodes."""
-    rules = [hba_rule(section.sql.database, section.sql.user, one.host.machine.seen_from)]
-    if user := section.replication.user:
+    rules = [hba_rule(cluster.sql.database, cluster.sql.user, member.host.machine.seen_from)]
+    if user := cluster.replication.user:
         others = {
-            address for other in found if other != one for address in replicates_from(other, found)
+            address
+            for other in members
+            if other != member
+            for address in replicates_from(other, members)
         }
-        database = section.replication.database
+        database = cluster.replication.database
         rules += [hba_rule(database, user, other, replication=True) for other in sorted(others)]
     return rules

@@ -39,8 +39,8 @@ class Step:
 
     def _text(self, *without: str) -> str:
         """Return the script's variables and functions, omitting the arguments in `without`."""
-        told = {name: value for name, value in self.arguments.items() if name not in without}
-        parts = [f"{name}={shlex.quote(value)}\n" for name, value in told.items()]
+        variables = {name: value for name, value in self.arguments.items() if name not in without}
+        parts = [f"{name}={shlex.quote(value)}\n" for name, value in variables.items()]
         files = ["server"] if "owner" in self.arguments else []
         parts += [(_FOLDER / f"{name}.sh").read_text() for name in (*files, self.program)]
         return "cd /\n" + "".join(parts)
@@ -84,22 +84,23 @@ def known_hosts(path: str, lines: Sequence[str], title: str) -> Step:
     return Step("", title, "lines", {"path": path, "text": "\n".join(lines)})
 
 
-def _of(one: Member) -> dict[str, str]:
+def _server_arguments(member: Member) -> dict[str, str]:
     """Return the script arguments for connecting to the member's server on its host."""
-    server = one.server
+    server = member.server
     return {
         "owner": server.owner, "bin_dir": server.bin_dir, "socket_dir": server.socket_dir,
         "port": str(server.port), "superuser": server.superuser,
     }  # fmt: skip
 
 
-def _sql(one: Member, title: str, query: str, statements: str, opposite: str = "") -> Step:
+def _sql(member: Member, title: str, query: str, statements: str, opposite: str = "") -> Step:
     """Return a step that runs SQL. `query` must return true once the step is done."""
-    told = {"query": query, "statements": statements, "opposite": opposite}
-    server, text = one.server, statements.rstrip()
+    variables = {"query": query, "statements": statements, "opposite": opposite}
+    server, text = member.server, statements.rstrip()
     psql = f"psql -h {server.socket_dir} -p {server.port} -U {server.superuser} -d postgres"
     return Step(
-        one.name, title, "sql", {**_of(one), **told}, reversible=bool(opposite),
+        member.name, title, "sql", {**_server_arguments(member), **variables},
+        reversible=bool(opposite),
         instead=f"su {server.owner} -s /bin/sh -c '{psql}' <<'END_OF_SQL'\n{text}\nEND_OF_SQL",
     )  # fmt: skip
 
@@ -109,13 +110,15 @@ def _role(
 ) -> Step:
     """Return a step that creates or updates a role. `secret` is its SCRAM verifier."""
     name = sql_literal(user)
-    kept = f"select rolpassword = {sql_literal(secret)} from pg_authid where rolname = {name}"
+    password_matches = (
+        f"select rolpassword = {sql_literal(secret)} from pg_authid where rolname = {name}"
+    )
     used = f"exists (select from pg_stat_activity where usename = {name})"
     in_use = sql_literal(f"the role {user} is in use")
     return replace(
         _sql(
             primary, f"the role {user}, {title}",
-            f"select not pg_is_in_recovery() and ({kept}) and {query}", grants,
+            f"select not pg_is_in_recovery() and ({password_matches}) and {query}", grants,
             f"begin; do $$ begin if {used} then raise exception using message = {in_use};"
             f" end if; end $$; {revokes} drop role {quoted(user)}; commit;",
         ),
@@ -144,55 +147,59 @@ def replication_role(primary: Member, user: str, secret: str) -> Step:
         f"has_function_privilege({sql_literal(user)}, 'pg_catalog.{OF_PG_REWIND[-1]}', 'execute')",
         replication_grants(user, password=secret, exists=exists),
         "".join(
-            f"revoke execute on function pg_catalog.{one} from {quoted(user)};"
-            for one in OF_PG_REWIND
+            f"revoke execute on function pg_catalog.{function} from {quoted(user)};"
+            for function in OF_PG_REWIND
         ),
     )  # fmt: skip
 
 
-def access_rules(one: Member, rules: Sequence[str]) -> Step:
-    title = "\n".join([f"at the top of {one.server.sql['hba_file']}:", *rules])
-    arguments = {**_of(one), "from": one.host.machine.seen_from, "rules": "\n".join(rules)}
-    return Step(one.name, title, "access_rules", arguments)
+def access_rules(member: Member, rules: Sequence[str]) -> Step:
+    title = "\n".join([f"at the top of {member.server.sql['hba_file']}:", *rules])
+    arguments = {
+        **_server_arguments(member),
+        "from": member.host.machine.seen_from,
+        "rules": "\n".join(rules),
+    }
+    return Step(member.name, title, "access_rules", arguments)
 
 
-def host_program(one: Member, text: str) -> Step:
-    path = one.host.program
+def host_program(member: Member, text: str) -> Step:
+    path = member.host.program
     title = f"{path}: all that failoverd may run there"
-    made = f"# Made on failoverd's machine: failoverd host-program {one.name} > failoverd-host\n"
+    made = f"# First, on failoverd's host: failoverd host-program {member.name} > failoverd-host\n"
     return replace(
-        new_file(one.name, title, path, text, mode="755"),
+        new_file(member.name, title, path, text, mode="755"),
         instead=f"{made}install -D -m 755 failoverd-host {path}",
     )
 
 
-def authorized_key(one: Member, public_key: str) -> Step:
-    address, path = one.host.machine.seen_from, one.host.program
+def authorized_key(member: Member, public_key: str) -> Step:
+    address, path = member.host.machine.seen_from, member.host.program
     return Step(
-        one.name,
-        f"failoverd's key for {one.server.owner}, from {address}, for that program alone",
+        member.name,
+        f"failoverd's key for {member.server.owner}, from {address}, for that program alone",
         "authorized_key",
-        {**_of(one), "from": address, "command": path, "key": public_key},
+        {**_server_arguments(member), "from": address, "command": path, "key": public_key},
     )
 
 
-def sudo_rules(one: Member, unit: str) -> Step:
+def sudo_rules(member: Member, unit: str) -> Step:
     """Return a step that lets the data directory's owner control the server's systemd unit."""
-    owner = one.server.owner
+    owner = member.server.owner
     text = "".join(
         f"{owner} ALL=(root) NOPASSWD: /usr/bin/systemctl {verb} {unit}\n"
         for verb in ("start", "stop", "mask", "unmask", "disable", "enable")
     )
     title = f"{SUDOERS}: {owner} may start and stop {unit}"
-    step = new_file(one.name, title, SUDOERS, text, mode="440", check="visudo -cqf")
+    step = new_file(member.name, title, SUDOERS, text, mode="440", check="visudo -cqf")
     return replace(step, needs_root=True)
 
 
-def kept_wal(one: Member) -> Step:
+def kept_wal(member: Member) -> Step:
     """Return a step that sets wal_keep_size, which unlike a slot cannot fill the disk."""
     reload = "select pg_reload_conf() \\g /dev/null\n"
     return _sql(
-        one,
+        member,
         "wal_keep_size = 1GB: a standby that was away for a while finds its WAL",
         "select current_setting('wal_keep_size') = '1GB'",
         f"alter system set wal_keep_size = '1GB';\n{reload}",

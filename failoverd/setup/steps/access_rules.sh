@@ -26,7 +26,7 @@ put() {
 		sql -c 'select pg_reload_conf()' >/dev/null
 	else
 		mv "$file.old" "$file"
-		echo "$file is as it was, since it would have had a mistake: $wrong" >&2
+		echo "$file was left unchanged, because the new version has an error: $wrong" >&2
 		exit 1
 	fi
 }
