@@ -1,4 +1,4 @@
-"""What an effect works with: nodes, targets, clocks, and a log of the commands it ran."""
+"""The context that effects run in: nodes, redirect targets, clocks and a command log."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ from failoverd.transport.host import Exchange, Host, HostAnswer, host_facts
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlAnswer, SqlSession, connect
 
 INLINE_BYTES = 1024 * 1024
-"""So much travels inside the fence's own answer."""
+"""Maximum bytes of WAL returned inline with the fence's reply."""
 
 
 @dataclass(frozen=True, slots=True)
 class WalOnDisk:
-    """The end of the WAL on one node's disk. A fenced or detached server writes no more."""
+    """Where the WAL on one node's disk ends. A fenced or detached server writes no more WAL."""
 
     epoch: Epoch
     end: WalEnd
@@ -54,26 +54,26 @@ class WalOnDisk:
     pages_from: Lsn = field(default_factory=lambda: Lsn(0))
     pages: bytes = field(default=b"", repr=False)
     packers: tuple[str, ...] = ()
-    """The programs on its host that compress WAL, the quickest first."""
+    """The compression programs available on the host, fastest first."""
 
     def page_of(self, position: Lsn) -> int:
-        """Where the page with that position begins."""
+        """Return the byte offset of the start of the page that contains `position`."""
         return position.bytes // self.block_bytes * self.block_bytes
 
     @property
     def stop(self) -> int:
-        """Where the last page with WAL ends."""
+        """The byte offset of the end of the last page that contains WAL."""
         return -(-self.end.end.bytes // self.block_bytes) * self.block_bytes
 
     def held(self, begin: int) -> bytes | None:
-        """The pages from `begin` to the end, if they came with the answer."""
+        """Return the pages from `begin` to the end of WAL, if the reply included all of them."""
         skip = begin - self.pages_from.bytes
         whole = self.pages_from.bytes + len(self.pages) == self.stop
         return self.pages[skip:] if self.pages and whole and skip >= 0 else None
 
 
 def wal_on_disk(answer: HostAnswer, epoch: Epoch) -> WalOnDisk | None:
-    """None if the answer doesn't contain it."""
+    """Parse the end of WAL from a host's reply. Return None if it is missing or malformed."""
     if not answer.done or not answer.field("wal_end"):
         return None
     try:
@@ -92,10 +92,10 @@ def wal_on_disk(answer: HostAnswer, epoch: Epoch) -> WalOnDisk | None:
 
 
 ACT_LIFETIME_S = 2.0
-"""An act expires on its host this long after the look that led to it, by the host's clock."""
+"""An action expires this long after the probe it is based on, measured by the host's clock."""
 
 JUST_NOW_S = 0.5
-"""A look no older than this need not be made again before an act."""
+"""A probe result at most this old can be used for an action without probing again."""
 
 LOOK_LIMIT_S = 5.0
 NOT_LEADING = "another failoverd has taken over, so this one did nothing"
@@ -105,35 +105,35 @@ EXIT_EXPIRED = 15
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """How one node is reached."""
+    """The connection details and fencing configuration of one node."""
 
     name: NodeName
     host: Host
     address: SqlAddress
     arguments: Mapping[str, str]
-    """What the host program must know of this node: data_dir, bin_dir, port ..."""
+    """The node's arguments for the host program, such as data_dir, bin_dir and port."""
     rungs: tuple[AnyRung, ...] = (Stop(),)
-    """The ladder that fences it."""
+    """The steps of the node's fencing ladder, in order."""
     replication: Replication | None = None
-    """The role by which it follows another one, and reads its files; None: there is none."""
+    """The role the node uses to stream from and copy another node, if one is configured."""
     become: tuple[str, ...] = ()
-    """Words that make whoever logs in there the owner of the data directory."""
+    """The command prefix (such as sudo) that switches to the owner of the data directory."""
     login: Callable[[], Login] | None = None
-    """As whom, where SSH leads there; it reads the key."""
+    """Returns the SSH user and public key by reading the key file. None if SSH is not used."""
     replication_host: str = ""
-    """Where standbys reach it, if that is another address than for SQL."""
+    """The address that standbys connect to, if it differs from the SQL address."""
     addresses: NodeAddresses = field(default_factory=NodeAddresses)
-    """Of all nodes of its cluster."""
+    """The addresses of all nodes in the cluster."""
     is_left_out: bool = False
-    """The configuration leaves it to us to find its server."""
+    """True if the configuration omits the server's directories, so they are auto-detected."""
 
     @property
     def upstream_host(self) -> str:
-        """The host to write into a primary_conninfo that leads to it."""
+        """The host to put in a primary_conninfo that points at this node."""
         return self.replication_host or self.address.host
 
     def is_at(self, host: object, port: object) -> bool:
-        """Whether this address is that of its server."""
+        """Return whether `host` and `port` are the address of this node's server."""
         return self.addresses.host_of(str(host or "")) == self.address.host and (
             port == self.address.port
         )
@@ -142,7 +142,7 @@ class Node:
 def host_clock_reading(
     answer: HostAnswer, asked_at: Instant, answered_at: Instant
 ) -> HostClockReading | None:
-    """The host's clock, if the answer tells it."""
+    """Parse the host's clock from its reply. Return None if the reply does not include it."""
     boot_id = answer.field("boot_id")
     try:
         uptime_s = answer.seconds("uptime")
@@ -152,7 +152,7 @@ def host_clock_reading(
 
 
 ClockSeen = HostFacts | HostClockReading
-"""Both tell it; acts on that host expire by it."""
+"""Either type carries the host's clock, by which actions on that host expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,30 +163,30 @@ class EffectContext:
     limits: StepLimits
     monotonic: Monotonic
     boottime: Monotonic
-    """As `monotonic`, and it goes on while this machine sleeps."""
+    """Like `monotonic`, but keeps counting while the failoverd host is suspended."""
     poll_timeout_s: float
     owner: str = ""
-    """This daemon, told from every other one that may count the same epochs."""
+    """The ID of this daemon, which distinguishes it from others that may use the same epochs."""
     clocks: dict[NodeName, HostClockReading] = field(default_factory=dict)
-    """The latest of each host; whoever asks a host adds to it."""
+    """The latest clock reading of each host, updated by every reply that includes one."""
     wal: dict[NodeName, WalOnDisk] = field(default_factory=dict)
-    """What the latest fence of a node, or salvage from it, told of its disk."""
+    """Each node's end of WAL, as reported by the latest fence of it or salvage from it."""
     progress: Callable[[int, int], None] = lambda _done, _of: None
-    """Whom to tell how many bytes of how many were carried."""
+    """Called during a salvage with the bytes copied so far and the total."""
     targets: Mapping[TargetName, RedirectTarget] = field(default_factory=dict)
-    """The applications' ways to the primary."""
+    """The redirect targets, through which applications reach the primary."""
     cluster: str = ""
     dead_man: DeadMan | None = None
-    """What is armed on the primary's host, with what was sent and acknowledged."""
+    """The dead-man switch armed on the primary's host, with its sent and acknowledged renewals."""
     frozen_at: dict[tuple[NodeName, Epoch], Instant] = field(default_factory=dict)
-    """By `boottime`, when a freeze was answered that nobody has undone since."""
+    """When each freeze that is still in effect was acknowledged, by `boottime`."""
     held: Callable[[NodeName], SqlSession | None] = lambda _: None
-    """The session in which a node is looked at all the time, where it has one."""
+    """Returns the persistent session used to poll a node, if there is one."""
     may_act: Callable[[], bool] = lambda: True
-    """Whether this daemon holds the leadership now: asked right before each act."""
+    """Returns whether this daemon is the leader now. Checked right before every action."""
 
     def just_seen(self, node: NodeName) -> HostFacts | None:
-        """What the latest look saw on its host, if that isn't older than 0.5 s."""
+        """Return the host facts from the latest probe, unless they are older than JUST_NOW_S."""
         host = self.view.report(node).host
         if not host.look.ok or host.facts is None:
             return None
@@ -194,7 +194,7 @@ class EffectContext:
         return host.facts if fresh else None
 
     def clock_of(self, node: NodeName) -> ClockSeen | None:
-        """Its host's clock, if it was read within the last 0.5 s."""
+        """Return the clock of the node's host, if it was read within the last JUST_NOW_S."""
         seen = self.just_seen(node)
         if seen is not None:
             return seen
@@ -211,19 +211,19 @@ class EffectContext:
         timeout_s: float,
         data: Exchange | None = None,
     ) -> HostAnswer:
-        """Once another daemon leads, no host is asked for anything more, whatever was begun."""
+        """Call the host program, unless this daemon has lost the leadership, even mid-effect."""
         if self.may_act():
             return await host.call(verb, arguments, timeout_s=timeout_s, data=data)
         return HostAnswer(Outcome.NOT_TRIED, None, {}, CommandRun(name, verb, NOT_LEADING, 0.0))
 
     def arguments(self, node: Node) -> dict[str, str]:
-        """Arguments of the host program, with the identity that the data directory must have."""
+        """Return the node's host program arguments plus the expected system identifier."""
         return {**node.arguments, "system_identifier": self.memory.system_identifier or ""}
 
 
 @dataclass(slots=True)
 class CommandLog:
-    """The commands of one effect, in order, for its evidence."""
+    """The commands that one effect ran, in order. They become the effect's evidence."""
 
     done: list[CommandRun] = field(default_factory=list)
     tried: list[RungTried] = field(default_factory=list)
@@ -245,7 +245,7 @@ Found = TypeVar("Found")
 
 
 class NotDone(Exception):  # noqa: N818 - what happened
-    """Ends an effect: it wasn't done, or nobody knows whether it was."""
+    """Raised to end an effect that failed or whose outcome is unknown."""
 
     def __init__(self, result: EffectFailed | StillAlive) -> None:
         super().__init__(result.evidence.sentence)
@@ -254,12 +254,12 @@ class NotDone(Exception):  # noqa: N818 - what happened
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """One attempt at one node, with the commands that were run for it."""
+    """One attempt to perform an effect on a node, with the log of the commands it ran."""
 
     world: EffectContext
     name: NodeName
     reason: str
-    """How the core knows that it wasn't done."""
+    """The default failure code that is reported to the core if the attempt fails."""
     epoch: Epoch = field(default_factory=lambda: Epoch(0))
     runs: CommandLog = field(default_factory=CommandLog)
 
@@ -268,11 +268,11 @@ class Attempt:
         return self.world.nodes[self.name]
 
     def at(self, name: NodeName) -> Attempt:
-        """The same attempt, where it needs something of another node."""
+        """Return an attempt on another node that shares this attempt's epoch and command log."""
         return replace(self, name=name)
 
     async def of_others(self, ask: Callable[[Attempt], Awaitable[Found]]) -> dict[NodeName, Found]:
-        """What is found of each other node, all of them asked at once."""
+        """Run `ask` on all other nodes concurrently and return the results by node name."""
         others = [self.at(name) for name in sorted(self.world.nodes) if name != self.name]
         found = await asyncio.gather(*map(ask, others))
         return {one.name: of_it for one, of_it in zip(others, found, strict=True)}
@@ -281,15 +281,15 @@ class Attempt:
         return self.runs.evidence(sentence)
 
     def not_done(self, why: str, reason: str = "", advice: str = "") -> NotDone:
-        """To be raised."""
+        """Return the exception to raise when the attempt has failed."""
         return NotDone(EffectFailed(reason or self.reason, self.evidence(why), advice))
 
     def still_alive(self, why: str) -> NotDone:
-        """To be raised: a primary takes writes, so nobody else may."""
+        """Return the exception to raise when a primary still accepts writes."""
         return NotDone(StillAlive(self.evidence(why)))
 
     def done(self, answer: HostAnswer, reason: str = "") -> HostAnswer:
-        """Raises NotDone unless the host has done it."""
+        """Return the reply if the host reported success. Otherwise raise NotDone."""
         if not answer.done:
             raise self.not_done(failure_text(answer), reason)
         return answer
@@ -297,7 +297,7 @@ class Attempt:
     async def call(
         self, verb: str, more: Mapping[str, str], timeout_s: float, data: Exchange | None = None
     ) -> HostAnswer:
-        """Its host's answer, which is not in the log. Remembers the host's clock, if it is told."""
+        """Call the host program without logging the call, and record any clock reading."""
         asked_at, arguments = self.world.monotonic(), {**self.world.arguments(self.node), **more}
         answer = await self.world.call(self.name, self.node.host, verb, arguments, timeout_s, data)
         clock = host_clock_reading(answer, asked_at, self.world.monotonic())
@@ -306,23 +306,23 @@ class Attempt:
         return answer
 
     async def ask(self, verb: str, timeout_s: float, **more: str) -> HostAnswer:
-        """Call a verb that only reads."""
+        """Call a read-only verb and add the call to the command log."""
         return self.runs.add(await self.call(verb, more, timeout_s))
 
     async def status(self, limit_s: float = LOOK_LIMIT_S) -> tuple[HostAnswer, HostFacts | None]:
-        """The host's facts, if it tells them."""
+        """Probe the host. Return its reply and the parsed facts, or None if there are none."""
         answer = await self.ask("status", limit_s)
         return answer, host_facts(answer, self.world.monotonic()) if answer.done else None
 
     async def look(self, reason: str = "") -> HostFacts:
-        """The host's facts, right before an act. Raises NotDone without them."""
+        """Return fresh host facts to base an action on. Raise NotDone if the probe fails."""
         answer, facts = await self.status()
         if facts is None:
             raise self.not_done(failure_text(answer), reason)
         return facts
 
     def of_an_act(self, seen: ClockSeen) -> dict[str, str]:
-        """An act belongs to this epoch, and expires 2 s after the look that it is based on."""
+        """Return the arguments that tie an action to this epoch and set its expiry time."""
         return {
             "owner": self.world.owner,
             "epoch": str(self.epoch),
@@ -332,11 +332,11 @@ class Attempt:
         }
 
     async def act(self, verb: str, seen: ClockSeen, timeout_s: float, **more: str) -> HostAnswer:
-        """Call a verb that changes something, on the ground of that look."""
+        """Call a verb that changes the host. It expires ACT_LIFETIME_S after `clock`."""
         return await self.ask(verb, timeout_s, **{**self.of_an_act(seen), **more})
 
     async def act_now(self, verb: str, timeout_s: float, **more: str) -> HostAnswer:
-        """As `act`, with a look first unless there has just been one."""
+        """Call `act`, probing the host first unless its clock was read just now."""
         clock = self.world.clock_of(self.name)
         if clock is not None:
             answer = await self.act(verb, clock, timeout_s, **more)
@@ -351,11 +351,11 @@ class Attempt:
     async def session(
         self, *, limit_s: float = math.inf, at_hand: bool = False
     ) -> AsyncIterator[tuple[Look, SqlSession | None]]:
-        """A new session; or the one that is open, if the server lets nobody in.
+        """Yield a new session, or the polling session if the server rejects new connections.
 
-        Applications that come over from a dead primary may take every connection just when their
-        standby is to be promoted. `at_hand`: the open one at first, if it answers at once: that
-        saves a login, which takes longer than what is asked.
+        Applications that leave a dead primary can use up all connections on a standby just when it
+        is about to be promoted. With `at_hand`, the polling session is tried first and used if it
+        responds promptly. That saves a login, which takes longer than the query.
         """
         timeout_s, held = min(limit_s, self.world.poll_timeout_s), self.world.held(self.name)
         if at_hand and held is not None:
@@ -376,7 +376,7 @@ class Attempt:
     async def select(
         self, statement: str, *arguments: object, limit_s: float = math.inf, at_hand: bool = False
     ) -> SqlAnswer:
-        """One statement, in a session as `session` finds it."""
+        """Run one statement in a session obtained from `session` and return its first row."""
         async with self.session(limit_s=limit_s, at_hand=at_hand) as (opened, session):
             if session is None:
                 return SqlAnswer(opened)
@@ -384,7 +384,10 @@ class Attempt:
             return await session.row(statement, *arguments, timeout_s=timeout_s)
 
     async def answers_as_primary(self) -> bool:
-        """Whether it isn't in recovery, also if applications hold all connections."""
+        """Return whether the server responds and is not in recovery.
+
+        This works even if applications have used up all connections.
+        """
         answer = await self.select(ROLE, limit_s=LAST_LOOK_S)
         told = f"in_recovery={answer.row.get('in_recovery')}"
         self.runs.add_sql(self.name, ROLE, answer.look, told)
@@ -394,13 +397,13 @@ class Attempt:
 LETS_NOBODY_IN = frozenset({Outcome.TOO_MANY_CONNECTIONS, Outcome.MISCONFIGURED, Outcome.REJECTED})
 
 LAST_LOOK_S = 0.25
-"""For a server that has said nothing for a whole threshold, or should be gone."""
+"""Timeout for a final probe of a server that is already unresponsive or should be stopped."""
 
 ROLE = "select pg_is_in_recovery() as in_recovery"
 
 
 def failure_text(answer: HostAnswer) -> str:
-    """What a host said about something that it didn't do, as a sentence."""
+    """Return a phrase that explains why a call to the host program failed."""
     if answer.outcome is not Outcome.OK:
         said = answer.run.output.strip().rpartition("\n")[2]
         told = f": {said}" if said and answer.outcome is Outcome.MISCONFIGURED else ""
@@ -412,12 +415,12 @@ OUTPUT_LIMIT = 4096
 
 
 class RedirectFailed(Exception):  # noqa: N818 - what happened
-    """It wasn't done, or nobody knows; the message says why."""
+    """Raised when an operation on a redirect target failed or its outcome is unknown."""
 
 
 @dataclass(slots=True)
 class RedirectAttempt:
-    """One attempt at one target, with the commands that were run."""
+    """One attempt to probe or change a redirect target, with the commands it ran."""
 
     target: TargetName
     world: EffectContext
@@ -425,7 +428,10 @@ class RedirectAttempt:
     runs: list[CommandRun] = field(default_factory=list)
 
     async def ran(self, command: str, doing: Awaitable[str]) -> str:
-        """Its output. Raises RedirectFailed if there is no answer in time."""
+        """Await and log a command, and return its output.
+
+        Raises RedirectFailed on a timeout or a connection error.
+        """
         began = self.world.monotonic()
         try:
             said = await doing
@@ -446,7 +452,7 @@ class RedirectAttempt:
         return answer
 
     def of_an_act(self, effect: Redirect, seen: HostAnswer) -> dict[str, str]:
-        """Arguments of an act that is based on this look, and expires by the host's clock."""
+        """Return the arguments that tie an action to its epoch and expire it after `probe`."""
         try:
             expires = str(int((seen.seconds("uptime") + ACT_LIFETIME_S) * 100))
         except ValueError:
@@ -472,29 +478,32 @@ class RedirectAttempt:
 
 
 class RedirectTarget:
-    """A way of the applications to the primary. Its methods raise RedirectFailed."""
+    """Base class for whatever routes applications to the primary.
+
+    Its methods raise RedirectFailed on failure.
+    """
 
     config: AnyTarget
 
     @property
     def timeout_s(self) -> float:
-        """For one exchange."""
+        """The timeout for one request to the target."""
         return self.config.timeout
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport | None:
-        """Where it leads now; None if it can't tell."""
+        """Report which nodes the target points at, or return None if it cannot be queried."""
         raise NotImplementedError
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        """Lead it to the primary; returns what was said, where a look can't tell."""
+        """Point the target at the primary. Return a description for use if `look` gives None."""
         raise NotImplementedError
 
     async def prepare(self, effect: Redirect, attempt: RedirectAttempt) -> None:
-        """While it is down: have it start with the right primary, where that is possible."""
+        """Configure a target that is down to start with the right primary, if it supports that."""
 
     async def close(self, _primary: NodeName, _attempt: RedirectAttempt) -> str:
-        """Keep applications from that primary."""
+        """Stop routing applications to the given primary."""
         raise RedirectFailed("it cannot be closed")
 
     async def disconnect(self) -> None:
-        """Close the connections that it holds open."""
+        """Close any connections that are kept open to the target."""

@@ -1,4 +1,7 @@
-"""Arms and disarms the dead-man on the primary's host. daemon/dead_man_renewal.py renews it."""
+"""Arm and disarm the dead-man switch on the primary's host.
+
+daemon/dead_man_renewal.py renews it.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +18,13 @@ from failoverd.effects.context import (
 from failoverd.transport.host import HostAnswer
 
 ARM_LIMIT_S = 10.0
-"""The host gives its watcher 3 s, and takes turns with others for 4 s."""
+"""Timeout for arming. The host waits up to 4 s for its lock and 3 s for the watcher to start."""
 
 DISARM_LIMIT_S = 2.0
 
 
 async def arm(effect: ArmDeadMan, world: EffectContext) -> DeadManArmed:
-    """Acknowledged only once the watcher runs and its own session with the server has answered."""
+    """Arm the switch. The host confirms once the watcher runs and has queried the server."""
     attempt = Attempt(world, effect.node, "not_armed", effect.epoch)
     asked_at = world.boottime()
     seen = await attempt.look()
@@ -44,10 +47,10 @@ async def arm(effect: ArmDeadMan, world: EffectContext) -> DeadManArmed:
 
 
 async def disarm(effect: DisarmDeadMan, world: EffectContext) -> DeadManDisarmed:
-    """Either it can't act any more, or it already has."""
+    """Disarm the switch. Raises NotDone if that fails or the switch has already fired."""
     attempt = Attempt(world, effect.node, "not_disarmed", effect.epoch)
     asked_at = world.monotonic()
-    # A look that reads nothing of the data directory, whose disk may hang.
+    # This verb does not read the data directory, whose disk may be hung.
     answer = await attempt.ask("dead_man_status", DISARM_LIMIT_S)
     if answer.done and answer.field("verdict") != "not_armed":
         now = host_clock_reading(answer, asked_at, world.monotonic())
@@ -63,7 +66,7 @@ async def disarm(effect: DisarmDeadMan, world: EffectContext) -> DeadManDisarmed
 
 
 def server_run(answer: HostAnswer) -> ServerRun | None:
-    """The run of the server that the dead-man was armed for, by the host's answer."""
+    """Parse from a host's reply which server run the dead-man switch was armed for."""
     pid = answer.number("armed_postmaster_pid")
     boot_id, started = answer.field("armed_boot_id"), answer.field("armed_postmaster_started")
     if not (boot_id and started and pid is not None):
@@ -72,5 +75,5 @@ def server_run(answer: HostAnswer) -> ServerRun | None:
 
 
 def centiseconds(seconds: float) -> str:
-    """As the host program counts, and never later."""
+    """Convert seconds to the host program's unit, rounding down so that no deadline moves later."""
     return str(int(seconds * 100))

@@ -1,6 +1,6 @@
-"""Fences a node: the steps of its ladder in order, until one gives a proof.
+"""Fence a node by trying the steps of its fencing ladder until one proves that it is stopped.
 
-Where none does, it gives the commands that an operator can run instead.
+If no step does, the failure includes the commands that an operator can run instead.
 """
 
 from __future__ import annotations
@@ -54,20 +54,23 @@ from failoverd.transport.local import run_program
 
 
 class AfterNoProof(enum.StrEnum):
-    """What follows a step that gave no proof."""
+    """How to proceed after a step of the fencing ladder has failed."""
 
     ON = "on"
-    """The next rung may have better luck."""
+    """Try the next step."""
     NUMBERED_ANEW = "numbered anew"
-    """Another daemon's act has this number, or a later one."""
+    """Stop, because another daemon has acted on the host with this epoch or a later one."""
     VOID = "void"
-    """The dead-man is no proof any more, however long it is waited for."""
+    """Stop, because the dead-man switch can no longer prove anything, however long we wait."""
     NO_FURTHER = "no further"
-    """Who answered must not be fenced at all: another cluster's, a standby by right."""
+    """Stop, because the server must not be fenced.
+
+    It belongs to another cluster, is a genuine standby, or is managed by another tool.
+    """
 
 
 class NoProof(Exception):  # noqa: N818 - what happened
-    """Ends a step of the ladder."""
+    """Raised when a step of the fencing ladder cannot prove that the node is stopped."""
 
     def __init__(self, why: str, goes: AfterNoProof = AfterNoProof.ON) -> None:
         super().__init__(why)
@@ -75,18 +78,21 @@ class NoProof(Exception):  # noqa: N818 - what happened
 
 
 class Alive(Exception):  # noqa: N818 - what happened
-    """The last look saw it alive, so nothing was done."""
+    """Raised when the final probe finds the node alive, in which case it is left untouched."""
 
 
 def advice(node: Node) -> str:
-    """How to guard it and stop it by hand, ready to be pasted."""
+    """Return instructions for fencing the node by hand, with commands that can be pasted."""
     on_its_host = "; ".join(commands(node))
     whose = "" if node.become else ", as the owner of the data directory"
     return f"make sure that {node.name} is off for good (on its host{whose}: {on_its_host})"
 
 
 def commands(node: Node) -> tuple[str, str]:
-    """The guard comes first: a service may start the server again at once."""
+    """Return the shell commands that guard the node and then stop it.
+
+    The guard comes first because a service manager may restart the server immediately.
+    """
     data = node.arguments["data_dir"]
     return _as_owner(node, ["touch", f"{data}/standby.signal"]), _stop_command(node)
 
@@ -109,7 +115,10 @@ def _stop_command(node: Node) -> str:
 
 
 async def fence(effect: Fence, world: EffectContext) -> Fenced | StillAlive:
-    """A proof, or why there is none. Repeating it does no harm."""
+    """Fence the node and return the proof, or StillAlive if it turns out to be running.
+
+    Raises NotDone if no step succeeds. Safe to repeat.
+    """
     attempt = Attempt(world, effect.node, "no_proof", effect.epoch)
     node, runs = attempt.node, attempt.runs
     failures: list[str] = []
@@ -147,7 +156,7 @@ _REASONS = {AfterNoProof.NUMBERED_ANEW: STALE_EPOCH, AfterNoProof.VOID: DEAD_MAN
 
 
 async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:
-    """Raises Alive or NoProof."""
+    """Run one step of the fencing ladder and return its proof. Raises Alive or NoProof."""
     match rung:
         case Stop():
             return await stop(effect, attempt)
@@ -161,17 +170,23 @@ async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProo
 
 
 LOOK_HOLDS_S = 1.0
-"""A silent host's rung `stop` fails in half of it; an act may follow a look by 2 s."""
+"""How long a final probe also covers later steps of the ladder.
+
+On an unresponsive host `stop` fails in half this time. An action may follow a probe by up to 2 s.
+"""
 
 
 def _looks_first(rung: AnyRung, effect: Fence) -> bool:
-    """Whether to look first. For a dead server the host program does it itself."""
+    """Return whether to check before this step that the primary has not recovered.
+
+    For a crashed server, the host program makes that check itself during `stop`.
+    """
     if isinstance(rung, Stop):
         return effect.mode is StopMode.IMMEDIATE
     return effect.mode is not StopMode.FAST
 
 
-# The step `stop`.
+# Fencing step `stop`.
 
 UNSEEN = (
     "failoverd has never seen its PostgreSQL process on that host, so it can't tell whether"
@@ -180,10 +195,10 @@ UNSEEN = (
 
 STREAM_GONE_S = 2.0
 SILENT_LOOK_S = 0.5
-"""For a host that was silent in the last round, where another rung can still fence it."""
+"""Probe timeout for a host that missed the last poll, if another step can still fence it."""
 
 SENT_AGAIN_S = 0.2
-"""Linux sends a lost packet again after that at the earliest (TCP_RTO_MIN)."""
+"""The minimum time before Linux retransmits a lost packet (TCP_RTO_MIN)."""
 
 EXIT_WRONG_CLUSTER = 10
 EXIT_ALIVE = 13
@@ -198,12 +213,17 @@ select max(sender_host) as host, max(sender_port) as port from pg_stat_wal_recei
 
 
 async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
-    """Guard the data directory, stop the server, and prove that nothing is left: `stopped`.
+    """Guard the data directory, stop the server, and return a proof of kind `stopped`.
 
-    An exit status proves nothing. The proof is that no process of that data directory runs, nothing
-    listens, our guard is in place, the control file was read, the answer has our nonce, SQL from
-    here isn't answered by a primary, and no reachable standby still streams from it. Raises Alive
-    or NoProof. Repeating it does no harm.
+    An exit status alone proves nothing. The proof requires all of the following:
+
+    - No process of that data directory is running, and nothing listens on its port.
+    - Our guard is in place and the control file was read.
+    - The reply carries our nonce.
+    - No primary responds to SQL at the node's address.
+    - No reachable standby is still streaming from the node.
+
+    Raises Alive or NoProof. Safe to repeat.
     """
     world, node = attempt.world, attempt.node
     before, asked_at = world.just_seen(node.name), world.monotonic()
@@ -216,7 +236,7 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
         )
         if before is None and not serves:
             raise NoProof(failure_text(answer), _what_follows(answer))
-        # It waited for a link that has healed: who answered nothing before it may answer now.
+        # A slow probe suggests that the network has just recovered, so the server may respond now.
         if not serves and world.monotonic() - asked_at > LAST_LOOK_S + SENT_AGAIN_S:
             serves = await _serves_again(effect, attempt)
     if serves or before is None:
@@ -232,13 +252,19 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
 
 
 async def _serves_again(effect: Fence, attempt: Attempt) -> bool:
-    """Asked only about a server in doubt: for a dead one the host program looks itself."""
+    """Return whether a primary that was unresponsive now responds to SQL.
+
+    A crashed server is not probed here, because the host program checks it.
+    """
     asked = effect.mode is StopMode.IMMEDIATE
     return asked and await attempt.answers_as_primary()
 
 
 def _wal_arguments(effect: Fence, world: EffectContext) -> dict[str, str]:
-    """Also read the end of its WAL and what the candidate lacks, in the same round trip."""
+    """Return the arguments that make `stop` also report the end of WAL and the last pages.
+
+    This saves a round trip when the candidate is missing only a little WAL.
+    """
     if effect.wal_from is None:
         return {}
     start, known = effect.wal_from, world.wal.get(effect.node)
@@ -269,8 +295,8 @@ async def _stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
     facts = host_facts(answer, world.monotonic())
     if facts is None:
         raise NoProof("its host gave an answer that was not understood")
-    # Somebody started it again after the guard was laid: it is a standby, which streams to others
-    # what it has, and takes no writes.
+    # If the server was restarted after the guard was placed, it is now a standby. It may stream its
+    # WAL to other nodes, but it accepts no writes.
     held_down = answer.field("in_recovery_under_guard") == "yes"
     _check_nothing_is_left(facts, held_down=held_down)
     _check_same_server(facts, attempt)
@@ -318,7 +344,10 @@ def _check_nothing_is_left(facts: HostFacts, *, held_down: bool) -> None:
 
 
 def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
-    """A host that shows nothing proves nothing unless it has shown this server alive before."""
+    """Raise NoProof unless the facts describe the server that was last seen running.
+
+    Finding no processes proves nothing unless the same probe has found them before.
+    """
     memory = attempt.world.memory
     if facts.system_identifier != memory.system_identifier:
         other = f"its data directory belongs to another cluster ({facts.system_identifier})"
@@ -335,9 +364,9 @@ def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
 
 
 async def _still_streaming(primary: Attempt) -> str | None:
-    """A standby that still streams from it.
+    """Return the names of any standbys still streaming from the node after STREAM_GONE_S.
 
-    After a real stop the receiver's row is gone at once.
+    When a server really stops, the standby's row in pg_stat_wal_receiver disappears immediately.
     """
     deadline = primary.world.monotonic() + STREAM_GONE_S
     while True:
@@ -356,11 +385,11 @@ async def _still_streaming(primary: Attempt) -> str | None:
         await asyncio.sleep(0.02)
 
 
-# What stops it from outside: its control file is read by nobody.
+# Fencing steps that stop the node from outside, without reading its control file.
 
 HOST_LOOK_S = 0.5
 APART_S = 0.4
-"""Between two looks at what a standby has received: it must stand still."""
+"""The time between two samples of a standby's WAL receiver, which must not have advanced."""
 
 RECEIVED = """
 select pg_last_wal_receive_lsn()::text as received, max(last_msg_receipt_time)::text as heard,
@@ -370,9 +399,10 @@ select pg_last_wal_receive_lsn()::text as received, max(last_msg_receipt_time)::
 
 
 async def sign_of_life(attempt: Attempt, *, off: bool) -> str | None:
-    """Who still hears the node. With `off` its host may not answer either.
+    """Return a description of any evidence that the node is still running, or None.
 
-    An agent or a command may be wrong, or may have been given another machine's address.
+    With `off`, a response from its host also counts as evidence. This check exists because a fence
+    agent or command may be wrong, or may have been given the address of another host.
     """
     served, heard, answered = await asyncio.gather(
         attempt.answers_as_primary(),
@@ -387,13 +417,13 @@ async def sign_of_life(attempt: Attempt, *, off: bool) -> str | None:
 
 
 async def _nobody() -> None:
-    """Instead of a look that isn't needed."""
+    """Do nothing, in place of a probe that is not needed."""
 
 
 async def _host_answers(attempt: Attempt) -> bool:
-    """Also by refusing: some machine there is on.
+    """Return whether the host may still be powered on.
 
-    A host that wasn't asked doesn't count as silent.
+    A refused connection shows that it is on. A host that was not probed is assumed to be on.
     """
     answer = await attempt.ask("status", HOST_LOOK_S)
     not_silent = answer.outcome in (Outcome.REFUSED, Outcome.MISCONFIGURED, Outcome.NOT_TRIED)
@@ -413,7 +443,7 @@ async def _somebody_hears(attempt: Attempt) -> str | None:
 
 
 async def _received_from(primary: Attempt) -> dict[str, tuple[object, object]]:
-    """For each standby that receives from it: how far, and when it last heard it."""
+    """Return the received LSN and last message time of each standby that may follow the node."""
     nodes = [node for name, node in primary.world.nodes.items() if name != primary.name]
     return {
         name: (answer.row["received"], answer.row["heard"])
@@ -424,7 +454,7 @@ async def _received_from(primary: Attempt) -> dict[str, tuple[object, object]]:
 
 
 def outside_proof(kind: ProofKind, attempt: Attempt, at: Instant, sentence: str) -> FenceProof:
-    """One for which nobody has read its control file."""
+    """Build a proof for a node that was stopped from outside, with its control file unread."""
     return FenceProof(
         kind=kind,
         node=attempt.name,
@@ -437,9 +467,9 @@ def outside_proof(kind: ProofKind, attempt: Attempt, at: Instant, sentence: str)
 
 
 async def power_off(rung: Agent, attempt: Attempt) -> FenceProof:
-    """Turn the host off by a fence agent: a proof of kind `powered_off`. Raises NoProof.
+    """Power off the host with a fence agent and return a proof of kind `powered_off`.
 
-    What `off` returns proves nothing; `status` must say off.
+    The result of the `off` action is not trusted: `status` must report off. Raises NoProof.
     """
     monotonic, runs = attempt.world.monotonic, attempt.runs
     runs.done.append(await act(rung, "off", attempt.name, monotonic))
@@ -457,7 +487,7 @@ async def power_off(rung: Agent, attempt: Attempt) -> FenceProof:
 
 
 async def still_off(world: EffectContext, node: Node, runs: CommandLog) -> bool:
-    """Whether a fence agent of the node says now that it is off."""
+    """Return whether one of the node's fence agents currently reports that it is off."""
     for rung in node.rungs:
         if isinstance(rung, Agent):
             found, run, _ = await power(rung, NodeName(node.name), world.monotonic)
@@ -472,10 +502,10 @@ def _last_line(output: str) -> str:
 
 
 async def own_command(rung: OwnCommand, effect: Fence, attempt: Attempt) -> FenceProof:
-    """Run a program of the operator's own on this machine.
+    """Run the operator's fence command on the failoverd host.
 
-    Its exit status 0 is a proof of kind `vouched`: whoever wrote the program answers for it. Raises
-    NoProof, also if something still hears the node.
+    Exit status 0 is a proof of kind `vouched`: the command's author is responsible for its being
+    true. Raises NoProof if the command fails or the node still shows signs of life.
     """
     monotonic, name = attempt.world.monotonic, attempt.name
     began, told = monotonic(), variables(effect, attempt.world, attempt.node)
@@ -493,7 +523,7 @@ async def own_command(rung: OwnCommand, effect: Fence, attempt: Attempt) -> Fenc
 
 
 def variables(effect: Fence, world: EffectContext, node: Node) -> dict[str, str]:
-    """The environment of the command."""
+    """Return the environment variables for the operator's fence command."""
     return {
         "FAILOVERD_NODE": node.name,
         "FAILOVERD_HOST": node.address.host,
@@ -505,12 +535,12 @@ def variables(effect: Fence, world: EffectContext, node: Node) -> dict[str, str]
     }
 
 
-# The step `dead_man`.
+# Fencing step `dead_man`.
 
 LOOK_EVERY_S = 0.1
 LOOK_AT_HOST_S = 0.5
 BEFORE_IT_OPENS_S = 0.7
-"""So long the last looks may take at which nobody may hear the node any more."""
+"""Time reserved for the final check for signs of life, just before the proof becomes valid."""
 
 STANDS_STILL = """
 select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
@@ -520,11 +550,12 @@ select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
 
 
 async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
-    """Wait until the dead-man must have ended the old primary: a proof of its own kind.
+    """Wait until the dead-man switch must have stopped the old primary, and return that proof.
 
-    Its host isn't asked. The proof is that no named standby can have answered the dead-man since it
-    was detached, and that enough time has passed for it to ask and to kill, as core/facts/dead_man
-    reckons. Raises Alive or NoProof.
+    The proof needs no reply from the host. It rests on two facts: no standby named in the switch
+    can have responded to it since being detached, and enough time has passed for the switch to
+    check and to kill the server. core/facts/dead_man.py computes that time. Raises Alive or
+    NoProof.
     """
     world = attempt.world
     dead_man = world.dead_man
@@ -546,7 +577,7 @@ def _void(why: str) -> NoProof:
 
 
 def _last_seen(dead_man: DeadMan, attempt: Attempt) -> ServerRun | None:
-    """The run of the server that was last seen, if nothing suggests that another one followed."""
+    """Return the server run that the switch was armed for, or None if it may have restarted."""
     world, node = attempt.world, attempt.name
     calibration = world.memory.calibrations.get(node)
     if calibration is None or calibration.boot_id != dead_man.armed_for.boot_id:
@@ -556,14 +587,14 @@ def _last_seen(dead_man: DeadMan, attempt: Attempt) -> ServerRun | None:
 
 
 async def _detached_since(dead_man: DeadMan, attempt: Attempt) -> Mapping[NodeName, Instant]:
-    """Since when each named standby is detached."""
+    """Wait until all standbys named in the switch are detached, and return when each one was."""
     world = attempt.world
     deadline = world.boottime() + FROZEN_WITHIN_S
     while True:
         asked_at = world.boottime()
         moving = await _who_could_answer(dead_man, attempt)
         if not moving:
-            # As the freeze itself was answered, where that was done by this process.
+            # If this process did the freeze, use the time at which it was acknowledged.
             return {
                 name: world.frozen_at.get((name, attempt.epoch), asked_at)
                 for name in dead_man.arming.standbys
@@ -574,7 +605,10 @@ async def _detached_since(dead_man: DeadMan, attempt: Attempt) -> Mapping[NodeNa
 
 
 async def _who_could_answer(dead_man: DeadMan, attempt: Attempt) -> str:
-    """A standby that could still answer the dead-man; empty: all are reachable and detached."""
+    """Describe a standby that could still respond to the dead-man switch.
+
+    Returns an empty string if all of them are reachable and detached.
+    """
     world = attempt.world
     slot = frozen_slot(attempt.epoch, world.owner)
     nodes = [world.nodes[name] for name in sorted(dead_man.arming.standbys) if name in world.nodes]
@@ -596,9 +630,9 @@ async def _who_could_answer(dead_man: DeadMan, attempt: Attempt) -> str:
 
 
 async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
-    """Until the proof holds.
+    """Wait until `opens`, when the proof becomes valid.
 
-    If the host answers meanwhile, another step of the ladder can fence it.
+    Raises NoProof if the host responds in the meantime, because another step can then fence it.
     """
     world = attempt.world
     untold = replace(attempt, runs=CommandLog())
@@ -621,7 +655,7 @@ async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
 
 
 async def _expired(dead_man: DeadMan, found: ExpiryWindow, attempt: Attempt) -> FenceProof:
-    """With a last look at the standbys after all that waiting."""
+    """Check the standbys once more after the wait, and return the proof."""
     moving = await _who_could_answer(dead_man, attempt)
     if moving:
         raise NoProof(f"{moving} any more, and may have kept its dead-man from stopping it")

@@ -1,7 +1,7 @@
-"""Brings a fenced node back as a standby; done when both ends say that it streams.
+"""Bring a fenced node back as a standby. It is done when both servers report streaming.
 
-Each call takes one step and answers at once. What runs for minutes belongs to the host
-(host_program/rewind_or_copy.sh), and the next call finds out how far it is.
+Each call takes one step and returns promptly. Long-running work is done on the host
+(host_program/rewind_or_copy.sh), and later calls poll its progress.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ from failoverd.transport.host import HostAnswer
 STATUS_LIMIT_S = 10.0
 SOURCE_LIMIT_S = 40.0
 STREAMS_WITHIN_S = 60
-"""Of its start: several times wal_retrieve_retry_interval. Then it is copied anew."""
+"""How long a started standby may take to begin streaming before a full copy is made instead.
+
+This is several times wal_retrieve_retry_interval.
+"""
 
 STARTS_WITHIN_S = 10
 EXIT_ALIVE = 13
@@ -52,7 +55,7 @@ DOING = {
 
 
 async def rejoin(effect: Rejoin, world: EffectContext) -> Rejoining | Rejoined:
-    """The next step, or how far the present one is."""
+    """Take the next step of the rejoin, or report the progress of the current one."""
     attempt = Attempt(world, effect.node, REJOIN_FAILED, effect.epoch)
     seen = attempt.done(await attempt.ask("rejoin_status", STATUS_LIMIT_S), "no_answer")
     phase, running = seen.field("phase"), seen.field("running") == "yes"
@@ -65,7 +68,7 @@ async def rejoin(effect: Rejoin, world: EffectContext) -> Rejoining | Rejoined:
     if phase == "started" and of_this:
         return await _wait_for_streaming(attempt, effect.primary, seen)
     if phase == "none" and (effect.begun or not effect.copied):
-        # It was finished, and nobody heard of that; or somebody else has brought it back.
+        # The rejoin may have finished without our seeing the reply, or been done by hand.
         streams = await _both_ends_stream(attempt, effect.primary)
         if streams:
             return await _finish(attempt, effect.primary)
@@ -76,7 +79,7 @@ async def rejoin(effect: Rejoin, world: EffectContext) -> Rejoining | Rejoined:
 
 
 def _seconds(answer: HostAnswer) -> int:
-    """In this step."""
+    """Return the seconds spent in the current phase. An unknown time counts as overdue."""
     said = answer.number("seconds")
     return STREAMS_WITHIN_S + 1 if said is None else said
 
@@ -99,7 +102,7 @@ async def _start(attempt: Attempt, primary: NodeName, method: str) -> Rejoining:
     if not ready.done:
         sentence = f"{node.name} waits for {primary}: {failure_text(ready)}"
         return Rejoining(False, attempt.evidence(sentence))
-    # Its clock, by a verb that also answers while the data directory is being replaced.
+    # Read the host's clock with a verb that works even while the data directory is being replaced.
     await attempt.ask("rejoin_status", STATUS_LIMIT_S)
     try:
         secret = password(node.replication)
@@ -121,7 +124,7 @@ def _arguments(
     node: Node, replication: Replication, source: Node, ready: HostAnswer, secret: str | None
 ) -> dict[str, str]:
     options = replication_options(replication, source.upstream_host, source.address.port)
-    # The database is for the synchronization of failover slots, from PostgreSQL 17 on.
+    # PostgreSQL 17 and later need dbname to synchronize failover slots.
     own = {**options, "dbname": replication.database, "application_name": node.name}
     if secret is not None:
         own["password"] = secret
@@ -146,7 +149,7 @@ def _arguments(
 async def _wait_for_streaming(
     attempt: Attempt, primary: NodeName, seen: HostAnswer
 ) -> Rejoining | Rejoined:
-    """If it doesn't stream after a while, the method has failed, and the next one is tried."""
+    """Finish if the standby is streaming. If it does not start to, fall back to a full copy."""
     if await _both_ends_stream(attempt, primary):
         return await _finish(attempt, primary)
     method = seen.field("method")
@@ -161,7 +164,10 @@ async def _wait_for_streaming(
 
 
 async def _both_ends_stream(attempt: Attempt, primary: NodeName) -> bool | None:
-    """Whether it streams on the primary's timeline, by both servers. None: one was too slow."""
+    """Return whether both servers report streaming on the primary's timeline.
+
+    Returns None if a query timed out or failed because of a problem on the failoverd host.
+    """
     receives = await attempt.select(RECEIVES)
     sends = await attempt.at(primary).select(SENDS, str(attempt.name))
     if {receives.look.outcome, sends.look.outcome} & {Outcome.TIMED_OUT, Outcome.OUR_FAULT}:
@@ -198,7 +204,7 @@ HOW = {
 
 
 async def checkpoint(effect: Checkpoint, world: EffectContext) -> Checkpointed:
-    """Answers once everything is on disk."""
+    """Run a checkpoint on the node and wait for it to complete."""
     attempt = Attempt(world, effect.node, "no_checkpoint", effect.epoch)
     limit_s, seconds = world.limits.checkpoint_s, str(int(world.limits.checkpoint_s))
     done = await attempt.act_now("checkpoint_now", limit_s + STATUS_LIMIT_S, seconds=seconds)

@@ -1,12 +1,11 @@
-"""Bring WAL that the candidate lacks from another disk, and see that it ends there, too.
+"""Copy the WAL that the candidate is missing from another node's disk, and verify the result.
 
-From the source through this daemon to the candidate, so that database hosts need neither keys for
-each other nor a listener. Each segment is checked and in its place there before the next, so that
-what has arrived stays, and whoever is killed in the middle goes on behind it. Nothing is taken for
-done before the candidate's own WAL has been read to the same end.
+The WAL passes through this daemon, so database hosts need no keys for each other and no listener.
+Each segment is verified and put in place before the next, so an interrupted copy resumes where it
+stopped. A salvage succeeds only once the candidate's WAL has been read up to the source's end.
 
-Where both hosts can, all of it goes in one stream, compressed. A host program of release 0.1.0
-can't: there it goes a chunk at a time, as it is.
+If both hosts support it, the WAL is sent as one compressed stream. Otherwise, as with the host
+program of release 0.1.0, it is sent uncompressed in chunks.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from failoverd.transport.host import BLOCK, HostAnswer, read_stream, write_strea
 CHUNK = 16 * 1024 * 1024
 EXIT_NO_SEGMENT = 19
 CHECKED_S = 10.0
-"""For a look at the candidate's WAL; or a quarter of the time that is left, if that is more."""
+"""Timeout for reading the candidate's WAL, unless a quarter of the remaining time is longer."""
 
 REPLAYED = """
 select pg_last_wal_replay_lsn()::text as lsn from pg_control_system()
@@ -43,11 +42,11 @@ select pg_last_wal_replay_lsn()::text as lsn from pg_control_system()
 
 TOLD_EVERY_S = 1.0
 ENOUGH_RUNS = 12
-"""Calls that are shown in full; of the rest of many chunks, their sum."""
+"""How many calls are logged individually. Later successful calls appear only in the total."""
 
 
 def nothing_missing(effect: Salvage) -> Salvaged | None:
-    """The result, where the fence has told already that the candidate has all of that WAL."""
+    """Return a result right away if the fence has shown that the candidate has all the WAL."""
     end = effect.known_end
     if end is None or effect.position is None or effect.position < end.end:
         return None
@@ -64,7 +63,7 @@ def _no_loss(ends: str) -> WalLoss:
 
 
 async def salvage(effect: Salvage, world: EffectContext) -> Salvaged | NotSalvaged | NotConfigured:
-    """All of the missing WAL, or what is known of what is missing. Repeating it does no harm."""
+    """Copy all missing WAL, or report what is known about the gap. Safe to repeat."""
     if effect.source is None or effect.position is None:
         return NotConfigured(Evidence("salvage: there is no disk to read from"))
     source = Attempt(world, effect.source, "", effect.epoch)
@@ -72,7 +71,7 @@ async def salvage(effect: Salvage, world: EffectContext) -> Salvaged | NotSalvag
 
 
 class _Failed(Exception):  # noqa: N818 - what happened
-    """Ends a salvage, and says why."""
+    """Raised to end a salvage. The message gives the reason."""
 
     def __init__(self, why: str, *, may_retry: bool = False) -> None:
         super().__init__(why)
@@ -80,7 +79,7 @@ class _Failed(Exception):  # noqa: N818 - what happened
 
 
 class _Carrying:
-    """One salvage."""
+    """The state of one salvage attempt."""
 
     def __init__(self, effect: Salvage, source: Attempt, position: Lsn) -> None:
         self._effect = effect
@@ -89,9 +88,9 @@ class _Carrying:
         self._source, self._candidate = source, source.at(effect.candidate)
         self._began = self._told_at = self._world.monotonic()
         self._from = self._at = self._stop = 0
-        """In bytes of WAL: what is brought, and how far it has arrived."""
+        """WAL byte offsets: where the copy starts, how far it has got, and where it ends."""
         self._there: WalOnDisk | None = None
-        """What the candidate has, as it told together with the end of what came."""
+        """The candidate's end of WAL, if it was reported in the reply to an inline copy."""
 
     async def run(self) -> Salvaged | NotSalvaged:
         end = None
@@ -107,7 +106,7 @@ class _Carrying:
         return self._whole(end)
 
     async def _check(self, end: WalEnd) -> None:
-        """The candidate's own WAL must be readable up to there."""
+        """Raise _Failed unless the candidate's own WAL is readable up to `end`."""
         there = self._there or await self._read_unreplayed(end)
         if there.end.end < end.end:
             short = f"{self._candidate.name}'s WAL ends at {there.end.end}, not at {end.end}"
@@ -128,9 +127,10 @@ class _Carrying:
         return found if found.end == self._effect.known_end else None
 
     async def _read_unreplayed(self, end: WalEnd) -> WalOnDisk:
-        """The candidate replays what arrives, and removes it at its next restartpoint.
+        """Read the candidate's WAL from its replay position, always including the last record.
 
-        So its WAL is read from where its replay stands; the last record of `end` in any case.
+        Earlier WAL may be gone: the candidate replays what arrives and removes it at a
+        restartpoint.
         """
         identifier = self._world.memory.system_identifier
         answer = await self._candidate.select(REPLAYED, identifier, at_hand=True)
@@ -165,7 +165,7 @@ class _Carrying:
         held, packer = source.held(self._at), ""
         much = held is None and self._stop - self._at > INLINE_BYTES
         if much and (there := await self._read_candidate(source.end)):
-            # What an earlier attempt has brought is there.
+            # Skip what an earlier attempt has already copied.
             self._from = self._at = max(self._at, source.page_of(there.end.end))
             packer = next((each for each in source.packers if each in there.packers), "")
         chunk = max(CHUNK, source.segment_bytes)
@@ -187,14 +187,17 @@ class _Carrying:
                 raise _Failed(failure_text(answer))
 
     async def _read_candidate(self, end: WalEnd) -> WalOnDisk | None:
-        """Asked twice: without an answer all would go from the beginning, and as it is."""
+        """Read the candidate's end of WAL, trying twice.
+
+        Without it, all the WAL would be copied from the start and uncompressed.
+        """
         for _ in range(2):
             with contextlib.suppress(_Failed):
                 return await self._read_unreplayed(end)
         return None
 
     def _reach(self, at: int) -> None:
-        """So far it is there. What is quick needs no telling."""
+        """Record that the copy has reached `at`, and report progress if a report is due."""
         self._at = at
         now = self._world.monotonic()
         if now - self._told_at >= TOLD_EVERY_S:
@@ -202,14 +205,14 @@ class _Carrying:
             self._world.progress(self._carried, self._stop - self._from)
 
     def _hear(self, line: str) -> None:
-        """It tells of each segment, before all are there."""
+        """Track the progress lines that the candidate prints after each segment."""
         name, _, value = line.partition("=")
         if name == "received":
             with contextlib.suppress(ValueError):
                 self._reach(Lsn.parse(value).bytes)
 
     async def _bring_part(self, until: int, held: bytes | None, packer: str) -> HostAnswer:
-        """What the candidate answered."""
+        """Copy the WAL up to `until` and return the candidate's reply."""
         begin = self._at
         part = {
             "start": str(Lsn(begin)),
@@ -230,7 +233,7 @@ class _Carrying:
             answer = await self._receive(part, self._passed(blocks, sending))
             failed = not answer.done and sending.done() and not sending.result().done
             if failed and (not packer or self._at > begin):
-                # That is the reason, where the candidate only saw too little arrive.
+                # Report the source's error. The candidate only saw that too little data arrived.
                 raise _Failed(f"{self._source.name}: {failure_text(sending.result())}")
             return answer
         finally:
@@ -238,7 +241,7 @@ class _Carrying:
             await asyncio.gather(sending, return_exceptions=True)
 
     async def _send(self, part: Mapping[str, str], blocks: asyncio.Queue[bytes]) -> HostAnswer:
-        """It waits until the blocks that have come are taken."""
+        """Stream WAL from the source into `blocks`, waiting whenever the queue is full."""
         taking = partial(read_stream, take=blocks.put)
         answer = await self._source.call("wal_send", part, max(1.0, self._left_s), taking)
         await blocks.put(b"")
@@ -248,7 +251,10 @@ class _Carrying:
     async def _passed(
         self, blocks: asyncio.Queue[bytes], sending: asyncio.Task[HostAnswer]
     ) -> AsyncIterator[bytes]:
-        """While this daemon leads, no faster than it may go; then the checksum, if told apart."""
+        """Yield the blocks within the rate limit, then any checksum that the source reported.
+
+        Stops early if this daemon loses the leadership.
+        """
         began, passed = self._world.monotonic(), 0
         rate = self._world.limits.salvage_bytes_s
         while block := await blocks.get():
@@ -296,7 +302,7 @@ class _Carrying:
 
 
 async def _whole(held: bytes) -> AsyncIterator[bytes]:
-    """What came with the fence's answer, in blocks, and its checksum."""
+    """Yield the WAL that came inline with the fence's reply in blocks, then its checksum."""
     for at in range(0, len(held), BLOCK):
         yield held[at : at + BLOCK]
     yield hashlib.sha256(held).hexdigest().encode()

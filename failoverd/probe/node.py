@@ -1,4 +1,4 @@
-"""One round of looks at one node: by SQL always, through its host when due or in doubt."""
+"""Poll one node: always by SQL, and through its host when that is due or the primary is suspect."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession
 from failoverd.values import replace
 
 ROUND_TRIP_S = 1.0
-"""What the way there and back may add."""
+"""Extra time allowed for the network round trip to a host."""
 
 SILENT_HOST_S = 0.1
-"""So long a host that has not answered the one look is still waited for with the other."""
+"""How much longer to wait for the socket probe once the host's status probe has failed."""
 
 
 async def look_at_host(
@@ -41,9 +41,9 @@ async def look_at_host(
     *,
     socket_s: float | None,
 ) -> HostReport:
-    """Processes, control file and guard; in doubt also a connection to the Unix socket.
+    """Probe the processes, control file and guard on a host, and optionally its Unix socket.
 
-    `socket_s`: how many seconds that connection may take; None: it isn't tried.
+    `socket_s` is the timeout for connecting to the socket. If it is None, the socket is not probed.
     """
     status = _status(host, arguments, monotonic, timeout_s)
     if socket_s is None:
@@ -53,7 +53,7 @@ async def look_at_host(
     try:
         report = await status
         if not report.look.ok:
-            # A host that is gone must not make each round of looks twice as long.
+            # An unreachable host must not double the duration of every polling round.
             await asyncio.wait({socket}, timeout=SILENT_HOST_S)
             if not socket.done():
                 untold = Look(NOT_TRIED.outcome, began, monotonic(), "its host tells nothing")
@@ -80,7 +80,7 @@ async def _status(
 async def find_server(
     host: Host, arguments: Mapping[str, str], timeout_s: float
 ) -> Installation | str:
-    """Where the server lies that runs there, or why that can't be told."""
+    """Detect the installation of the server running on a host, or return why that failed."""
     answer = await host.call("installation", arguments, timeout_s=timeout_s)
     if not answer.done:
         return answer.field("reason") or answer.run.output or answer.outcome
@@ -91,13 +91,13 @@ async def find_server(
 async def reach(
     host: Host, arguments: Mapping[str, str], monotonic: Monotonic, timeout_s: float
 ) -> Look:
-    """Whether a server answers there from this host. Source: pg_isready(1)."""
+    """Check whether a server responds when contacted from this host. Source: pg_isready(1)."""
     began = monotonic()
     asked = {**arguments, "seconds": f"{timeout_s:.1f}"}
     answer = await host.call("reach", asked, timeout_s=timeout_s + ROUND_TRIP_S)
     ended = monotonic()
     if not answer.done:
-        # This vantage point could not try: that says nothing about the primary.
+        # The check could not be run on this host, which is no evidence about the primary.
         return Look(NOT_TRIED.outcome, began, ended, answer.field("reason") or answer.outcome)
     word = answer.field("answer")
     return Look(_REACH.get(word, Outcome.NOT_TRIED), began, ended, word)
@@ -119,22 +119,24 @@ def _failed(answer: HostAnswer, began: Instant, ended: Instant) -> Look:
 
 
 HESITATION_S = 0.2
-"""A primary that has said nothing for so long is asked about, before its time-out."""
+"""If the primary takes this long to respond, further probes start before the query times out."""
 
 OUR_LAG_S = HESITATION_S / 2
-"""A loop that was late by more cannot tell who hesitates: whoever has answered is not heard yet,
-and to ask more would make it later still."""
+"""Event loop lag above which a slow response is not blamed on the primary.
+
+The response may have arrived without being read yet, and more probes would only add to the lag.
+"""
 
 LagSince = Callable[[Instant], float]
-"""What the worst lag of our own loop has been since then, in seconds."""
+"""Returns the worst lag of our event loop since the given time, in seconds."""
 
 LEAST_S = 0.3
-"""An attempt on a Unix socket is given at least so long."""
+"""The minimum timeout for a connection to the Unix socket."""
 
 
 @dataclass(frozen=True, slots=True)
 class Attention:
-    """What a round looks at besides SQL."""
+    """Which probes a polling round runs in addition to the status query."""
 
     is_primary: bool
     in_doubt: bool
@@ -146,18 +148,18 @@ class Attention:
 
 
 FIND_S = 3.0
-"""For a host that is asked where its server lies."""
+"""The minimum timeout for detecting a server's installation on its host."""
 
 
 BUSY_HOST_S = 10.0
-"""A host isn't silent sooner as long as nothing hurries; rounds go on meanwhile."""
+"""Timeout for a routine host probe. Polling rounds continue while it is pending."""
 
 
 class _Hesitation:
-    """Calls back once if nothing was heard for so long, unless this daemon was held up itself.
+    """Runs a callback once after HESITATION_S, and waits again if our own event loop lagged.
 
-    It is no function within the round: one that restarts itself would refer to itself, and
-    collecting that garbage would take longer than all rounds.
+    This is a class rather than a closure because a closure that reschedules itself forms a
+    reference cycle, and collecting those cycles would cost more than the polling itself.
     """
 
     def __init__(self, monotonic: Monotonic, lag_since: LagSince, tell: Callable[[], None]) -> None:
@@ -181,7 +183,7 @@ class _Hesitation:
 
 
 class NodeProbe:
-    """The open session with a node, and its rounds of looks."""
+    """Polls one node and owns the persistent session with it."""
 
     def __init__(  # noqa: PLR0913 - what a node is made of
         self,
@@ -198,7 +200,7 @@ class NodeProbe:
         self.name = name
         self._is_left_out = is_left_out
         self._found_at: str | None = None
-        """When the server was started that was found; None: none was yet."""
+        """The start time of the server whose installation was last detected, if any."""
         self._addresses = addresses or NodeAddresses()
         self._host = host
         self._arguments = arguments
@@ -206,7 +208,7 @@ class NodeProbe:
         self._sql = SqlProbe(address, monotonic, on_death)
         self._round = 0
         self._started = ("", "")
-        """When the server was started, as SQL says it, and as postmaster.pid does."""
+        """The server's start time as reported by SQL, and as recorded in postmaster.pid."""
         self._last_server: ServerFacts | None = None
         self._last_host = HostReport()
         self._busy_host: asyncio.Task[HostReport] | None = None
@@ -217,7 +219,7 @@ class NodeProbe:
         return self._sql.held
 
     def open_ahead(self, timeout_s: float) -> None:
-        """The shells for a look at a primary in doubt, which is to begin in a moment."""
+        """Open shells in advance for the probes of a suspect primary that are about to start."""
         self._host.open_ahead(_host_limit_s(timeout_s))
         self._host.open_ahead(_socket_limit_s(timeout_s) + ROUND_TRIP_S)
 
@@ -228,7 +230,10 @@ class NodeProbe:
         lag_since: LagSince,
         cause: Cause = Cause.BEAT,
     ) -> NodeReport:
-        """Takes about twice the time limit at most. Whatever fails becomes part of the report."""
+        """Run one polling round. Failures are recorded in the report rather than raised.
+
+        A round takes at most about twice the timeout.
+        """
         began = self._monotonic()
         self._round += 1
         reached = NOT_TRIED
@@ -273,7 +278,10 @@ class NodeProbe:
     async def _find(
         self, server: ServerFacts | None, host: HostReport | None, timeout_s: float
     ) -> tuple[Installation | None, HostReport | None]:
-        """Once for each start of a server that the configuration leaves out; never in a crash."""
+        """Detect the installation if the configuration omits it, once per server start.
+
+        A known installation is never detected again while its server is down.
+        """
         if not self._is_left_out or host is None:
             return None, host
         is_known = bool(self._arguments["data_dir"])
@@ -292,7 +300,7 @@ class NodeProbe:
         return None, replace(host, look=replace(host.look, detail=found))
 
     def _with_host(self, found: SqlRound, facts: HostFacts | None) -> SqlRound:
-        """Add what only the host knows about the same run of the server."""
+        """Add what only the host knows about the same server run to the SQL result."""
         server = found.server
         if server is not None:
             if facts is not None and _belongs_to(server, facts):
@@ -307,7 +315,7 @@ class NodeProbe:
         return found
 
     def _with_known_addresses(self, server: ServerFacts) -> ServerFacts:
-        """An address of a node is replaced by its `host` as configured."""
+        """Replace each address that belongs to a node with that node's configured `host`."""
         receiver = server.receiver
         told = {server.upstream_host, *(one.client_address for one in server.senders)}
         told |= set() if receiver is None else {receiver.sender_host}
@@ -326,7 +334,7 @@ class NodeProbe:
     async def _calmly(
         self, attention: Attention, raise_doubt: Callable[[], None], lag_since: LagSince
     ) -> tuple[SqlRound, HostReport | None]:
-        """By SQL alone, and without a task, as long as the primary answers at once."""
+        """Probe by SQL only, without a task, unless the primary is slow or fails to respond."""
         if not attention.is_primary:
             return await self._by_sql(attention), None
         asked: list[asyncio.Task[HostReport]] = []
@@ -351,7 +359,7 @@ class NodeProbe:
     async def _closely(
         self, attention: Attention, raise_doubt: Callable[[], None], lag_since: LagSince
     ) -> tuple[SqlRound, HostReport | None, Look]:
-        """In every way that is wanted, side by side."""
+        """Run all requested probes concurrently."""
         async with asyncio.TaskGroup() as group:
             sql = group.create_task(self._by_sql(attention))
             reached = group.create_task(self._reach_primary(attention))
@@ -359,7 +367,7 @@ class NodeProbe:
         found = sql.result()
         receiver = None if found.server is None else found.server.receiver
         if receiver is not None and reached.result().outcome is Outcome.REFUSED:
-            # A standby notices a crash a moment after us: by now it has.
+            # A standby notices a crash slightly later than we do. By now it has, so query it again.
             found = await self._sql.again(found, attention.timeout_s)
         return found, host, reached.result()
 
@@ -403,7 +411,7 @@ class NodeProbe:
         return None
 
     def _heard_of_host(self, host: HostReport | None) -> HostReport | None:
-        """By this round; else what the host has answered to an earlier one."""
+        """Return this round's host report, or else the result of a finished routine probe."""
         busy = self._busy_host
         if busy is None or (host is None and not busy.done()):
             return host
@@ -414,7 +422,7 @@ class NodeProbe:
     async def _host_report(
         self, attention: Attention, *, local_socket: bool, late_s: float = 0.0
     ) -> HostReport:
-        """The connection to the socket ends together with the round's other looks."""
+        """Probe the host, timing the socket probe to end with the round's other probes."""
         return await look_at_host(
             self._host,
             self._arguments,
@@ -446,7 +454,7 @@ def _socket_limit_s(left_s: float) -> float:
 
 
 def _belongs_to(server: ServerFacts, facts: HostFacts) -> bool:
-    """Whether the session belongs to the server of that data directory."""
+    """Return whether the SQL session belongs to the server running in that data directory."""
     pids = dict(facts.processes)
     return (
         server.system_identifier == facts.system_identifier
@@ -456,10 +464,10 @@ def _belongs_to(server: ServerFacts, facts: HostFacts) -> bool:
 
 
 def _is_shutting_down(found: SqlRound, facts: HostFacts | None) -> bool:
-    """A server that refuses new sessions while an old one is open is shutting down.
+    """Return whether a server that rejects new connections is shutting down, not starting up.
 
-    Its message may be in any language. One that starts, or recovers from a crash, has no older
-    session.
+    The error message may be in any language. An older session that still works shows a shutdown,
+    because a server that is starting or in crash recovery has no such session.
     """
     stopping = facts is not None and facts.postmaster_status == STOPPING
     return found.held.ok or stopping or found.fresh.outcome is Outcome.SHUTTING_DOWN
@@ -469,7 +477,7 @@ STOPPING = "stopping"
 
 
 def _we_were_late(attention: Attention, lag_s: float) -> bool:
-    """A round in which this daemon itself was held up for so long is no evidence."""
+    """Return whether this daemon lagged so much that the round cannot count as evidence."""
     return lag_s > attention.timeout_s / 4
 
 

@@ -1,6 +1,6 @@
-"""Looks for readiness: at a server, its host, and failoverd's own host; PostgreSQL 13 to 18.
+"""Collect readiness facts from a server (PostgreSQL 13 to 18), its host and the failoverd host.
 
-primary_conninfo is never read as a whole, since it may contain a password.
+primary_conninfo is never read in full, because it may contain a password.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ async def look_at_host_readiness(
     wall: Callable[[], WallTime],
     timeout_s: float,
 ) -> tuple[Look, HostReadiness | None]:
-    """One round trip of the verb `readiness`."""
+    """Collect a host's readiness facts with one call of the verb `readiness`."""
     began, began_at = monotonic(), wall()
     answer = await host.call("readiness", arguments, timeout_s=timeout_s)
     ended, ended_at = monotonic(), wall()
@@ -57,7 +57,7 @@ async def look_at_host_readiness(
 def host_readiness(
     answer: HostAnswer, round_trip_s: float, asked_at: WallTime, answered_at: WallTime
 ) -> HostReadiness:
-    """Raises ValueError for an answer that isn't one of this verb."""
+    """Parse the reply to the verb `readiness`. Raises ValueError if it is malformed."""
     owns = answer.field("owns_data") == "yes"
     return HostReadiness(
         user=answer.field("user"),
@@ -97,7 +97,10 @@ def _number(text: str) -> int | None:
 
 
 def _clock_ahead_s(theirs: int, asked_at: WallTime, answered_at: WallTime) -> float:
-    """The host told whole seconds, read at some time between question and answer."""
+    """Return the minimum amount by which the host's clock is ahead (negative if behind).
+
+    The host reports whole seconds, read at some point between the request and the reply.
+    """
     if theirs + 1 < asked_at:
         return theirs + 1 - asked_at
     return max(0.0, theirs - answered_at)
@@ -106,7 +109,7 @@ def _clock_ahead_s(theirs: int, asked_at: WallTime, answered_at: WallTime) -> fl
 async def daemon_host_readiness(
     state_dir: Path, files: Iterable[CertificateFile], *, in_daemon: bool
 ) -> DaemonHostReadiness:
-    """Of the host that failoverd runs on."""
+    """Collect the readiness facts of the host that failoverd runs on."""
     return await asyncio.to_thread(_own, state_dir, files, in_daemon=in_daemon)
 
 
@@ -130,7 +133,7 @@ def _own(
 
 
 NAMED = "failoverd check"
-"""Its application_name: not that of a daemon, which others look for."""
+"""The application_name of the check. It differs from a daemon's, which other daemons look for."""
 
 ON_PARAMETER_SINCE = 150000
 
@@ -185,7 +188,7 @@ SIZE = """
 select case when not pg_is_in_recovery() and pg_has_role('pg_read_all_stats', 'usage')
             then (select sum(pg_database_size(oid))::int8 from pg_database) end as databases_bytes
 """
-"""The server looks at each file: of many tables that takes long."""
+"""This query makes the server stat every file, which is slow if there are many tables."""
 
 SIZE_LIMIT = "set statement_timeout = '1s'"
 
@@ -193,7 +196,10 @@ SIZE_LIMIT = "set statement_timeout = '1s'"
 async def look_at_server_readiness(
     address: SqlAddress, monotonic: Monotonic, timeout_s: float
 ) -> tuple[Look, ServerReadiness | None]:
-    """Connect, ask and disconnect; takes about five times the time limit at most."""
+    """Connect, collect a server's readiness facts and disconnect.
+
+    This takes at most about five times the timeout.
+    """
     look, session = await connect(replace(address, application_name=NAMED), monotonic, timeout_s)
     if session is None:
         return look, None
@@ -222,7 +228,7 @@ async def _ask(session: SqlSession, timeout_s: float) -> tuple[Look, ServerReadi
 
 
 def server_readiness(row: Mapping[str, Any]) -> ServerReadiness:
-    """Read the row of STANDING."""
+    """Parse the row returned by STANDING."""
     reader = json.loads(row["reader"]) if row["reader"] else None
     return ServerReadiness(
         version=row["version"],

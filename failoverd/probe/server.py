@@ -1,9 +1,9 @@
-"""Looks at a server by SQL: in the open session and in a new connection, side by side.
+"""Probe a server by SQL, using a persistent session and a new connection concurrently.
 
-One statement asks for everything in one row, on PostgreSQL 13 to 18. The timeline comes from the
-name of the WAL file being written, since the control file is outdated for seconds after a
-promotion. Source: PostgreSQL documentation, "System Administration Functions", "The Cumulative
-Statistics System".
+One statement returns all facts in one row, on PostgreSQL 13 to 18. The timeline is taken from the
+name of the current WAL file, because the control file is out of date for seconds after a promotion.
+Source: PostgreSQL documentation, "System Administration Functions", "The Cumulative Statistics
+System".
 """
 
 from __future__ import annotations
@@ -97,20 +97,26 @@ select (select system_identifier::text from pg_control_system()) as system_ident
   from (select pg_is_in_recovery() as in_recovery,
                pg_has_role('pg_read_all_settings', 'usage') as told) r
 """
-"""Settings by `current_setting`: each scan of pg_settings takes a third of a millisecond of the
-server. What needs a privilege is null without it, as a row of pg_settings would be missing.
+"""The status query, which is run on every poll and is written to be cheap.
 
-The functions beneath pg_stat_replication, pg_stat_activity and pg_replication_slots, and not the
-views: they hide from a role what the views hide, and the names of roles and databases that the
-views join to them are not wanted here. Nobody waits for a standby where none is named."""
+It reads settings with `current_setting`, because each scan of pg_settings costs the server a third
+of a millisecond. A setting that the role may not read is returned as null.
+
+It calls the functions behind pg_stat_replication, pg_stat_activity and pg_replication_slots. They
+hide the same data from a role as the views do, but skip the joins for role and database names.
+Waiting commits are counted only if synchronous standbys are configured.
+"""
 
 COLLATIONS = """
 select string_agg(collname || ' ' || pg_collation_actual_version(oid), ', ' order by collname)
        as versions
   from pg_collation where collname in ('en_US.utf8', 'en-x-icu')
 """
-"""One of each library, in whichever databases are sorted by it. They stay while a server runs.
-Source: PostgreSQL documentation, "ALTER COLLATION", Notes."""
+"""Returns the version of one libc and one ICU collation, standing in for the whole library.
+
+The versions do not change while a server runs. Source: PostgreSQL documentation, "ALTER COLLATION",
+Notes.
+"""
 
 WRITE_CHECK = """
 begin;
@@ -122,9 +128,9 @@ commit
 
 
 def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
-    """Reads the row of STATUS.
+    """Parse the row returned by STATUS.
 
-    `seen_at` is when the statement was sent, so that no fact counts as younger than it is.
+    `seen_at` is when the statement was sent, so that no fact appears more recent than it is.
     """
     receiver = json.loads(row["receiver"]) if row["receiver"] else None
     upstream_host, upstream_port = _upstream(row["upstream"])
@@ -160,7 +166,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
     )
 
 
-# What hardly ever changes is read once.
+# These values rarely change, so their parsed form is cached.
 @functools.lru_cache(maxsize=1024)
 def _limits(said: str) -> tuple[tuple[str, int], ...]:
     return tuple(sorted(json.loads(said).items()))
@@ -222,7 +228,7 @@ class SqlRound:
 
 
 class SqlProbe:
-    """The open session with one node, and its looks."""
+    """Probes one node by SQL and owns the persistent session with it."""
 
     def __init__(
         self, address: SqlAddress, monotonic: Monotonic, on_death: Callable[[], None]
@@ -235,17 +241,18 @@ class SqlProbe:
         self._collations = ""
         self._connecting: asyncio.Task[tuple[Look, SqlSession | None]] | None = None
         self._ends_at: float | None = None
-        """Of the question in the open session; None: none is under way."""
+        """The deadline of the query in the persistent session, or None if no query is running."""
 
     @property
     def held(self) -> SqlSession | None:
-        """The open session, if it hasn't ended."""
+        """The persistent session, if it is still open."""
         return self._held if self._held is not None and self._held.usable else None
 
     async def round(self, timeout_s: float, *, write_check: bool, fresh_due: bool) -> SqlRound:
-        """Both looks at once, each within `timeout_s`.
+        """Query the persistent session and test a new connection, each within `timeout_s`.
 
-        If no new connection is due, the last result stands as long as the open session answers.
+        If no new connection is due, its last result is reused as long as the persistent session
+        works.
         """
         self._ends_at = self._monotonic() + timeout_s
         try:
@@ -272,21 +279,21 @@ class SqlProbe:
         return SqlRound(held, self._last_fresh, write, server)
 
     def connect_now(self, least_s: float) -> None:
-        """Try a new connection beside the question that is under way, until that times out."""
+        """Start a new connection alongside the running query, with the same deadline."""
         if self._connecting is None and self._ends_at is not None:
             left_s = max(least_s, self._ends_at - self._monotonic())
             connecting = connect(self._address, self._monotonic, left_s, like=self.held)
             self._connecting = asyncio.create_task(connecting)
 
     async def again(self, found: SqlRound, timeout_s: float) -> SqlRound:
-        """That round, with what the open session says now, if it answers."""
+        """Query the persistent session again and, if it responds, return the updated result."""
         held, server = await self._ask_held(timeout_s)
         return replace(found, held=held, server=server) if held.ok else found
 
     async def _renew(
         self, session: SqlSession, timeout_s: float
     ) -> tuple[Look, ServerFacts | None]:
-        """If it answers, it is the open session from now on."""
+        """Query a new session and, if it responds, keep it as the persistent session."""
         look, server = await _ask(session, self._monotonic, timeout_s)
         if look.ok:
             self._hold(session)

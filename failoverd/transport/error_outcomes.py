@@ -1,9 +1,10 @@
-"""What a failure means: one table for SQL, SSH and local processes.
+"""Classify SQL, SSH and operating system errors into outcomes.
 
-Any well-formed answer of PostgreSQL is a sign of life, except the errors of a server that is dying
-(53100, 58xxx, XX, and 42501 from a disk that became read-only). A file, certificate or name that
-we can't read is our own fault, and so are our file descriptors and our network. `TimeoutError` is
-an `OSError`, so it comes first. Source: PostgreSQL documentation, "PostgreSQL Error Codes".
+Any well-formed response from PostgreSQL is a sign of life, except the errors of a failing server
+(53100, 58xxx, XX, and 42501 from a disk that became read-only). A file, certificate or host name
+that we cannot read or resolve is a fault on our side, as is a lack of file descriptors or a local
+network failure. `TimeoutError` is matched first because it is an `OSError`. Source: PostgreSQL
+documentation, "PostgreSQL Error Codes".
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ CANNOT_CONNECT_NOW = "57P03"
 
 
 class Failure(NamedTuple):
-    """What a failed call means, its message, and a code for programs."""
+    """A classified error: its outcome, its message and a machine-readable code."""
 
     outcome: Outcome
     words: str
@@ -75,7 +76,7 @@ _STRONGEST_FIRST = (
     Outcome.UNKNOWN,
     Outcome.OUR_FAULT,
 )
-"""Of a name with several addresses: one that refused says more than one we have no route to."""
+"""Precedence when a host name has several addresses: a refusal tells more than a missing route."""
 
 _SSH_MISCONFIGURED = (
     asyncssh.PermissionDenied,
@@ -87,7 +88,7 @@ _SSH_MISCONFIGURED = (
 
 
 def sql_outcome(error: BaseException, *, connecting: bool) -> Failure:
-    """What a failed connect or statement means."""
+    """Classify an error from a connection attempt or a statement."""
     match error:
         case asyncpg.PostgresError():
             outcome = _answered(error, connecting=connecting)
@@ -113,7 +114,7 @@ def _answered(error: asyncpg.PostgresError, *, connecting: bool) -> Outcome:
     if state == "57P01" and _postmaster_died(error):
         return Outcome.LOST
     if state == CANNOT_CONNECT_NOW:
-        # A hint that only servers in English give: who has a session, or its host, knows better.
+        # This works only for English messages. An open session or the host is more reliable.
         shutting_down = "shutting down" in str(error)
         return Outcome.SHUTTING_DOWN if shutting_down else Outcome.STARTING_UP
     if state == "42501" and _disk_is_read_only(error, connecting=connecting):
@@ -123,9 +124,9 @@ def _answered(error: asyncpg.PostgresError, *, connecting: bool) -> Outcome:
 
 
 def _disk_is_read_only(error: asyncpg.PostgresError, *, connecting: bool) -> bool:
-    """42501 may mean a missing right, or a disk that refuses writes (EROFS, EACCES).
+    """Return whether error 42501 means a read-only disk (EROFS, EACCES), not a missing privilege.
 
-    They are told apart by the source file, since messages are translated. Source:
+    Messages may be translated, so the two are distinguished by the server's source file. Source:
     errcode_for_file_access in src/backend/utils/error/elog.c; the CONNECT privilege is checked in
     utils/init/postinit.c.
     """
@@ -140,7 +141,7 @@ _READS_FILES = frozenset({"fd.c", "md.c", "slru.c", "xlog.c", "relmapper.c"})
 
 
 def _outcome_of_lost_connection(error: asyncpg.PostgresError, *, connecting: bool) -> Outcome:
-    """Asyncpg says 08003; the server's last message, if there was one, is the cause."""
+    """Classify a lost connection (08003 in asyncpg) by the server's last error, if it sent one."""
     cause = error.__cause__
     if isinstance(cause, asyncpg.PostgresError) and cause is not error:
         return _answered(cause, connecting=connecting)
@@ -148,9 +149,9 @@ def _outcome_of_lost_connection(error: asyncpg.PostgresError, *, connecting: boo
 
 
 def _postmaster_died(error: asyncpg.PostgresError) -> bool:
-    """Whether a session ended with 57P01 because its postmaster is dead.
+    """Return whether a session ended with 57P01 because its postmaster died.
 
-    An administrator's command has the same code, and the source file tells them apart. Source:
+    Termination by an administrator has the same code but a different source file. Source:
     src/backend/libpq/be-secure.c.
     """
     told = getattr(error, "server_source_filename", None)
@@ -158,7 +159,7 @@ def _postmaster_died(error: asyncpg.PostgresError) -> bool:
 
 
 def os_outcome(error: BaseException) -> Outcome:
-    """What an error of the operating system means."""
+    """Classify an operating system error."""
     match error:
         case TimeoutError():
             return Outcome.TIMED_OUT
@@ -184,14 +185,14 @@ def os_outcome(error: BaseException) -> Outcome:
 
 
 def _outcome_of_several(error: OSError) -> Outcome:
-    """For a name with several addresses asyncio gives each failure only as text."""
+    """Classify a failure to connect to several addresses, which asyncio reports only as text."""
     numbers = re.findall(r"\[Errno (\d+)\]", str(error))
     found = {_BY_ERRNO.get(int(number), Outcome.UNKNOWN) for number in numbers}
     return next((outcome for outcome in _STRONGEST_FIRST if outcome in found), Outcome.UNKNOWN)
 
 
 def ssh_outcome(error: BaseException) -> Failure:
-    """What a failed SSH connection or command means. It never means that something was done."""
+    """Classify an SSH connection or command error. The outcome is never OK."""
     match error:
         case asyncssh.HostKeyNotVerifiable():
             words = f"host key not verifiable: {_words(error)}"

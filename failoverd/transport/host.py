@@ -1,8 +1,8 @@
-"""Calls the host program on a database host.
+"""Call the host program on a database host.
 
-The program arrives on standard input, and what follows it there is data, which it reads from
-descriptor 3. On standard output data follows a line `data=COUNT`; without a count, up to the
-verdict. A slow reader slows the writer down: only the present block is kept in memory.
+The program is sent on standard input. Any data follows it there, and the program reads that from
+descriptor 3. On standard output, data follows a line `data=COUNT`; without a count, it extends to
+the verdict line. A slow reader slows down the writer, so only the current block is kept in memory.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ from failoverd.transport.postgres import Monotonic
 
 BLOCK = 256 * 1024
 LINES_LIMIT = 64 * 1024
-"""What a program says beside its data."""
+"""Maximum bytes of text that a program may print in addition to its data."""
 
 Take = Callable[[bytes], Awaitable[None]]
 Hear = Callable[[str], None]
-"""Is told each line of an answer as it comes."""
+"""A callback that receives each line of a reply as it arrives."""
 
 
 class Reader(Protocol):
@@ -63,21 +63,21 @@ class Writer(Protocol):
 
 
 Exchange = Callable[[bytes, Writer, Reader], Awaitable[str]]
-"""Sends the program, and whatever follows it; returns what was said."""
+"""A function that sends the program and any data, and returns the program's text output."""
 
 ANSWER_LIMIT = 4 * 1024 * 1024
-"""The longest answer brings a megabyte of WAL along."""
+"""Maximum size of a reply. The largest replies include a megabyte of WAL."""
 
 
 async def read_answer(text: bytes, stdin: Writer, stdout: Reader, limit: int = ANSWER_LIMIT) -> str:
-    """All that is said to this text."""
+    """Send `text` on standard input and return the output."""
     stdin.write(text)
     stdin.write_eof()
     return (await read_ends(stdout, limit)).decode(errors="backslashreplace")
 
 
 async def read_ends(stdout: Reader, limit: int) -> bytes:
-    """All that is printed; of more than `limit` bytes the beginning and the end."""
+    """Read all output, keeping only its beginning and end if it is well over `limit` bytes."""
     begin, end, half = bytearray(), bytearray(), limit // 2
     cut = b""
     while block := await stdout.read(BLOCK):
@@ -91,7 +91,7 @@ async def read_ends(stdout: Reader, limit: int) -> bytes:
 
 
 async def read_stream(program: bytes, stdin: Writer, stdout: Reader, take: Take) -> str:
-    """Its answer; data is handed to `take` block by block."""
+    """Run the program and return its text output, passing its data to `take` block by block."""
     stdin.write(program)
     await stdin.drain()
     stdin.write_eof()
@@ -108,7 +108,7 @@ async def read_stream(program: bytes, stdin: Writer, stdout: Reader, take: Take)
 
 
 async def _forward(count: int, stdout: Reader, take: Take) -> None:
-    """In whole blocks, up to the end: a few large ones cost less than many small ones."""
+    """Pass `count` bytes to `take` in full blocks, which is cheaper than many small ones."""
     while count:
         try:
             block = await stdout.readexactly(min(BLOCK, count))
@@ -119,7 +119,10 @@ async def _forward(count: int, stdout: Reader, take: Take) -> None:
 
 
 async def _forward_to_verdict(stdout: Reader, take: Take) -> bytes:
-    """All but the verdict and what follows it, which are returned; without one, it was cut off."""
+    """Pass everything before the verdict line to `take`, and return the rest.
+
+    Returns nothing if there is no verdict, which means that the output was cut off.
+    """
     held = bytearray()
     while more := await stdout.read(BLOCK):
         held += more
@@ -135,7 +138,7 @@ async def _forward_to_verdict(stdout: Reader, take: Take) -> bytes:
 async def write_stream(
     program: bytes, stdin: Writer, stdout: Reader, blocks: AsyncIterator[bytes], hear: Hear
 ) -> str:
-    """Its answer to the data in `blocks`."""
+    """Run the program with `blocks` as its input data and return its output."""
     feeding = asyncio.create_task(_feed(program, stdin, blocks))
     try:
         said = ""
@@ -163,7 +166,7 @@ async def _feed(program: bytes, stdin: Writer, blocks: AsyncIterator[bytes]) -> 
 OUTPUT_LIMIT = 4096
 DIGITS = 18
 LONGEST_S = 1e10
-"""No host is up for so long."""
+"""An upper bound on any plausible uptime."""
 
 _QUOTED = "line_b64="
 _SECRET = ("restore_", "saved_", "secret_")
@@ -172,9 +175,10 @@ _DATA = ("pages_b64=", "received=")
 
 @dataclass(frozen=True, slots=True)
 class HostAnswer:
-    """An answer. `outcome` is OK only if all of it arrived, with our nonce.
+    """A reply from the host program.
 
-    Otherwise nobody knows what was done, if anything.
+    `outcome` is OK only if the whole reply arrived with our nonce. Otherwise it is unknown what the
+    program did, if anything.
     """
 
     outcome: Outcome
@@ -182,19 +186,19 @@ class HostAnswer:
     fields: Mapping[str, tuple[str, ...]] = dataclasses.field(repr=False)
     run: CommandRun
     code: str = ""
-    """Why nothing came back, for programs: HOST_KEY, BECOME ...; empty where nobody asks."""
+    """A machine-readable cause of the failure, such as HOST_KEY or BECOME. Usually empty."""
 
     def field(self, name: str) -> str:
-        """The first value of a key, or the empty string."""
+        """Return the first value of a key, or the empty string."""
         return self.fields.get(name, ("",))[0]
 
     def number(self, name: str) -> int | None:
-        """A whole number; None if there is none."""
+        """Return a field as a non-negative integer, or None if it is missing or invalid."""
         said = self.field(name)
         return int(said) if said.isdecimal() and len(said) <= DIGITS else None
 
     def seconds(self, name: str) -> float:
-        """A time. Raises ValueError if there is none."""
+        """Return a field as seconds. Raises ValueError if it is missing or out of range."""
         told = float(self.field(name))
         if not 0 <= told <= LONGEST_S:
             raise ValueError(name)
@@ -202,18 +206,18 @@ class HostAnswer:
 
     @property
     def done(self) -> bool:
-        """Exit status 0 *and* our nonce; otherwise it isn't done, or unknown."""
+        """Whether the program exited with status 0 and its reply carries our nonce."""
         return self.outcome is Outcome.OK and self.exit_status == 0
 
 
 class Host(abc.ABC):
-    """One host. A shell runs the program there, which arrives anew with each call.
+    """A host on which a shell runs the host program, which is sent with every call.
 
-    Every call ends in time, whatever the host does.
+    Every call ends within its timeout, whatever the host does.
     """
 
     def __init__(self, node: NodeName, monotonic: Monotonic, become: tuple[str, ...] = ()) -> None:
-        """`become`: words before whatever is run there, such as `sudo -n -u postgres`."""
+        """Set up the host. `become` is a command prefix such as `sudo -n -u postgres`."""
         self._node = node
         self._monotonic = monotonic
         self._become = become
@@ -226,12 +230,12 @@ class Host(abc.ABC):
         timeout_s: float,
         data: Exchange | None = None,
     ) -> HostAnswer:
-        """`data`: `read_stream` or `write_stream`, where data goes along, block by block."""
+        """Run a verb. To stream data, pass `read_stream` or `write_stream` as `data`."""
         call = Call(self._node, verb, arguments, secrets.token_hex(16))
         text, began = program(call.sent), self._monotonic()
-        # With data the shell reads exactly its program, and not a byte more.
+        # When data follows, the shell must read exactly the program and not one byte more.
         shell = ("-s",) if data is None else ("-c", f'exec 3<&0; eval "$(head -c {len(text)})"')
-        # What sudo says tells why it refuses; among data it would be taken for some.
+        # Capture stderr to learn why sudo refuses, except with data, which it would corrupt.
         become = bool(self._become) and data is None
         try:
             async with asyncio.timeout(timeout_s):
@@ -244,22 +248,25 @@ class Host(abc.ABC):
         return call.answer(exit_status, output, self._monotonic() - began, become=become)
 
     def _words(self, timeout_s: float, *shell: str) -> tuple[str, ...]:
-        """The limit comes after `become`: whom sudo runs we may not signal."""
+        """Build the command line.
+
+        timeout(1) comes after `become`, because we may not signal a process that sudo runs.
+        """
         limit = str(max(1, round(timeout_s + 1)))
         return (*self._become, "timeout", "-k", "2", limit, "sh", *shell)
 
     def open_ahead(self, timeout_s: float) -> None:  # noqa: B027 - here it is open at once
-        """Have a shell there for the next call with this limit, where that saves time."""
+        """Open a shell in advance for the next call with this timeout, if that saves time."""
 
     @abc.abstractmethod
     async def _run(
         self, words: Sequence[str], text: bytes, exchange: Exchange, *, with_errors: bool
     ) -> tuple[int | None, str]:
-        """Its exit status, None where it was cut off, and what was said."""
+        """Run the command. Return its exit status (None if it was cut off) and its output."""
 
     @abc.abstractmethod
     def _why(self, error: Exception) -> Failure:
-        """What it means that nothing came back."""
+        """Classify an error that prevented a reply."""
 
     @abc.abstractmethod
     async def close(self) -> None: ...
@@ -267,7 +274,7 @@ class Host(abc.ABC):
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call of the host program, shown without its secrets."""
+    """One call of the host program. Its secret arguments are never displayed."""
 
     node: NodeName
     verb: str
@@ -290,9 +297,10 @@ class Call:
     def answer(
         self, exit_status: int | None, output: str, duration_s: float, *, become: bool = False
     ) -> HostAnswer:
-        """Read what a host printed. No exit status, or not our nonce last: nobody knows.
+        """Parse a host's output. The outcome is OK only with an exit status and our nonce last.
 
-        `become`: words such as sudo came before it, whose refusal is a mistake of ours.
+        `become` is true if a prefix such as sudo was used. Its refusal counts as a
+        misconfiguration.
         """
         lines = output.rstrip("\n").split("\n")
         begin = f"begin={self.nonce}"
@@ -314,7 +322,7 @@ class Call:
         return HostAnswer(outcome, exit_status, _fields(lines), run, code)
 
     def failed(self, why: Failure, duration_s: float) -> HostAnswer:
-        """Nothing came back, for this reason."""
+        """Return the result of a call that got no reply."""
         run = self._run(why.words, duration_s, None)
         return HostAnswer(why.outcome, None, {}, run, why.code)
 
@@ -323,7 +331,7 @@ class Call:
 
 
 def _readable(line: str) -> str:
-    """A line of a log travels encoded, and is told as it was written."""
+    """Decode a base64-encoded server log line for display. Other lines are unchanged."""
     if not line.startswith(_QUOTED):
         return line
     try:
@@ -337,7 +345,7 @@ def _secret(key: str) -> bool:
 
 
 REFUSED = 126
-"""As an installed host program ends that does not do what was asked: see installed.sh."""
+"""The exit status of an installed host program that refuses a request; see installed.sh."""
 
 _CUT_OFF: Mapping[int | None, Outcome] = {
     124: Outcome.TIMED_OUT,
@@ -345,7 +353,7 @@ _CUT_OFF: Mapping[int | None, Outcome] = {
     REFUSED: Outcome.MISCONFIGURED,
     127: Outcome.MISCONFIGURED,
 }
-"""Exit statuses of a program that did not get to its last line. Source: timeout(1), sh(1)."""
+"""Outcomes by exit status for a program that did not finish. Source: timeout(1), sh(1)."""
 
 
 def _untold(line: str) -> bool:
@@ -362,7 +370,7 @@ def _fields(lines: Sequence[str]) -> dict[str, tuple[str, ...]]:
 
 
 def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
-    """The facts of a look; None where any of them is missing or not understood."""
+    """Parse the host facts in a reply. Return None if any of them is missing or malformed."""
     if answer.outcome is not Outcome.OK:
         return None
     try:
