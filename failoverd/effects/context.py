@@ -36,6 +36,7 @@ from failoverd.core.state.effects import Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import EffectFailed, StillAlive
 from failoverd.transport.addresses import NodeAddresses
+from failoverd.transport.error_outcomes import os_error_text
 from failoverd.transport.host import Exchange, Host, HostAnswer, host_facts
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlAnswer, SqlSession, connect
 
@@ -68,8 +69,8 @@ class WalOnDisk:
     def held(self, begin: int) -> bytes | None:
         """Return the pages from `begin` to the end of WAL, if the reply included all of them."""
         skip = begin - self.pages_from.bytes
-        whole = self.pages_from.bytes + len(self.pages) == self.stop
-        return self.pages[skip:] if self.pages and whole and skip >= 0 else None
+        reaches_end = self.pages_from.bytes + len(self.pages) == self.stop
+        return self.pages[skip:] if self.pages and reaches_end and skip >= 0 else None
 
 
 def wal_on_disk(answer: HostAnswer, epoch: Epoch) -> WalOnDisk | None:
@@ -98,7 +99,7 @@ JUST_NOW_S = 0.5
 """A probe result at most this old can be used for an action without probing again."""
 
 LOOK_LIMIT_S = 5.0
-NOT_LEADING = "another failoverd has taken over, so this one did nothing"
+NOT_LEADING = "another failoverd instance has taken over, so this one took no action"
 EXIT_STALE_EPOCH = 14
 EXIT_EXPIRED = 15
 
@@ -195,9 +196,9 @@ class EffectContext:
 
     def clock_of(self, node: NodeName) -> ClockSeen | None:
         """Return the clock of the node's host, if it was read within the last JUST_NOW_S."""
-        seen = self.just_seen(node)
-        if seen is not None:
-            return seen
+        facts = self.just_seen(node)
+        if facts is not None:
+            return facts
         clock = self.clocks.get(node)
         fresh = clock is not None and self.monotonic() - clock.asked_at <= JUST_NOW_S
         return clock if fresh else None
@@ -232,8 +233,8 @@ class CommandLog:
         self.done.append(answer.run)
         return answer
 
-    def add_sql(self, node: NodeName, statement: str, look: Look, said: str = "") -> None:
-        output = said if look.ok else f"{look.outcome}: {look.detail}"
+    def add_sql(self, node: NodeName, statement: str, look: Look, result: str = "") -> None:
+        output = result if look.ok else f"{look.outcome}: {look.detail}"
         duration = look.ended_at - look.began_at
         self.done.append(CommandRun(node, statement, output, duration))
 
@@ -241,10 +242,10 @@ class CommandLog:
         return Evidence(sentence, tuple(self.done), tuple(self.tried))
 
 
-Found = TypeVar("Found")
+T = TypeVar("T")
 
 
-class NotDone(Exception):  # noqa: N818 - what happened
+class NotDone(Exception):  # noqa: N818  # named after the outcome
     """Raised to end an effect that failed or whose outcome is unknown."""
 
     def __init__(self, result: EffectFailed | StillAlive) -> None:
@@ -271,11 +272,11 @@ class Attempt:
         """Return an attempt on another node that shares this attempt's epoch and command log."""
         return replace(self, name=name)
 
-    async def of_others(self, ask: Callable[[Attempt], Awaitable[Found]]) -> dict[NodeName, Found]:
+    async def of_others(self, ask: Callable[[Attempt], Awaitable[T]]) -> dict[NodeName, T]:
         """Run `ask` on all other nodes concurrently and return the results by node name."""
         others = [self.at(name) for name in sorted(self.world.nodes) if name != self.name]
-        found = await asyncio.gather(*map(ask, others))
-        return {one.name: of_it for one, of_it in zip(others, found, strict=True)}
+        results = await asyncio.gather(*map(ask, others))
+        return {other.name: result for other, result in zip(others, results, strict=True)}
 
     def evidence(self, sentence: str) -> Evidence:
         return self.runs.evidence(sentence)
@@ -295,19 +296,19 @@ class Attempt:
         return answer
 
     async def call(
-        self, verb: str, more: Mapping[str, str], timeout_s: float, data: Exchange | None = None
+        self, verb: str, extra: Mapping[str, str], timeout_s: float, data: Exchange | None = None
     ) -> HostAnswer:
         """Call the host program without logging the call, and record any clock reading."""
-        asked_at, arguments = self.world.monotonic(), {**self.world.arguments(self.node), **more}
+        asked_at, arguments = self.world.monotonic(), {**self.world.arguments(self.node), **extra}
         answer = await self.world.call(self.name, self.node.host, verb, arguments, timeout_s, data)
         clock = host_clock_reading(answer, asked_at, self.world.monotonic())
         if answer.done and clock is not None:
             self.world.clocks[self.name] = clock
         return answer
 
-    async def ask(self, verb: str, timeout_s: float, **more: str) -> HostAnswer:
+    async def ask(self, verb: str, timeout_s: float, **extra: str) -> HostAnswer:
         """Call a read-only verb and add the call to the command log."""
-        return self.runs.add(await self.call(verb, more, timeout_s))
+        return self.runs.add(await self.call(verb, extra, timeout_s))
 
     async def status(self, limit_s: float = LOOK_LIMIT_S) -> tuple[HostAnswer, HostFacts | None]:
         """Probe the host. Return its reply and the parsed facts, or None if there are none."""
@@ -321,31 +322,31 @@ class Attempt:
             raise self.not_done(failure_text(answer), reason)
         return facts
 
-    def of_an_act(self, seen: ClockSeen) -> dict[str, str]:
+    def of_an_act(self, clock: ClockSeen) -> dict[str, str]:
         """Return the arguments that tie an action to this epoch and set its expiry time."""
         return {
             "owner": self.world.owner,
             "epoch": str(self.epoch),
             "incident": str(self.epoch),
-            "boot_id": seen.boot_id,
-            "expires": str(int((seen.uptime_s + ACT_LIFETIME_S) * 100)),
+            "boot_id": clock.boot_id,
+            "expires": str(int((clock.uptime_s + ACT_LIFETIME_S) * 100)),
         }
 
-    async def act(self, verb: str, seen: ClockSeen, timeout_s: float, **more: str) -> HostAnswer:
+    async def act(self, verb: str, clock: ClockSeen, timeout_s: float, **extra: str) -> HostAnswer:
         """Call a verb that changes the host. It expires ACT_LIFETIME_S after `clock`."""
-        return await self.ask(verb, timeout_s, **{**self.of_an_act(seen), **more})
+        return await self.ask(verb, timeout_s, **{**self.of_an_act(clock), **extra})
 
-    async def act_now(self, verb: str, timeout_s: float, **more: str) -> HostAnswer:
+    async def act_now(self, verb: str, timeout_s: float, **extra: str) -> HostAnswer:
         """Call `act`, probing the host first unless its clock was read just now."""
         clock = self.world.clock_of(self.name)
         if clock is not None:
-            answer = await self.act(verb, clock, timeout_s, **more)
+            answer = await self.act(verb, clock, timeout_s, **extra)
             if answer.exit_status != EXIT_EXPIRED:
                 return answer
         answer, facts = await self.status()
         if facts is None:
             return replace(answer, outcome=Outcome.UNKNOWN) if answer.done else answer
-        return await self.act(verb, facts, timeout_s, **more)
+        return await self.act(verb, facts, timeout_s, **extra)
 
     @contextlib.asynccontextmanager
     async def session(
@@ -389,8 +390,8 @@ class Attempt:
         This works even if applications have used up all connections.
         """
         answer = await self.select(ROLE, limit_s=LAST_LOOK_S)
-        told = f"in_recovery={answer.row.get('in_recovery')}"
-        self.runs.add_sql(self.name, ROLE, answer.look, told)
+        result = f"in_recovery={answer.row.get('in_recovery')}"
+        self.runs.add_sql(self.name, ROLE, answer.look, result)
         return answer.ok and not answer.row["in_recovery"]
 
 
@@ -405,16 +406,16 @@ ROLE = "select pg_is_in_recovery() as in_recovery"
 def failure_text(answer: HostAnswer) -> str:
     """Return a phrase that explains why a call to the host program failed."""
     if answer.outcome is not Outcome.OK:
-        said = answer.run.output.strip().rpartition("\n")[2]
-        told = f": {said}" if said and answer.outcome is Outcome.MISCONFIGURED else ""
-        return f"its host did not answer ({answer.outcome.words}){told}"
+        last_line = answer.run.output.strip().rpartition("\n")[2]
+        detail = f": {last_line}" if last_line and answer.outcome is Outcome.MISCONFIGURED else ""
+        return f"its host did not respond ({answer.outcome.words}){detail}"
     return answer.field("reason") or f"exit status {answer.exit_status}"
 
 
 OUTPUT_LIMIT = 4096
 
 
-class RedirectFailed(Exception):  # noqa: N818 - what happened
+class RedirectFailed(Exception):  # noqa: N818  # named after the outcome
     """Raised when an operation on a redirect target failed or its outcome is unknown."""
 
 
@@ -427,48 +428,49 @@ class RedirectAttempt:
     timeout_s: float
     runs: list[CommandRun] = field(default_factory=list)
 
-    async def ran(self, command: str, doing: Awaitable[str]) -> str:
+    async def ran(self, command: str, operation: Awaitable[str]) -> str:
         """Await and log a command, and return its output.
 
         Raises RedirectFailed on a timeout or a connection error.
         """
         began = self.world.monotonic()
         try:
-            said = await doing
+            output = await operation
         except TimeoutError:
-            self.note(command, "no answer in time", began)
-            raise RedirectFailed(f"no answer within {self.timeout_s:g} s") from None
-        except (OSError, UnicodeError) as error:  # of a name that there can't be
+            self.note(command, "timed out", began)
+            raise RedirectFailed(f"timed out after {self.timeout_s:g} s") from None
+        except (OSError, UnicodeError) as error:  # UnicodeError: an invalid host name
             self.note(command, str(error), began)
-            why = getattr(error, "strerror", None) or error
-            raise RedirectFailed(f"it cannot be reached: {why}") from None
-        self.note(command, said, began)
-        return said
+            raise RedirectFailed(f"cannot connect: {os_error_text(error)}") from None
+        self.note(command, output, began)
+        return output
 
     async def call(self, host: Host, verb: str, arguments: Mapping[str, str]) -> HostAnswer:
-        known, name = {"port": "0", **arguments}, NodeName(self.target)
-        answer = await self.world.call(name, host, verb, known, self.timeout_s)
+        with_port, name = {"port": "0", **arguments}, NodeName(self.target)
+        answer = await self.world.call(name, host, verb, with_port, self.timeout_s)
         self.runs.append(answer.run)
         return answer
 
-    def of_an_act(self, effect: Redirect, seen: HostAnswer) -> dict[str, str]:
+    def of_an_act(self, effect: Redirect, probe: HostAnswer) -> dict[str, str]:
         """Return the arguments that tie an action to its epoch and expire it after `probe`."""
         try:
-            expires = str(int((seen.seconds("uptime") + ACT_LIFETIME_S) * 100))
+            expires = str(int((probe.seconds("uptime") + ACT_LIFETIME_S) * 100))
         except ValueError:
-            raise RedirectFailed("its host does not tell the time") from None
+            raise RedirectFailed("its host did not report its clock") from None
         return {
             "system_identifier": self.world.memory.system_identifier or "",
             "owner": self.world.owner,
             "epoch": str(effect.epoch),
-            "boot_id": seen.field("boot_id"),
+            "boot_id": probe.field("boot_id"),
             "expires": expires,
         }
 
-    def note(self, command: str, said: str, began: Instant, exit_status: int | None = None) -> None:
-        took = self.world.monotonic() - began
-        who, told = NodeName(self.target), said.strip()[:OUTPUT_LIMIT]
-        self.runs.append(CommandRun(who, command, told, took, exit_status))
+    def note(
+        self, command: str, output: str, began: Instant, exit_status: int | None = None
+    ) -> None:
+        duration_s = self.world.monotonic() - began
+        name, excerpt = NodeName(self.target), output.strip()[:OUTPUT_LIMIT]
+        self.runs.append(CommandRun(name, command, excerpt, duration_s, exit_status))
 
     def seen(
         self, began: Instant, points_at: frozenset[NodeName], sentence: str, *, paused: bool = False
@@ -503,7 +505,7 @@ class RedirectTarget:
 
     async def close(self, _primary: NodeName, _attempt: RedirectAttempt) -> str:
         """Stop routing applications to the given primary."""
-        raise RedirectFailed("it cannot be closed")
+        raise RedirectFailed("this target cannot block connections")
 
     async def disconnect(self) -> None:
         """Close any connections that are kept open to the target."""

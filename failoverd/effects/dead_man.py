@@ -27,13 +27,13 @@ async def arm(effect: ArmDeadMan, world: EffectContext) -> DeadManArmed:
     """Arm the switch. The host confirms once the watcher runs and has queried the server."""
     attempt = Attempt(world, effect.node, "not_armed", effect.epoch)
     asked_at = world.boottime()
-    seen = await attempt.look()
-    reading = HostClockReading(seen.boot_id, seen.uptime_s, asked_at, world.boottime())
+    facts = await attempt.look()
+    reading = HostClockReading(facts.boot_id, facts.uptime_s, asked_at, world.boottime())
     answer = await attempt.act(
         "dead_man_arm",
-        seen,
+        facts,
         ARM_LIMIT_S,
-        sent=centiseconds(seen.uptime_s),
+        sent=centiseconds(facts.uptime_s),
         ttl=centiseconds(effect.ttl_s),
         hold=centiseconds(HOLD_S),
         standbys="\n".join(sorted({world.memory.name_on_primary(n) for n in effect.standbys})),
@@ -42,7 +42,7 @@ async def arm(effect: ArmDeadMan, world: EffectContext) -> DeadManArmed:
     if not answer.done or armed_for is None:
         reason = STALE_EPOCH if answer.exit_status == EXIT_STALE_EPOCH else ""
         raise attempt.not_done(failure_text(answer), reason)
-    sentence = f"The dead-man watches process {armed_for.postmaster_pid}"
+    sentence = f"The dead-man switch is watching process {armed_for.postmaster_pid}"
     return DeadManArmed(answer.field("arming"), armed_for, reading, attempt.evidence(sentence))
 
 
@@ -53,12 +53,12 @@ async def disarm(effect: DisarmDeadMan, world: EffectContext) -> DeadManDisarmed
     # This verb does not read the data directory, whose disk may be hung.
     answer = await attempt.ask("dead_man_status", DISARM_LIMIT_S)
     if answer.done and answer.field("verdict") != "not_armed":
-        now = host_clock_reading(answer, asked_at, world.monotonic())
-        if now is None:
-            raise attempt.not_done("its host did not tell its clock")
-        answer = await attempt.act("dead_man_disarm", now, DISARM_LIMIT_S)
+        clock = host_clock_reading(answer, asked_at, world.monotonic())
+        if clock is None:
+            raise attempt.not_done("its host did not report its clock")
+        answer = await attempt.act("dead_man_disarm", clock, DISARM_LIMIT_S)
     if answer.done:
-        return DeadManDisarmed(attempt.evidence(f"{effect.node} has no dead-man any more"))
+        return DeadManDisarmed(attempt.evidence(f"{effect.node}'s dead-man switch is disarmed"))
     reason = FIRED if answer.field("verdict") == FIRED else ""
     if answer.exit_status == EXIT_STALE_EPOCH:
         reason = STALE_EPOCH

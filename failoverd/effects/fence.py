@@ -69,7 +69,7 @@ class AfterNoProof(enum.StrEnum):
     """
 
 
-class NoProof(Exception):  # noqa: N818 - what happened
+class NoProof(Exception):  # noqa: N818  # named after the outcome
     """Raised when a step of the fencing ladder cannot prove that the node is stopped."""
 
     def __init__(self, why: str, goes: AfterNoProof = AfterNoProof.ON) -> None:
@@ -77,15 +77,17 @@ class NoProof(Exception):  # noqa: N818 - what happened
         self.goes = goes
 
 
-class Alive(Exception):  # noqa: N818 - what happened
+class Alive(Exception):  # noqa: N818  # named after the outcome
     """Raised when the final probe finds the node alive, in which case it is left untouched."""
 
 
 def advice(node: Node) -> str:
     """Return instructions for fencing the node by hand, with commands that can be pasted."""
-    on_its_host = "; ".join(commands(node))
-    whose = "" if node.become else ", as the owner of the data directory"
-    return f"make sure that {node.name} is off for good (on its host{whose}: {on_its_host})"
+    script = "; ".join(commands(node))
+    as_user = "" if node.become else ", as the owner of the data directory"
+    return (
+        f"make sure that {node.name} is stopped and stays stopped (on its host{as_user}: {script})"
+    )
 
 
 def commands(node: Node) -> tuple[str, str]:
@@ -97,21 +99,21 @@ def commands(node: Node) -> tuple[str, str]:
     return _as_owner(node, ["touch", f"{data}/standby.signal"]), _stop_command(node)
 
 
-def _as_owner(node: Node, words: Sequence[str]) -> str:
-    return shlex.join([*node.become, *words])
+def _as_owner(node: Node, argv: Sequence[str]) -> str:
+    return shlex.join([*node.become, *argv])
 
 
 def _stop_command(node: Node) -> str:
-    told = node.arguments
-    if told.get("stop_command"):
-        return _as_owner(node, told["stop_command"].split("\n"))
-    if told.get("service"):
-        return shlex.join(["sudo", "systemctl", "stop", told["service"]])
-    if told.get("debian_cluster"):
-        version, _, name = told["debian_cluster"].partition("/")
+    arguments = node.arguments
+    if arguments.get("stop_command"):
+        return _as_owner(node, arguments["stop_command"].split("\n"))
+    if arguments.get("service"):
+        return shlex.join(["sudo", "systemctl", "stop", arguments["service"]])
+    if arguments.get("debian_cluster"):
+        version, _, name = arguments["debian_cluster"].partition("/")
         return shlex.join(["sudo", "pg_ctlcluster", version, name, "stop", "-m", "immediate"])
-    pg_ctl = f"{told['bin_dir']}/pg_ctl"
-    return _as_owner(node, [pg_ctl, "-D", told["data_dir"], "stop", "-m", "immediate"])
+    pg_ctl = f"{arguments['bin_dir']}/pg_ctl"
+    return _as_owner(node, [pg_ctl, "-D", arguments["data_dir"], "stop", "-m", "immediate"])
 
 
 async def fence(effect: Fence, world: EffectContext) -> Fenced | StillAlive:
@@ -123,17 +125,17 @@ async def fence(effect: Fence, world: EffectContext) -> Fenced | StillAlive:
     node, runs = attempt.node, attempt.runs
     failures: list[str] = []
     reason = ""
-    looked_at = -math.inf
+    probed_at = -math.inf
     for rung in node.rungs:
         if not world.may_act():
             failures.append(NOT_LEADING)
             break
-        if _looks_first(rung, effect) and world.monotonic() - looked_at > LOOK_HOLDS_S:
-            looked_at = world.monotonic()
-            asks_itself = isinstance(rung, Stop)  # beside its look at the host
-            if not asks_itself and await attempt.answers_as_primary():
+        if _needs_probe_first(rung, effect) and world.monotonic() - probed_at > PROBE_VALID_S:
+            probed_at = world.monotonic()
+            probes_itself = isinstance(rung, Stop)  # `stop` probes SQL and the host concurrently
+            if not probes_itself and await attempt.answers_as_primary():
                 runs.tried.append(RungTried(rung.name, "still_alive"))
-                return StillAlive(runs.evidence(f"{node.name} answers again"))
+                return StillAlive(runs.evidence(f"{node.name} is responding again"))
         try:
             proof = await _try_rung(rung, effect, attempt)
         except Alive as alive:
@@ -148,7 +150,7 @@ async def fence(effect: Fence, world: EffectContext) -> Fenced | StillAlive:
         else:
             runs.tried.append(RungTried(rung.name, "fenced"))
             return Fenced(replace(proof, evidence=runs.evidence(proof.evidence.sentence)))
-    sentence = f"it is not certain that {node.name} is stopped ({'; '.join(failures)})"
+    sentence = f"could not verify that {node.name} is stopped ({'; '.join(failures)})"
     raise attempt.not_done(sentence, reason, advice(node))
 
 
@@ -169,14 +171,14 @@ async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProo
     assert_never(rung)
 
 
-LOOK_HOLDS_S = 1.0
+PROBE_VALID_S = 1.0
 """How long a final probe also covers later steps of the ladder.
 
 On an unresponsive host `stop` fails in half this time. An action may follow a probe by up to 2 s.
 """
 
 
-def _looks_first(rung: AnyRung, effect: Fence) -> bool:
+def _needs_probe_first(rung: AnyRung, effect: Fence) -> bool:
     """Return whether to check before this step that the primary has not recovered.
 
     For a crashed server, the host program makes that check itself during `stop`.
@@ -189,15 +191,15 @@ def _looks_first(rung: AnyRung, effect: Fence) -> bool:
 # Fencing step `stop`.
 
 UNSEEN = (
-    "failoverd has never seen its PostgreSQL process on that host, so it can't tell whether"
-    " it is gone"
+    "failoverd has never seen PostgreSQL running on that host, so it cannot verify that it has"
+    " stopped"
 )
 
 STREAM_GONE_S = 2.0
-SILENT_LOOK_S = 0.5
+UNRESPONSIVE_HOST_TIMEOUT_S = 0.5
 """Probe timeout for a host that missed the last poll, if another step can still fence it."""
 
-SENT_AGAIN_S = 0.2
+RETRANSMIT_S = 0.2
 """The minimum time before Linux retransmits a lost packet (TCP_RTO_MIN)."""
 
 EXIT_WRONG_CLUSTER = 10
@@ -228,36 +230,36 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
     world, node = attempt.world, attempt.node
     before, asked_at = world.just_seen(node.name), world.monotonic()
     if before is not None:
-        serves = await _serves_again(effect, attempt)
+        recovered = await _has_recovered(effect, attempt)
     else:
-        limit_s = _look_limit_s(effect, world, node)
-        (answer, before), serves = await asyncio.gather(
-            attempt.status(limit_s), _serves_again(effect, attempt)
+        limit_s = _probe_timeout_s(effect, world, node)
+        (answer, before), recovered = await asyncio.gather(
+            attempt.status(limit_s), _has_recovered(effect, attempt)
         )
-        if before is None and not serves:
-            raise NoProof(failure_text(answer), _what_follows(answer))
+        if before is None and not recovered:
+            raise NoProof(failure_text(answer), _after_failure(answer))
         # A slow probe suggests that the network has just recovered, so the server may respond now.
-        if not serves and world.monotonic() - asked_at > LAST_LOOK_S + SENT_AGAIN_S:
-            serves = await _serves_again(effect, attempt)
-    if serves or before is None:
-        raise Alive(f"{node.name} answers again")
+        if not recovered and world.monotonic() - asked_at > LAST_LOOK_S + RETRANSMIT_S:
+            recovered = await _has_recovered(effect, attempt)
+    if recovered or before is None:
+        raise Alive(f"{node.name} is responding again")
     _check_same_server(before, attempt)
-    more = {"mode": str(effect.mode), **_wal_arguments(effect, world)}
-    answer = await attempt.act("stop", before, world.limits.fence_s, **more)
+    arguments = {"mode": str(effect.mode), **_wal_arguments(effect, world)}
+    answer = await attempt.act("stop", before, world.limits.fence_s, **arguments)
     if answer.exit_status == EXIT_ALIVE:
         raise Alive(failure_text(answer))
     if not answer.done:
-        raise NoProof(failure_text(answer), _what_follows(answer))
+        raise NoProof(failure_text(answer), _after_failure(answer))
     return await _stopped(answer, attempt)
 
 
-async def _serves_again(effect: Fence, attempt: Attempt) -> bool:
+async def _has_recovered(effect: Fence, attempt: Attempt) -> bool:
     """Return whether a primary that was unresponsive now responds to SQL.
 
     A crashed server is not probed here, because the host program checks it.
     """
-    asked = effect.mode is StopMode.IMMEDIATE
-    return asked and await attempt.answers_as_primary()
+    was_unresponsive = effect.mode is StopMode.IMMEDIATE
+    return was_unresponsive and await attempt.answers_as_primary()
 
 
 def _wal_arguments(effect: Fence, world: EffectContext) -> dict[str, str]:
@@ -267,9 +269,10 @@ def _wal_arguments(effect: Fence, world: EffectContext) -> dict[str, str]:
     """
     if effect.wal_from is None:
         return {}
-    start, known = effect.wal_from, world.wal.get(effect.node)
-    if known and known.epoch == effect.epoch and known.end.last_record - start > INLINE_BYTES:
-        start = known.end.last_record  # to read gigabytes once more would outlast the next proof
+    start, cached = effect.wal_from, world.wal.get(effect.node)
+    if cached and cached.epoch == effect.epoch and cached.end.last_record - start > INLINE_BYTES:
+        # Reading gigabytes again would take longer than the next proof is valid.
+        start = cached.end.last_record
     return {
         "start": str(start),
         "timeline": str(world.memory.timeline),
@@ -278,13 +281,13 @@ def _wal_arguments(effect: Fence, world: EffectContext) -> dict[str, str]:
     }
 
 
-def _look_limit_s(effect: Fence, world: EffectContext, node: Node) -> float:
+def _probe_timeout_s(effect: Fence, world: EffectContext, node: Node) -> float:
     silent = not world.view.report(node.name).host.look.ok
     can_wait = effect.attempt > 0 or len(node.rungs) == 1
-    return SILENT_LOOK_S if silent and not can_wait else LOOK_LIMIT_S
+    return UNRESPONSIVE_HOST_TIMEOUT_S if silent and not can_wait else LOOK_LIMIT_S
 
 
-def _what_follows(answer: HostAnswer) -> AfterNoProof:
+def _after_failure(answer: HostAnswer) -> AfterNoProof:
     if answer.exit_status == EXIT_STALE_EPOCH:
         return AfterNoProof.NUMBERED_ANEW
     return AfterNoProof.NO_FURTHER if answer.exit_status in NOT_TO_BE_FENCED else AfterNoProof.ON
@@ -294,24 +297,25 @@ async def _stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
     world, node = attempt.world, attempt.node
     facts = host_facts(answer, world.monotonic())
     if facts is None:
-        raise NoProof("its host gave an answer that was not understood")
+        raise NoProof("the reply from its host could not be parsed")
     # If the server was restarted after the guard was placed, it is now a standby. It may stream its
     # WAL to other nodes, but it accepts no writes.
-    held_down = answer.field("in_recovery_under_guard") == "yes"
-    _check_nothing_is_left(facts, held_down=held_down)
+    runs_as_standby = answer.field("in_recovery_under_guard") == "yes"
+    _check_nothing_is_left(facts, runs_as_standby=runs_as_standby)
     _check_same_server(facts, attempt)
-    served, streaming = await asyncio.gather(
-        attempt.answers_as_primary(), _nobody() if held_down else _still_streaming(attempt)
+    is_primary, streaming = await asyncio.gather(
+        attempt.answers_as_primary(),
+        _skip_probe() if runs_as_standby else _still_streaming(attempt),
     )
-    if served:
-        raise NoProof("something still answers as a primary at its address")
+    if is_primary:
+        raise NoProof("a primary is still responding at its address")
     if streaming is not None:
-        raise NoProof(f"{streaming} still receives from it")
+        raise NoProof(f"WAL is still streaming from it to {streaming}")
     clean = facts.control_state is ControlState.SHUT_DOWN
-    seen = "none of its PostgreSQL processes is left, and it can only start as a standby"
-    if held_down:
-        seen = "it was started again, as a standby"
-    sentence = f"{seen} (its control file says '{facts.control_state}')"
+    state = "no PostgreSQL processes remain, and it can now only start as a standby"
+    if runs_as_standby:
+        state = "it was restarted as a standby"
+    sentence = f"{state} (control file state: '{facts.control_state}')"
     return FenceProof(
         kind=ProofKind.STOPPED,
         node=node.name,
@@ -325,22 +329,22 @@ async def _stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
 
 
 def _wal_end(answer: HostAnswer, attempt: Attempt) -> WalEnd | None:
-    found, known = wal_on_disk(answer, attempt.epoch), attempt.world.wal
-    if found is None:
-        known.pop(attempt.name, None)
+    wal, cache = wal_on_disk(answer, attempt.epoch), attempt.world.wal
+    if wal is None:
+        cache.pop(attempt.name, None)
         return None
-    known[attempt.name] = found
-    return found.end
+    cache[attempt.name] = wal
+    return wal.end
 
 
-def _check_nothing_is_left(facts: HostFacts, *, held_down: bool) -> None:
+def _check_nothing_is_left(facts: HostFacts, *, runs_as_standby: bool) -> None:
     if facts.guard is not Guard.OURS:
         raise NoProof("it could still start as a primary")
-    if facts.processes and not held_down:
-        left = ", ".join(str(pid) for pid, _ in facts.processes)
-        raise NoProof(f"some of its processes are left: {left}")
-    if facts.listener and not held_down:
-        raise NoProof("something still listens on its port")
+    if facts.processes and not runs_as_standby:
+        pids = ", ".join(str(pid) for pid, _ in facts.processes)
+        raise NoProof(f"PostgreSQL processes are still running: {pids}")
+    if facts.listener and not runs_as_standby:
+        raise NoProof("a process is still listening on its port")
 
 
 def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
@@ -358,9 +362,9 @@ def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
     if facts.boot_id != calibration.boot_id:
         raise NoProof("its host was rebooted since the server was last seen running there")
     if facts.user != calibration.user:
-        raise NoProof(f"failoverd now logs in there as {facts.user}, not as {calibration.user}")
+        raise NoProof(f"failoverd now logs in to its host as {facts.user}, not {calibration.user}")
     if facts.directory_identity != calibration.directory_identity:
-        raise NoProof("its data directory is not the one that the server ran on")
+        raise NoProof("its data directory has been replaced since the server was last seen running")
 
 
 async def _still_streaming(primary: Attempt) -> str | None:
@@ -370,7 +374,7 @@ async def _still_streaming(primary: Attempt) -> str | None:
     """
     deadline = primary.world.monotonic() + STREAM_GONE_S
     while True:
-        answers = await primary.of_others(lambda one: one.select(STREAMS, at_hand=True))
+        answers = await primary.of_others(lambda other: other.select(STREAMS, at_hand=True))
         streaming = {
             name: answer.look
             for name, answer in answers.items()
@@ -379,8 +383,8 @@ async def _still_streaming(primary: Attempt) -> str | None:
         if not streaming:
             return None
         if primary.world.monotonic() >= deadline:
-            told, look = f"streaming: {[*streaming]}", next(iter(streaming.values()))
-            primary.runs.add_sql(primary.name, STREAMS, look, told)
+            result, look = f"streaming: {[*streaming]}", next(iter(streaming.values()))
+            primary.runs.add_sql(primary.name, STREAMS, look, result)
             return ", ".join(streaming)
         await asyncio.sleep(0.02)
 
@@ -388,7 +392,7 @@ async def _still_streaming(primary: Attempt) -> str | None:
 # Fencing steps that stop the node from outside, without reading its control file.
 
 HOST_LOOK_S = 0.5
-APART_S = 0.4
+SAMPLE_INTERVAL_S = 0.4
 """The time between two samples of a standby's WAL receiver, which must not have advanced."""
 
 RECEIVED = """
@@ -404,19 +408,19 @@ async def sign_of_life(attempt: Attempt, *, off: bool) -> str | None:
     With `off`, a response from its host also counts as evidence. This check exists because a fence
     agent or command may be wrong, or may have been given the address of another host.
     """
-    served, heard, answered = await asyncio.gather(
+    is_primary, receivers, host_is_up = await asyncio.gather(
         attempt.answers_as_primary(),
-        _somebody_hears(attempt),
-        _host_answers(attempt) if off else _nobody(),
+        _active_receivers(attempt),
+        _host_answers(attempt) if off else _skip_probe(),
     )
-    if served:
-        return "something still answers as a primary at its address"
-    if heard is not None:
-        return f"{heard} still receives from it"
-    return "its host still answers, or was not asked" if answered else None
+    if is_primary:
+        return "a primary is still responding at its address"
+    if receivers is not None:
+        return f"WAL is still streaming from it to {receivers}"
+    return "its host is still responding or could not be probed" if host_is_up else None
 
 
-async def _nobody() -> None:
+async def _skip_probe() -> None:
     """Do nothing, in place of a probe that is not needed."""
 
 
@@ -430,15 +434,15 @@ async def _host_answers(attempt: Attempt) -> bool:
     return not_silent or answer.exit_status is not None
 
 
-async def _somebody_hears(attempt: Attempt) -> str | None:
+async def _active_receivers(attempt: Attempt) -> str | None:
     first = await _received_from(attempt)
-    await asyncio.sleep(APART_S)
+    await asyncio.sleep(SAMPLE_INTERVAL_S)
     second = await _received_from(attempt)
-    moved = [name for name, seen in second.items() if name in first and first[name] != seen]
+    moved = [name for name, sample in second.items() if name in first and first[name] != sample]
     for name in moved:
-        said = f"{first[name]}, then {second[name]}"
-        asked = f"received and heard on {name}"
-        attempt.runs.done.append(CommandRun(attempt.name, asked, said, 0.0))
+        samples = f"{first[name]}, then {second[name]}"
+        label = f"received LSN and last message time on {name}"
+        attempt.runs.done.append(CommandRun(attempt.name, label, samples, 0.0))
     return listed(moved) if moved else None
 
 
@@ -447,9 +451,9 @@ async def _received_from(primary: Attempt) -> dict[str, tuple[object, object]]:
     nodes = [node for name, node in primary.world.nodes.items() if name != primary.name]
     return {
         name: (answer.row["received"], answer.row["heard"])
-        for name, answer in (await primary.of_others(lambda one: one.select(RECEIVED))).items()
+        for name, answer in (await primary.of_others(lambda other: other.select(RECEIVED))).items()
         if answer.ok and answer.row["heard"] is not None
-        if not any(one.is_at(answer.row["host"], answer.row["port"]) for one in nodes)
+        if not any(node.is_at(answer.row["host"], answer.row["port"]) for node in nodes)
     }
 
 
@@ -473,16 +477,16 @@ async def power_off(rung: Agent, attempt: Attempt) -> FenceProof:
     """
     monotonic, runs = attempt.world.monotonic, attempt.runs
     runs.done.append(await act(rung, "off", attempt.name, monotonic))
-    (found, run, asked_at), heard = await asyncio.gather(
+    (state, run, asked_at), evidence = await asyncio.gather(
         power(rung, attempt.name, monotonic), sign_of_life(attempt, off=True)
     )
     runs.done.append(run)
-    if found is not PowerState.OFF:
-        said = _last_line(run.output)
-        raise NoProof(f"its fence agent says {found}, not off ({said})")
-    if heard is not None:
-        raise NoProof(f"its fence agent says that it is off, but {heard}")
-    sentence = "its fence agent turned its host off"
+    if state is not PowerState.OFF:
+        output = _last_line(run.output)
+        raise NoProof(f"its fence agent reports power state {state}, not off ({output})")
+    if evidence is not None:
+        raise NoProof(f"its fence agent reports that it is off, but {evidence}")
+    sentence = "its fence agent powered off its host"
     return outside_proof(ProofKind.POWERED_OFF, attempt, asked_at, sentence)
 
 
@@ -490,15 +494,15 @@ async def still_off(world: EffectContext, node: Node, runs: CommandLog) -> bool:
     """Return whether one of the node's fence agents currently reports that it is off."""
     for rung in node.rungs:
         if isinstance(rung, Agent):
-            found, run, _ = await power(rung, NodeName(node.name), world.monotonic)
+            state, run, _ = await power(rung, NodeName(node.name), world.monotonic)
             runs.done.append(run)
-            if found is PowerState.OFF:
+            if state is PowerState.OFF:
                 return True
     return False
 
 
 def _last_line(output: str) -> str:
-    return output.strip().rsplit("\n", 1)[-1] or "it said nothing"
+    return output.strip().rsplit("\n", 1)[-1] or "no output"
 
 
 async def own_command(rung: OwnCommand, effect: Fence, attempt: Attempt) -> FenceProof:
@@ -508,17 +512,17 @@ async def own_command(rung: OwnCommand, effect: Fence, attempt: Attempt) -> Fenc
     true. Raises NoProof if the command fails or the node still shows signs of life.
     """
     monotonic, name = attempt.world.monotonic, attempt.name
-    began, told = monotonic(), variables(effect, attempt.world, attempt.node)
-    done = await run_program(rung.argv, timeout_s=rung.timeout, environment=told)
-    said, took = done.output, monotonic() - began
-    run = CommandRun(name, " ".join(rung.argv), said, took, done.exit_status)
+    began, environment = monotonic(), variables(effect, attempt.world, attempt.node)
+    finished = await run_program(rung.argv, timeout_s=rung.timeout, environment=environment)
+    output, duration_s = finished.output, monotonic() - began
+    run = CommandRun(name, " ".join(rung.argv), output, duration_s, finished.exit_status)
     attempt.runs.done.append(run)
-    if done.exit_status != 0:
-        raise NoProof(f"the command {rung.argv[0]} {done.ending}: {said or 'it said nothing'}")
-    heard = await sign_of_life(attempt, off=False)
-    if heard is not None:
-        raise NoProof(f"the command {rung.argv[0]} ended with 0, but {heard}")
-    sentence = f"{name} is off, as {rung.argv[0]} says (it ended with 0)"
+    if finished.exit_status != 0:
+        raise NoProof(f"the command {rung.argv[0]} {finished.ending}: {output or 'no output'}")
+    evidence = await sign_of_life(attempt, off=False)
+    if evidence is not None:
+        raise NoProof(f"the command {rung.argv[0]} succeeded, but {evidence}")
+    sentence = f"{name} is off according to {rung.argv[0]} (exit status 0)"
     return outside_proof(ProofKind.VOUCHED, attempt, began, sentence)
 
 
@@ -539,7 +543,7 @@ def variables(effect: Fence, world: EffectContext, node: Node) -> dict[str, str]
 
 LOOK_EVERY_S = 0.1
 LOOK_AT_HOST_S = 0.5
-BEFORE_IT_OPENS_S = 0.7
+FINAL_CHECK_S = 0.7
 """Time reserved for the final check for signs of life, just before the proof becomes valid."""
 
 STANDS_STILL = """
@@ -560,16 +564,18 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
     world = attempt.world
     dead_man = world.dead_man
     if dead_man is None or world.memory.primary != attempt.name:
-        raise _void("its dead-man was off")
+        raise _void("its dead-man switch was not armed")
     last_seen = _last_seen(dead_man, attempt)
     if last_seen is None:
-        raise _void("its server was restarted after its dead-man was switched on")
-    found = window(dead_man, last_seen, await _detached_since(dead_man, attempt))
-    opens = None if found is None else found.opens(world.boottime())
-    if found is None or opens is None:
-        raise _void("its dead-man was last heard too long ago, and may be off")
+        raise _void("its server was restarted after its dead-man switch was armed")
+    expiry = window(dead_man, last_seen, await _detached_since(dead_man, attempt))
+    opens = None if expiry is None else expiry.opens(world.boottime())
+    if expiry is None or opens is None:
+        raise _void(
+            "its dead-man switch was last renewed too long ago and may have disarmed itself"
+        )
     await _wait(opens, effect, attempt)
-    return await _expired(dead_man, found, attempt)
+    return await _expired(dead_man, expiry, attempt)
 
 
 def _void(why: str) -> NoProof:
@@ -592,19 +598,19 @@ async def _detached_since(dead_man: DeadMan, attempt: Attempt) -> Mapping[NodeNa
     deadline = world.boottime() + FROZEN_WITHIN_S
     while True:
         asked_at = world.boottime()
-        moving = await _who_could_answer(dead_man, attempt)
-        if not moving:
+        problem = await _undetached_standby(dead_man, attempt)
+        if not problem:
             # If this process did the freeze, use the time at which it was acknowledged.
             return {
                 name: world.frozen_at.get((name, attempt.epoch), asked_at)
                 for name in dead_man.arming.standbys
             }
         if world.boottime() >= deadline:
-            raise NoProof(f"{moving}, and may keep its dead-man from stopping it")
+            raise NoProof(f"{problem}, which may keep the dead-man switch from firing")
         await asyncio.sleep(LOOK_EVERY_S)
 
 
-async def _who_could_answer(dead_man: DeadMan, attempt: Attempt) -> str:
+async def _undetached_standby(dead_man: DeadMan, attempt: Attempt) -> str:
     """Describe a standby that could still respond to the dead-man switch.
 
     Returns an empty string if all of them are reachable and detached.
@@ -612,16 +618,16 @@ async def _who_could_answer(dead_man: DeadMan, attempt: Attempt) -> str:
     world = attempt.world
     slot = frozen_slot(attempt.epoch, world.owner)
     nodes = [world.nodes[name] for name in sorted(dead_man.arming.standbys) if name in world.nodes]
-    gone = sorted(dead_man.arming.standbys - world.nodes.keys())
-    if gone:
-        return f"{they(gone, 'is', 'are')} not in the configuration any more"
+    removed = sorted(dead_man.arming.standbys - world.nodes.keys())
+    if removed:
+        return f"{they(removed, 'is', 'are')} no longer in the configuration"
     identifier = world.memory.system_identifier
     answers = await asyncio.gather(
         *(attempt.at(node.name).select(STANDS_STILL, slot, identifier) for node in nodes)
     )
     for node, answer in zip(nodes, answers, strict=True):
         if not answer.ok:
-            return f"{node.name} does not answer"
+            return f"{node.name} is not responding"
         if not answer.row["frozen"]:
             return f"{node.name} is not detached from it"
     for node, answer in zip(nodes, answers, strict=True):
@@ -635,36 +641,36 @@ async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
     Raises NoProof if the host responds in the meantime, because another step can then fence it.
     """
     world = attempt.world
-    untold = replace(attempt, runs=CommandLog())
-    while (left := opens - BEFORE_IT_OPENS_S - world.boottime()) > 0:
-        served, answer, _ = await asyncio.gather(
-            untold.answers_as_primary(),
-            untold.ask("status", LOOK_AT_HOST_S),
-            asyncio.sleep(min(left, LOOK_AT_HOST_S)),
+    unlogged = replace(attempt, runs=CommandLog())
+    while (left_s := opens - FINAL_CHECK_S - world.boottime()) > 0:
+        is_primary, answer, _ = await asyncio.gather(
+            unlogged.answers_as_primary(),
+            unlogged.ask("status", LOOK_AT_HOST_S),
+            asyncio.sleep(min(left_s, LOOK_AT_HOST_S)),
         )
-        if served and effect.mode is not StopMode.FAST:
-            raise Alive(f"{attempt.name} answers again")
+        if is_primary and effect.mode is not StopMode.FAST:
+            raise Alive(f"{attempt.name} is responding again")
         if answer.done:
-            raise NoProof("its host answers again")
-    heard, _ = await asyncio.gather(
+            raise NoProof("its host is responding again")
+    evidence, _ = await asyncio.gather(
         sign_of_life(attempt, off=False),
         asyncio.sleep(max(0.0, opens - world.boottime())),
     )
-    if heard is not None:
-        raise NoProof(f"its dead-man should have stopped it, but {heard}")
+    if evidence is not None:
+        raise NoProof(f"its dead-man switch should have stopped it, but {evidence}")
 
 
-async def _expired(dead_man: DeadMan, found: ExpiryWindow, attempt: Attempt) -> FenceProof:
+async def _expired(dead_man: DeadMan, expiry: ExpiryWindow, attempt: Attempt) -> FenceProof:
     """Check the standbys once more after the wait, and return the proof."""
-    moving = await _who_could_answer(dead_man, attempt)
-    if moving:
-        raise NoProof(f"{moving} any more, and may have kept its dead-man from stopping it")
+    problem = await _undetached_standby(dead_man, attempt)
+    if problem:
+        raise NoProof(f"{problem}, which may have kept the dead-man switch from firing")
     now = attempt.world.boottime()
-    if not found.holds(now):
-        raise _void("its dead-man is about to switch itself off")
+    if not expiry.holds(now):
+        raise _void("its dead-man switch is about to disarm itself")
     standbys = listed(sorted(dead_man.arming.standbys))
     sentence = (
-        f"its dead-man has stopped it, since neither failoverd nor {standbys} was heard there for"
+        f"its dead-man switch has stopped it, after no contact with failoverd or {standbys} for"
         f" {span(now - dead_man.sent_at)}"
     )
     return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, attempt.world.monotonic(), sentence)

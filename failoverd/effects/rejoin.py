@@ -43,71 +43,71 @@ select exists (select from pg_stat_replication
 """
 
 DOING = {
-    "begun": "looking at it",
-    "recovering": "replaying what it had written",
-    "rewinding": "rewinding it",
-    "copying": "copying it anew",
-    "swapping": "putting the copy in place",
+    "begun": "inspecting its data directory",
+    "recovering": "running crash recovery",
+    "rewinding": "running pg_rewind",
+    "copying": "taking a new base backup",
+    "swapping": "moving the base backup into place",
     "starting": "starting it as a standby",
-    "started": "started, and about to stream",
-    "failed": "it failed",
+    "started": "started, waiting for streaming to begin",
+    "failed": "failed",
 }
 
 
 async def rejoin(effect: Rejoin, world: EffectContext) -> Rejoining | Rejoined:
     """Take the next step of the rejoin, or report the progress of the current one."""
     attempt = Attempt(world, effect.node, REJOIN_FAILED, effect.epoch)
-    seen = attempt.done(await attempt.ask("rejoin_status", STATUS_LIMIT_S), "no_answer")
-    phase, running = seen.field("phase"), seen.field("running") == "yes"
-    of_this = seen.field("source") == effect.primary
-    if running or (of_this and phase == "begun" and _seconds(seen) < STARTS_WITHIN_S):
-        return Rejoining(True, attempt.evidence(_progress(effect.node, seen)))
+    status = attempt.done(await attempt.ask("rejoin_status", STATUS_LIMIT_S), "no_answer")
+    phase, running = status.field("phase"), status.field("running") == "yes"
+    same_source = status.field("source") == effect.primary
+    if running or (same_source and phase == "begun" and _seconds(status) < STARTS_WITHIN_S):
+        return Rejoining(True, attempt.evidence(_progress(effect.node, status)))
     if effect.begun and phase == "failed":
-        why = f"{effect.node} could not be brought back, and stays stopped: {seen.field('failure')}"
+        why = f"{effect.node} could not rejoin and remains stopped: {status.field('failure')}"
         raise attempt.not_done(why)
-    if phase == "started" and of_this:
-        return await _wait_for_streaming(attempt, effect.primary, seen)
+    if phase == "started" and same_source:
+        return await _wait_for_streaming(attempt, effect.primary, status)
     if phase == "none" and (effect.begun or not effect.copied):
         # The rejoin may have finished without our seeing the reply, or been done by hand.
         streams = await _both_ends_stream(attempt, effect.primary)
         if streams:
             return await _finish(attempt, effect.primary)
         if streams is None:
-            sentence = f"{effect.node} or {effect.primary} doesn't say in time whether it streams"
+            sentence = f"{effect.node} or {effect.primary} timed out reporting replication status"
             return Rejoining(effect.begun, attempt.evidence(sentence))
     return await _start(attempt, effect.primary, "copy" if effect.copied else "auto")
 
 
 def _seconds(answer: HostAnswer) -> int:
     """Return the seconds spent in the current phase. An unknown time counts as overdue."""
-    said = answer.number("seconds")
-    return STREAMS_WITHIN_S + 1 if said is None else said
+    seconds = answer.number("seconds")
+    return STREAMS_WITHIN_S + 1 if seconds is None else seconds
 
 
-def _progress(node: NodeName, seen: HostAnswer) -> str:
-    doing = DOING.get(seen.field("phase"), seen.field("phase"))
-    copied, total = seen.number("copied_kb"), seen.number("total_kb")
+def _progress(node: NodeName, status: HostAnswer) -> str:
+    activity = DOING.get(status.field("phase"), status.field("phase"))
+    copied, total = status.number("copied_kb"), status.number("total_kb")
     share = ""
-    if copied is not None and total:  # which was reckoned before; databases grow meanwhile
+    if copied is not None and total:  # the total is an earlier estimate; databases can grow
         share = f" ({size(min(copied, total) << 10)} of {size(total << 10)})"
-    return f"{node} is rejoining: {doing}{share}"
+    return f"{node} is rejoining: {activity}{share}"
 
 
 async def _start(attempt: Attempt, primary: NodeName, method: str) -> Rejoining:
     world, node = attempt.world, attempt.node
     if node.replication is None:
-        raise attempt.not_done("the configuration has no role for replication")
+        raise attempt.not_done("no replication role is configured")
     source = attempt.at(primary)
     ready = await source.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot_name(node.name))
     if not ready.done:
-        sentence = f"{node.name} waits for {primary}: {failure_text(ready)}"
+        sentence = f"{node.name} is waiting for {primary}: {failure_text(ready)}"
         return Rejoining(False, attempt.evidence(sentence))
     # Read the host's clock with a verb that works even while the data directory is being replaced.
     await attempt.ask("rejoin_status", STATUS_LIMIT_S)
     try:
         secret = password(node.replication)
     except SecretMissing as error:
-        why = f"the replication password can't be read: {error}"
+        why = f"cannot read the replication password: {error}"
         raise attempt.not_done(why, "no_password") from None
     arguments = _arguments(node, node.replication, source.node, ready, secret)
     limits = world.limits
@@ -125,12 +125,12 @@ def _arguments(
 ) -> dict[str, str]:
     options = replication_options(replication, source.upstream_host, source.address.port)
     # PostgreSQL 17 and later need dbname to synchronize failover slots.
-    own = {**options, "dbname": replication.database, "application_name": node.name}
+    standby_options = {**options, "dbname": replication.database, "application_name": node.name}
     if secret is not None:
-        own["password"] = secret
-    reads = {**options, "dbname": replication.database, "connect_timeout": "10"}
+        standby_options["password"] = secret
+    source_options = {**options, "dbname": replication.database, "connect_timeout": "10"}
     lines = (
-        setting("primary_conninfo", write_conninfo(own)),
+        setting("primary_conninfo", write_conninfo(standby_options)),
         setting("primary_slot_name", slot_name(node.name)),
     )
     return {
@@ -139,7 +139,7 @@ def _arguments(
         "timeline": ready.field("timeline"),
         "total": ready.field("size_kb"),
         "tablespaces": ready.field("tablespaces"),
-        "source_conninfo": write_conninfo({**reads, "application_name": "failoverd"}),
+        "source_conninfo": write_conninfo({**source_options, "application_name": "failoverd"}),
         "secret_passfile": "" if secret is None else passfile_line(secret),
         "secret_settings": "\n".join(lines),
         "forward": " ".join(node.arguments),
@@ -147,18 +147,18 @@ def _arguments(
 
 
 async def _wait_for_streaming(
-    attempt: Attempt, primary: NodeName, seen: HostAnswer
+    attempt: Attempt, primary: NodeName, status: HostAnswer
 ) -> Rejoining | Rejoined:
     """Finish if the standby is streaming. If it does not start to, fall back to a full copy."""
     if await _both_ends_stream(attempt, primary):
         return await _finish(attempt, primary)
-    method = seen.field("method")
+    method = status.field("method")
     hopeless = method != "copy" and await missing_wal(attempt, primary) is not None
-    if _seconds(seen) <= STREAMS_WITHIN_S and not hopeless:
-        return Rejoining(True, attempt.evidence(_progress(attempt.name, seen)))
+    if _seconds(status) <= STREAMS_WITHIN_S and not hopeless:
+        return Rejoining(True, attempt.evidence(_progress(attempt.name, status)))
     if method == "copy":
         raise attempt.not_done(
-            f"{attempt.name} was copied anew, but does not stream from {primary}"
+            f"{attempt.name} was rebuilt from a base backup but is not streaming from {primary}"
         )
     return await _start(attempt, primary, "copy")
 
@@ -188,7 +188,7 @@ async def _finish(attempt: Attempt, primary: NodeName) -> Rejoined:
     how = HOW.get(done.field("method"), "it was started as a standby")
     kept = done.field("kept")
     aside = (
-        f". Its old data directory is kept in {kept}: remove it when nobody needs it"
+        f". Its old data directory is kept in {kept}; remove it when it is no longer needed"
         if kept
         else ""
     )
@@ -197,9 +197,9 @@ async def _finish(attempt: Attempt, primary: NodeName) -> Rejoined:
 
 
 HOW = {
-    "follow": "nothing had to be rewound",
+    "follow": "no rewind was needed",
     "rewind": "it was rewound",
-    "copy": "it was copied anew",
+    "copy": "it was rebuilt from a base backup",
 }
 
 
@@ -208,6 +208,10 @@ async def checkpoint(effect: Checkpoint, world: EffectContext) -> Checkpointed:
     attempt = Attempt(world, effect.node, "no_checkpoint", effect.epoch)
     limit_s, seconds = world.limits.checkpoint_s, str(int(world.limits.checkpoint_s))
     done = await attempt.act_now("checkpoint_now", limit_s + STATUS_LIMIT_S, seconds=seconds)
-    left = attempt.done(done).number("unarchived")
-    said = f", with {left} WAL files not archived yet" if left else ": its stop will be short"
-    return Checkpointed(attempt.evidence(f"{effect.node} has made a checkpoint{said}"))
+    unarchived = attempt.done(done).number("unarchived")
+    note = (
+        f", with {unarchived} WAL files not yet archived"
+        if unarchived
+        else " to speed up its shutdown"
+    )
+    return Checkpointed(attempt.evidence(f"{effect.node} completed a checkpoint{note}"))

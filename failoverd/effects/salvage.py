@@ -40,8 +40,8 @@ select pg_last_wal_replay_lsn()::text as lsn from pg_control_system()
  where pg_is_in_recovery() and system_identifier::text = $1
 """
 
-TOLD_EVERY_S = 1.0
-ENOUGH_RUNS = 12
+PROGRESS_EVERY_S = 1.0
+MAX_LOGGED_CALLS = 12
 """How many calls are logged individually. Later successful calls appear only in the total."""
 
 
@@ -50,27 +50,27 @@ def nothing_missing(effect: Salvage) -> Salvaged | None:
     end = effect.known_end
     if end is None or effect.position is None or effect.position < end.end:
         return None
-    ends = _reaches(effect, end)
-    return Salvaged(_no_loss(ends), Evidence(ends), end)
+    summary = _has_all_wal_text(effect, end)
+    return Salvaged(_no_loss(summary), Evidence(summary), end)
 
 
-def _reaches(effect: Salvage, end: WalEnd) -> str:
+def _has_all_wal_text(effect: Salvage, end: WalEnd) -> str:
     return f"{effect.candidate} has all of {effect.source}'s WAL (up to {end.end})"
 
 
-def _no_loss(ends: str) -> WalLoss:
-    return WalLoss(0, True, f"no data is lost: {ends}")
+def _no_loss(summary: str) -> WalLoss:
+    return WalLoss(0, True, f"no data is lost: {summary}")
 
 
 async def salvage(effect: Salvage, world: EffectContext) -> Salvaged | NotSalvaged | NotConfigured:
     """Copy all missing WAL, or report what is known about the gap. Safe to repeat."""
     if effect.source is None or effect.position is None:
-        return NotConfigured(Evidence("salvage: there is no disk to read from"))
+        return NotConfigured(Evidence("salvage: no source to copy WAL from"))
     source = Attempt(world, effect.source, "", effect.epoch)
-    return await _Carrying(effect, source, effect.position).run()
+    return await _WalCopy(effect, source, effect.position).run()
 
 
-class _Failed(Exception):  # noqa: N818 - what happened
+class _Failed(Exception):  # noqa: N818  # named after the outcome
     """Raised to end a salvage. The message gives the reason."""
 
     def __init__(self, why: str, *, may_retry: bool = False) -> None:
@@ -78,7 +78,7 @@ class _Failed(Exception):  # noqa: N818 - what happened
         self.may_retry = may_retry
 
 
-class _Carrying:
+class _WalCopy:
     """The state of one salvage attempt."""
 
     def __init__(self, effect: Salvage, source: Attempt, position: Lsn) -> None:
@@ -86,30 +86,36 @@ class _Carrying:
         self._position = position
         self._world, self._runs = source.world, source.runs
         self._source, self._candidate = source, source.at(effect.candidate)
-        self._began = self._told_at = self._world.monotonic()
+        self._began = self._reported_at = self._world.monotonic()
         self._from = self._at = self._stop = 0
         """WAL byte offsets: where the copy starts, how far it has got, and where it ends."""
-        self._there: WalOnDisk | None = None
+        self._candidate_wal: WalOnDisk | None = None
         """The candidate's end of WAL, if it was reported in the reply to an inline copy."""
 
     async def run(self) -> Salvaged | NotSalvaged:
         end = None
         try:
-            source = self._known() or await self._read(self._source, self._position, self._left_s)
+            source = self._cached_source_wal() or await self._read(
+                self._source, self._position, self._left_s
+            )
             self._world.wal[self._source.name], end = source, source.end
             if self._position < end.end:
-                await self._bring(source)
+                await self._copy(source)
                 await self._check(end)
         except _Failed as failed:
-            told = f"{failed} ({self._took()})" if self._carried else str(failed)
-            return NotSalvaged(self._runs.evidence(told), end, end is not None and failed.may_retry)
-        return self._whole(end)
+            message = f"{failed} ({self._copied_text()})" if self._copied_bytes else str(failed)
+            return NotSalvaged(
+                self._runs.evidence(message), end, end is not None and failed.may_retry
+            )
+        return self._success(end)
 
     async def _check(self, end: WalEnd) -> None:
         """Raise _Failed unless the candidate's own WAL is readable up to `end`."""
-        there = self._there or await self._read_unreplayed(end)
-        if there.end.end < end.end:
-            short = f"{self._candidate.name}'s WAL ends at {there.end.end}, not at {end.end}"
+        candidate_wal = self._candidate_wal or await self._read_unreplayed(end)
+        if candidate_wal.end.end < end.end:
+            short = (
+                f"{self._candidate.name}'s WAL ends at {candidate_wal.end.end}, not at {end.end}"
+            )
             raise _Failed(short, may_retry=True)
 
     @property
@@ -117,14 +123,14 @@ class _Carrying:
         return self._world.limits.salvage_s - (self._world.monotonic() - self._began)
 
     @property
-    def _carried(self) -> int:
+    def _copied_bytes(self) -> int:
         return self._at - self._from
 
-    def _known(self) -> WalOnDisk | None:
-        found = self._world.wal.get(self._source.name)
-        if found is None or found.epoch != self._effect.epoch:
+    def _cached_source_wal(self) -> WalOnDisk | None:
+        wal = self._world.wal.get(self._source.name)
+        if wal is None or wal.epoch != self._effect.epoch:
             return None
-        return found if found.end == self._effect.known_end else None
+        return wal if wal.end == self._effect.known_end else None
 
     async def _read_unreplayed(self, end: WalEnd) -> WalOnDisk:
         """Read the candidate's WAL from its replay position, always including the last record.
@@ -138,51 +144,51 @@ class _Carrying:
         start = max(self._position, min(replayed, end.last_record))
         return await self._read(self._candidate, start, max(CHECKED_S, self._left_s / 4))
 
-    async def _read(self, there: Attempt, start: Lsn, limit_s: float) -> WalOnDisk:
-        answer = await there.ask(
+    async def _read(self, node: Attempt, start: Lsn, limit_s: float) -> WalOnDisk:
+        answer = await node.ask(
             "wal_end",
             max(1.0, limit_s),
             start=str(start),
             timeline=str(self._effect.timeline),
             seconds=str(max(1, round(limit_s))),
         )
-        found = wal_on_disk(answer, self._effect.epoch)
-        if found is None:
-            why = f"The WAL of {there.name} could not be read: {failure_text(answer)}"
+        wal = wal_on_disk(answer, self._effect.epoch)
+        if wal is None:
+            why = f"The WAL of {node.name} could not be read: {failure_text(answer)}"
             raise _Failed(why, may_retry=True)
-        return found
+        return wal
 
-    async def _bring(self, source: WalOnDisk) -> None:
+    async def _copy(self, source: WalOnDisk) -> None:
         try:
-            await self._bring_all(source)
+            await self._copy_all(source)
         except _Failed as failed:
-            lacks = f"{self._candidate.name} lacks WAL up to {source.end.end}: {failed}"
-            raise _Failed(lacks, may_retry=self._left_s > 1) from None
+            message = f"{self._candidate.name} is missing WAL up to {source.end.end}: {failed}"
+            raise _Failed(message, may_retry=self._left_s > 1) from None
 
-    async def _bring_all(self, source: WalOnDisk) -> None:
+    async def _copy_all(self, source: WalOnDisk) -> None:
         self._from = self._at = source.page_of(self._position)
         self._stop = source.stop
         held, packer = source.held(self._at), ""
-        much = held is None and self._stop - self._at > INLINE_BYTES
-        if much and (there := await self._read_candidate(source.end)):
+        is_large = held is None and self._stop - self._at > INLINE_BYTES
+        if is_large and (candidate_wal := await self._read_candidate(source.end)):
             # Skip what an earlier attempt has already copied.
-            self._from = self._at = max(self._at, source.page_of(there.end.end))
-            packer = next((each for each in source.packers if each in there.packers), "")
+            self._from = self._at = max(self._at, source.page_of(candidate_wal.end.end))
+            packer = next((name for name in source.packers if name in candidate_wal.packers), "")
         chunk = max(CHUNK, source.segment_bytes)
         while self._at < self._stop:
             if self._left_s <= 0:
-                raise _Failed(f"it was not done within {span(self._world.limits.salvage_s)}")
+                raise _Failed(f"the copy timed out after {span(self._world.limits.salvage_s)}")
             at = self._at
             whole = held is not None or packer
             until = self._stop if whole else min(self._stop, (at // chunk + 1) * chunk)
-            answer = await self._bring_part(until, held, packer)
+            answer = await self._copy_part(until, held, packer)
             held = None
             if answer.done:
-                self._reach(until)
+                self._advance(until)
             elif answer.exit_status == EXIT_NO_SEGMENT and at % source.segment_bytes:
                 self._from = self._at = at // source.segment_bytes * source.segment_bytes
             elif packer and self._at == at and answer.outcome is Outcome.OK:
-                packer = ""  # which may be what fails, on either host
+                packer = ""  # compression may be what is failing, on either host
             else:
                 raise _Failed(failure_text(answer))
 
@@ -196,22 +202,22 @@ class _Carrying:
                 return await self._read_unreplayed(end)
         return None
 
-    def _reach(self, at: int) -> None:
+    def _advance(self, at: int) -> None:
         """Record that the copy has reached `at`, and report progress if a report is due."""
         self._at = at
         now = self._world.monotonic()
-        if now - self._told_at >= TOLD_EVERY_S:
-            self._told_at = now
-            self._world.progress(self._carried, self._stop - self._from)
+        if now - self._reported_at >= PROGRESS_EVERY_S:
+            self._reported_at = now
+            self._world.progress(self._copied_bytes, self._stop - self._from)
 
-    def _hear(self, line: str) -> None:
+    def _on_line(self, line: str) -> None:
         """Track the progress lines that the candidate prints after each segment."""
         name, _, value = line.partition("=")
         if name == "received":
             with contextlib.suppress(ValueError):
-                self._reach(Lsn.parse(value).bytes)
+                self._advance(Lsn.parse(value).bytes)
 
-    async def _bring_part(self, until: int, held: bytes | None, packer: str) -> HostAnswer:
+    async def _copy_part(self, until: int, held: bytes | None, packer: str) -> HostAnswer:
         """Copy the WAL up to `until` and return the candidate's reply."""
         begin = self._at
         part = {
@@ -221,16 +227,16 @@ class _Carrying:
         }
         if held is not None:
             answer = await self._receive(
-                {**part, "until": str(Lsn(until)), "seconds": "1"}, _whole(held)
+                {**part, "until": str(Lsn(until)), "seconds": "1"}, _inline_blocks(held)
             )
-            self._there = wal_on_disk(answer, self._effect.epoch)
+            self._candidate_wal = wal_on_disk(answer, self._effect.epoch)
             return answer
         if packer:
             part["packer"] = packer
         blocks: asyncio.Queue[bytes] = asyncio.Queue(maxsize=CHUNK // BLOCK)
         sending = asyncio.create_task(self._send(part, blocks))
         try:
-            answer = await self._receive(part, self._passed(blocks, sending))
+            answer = await self._receive(part, self._relay(blocks, sending))
             failed = not answer.done and sending.done() and not sending.result().done
             if failed and (not packer or self._at > begin):
                 # Report the source's error. The candidate only saw that too little data arrived.
@@ -242,13 +248,13 @@ class _Carrying:
 
     async def _send(self, part: Mapping[str, str], blocks: asyncio.Queue[bytes]) -> HostAnswer:
         """Stream WAL from the source into `blocks`, waiting whenever the queue is full."""
-        taking = partial(read_stream, take=blocks.put)
-        answer = await self._source.call("wal_send", part, max(1.0, self._left_s), taking)
+        exchange = partial(read_stream, take=blocks.put)
+        answer = await self._source.call("wal_send", part, max(1.0, self._left_s), exchange)
         await blocks.put(b"")
-        self._note(answer)
+        self._log_call(answer)
         return answer
 
-    async def _passed(
+    async def _relay(
         self, blocks: asyncio.Queue[bytes], sending: asyncio.Task[HostAnswer]
     ) -> AsyncIterator[bytes]:
         """Yield the blocks within the rate limit, then any checksum that the source reported.
@@ -270,38 +276,36 @@ class _Carrying:
             yield answer.field("sha256").encode()
 
     async def _receive(self, part: Mapping[str, str], blocks: AsyncIterator[bytes]) -> HostAnswer:
-        seen = self._world.clock_of(self._candidate.name)
-        if seen is None:
-            answer, seen = await self._candidate.status()
-            if seen is None:
+        clock = self._world.clock_of(self._candidate.name)
+        if clock is None:
+            answer, clock = await self._candidate.status()
+            if clock is None:
                 return answer
-        arguments = {**self._candidate.of_an_act(seen), **part}
-        giving = partial(write_stream, blocks=blocks, hear=self._hear)
+        arguments = {**self._candidate.of_an_act(clock), **part}
+        exchange = partial(write_stream, blocks=blocks, hear=self._on_line)
         limit_s = max(1.0, self._left_s)
-        answer = await self._candidate.call("wal_receive", arguments, limit_s, giving)
-        self._note(answer)
+        answer = await self._candidate.call("wal_receive", arguments, limit_s, exchange)
+        self._log_call(answer)
         return answer
 
-    def _note(self, answer: HostAnswer) -> None:
-        if len(self._runs.done) < ENOUGH_RUNS or not answer.done:
+    def _log_call(self, answer: HostAnswer) -> None:
+        if len(self._runs.done) < MAX_LOGGED_CALLS or not answer.done:
             self._runs.add(answer)
 
-    def _took(self) -> str:
+    def _copied_text(self) -> str:
         seconds = self._world.monotonic() - self._began
-        return (
-            f"{size(self._carried)} of WAL were copied from {self._source.name} in {span(seconds)}"
-        )
+        return f"{size(self._copied_bytes)} of WAL were copied from {self._source.name} in {span(seconds)}"
 
-    def _whole(self, end: WalEnd) -> Salvaged:
-        ends = _reaches(self._effect, end)
-        sentence = f"{ends}: {self._took()}" if self._carried else ends
-        if self._carried:
+    def _success(self, end: WalEnd) -> Salvaged:
+        summary = _has_all_wal_text(self._effect, end)
+        sentence = f"{summary}: {self._copied_text()}" if self._copied_bytes else summary
+        if self._copied_bytes:
             seconds = self._world.monotonic() - self._began
             self._runs.done.append(CommandRun(self._candidate.name, "salvage", sentence, seconds))
-        return Salvaged(_no_loss(ends), self._runs.evidence(sentence), end, self._carried)
+        return Salvaged(_no_loss(summary), self._runs.evidence(sentence), end, self._copied_bytes)
 
 
-async def _whole(held: bytes) -> AsyncIterator[bytes]:
+async def _inline_blocks(held: bytes) -> AsyncIterator[bytes]:
     """Yield the WAL that came inline with the fence's reply in blocks, then its checksum."""
     for at in range(0, len(held), BLOCK):
         yield held[at : at + BLOCK]

@@ -56,8 +56,8 @@ async def look_at_host(
             # An unreachable host must not double the duration of every polling round.
             await asyncio.wait({socket}, timeout=SILENT_HOST_S)
             if not socket.done():
-                untold = Look(NOT_TRIED.outcome, began, monotonic(), "its host tells nothing")
-                return HostReport(report.look, None, untold)
+                skipped = Look(NOT_TRIED.outcome, began, monotonic(), "its host reported no status")
+                return HostReport(report.look, None, skipped)
         return HostReport(report.look, report.facts, await socket)
     finally:
         socket.cancel()
@@ -73,7 +73,7 @@ async def _status(
         return HostReport(_failed(answer, began, ended))
     facts = host_facts(answer, began)
     if facts is None:
-        return HostReport(Look(Outcome.UNKNOWN, began, ended, "the answer was not understood"))
+        return HostReport(Look(Outcome.UNKNOWN, began, ended, "the reply could not be parsed"))
     return HostReport(Look(Outcome.OK, began, ended), facts)
 
 
@@ -84,8 +84,8 @@ async def find_server(
     answer = await host.call("installation", arguments, timeout_s=timeout_s)
     if not answer.done:
         return answer.field("reason") or answer.run.output or answer.outcome
-    told = ("data_dir", "bin_dir", "socket_dir", "service", "debian_cluster")
-    return Installation(port=answer.number("port") or 0, **{key: answer.field(key) for key in told})
+    keys = ("data_dir", "bin_dir", "socket_dir", "service", "debian_cluster")
+    return Installation(port=answer.number("port") or 0, **{key: answer.field(key) for key in keys})
 
 
 async def reach(
@@ -93,14 +93,14 @@ async def reach(
 ) -> Look:
     """Check whether a server responds when contacted from this host. Source: pg_isready(1)."""
     began = monotonic()
-    asked = {**arguments, "seconds": f"{timeout_s:.1f}"}
-    answer = await host.call("reach", asked, timeout_s=timeout_s + ROUND_TRIP_S)
+    request = {**arguments, "seconds": f"{timeout_s:.1f}"}
+    answer = await host.call("reach", request, timeout_s=timeout_s + ROUND_TRIP_S)
     ended = monotonic()
     if not answer.done:
         # The check could not be run on this host, which is no evidence about the primary.
         return Look(NOT_TRIED.outcome, began, ended, answer.field("reason") or answer.outcome)
-    word = answer.field("answer")
-    return Look(_REACH.get(word, Outcome.NOT_TRIED), began, ended, word)
+    status = answer.field("answer")
+    return Look(_REACH.get(status, Outcome.NOT_TRIED), began, ended, status)
 
 
 _REACH = {
@@ -130,7 +130,7 @@ The response may have arrived without being read yet, and more probes would only
 LagSince = Callable[[Instant], float]
 """Returns the worst lag of our event loop since the given time, in seconds."""
 
-LEAST_S = 0.3
+MIN_SOCKET_TIMEOUT_S = 0.3
 """The minimum timeout for a connection to the Unix socket."""
 
 
@@ -155,28 +155,30 @@ BUSY_HOST_S = 10.0
 """Timeout for a routine host probe. Polling rounds continue while it is pending."""
 
 
-class _Hesitation:
+class _SlowResponseTimer:
     """Runs a callback once after HESITATION_S, and waits again if our own event loop lagged.
 
     This is a class rather than a closure because a closure that reschedules itself forms a
     reference cycle, and collecting those cycles would cost more than the polling itself.
     """
 
-    def __init__(self, monotonic: Monotonic, lag_since: LagSince, tell: Callable[[], None]) -> None:
+    def __init__(
+        self, monotonic: Monotonic, lag_since: LagSince, callback: Callable[[], None]
+    ) -> None:
         self._monotonic = monotonic
         self._lag_since = lag_since
-        self._tell = tell
+        self._callback = callback
         self._wait()
 
     def _wait(self) -> None:
         call_later = asyncio.get_running_loop().call_later
-        self._timer = call_later(HESITATION_S, self._over, self._monotonic())
+        self._timer = call_later(HESITATION_S, self._expired, self._monotonic())
 
-    def _over(self, since: Instant) -> None:
+    def _expired(self, since: Instant) -> None:
         if self._lag_since(since) > OUR_LAG_S:
             self._wait()
         else:
-            self._tell()
+            self._callback()
 
     def cancel(self) -> None:
         self._timer.cancel()
@@ -185,7 +187,7 @@ class _Hesitation:
 class NodeProbe:
     """Polls one node and owns the persistent session with it."""
 
-    def __init__(  # noqa: PLR0913 - what a node is made of
+    def __init__(  # noqa: PLR0913  # a node has this many parts
         self,
         name: NodeName,
         address: SqlAddress,
@@ -199,7 +201,7 @@ class NodeProbe:
     ) -> None:
         self.name = name
         self._is_left_out = is_left_out
-        self._found_at: str | None = None
+        self._detected_for_start: str | None = None
         """The start time of the server whose installation was last detected, if any."""
         self._addresses = addresses or NodeAddresses()
         self._host = host
@@ -211,7 +213,7 @@ class NodeProbe:
         """The server's start time as reported by SQL, and as recorded in postmaster.pid."""
         self._last_server: ServerFacts | None = None
         self._last_host = HostReport()
-        self._busy_host: asyncio.Task[HostReport] | None = None
+        self._routine_probe: asyncio.Task[HostReport] | None = None
         self._last_write = NOT_TRIED
 
     @property
@@ -239,43 +241,46 @@ class NodeProbe:
         reached = NOT_TRIED
 
         def doubt() -> None:
-            self._sql.connect_now(attention.timeout_s / 2)  # else a hang would take a round more
+            # Connect now, or detecting a hang would take one more round.
+            self._sql.connect_now(attention.timeout_s / 2)
             raise_doubt()
 
         if attention.in_doubt or attention.host:
-            found, host, reached = await self._closely(attention, doubt, lag_since)
+            result, host, reached = await self._probe_fully(attention, doubt, lag_since)
         else:
-            found, host = await self._calmly(attention, doubt, lag_since)
-        no_evidence = _answers(found) or _we_were_late(attention, lag_since(began))
+            result, host = await self._probe_routinely(attention, doubt, lag_since)
+        no_evidence = _responded(result) or _event_loop_lagged(attention, lag_since(began))
         if host is not None and host.look.outcome is Outcome.TIMED_OUT and no_evidence:
-            host = None  # it is busy, or we are
-        host = self._heard_of_host(host)
-        found = self._with_host(found, None if host is None else host.facts)
-        installation, host = await self._find(found.server, host, attention.timeout_s)
-        if found.server is not None:
-            self._last_server = found.server
-        if found.write.outcome is not Outcome.NOT_TRIED:
-            self._last_write = found.write
+            host = None  # either the host or this daemon is just busy
+        host = self._latest_host_report(host)
+        result = self._with_host(result, None if host is None else host.facts)
+        installation, host = await self._detect_installation(
+            result.server, host, attention.timeout_s
+        )
+        if result.server is not None:
+            self._last_server = result.server
+        if result.write.outcome is not Outcome.NOT_TRIED:
+            self._last_write = result.write
         if host is not None:
             self._last_host = host
         return NodeReport(
             name=self.name,
             round=self._round,
             began_at=began,
-            held=found.held,
-            fresh=found.fresh,
-            server=found.server,
+            held=result.held,
+            fresh=result.fresh,
+            server=result.server,
             last_server=self._last_server,
             write=self._last_write,
             host=self._last_host,
             reach_primary=reached,
             cause=cause,
-            our_fault=_we_were_late(attention, lag_since(began))
-            or found.fresh.outcome is Outcome.OUR_FAULT,
+            our_fault=_event_loop_lagged(attention, lag_since(began))
+            or result.fresh.outcome is Outcome.OUR_FAULT,
             installation=installation,
         )
 
-    async def _find(
+    async def _detect_installation(
         self, server: ServerFacts | None, host: HostReport | None, timeout_s: float
     ) -> tuple[Installation | None, HostReport | None]:
         """Detect the installation if the configuration omits it, once per server start.
@@ -285,23 +290,23 @@ class NodeProbe:
         if not self._is_left_out or host is None:
             return None, host
         is_known = bool(self._arguments["data_dir"])
-        answers = host.look.outcome in (Outcome.OK, Outcome.REJECTED)
-        if not answers or (is_known and server is None):
+        host_responded = host.look.outcome in (Outcome.OK, Outcome.REJECTED)
+        if not host_responded or (is_known and server is None):
             return None, host
         started = "" if server is None else server.postmaster_started
-        if started == self._found_at:
+        if started == self._detected_for_start:
             return None, host
-        found = await find_server(self._host, self._arguments, max(timeout_s, FIND_S))
-        if isinstance(found, Installation):
-            self._found_at = started
-            return found, host
+        detected = await find_server(self._host, self._arguments, max(timeout_s, FIND_S))
+        if isinstance(detected, Installation):
+            self._detected_for_start = started
+            return detected, host
         if is_known:
             return None, host
-        return None, replace(host, look=replace(host.look, detail=found))
+        return None, replace(host, look=replace(host.look, detail=detected))
 
-    def _with_host(self, found: SqlRound, facts: HostFacts | None) -> SqlRound:
+    def _with_host(self, result: SqlRound, facts: HostFacts | None) -> SqlRound:
         """Add what only the host knows about the same server run to the SQL result."""
-        server = found.server
+        server = result.server
         if server is not None:
             if facts is not None and _belongs_to(server, facts):
                 self._started = (server.postmaster_started, facts.postmaster_started)
@@ -309,76 +314,79 @@ class NodeProbe:
             if server.postmaster_started == by_sql != by_host:
                 server = replace(server, postmaster_started=by_host)
             server = self._with_known_addresses(server)
-            found = found if server is found.server else replace(found, server=server)
-        if found.fresh.code == CANNOT_CONNECT_NOW and _is_shutting_down(found, facts):
-            return replace(found, fresh=replace(found.fresh, outcome=Outcome.SHUTTING_DOWN))
-        return found
+            result = result if server is result.server else replace(result, server=server)
+        if result.fresh.code == CANNOT_CONNECT_NOW and _is_shutting_down(result, facts):
+            return replace(result, fresh=replace(result.fresh, outcome=Outcome.SHUTTING_DOWN))
+        return result
 
     def _with_known_addresses(self, server: ServerFacts) -> ServerFacts:
         """Replace each address that belongs to a node with that node's configured `host`."""
         receiver = server.receiver
-        told = {server.upstream_host, *(one.client_address for one in server.senders)}
-        told |= set() if receiver is None else {receiver.sender_host}
-        hosts = {one: self._addresses.host_of(one) for one in told}
-        if all(one == host for one, host in hosts.items()):
+        addresses = {server.upstream_host, *(sender.client_address for sender in server.senders)}
+        addresses |= set() if receiver is None else {receiver.sender_host}
+        hosts = {address: self._addresses.host_of(address) for address in addresses}
+        if all(address == host for address, host in hosts.items()):
             return server
         return replace(
             server,
             upstream_host=hosts[server.upstream_host],
             receiver=receiver and replace(receiver, sender_host=hosts[receiver.sender_host]),
             senders=tuple(
-                replace(one, client_address=hosts[one.client_address]) for one in server.senders
+                replace(sender, client_address=hosts[sender.client_address])
+                for sender in server.senders
             ),
         )
 
-    async def _calmly(
+    async def _probe_routinely(
         self, attention: Attention, raise_doubt: Callable[[], None], lag_since: LagSince
     ) -> tuple[SqlRound, HostReport | None]:
         """Probe by SQL only, without a task, unless the primary is slow or fails to respond."""
         if not attention.is_primary:
-            return await self._by_sql(attention), None
-        asked: list[asyncio.Task[HostReport]] = []
+            return await self._probe_sql(attention), None
+        host_probes: list[asyncio.Task[HostReport]] = []
         began = self._monotonic()
 
-        def ask() -> None:
+        def probe_host() -> None:
             raise_doubt()
             late_s = self._monotonic() - began
             look = self._host_report(attention, local_socket=True, late_s=late_s)
-            asked.append(group.create_task(look))
+            host_probes.append(group.create_task(look))
 
         async with asyncio.TaskGroup() as group:
-            hesitation = _Hesitation(self._monotonic, lag_since, ask)
+            timer = _SlowResponseTimer(self._monotonic, lag_since, probe_host)
             try:
-                found = await self._by_sql(attention)
+                result = await self._probe_sql(attention)
             finally:
-                hesitation.cancel()
-            if not (asked or _answers(found) or _we_were_late(attention, lag_since(began))):
-                ask()
-        return found, asked[0].result() if asked else None
+                timer.cancel()
+            if not (
+                host_probes or _responded(result) or _event_loop_lagged(attention, lag_since(began))
+            ):
+                probe_host()
+        return result, host_probes[0].result() if host_probes else None
 
-    async def _closely(
+    async def _probe_fully(
         self, attention: Attention, raise_doubt: Callable[[], None], lag_since: LagSince
     ) -> tuple[SqlRound, HostReport | None, Look]:
         """Run all requested probes concurrently."""
         async with asyncio.TaskGroup() as group:
-            sql = group.create_task(self._by_sql(attention))
+            sql = group.create_task(self._probe_sql(attention))
             reached = group.create_task(self._reach_primary(attention))
-            host = await self._look_at_host(attention, sql, raise_doubt, lag_since)
-        found = sql.result()
-        receiver = None if found.server is None else found.server.receiver
+            host = await self._probe_host(attention, sql, raise_doubt, lag_since)
+        result = sql.result()
+        receiver = None if result.server is None else result.server.receiver
         if receiver is not None and reached.result().outcome is Outcome.REFUSED:
             # A standby notices a crash slightly later than we do. By now it has, so query it again.
-            found = await self._sql.again(found, attention.timeout_s)
-        return found, host, reached.result()
+            result = await self._sql.again(result, attention.timeout_s)
+        return result, host, reached.result()
 
-    async def _by_sql(self, attention: Attention) -> SqlRound:
+    async def _probe_sql(self, attention: Attention) -> SqlRound:
         return await self._sql.round(
             attention.timeout_s,
             write_check=attention.write_check,
             fresh_due=attention.fresh or attention.in_doubt,
         )
 
-    async def _look_at_host(
+    async def _probe_host(
         self,
         attention: Attention,
         sql: asyncio.Task[SqlRound],
@@ -392,32 +400,32 @@ class NodeProbe:
         while not sql.done() and lag_since(since) > OUR_LAG_S:
             since = self._monotonic()
             await asyncio.wait({sql}, timeout=HESITATION_S)
-        hesitates = not sql.done()
-        is_silent = hesitates or not (
-            _answers(sql.result()) or _we_were_late(attention, lag_since(began))
+        is_slow = not sql.done()
+        is_silent = is_slow or not (
+            _responded(sql.result()) or _event_loop_lagged(attention, lag_since(began))
         )
         if attention.is_primary and is_silent:
             raise_doubt()
-            late_s = self._monotonic() - began if hesitates else 0.0
+            late_s = self._monotonic() - began if is_slow else 0.0
             return await self._host_report(attention, local_socket=True, late_s=late_s)
         if attention.host and attention.in_doubt and is_silent:
             return await self._host_report(attention, local_socket=False)
-        if attention.host and self._busy_host is None:
+        if attention.host and self._routine_probe is None:
             look = look_at_host(
                 self._host, self._arguments, self._monotonic, BUSY_HOST_S, socket_s=None
             )
-            self._busy_host = asyncio.create_task(look)
-            await asyncio.wait({self._busy_host}, timeout=_host_limit_s(attention.timeout_s))
+            self._routine_probe = asyncio.create_task(look)
+            await asyncio.wait({self._routine_probe}, timeout=_host_limit_s(attention.timeout_s))
         return None
 
-    def _heard_of_host(self, host: HostReport | None) -> HostReport | None:
+    def _latest_host_report(self, host: HostReport | None) -> HostReport | None:
         """Return this round's host report, or else the result of a finished routine probe."""
-        busy = self._busy_host
-        if busy is None or (host is None and not busy.done()):
+        pending = self._routine_probe
+        if pending is None or (host is None and not pending.done()):
             return host
-        self._busy_host = None
-        busy.cancel()
-        return host or busy.result()
+        self._routine_probe = None
+        pending.cancel()
+        return host or pending.result()
 
     async def _host_report(
         self, attention: Attention, *, local_socket: bool, late_s: float = 0.0
@@ -439,9 +447,9 @@ class NodeProbe:
         return await reach(self._host, arguments, self._monotonic, attention.timeout_s)
 
     async def close(self) -> None:
-        if self._busy_host is not None:
-            self._busy_host.cancel()
-            await asyncio.wait({self._busy_host})
+        if self._routine_probe is not None:
+            self._routine_probe.cancel()
+            await asyncio.wait({self._routine_probe})
         await self._sql.close()
 
 
@@ -450,7 +458,7 @@ def _host_limit_s(timeout_s: float) -> float:
 
 
 def _socket_limit_s(left_s: float) -> float:
-    return max(LEAST_S, left_s * 0.9)
+    return max(MIN_SOCKET_TIMEOUT_S, left_s * 0.9)
 
 
 def _belongs_to(server: ServerFacts, facts: HostFacts) -> bool:
@@ -463,23 +471,23 @@ def _belongs_to(server: ServerFacts, facts: HostFacts) -> bool:
     )
 
 
-def _is_shutting_down(found: SqlRound, facts: HostFacts | None) -> bool:
+def _is_shutting_down(result: SqlRound, facts: HostFacts | None) -> bool:
     """Return whether a server that rejects new connections is shutting down, not starting up.
 
     The error message may be in any language. An older session that still works shows a shutdown,
     because a server that is starting or in crash recovery has no such session.
     """
     stopping = facts is not None and facts.postmaster_status == STOPPING
-    return found.held.ok or stopping or found.fresh.outcome is Outcome.SHUTTING_DOWN
+    return result.held.ok or stopping or result.fresh.outcome is Outcome.SHUTTING_DOWN
 
 
 STOPPING = "stopping"
 
 
-def _we_were_late(attention: Attention, lag_s: float) -> bool:
+def _event_loop_lagged(attention: Attention, lag_s: float) -> bool:
     """Return whether this daemon lagged so much that the round cannot count as evidence."""
     return lag_s > attention.timeout_s / 4
 
 
-def _answers(found: SqlRound) -> bool:
-    return found.held.ok and found.fresh.ok
+def _responded(result: SqlRound) -> bool:
+    return result.held.ok and result.fresh.ok

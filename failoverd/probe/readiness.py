@@ -45,13 +45,13 @@ async def look_at_host_readiness(
     if not answer.done:
         rejected = answer.outcome is Outcome.OK
         outcome = Outcome.REJECTED if rejected else answer.outcome
-        said = answer.field("reason") or answer.run.output[:200]
-        return Look(outcome, began, ended, said, answer.code), None
+        detail = answer.field("reason") or answer.run.output[:200]
+        return Look(outcome, began, ended, detail, answer.code), None
     try:
-        found = host_readiness(answer, ended - began, began_at, ended_at)
+        readiness = host_readiness(answer, ended - began, began_at, ended_at)
     except ValueError:
-        return Look(Outcome.UNKNOWN, began, ended, "the answer was not understood"), None
-    return Look(Outcome.OK, began, ended), found
+        return Look(Outcome.UNKNOWN, began, ended, "the reply could not be parsed"), None
+    return Look(Outcome.OK, began, ended), readiness
 
 
 def host_readiness(
@@ -64,8 +64,8 @@ def host_readiness(
         owns_data=owns,
         major=int(answer.field("major")) if owns else 0,
         tools={
-            name.removeprefix("tool_"): told[0]
-            for name, told in answer.fields.items()
+            name.removeprefix("tool_"): values[0]
+            for name, values in answer.fields.items()
             if name.startswith("tool_")
         },
         data_free_bytes=_number(answer.field("data_free")),
@@ -96,27 +96,27 @@ def _number(text: str) -> int | None:
     return int(text) if text else None
 
 
-def _clock_ahead_s(theirs: int, asked_at: WallTime, answered_at: WallTime) -> float:
+def _clock_ahead_s(host_time: int, asked_at: WallTime, answered_at: WallTime) -> float:
     """Return the minimum amount by which the host's clock is ahead (negative if behind).
 
     The host reports whole seconds, read at some point between the request and the reply.
     """
-    if theirs + 1 < asked_at:
-        return theirs + 1 - asked_at
-    return max(0.0, theirs - answered_at)
+    if host_time + 1 < asked_at:
+        return host_time + 1 - asked_at
+    return max(0.0, host_time - answered_at)
 
 
 async def daemon_host_readiness(
     state_dir: Path, files: Iterable[CertificateFile], *, in_daemon: bool
 ) -> DaemonHostReadiness:
     """Collect the readiness facts of the host that failoverd runs on."""
-    return await asyncio.to_thread(_own, state_dir, files, in_daemon=in_daemon)
+    return await asyncio.to_thread(_read_daemon_host, state_dir, files, in_daemon=in_daemon)
 
 
-def _own(
+def _read_daemon_host(
     state_dir: Path, files: Iterable[CertificateFile], *, in_daemon: bool
 ) -> DaemonHostReadiness:
-    told = str(state_dir)
+    path = str(state_dir)
     certificates = tuple(
         OwnCertificate(str(file.path), ends_at, file.is_needed)
         for file in files
@@ -125,11 +125,11 @@ def _own(
     try:
         disk = os.statvfs(state_dir)
     except OSError as error:
-        return DaemonHostReadiness(in_daemon, told, error.strerror or str(error))
+        return DaemonHostReadiness(in_daemon, path, error.strerror or str(error))
     fault = "" if os.access(state_dir, os.W_OK | os.X_OK) else "permission denied"
-    damaged = next((str(one) for one in state_dir.glob(DAMAGED)), "")
+    damaged = next((str(file) for file in state_dir.glob(DAMAGED)), "")
     free = disk.f_bavail * disk.f_frsize
-    return DaemonHostReadiness(in_daemon, told, fault, free, damaged, certificates)
+    return DaemonHostReadiness(in_daemon, path, fault, free, damaged, certificates)
 
 
 NAMED = "failoverd check"
@@ -204,27 +204,31 @@ async def look_at_server_readiness(
     if session is None:
         return look, None
     try:
-        return await _ask(session, timeout_s)
+        return await _query_readiness(session, timeout_s)
     finally:
         await session.close()
 
 
-async def _ask(session: SqlSession, timeout_s: float) -> tuple[Look, ServerReadiness | None]:
+async def _query_readiness(
+    session: SqlSession, timeout_s: float
+) -> tuple[Look, ServerReadiness | None]:
     answer = await session.row(STANDING, [name for name, *_ in SETTINGS], timeout_s=timeout_s)
     if not answer.ok:
         return answer.look, None
-    found = replace(server_readiness(answer.row), certificate_ends_at=session.certificate_ends_at())
+    readiness = replace(
+        server_readiness(answer.row), certificate_ends_at=session.certificate_ends_at()
+    )
     await session.run(SIZE_LIMIT, timeout_s=timeout_s)
     size = await session.row(SIZE, timeout_s=timeout_s)
     if size.ok:
-        found = replace(found, databases_bytes=size.row["databases_bytes"])
-    if found.version < ON_PARAMETER_SINCE:
-        return answer.look, found
+        readiness = replace(readiness, databases_bytes=size.row["databases_bytes"])
+    if readiness.version < ON_PARAMETER_SINCE:
+        return answer.look, readiness
     granted = await session.row(BY_PARAMETER, timeout_s=timeout_s)
     if granted.ok and granted.row["granted"]:
-        privileges = found.privileges | {"synchronous_standby_names"}
-        found = replace(found, privileges=privileges)
-    return answer.look, found
+        privileges = readiness.privileges | {"synchronous_standby_names"}
+        readiness = replace(readiness, privileges=privileges)
+    return answer.look, readiness
 
 
 def server_readiness(row: Mapping[str, Any]) -> ServerReadiness:

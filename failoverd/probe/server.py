@@ -168,22 +168,22 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
 
 # These values rarely change, so their parsed form is cached.
 @functools.lru_cache(maxsize=1024)
-def _limits(said: str) -> tuple[tuple[str, int], ...]:
-    return tuple(sorted(json.loads(said).items()))
+def _limits(text: str) -> tuple[tuple[str, int], ...]:
+    return tuple(sorted(json.loads(text).items()))
 
 
 @functools.lru_cache(maxsize=4096)
-def _upstream(said: str | None) -> tuple[str, int]:
-    found = json.loads(said) if said else {}
-    return found.get("host") or "", int(found.get("port") or 5432)
+def _upstream(text: str | None) -> tuple[str, int]:
+    upstream = json.loads(text) if text else {}
+    return upstream.get("host") or "", int(upstream.get("port") or 5432)
 
 
-def _senders(said: str) -> tuple[Sender, ...]:
-    return () if said == "[]" else tuple(_sender(sender) for sender in json.loads(said))
+def _senders(text: str) -> tuple[Sender, ...]:
+    return () if text == "[]" else tuple(_sender(sender) for sender in json.loads(text))
 
 
-def _slots(said: str) -> tuple[Slot, ...]:
-    return () if said == "[]" else tuple(_slot(slot) for slot in json.loads(said))
+def _slots(text: str) -> tuple[Slot, ...]:
+    return () if text == "[]" else tuple(_slot(slot) for slot in json.loads(text))
 
 
 def _lsn(text: str | None) -> Lsn | None:
@@ -258,7 +258,7 @@ class SqlProbe:
         try:
             if fresh_due or not self._last_fresh.ok:
                 self.connect_now(timeout_s)
-            held, server = await self._ask_held(timeout_s)
+            held, server = await self._query_held(timeout_s)
             if not held.ok:
                 self.connect_now(timeout_s)
             connected = None if self._connecting is None else await self._connecting
@@ -270,7 +270,7 @@ class SqlProbe:
             fresh, session = connected
             if session is not None and not held.ok:
                 fresh, server = await self._renew(session, timeout_s)
-                renewed = f"held session renewed ({held.detail or 'none yet'})"
+                renewed = f"monitoring session opened ({held.detail or 'first connection'})"
                 held = replace(fresh, detail=renewed) if fresh.ok else held
             elif session is not None:
                 await session.close()
@@ -278,39 +278,39 @@ class SqlProbe:
         write = await self._write(server, timeout_s) if write_check else NOT_TRIED
         return SqlRound(held, self._last_fresh, write, server)
 
-    def connect_now(self, least_s: float) -> None:
+    def connect_now(self, min_timeout_s: float) -> None:
         """Start a new connection alongside the running query, with the same deadline."""
         if self._connecting is None and self._ends_at is not None:
-            left_s = max(least_s, self._ends_at - self._monotonic())
+            left_s = max(min_timeout_s, self._ends_at - self._monotonic())
             connecting = connect(self._address, self._monotonic, left_s, like=self.held)
             self._connecting = asyncio.create_task(connecting)
 
-    async def again(self, found: SqlRound, timeout_s: float) -> SqlRound:
+    async def again(self, result: SqlRound, timeout_s: float) -> SqlRound:
         """Query the persistent session again and, if it responds, return the updated result."""
-        held, server = await self._ask_held(timeout_s)
-        return replace(found, held=held, server=server) if held.ok else found
+        held, server = await self._query_held(timeout_s)
+        return replace(result, held=held, server=server) if held.ok else result
 
     async def _renew(
         self, session: SqlSession, timeout_s: float
     ) -> tuple[Look, ServerFacts | None]:
         """Query a new session and, if it responds, keep it as the persistent session."""
-        look, server = await _ask(session, self._monotonic, timeout_s)
+        look, server = await _query_status(session, self._monotonic, timeout_s)
         if look.ok:
             self._hold(session)
-            told = await session.row(COLLATIONS, timeout_s=timeout_s)
-            self._collations = told.row.get("versions") or ""
+            collations = await session.row(COLLATIONS, timeout_s=timeout_s)
+            self._collations = collations.row.get("versions") or ""
         else:
             await session.close()
         return look, server
 
-    async def _ask_held(self, timeout_s: float) -> tuple[Look, ServerFacts | None]:
+    async def _query_held(self, timeout_s: float) -> tuple[Look, ServerFacts | None]:
         held = self._held
         if held is None:
             return NOT_TRIED, None
         if not held.usable:
             moment = self._monotonic()
-            return Look(Outcome.LOST, moment, moment, "the held session has ended"), None
-        look, server = await _ask(held, self._monotonic, timeout_s)
+            return Look(Outcome.LOST, moment, moment, "the monitoring session was closed"), None
+        look, server = await _query_status(held, self._monotonic, timeout_s)
         return look, server and replace(server, collations=self._collations)
 
     async def _write(self, server: ServerFacts | None, timeout_s: float) -> Look:
@@ -333,7 +333,7 @@ class SqlProbe:
             await held.close()
 
 
-async def _ask(
+async def _query_status(
     session: SqlSession, monotonic: Monotonic, timeout_s: float
 ) -> tuple[Look, ServerFacts | None]:
     sent_at: Instant = monotonic()

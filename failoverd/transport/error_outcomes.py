@@ -10,6 +10,7 @@ documentation, "PostgreSQL Error Codes".
 from __future__ import annotations
 
 import errno
+import os
 import re
 import socket
 import ssl
@@ -91,23 +92,23 @@ def sql_outcome(error: BaseException, *, connecting: bool) -> Failure:
     """Classify an error from a connection attempt or a statement."""
     match error:
         case asyncpg.PostgresError():
-            outcome = _answered(error, connecting=connecting)
-            return Failure(outcome, _words(error), error.sqlstate or "")
+            outcome = _server_error_outcome(error, connecting=connecting)
+            return Failure(outcome, _message(error), error.sqlstate or "")
         case TimeoutError():
-            return Failure(Outcome.TIMED_OUT, "no answer within the time limit")
+            return Failure(Outcome.TIMED_OUT, "timed out")
         case asyncpg.exceptions.ClientConfigurationError():
-            return Failure(Outcome.OUR_FAULT, _words(error))
+            return Failure(Outcome.OUR_FAULT, _message(error))
         case asyncpg.exceptions.UnsupportedServerFeatureError():
-            return Failure(Outcome.MISCONFIGURED, _words(error))
-        case asyncpg.InternalClientError():  # it was asked while it ended
-            return Failure(Outcome.LOST, "the session has ended")
+            return Failure(Outcome.MISCONFIGURED, _message(error))
+        case asyncpg.InternalClientError():  # the session was used while it was closing
+            return Failure(Outcome.LOST, "the connection was closed")
         case asyncpg.InterfaceError():
-            return Failure(Outcome.LOST, _words(error))
+            return Failure(Outcome.LOST, _message(error))
         case _:
-            return Failure(os_outcome(error), _words(error))
+            return Failure(os_outcome(error), _message(error))
 
 
-def _answered(error: asyncpg.PostgresError, *, connecting: bool) -> Outcome:
+def _server_error_outcome(error: asyncpg.PostgresError, *, connecting: bool) -> Outcome:
     state = error.sqlstate or ""
     if state in ("08000", "08001", "08003", "08006"):
         return _outcome_of_lost_connection(error, connecting=connecting)
@@ -119,8 +120,8 @@ def _answered(error: asyncpg.PostgresError, *, connecting: bool) -> Outcome:
         return Outcome.SHUTTING_DOWN if shutting_down else Outcome.STARTING_UP
     if state == "42501" and _disk_is_read_only(error, connecting=connecting):
         return Outcome.FAILING
-    found = (outcome for prefix, outcome in _BY_SQLSTATE if state.startswith(prefix))
-    return next(found, Outcome.REJECTED)
+    matches = (outcome for prefix, outcome in _BY_SQLSTATE if state.startswith(prefix))
+    return next(matches, Outcome.REJECTED)
 
 
 def _disk_is_read_only(error: asyncpg.PostgresError, *, connecting: bool) -> bool:
@@ -130,10 +131,10 @@ def _disk_is_read_only(error: asyncpg.PostgresError, *, connecting: bool) -> boo
     errcode_for_file_access in src/backend/utils/error/elog.c; the CONNECT privilege is checked in
     utils/init/postinit.c.
     """
-    told = getattr(error, "server_source_filename", None)
-    if told in _CHECKS_RIGHTS:
+    source_file = getattr(error, "server_source_filename", None)
+    if source_file in _CHECKS_RIGHTS:
         return False
-    return connecting or told in _READS_FILES or "Read-only file system" in str(error)
+    return connecting or source_file in _READS_FILES or "Read-only file system" in str(error)
 
 
 _CHECKS_RIGHTS = frozenset({"postinit.c", "miscinit.c", "aclchk.c", "guc.c", "variable.c"})
@@ -144,7 +145,7 @@ def _outcome_of_lost_connection(error: asyncpg.PostgresError, *, connecting: boo
     """Classify a lost connection (08003 in asyncpg) by the server's last error, if it sent one."""
     cause = error.__cause__
     if isinstance(cause, asyncpg.PostgresError) and cause is not error:
-        return _answered(cause, connecting=connecting)
+        return _server_error_outcome(cause, connecting=connecting)
     return Outcome.LOST
 
 
@@ -154,8 +155,8 @@ def _postmaster_died(error: asyncpg.PostgresError) -> bool:
     Termination by an administrator has the same code but a different source file. Source:
     src/backend/libpq/be-secure.c.
     """
-    told = getattr(error, "server_source_filename", None)
-    return told == "be-secure.c" or "postmaster exit" in str(error)
+    source_file = getattr(error, "server_source_filename", None)
+    return source_file == "be-secure.c" or "postmaster exit" in str(error)
 
 
 def os_outcome(error: BaseException) -> Outcome:
@@ -173,7 +174,7 @@ def os_outcome(error: BaseException) -> Outcome:
             alert = "ALERT" in (getattr(error, "reason", None) or "")
             return Outcome.MISCONFIGURED if alert else Outcome.OUR_FAULT
         case OSError(filename=str() | bytes()):
-            return Outcome.OUR_FAULT  # a file of ours: connecting names none
+            return Outcome.OUR_FAULT  # a local file; connection errors have no file name
         case OSError(errno=int(number)):
             return _BY_ERRNO.get(number, Outcome.UNKNOWN)
         case ConnectionError():
@@ -187,35 +188,54 @@ def os_outcome(error: BaseException) -> Outcome:
 def _outcome_of_several(error: OSError) -> Outcome:
     """Classify a failure to connect to several addresses, which asyncio reports only as text."""
     numbers = re.findall(r"\[Errno (\d+)\]", str(error))
-    found = {_BY_ERRNO.get(int(number), Outcome.UNKNOWN) for number in numbers}
-    return next((outcome for outcome in _STRONGEST_FIRST if outcome in found), Outcome.UNKNOWN)
+    outcomes = {_BY_ERRNO.get(int(number), Outcome.UNKNOWN) for number in numbers}
+    return next((outcome for outcome in _STRONGEST_FIRST if outcome in outcomes), Outcome.UNKNOWN)
 
 
 def ssh_outcome(error: BaseException) -> Failure:
     """Classify an SSH connection or command error. The outcome is never OK."""
     match error:
         case asyncssh.HostKeyNotVerifiable():
-            words = f"host key not verifiable: {_words(error)}"
+            words = f"host key not verifiable: {_message(error)}"
             return Failure(Outcome.MISCONFIGURED, words, HOST_KEY)
         case _ if isinstance(error, _SSH_MISCONFIGURED):
-            return Failure(Outcome.MISCONFIGURED, f"no login: {_words(error)}")
+            return Failure(Outcome.MISCONFIGURED, f"SSH login failed: {_message(error)}")
         case asyncssh.ConnectionLost() | asyncssh.ChannelOpenError():
-            return Failure(Outcome.LOST, _words(error))
+            return Failure(Outcome.LOST, _message(error))
         case asyncssh.Error():
-            return Failure(Outcome.UNKNOWN, _words(error))
+            return Failure(Outcome.UNKNOWN, _message(error))
         case TimeoutError():
-            return Failure(Outcome.TIMED_OUT, "no answer within the time limit")
+            return Failure(Outcome.TIMED_OUT, "timed out")
         case _:
-            return Failure(os_outcome(error), _words(error))
+            return Failure(os_outcome(error), _message(error))
 
 
-LONGEST_WORDS = 1000
-"""Of an error: it is told in the log, the journal, the status and reports."""
+MAX_MESSAGE_LENGTH = 1000
+"""Maximum length of an error message in the log, journal, status and reports."""
 
 
-def _words(error: BaseException) -> str:
-    said = str(error).strip().splitlines()
+_CONNECT_FAILED = re.compile(r"\[Errno (\d+)\] Connect call failed \('([^']*)', (\d+)[^)]*\)")
+
+
+def _readable_connect_errors(text: str) -> str:
+    """Replace asyncio's "[Errno 111] Connect call failed" with "connection refused" and so on."""
+    return _CONNECT_FAILED.sub(
+        lambda match: f"{os.strerror(int(match[1])).lower()} ({match[2]} port {match[3]})",
+        text.removeprefix("Multiple exceptions: "),
+    )
+
+
+def os_error_text(error: BaseException) -> str:
+    """Describe an operating system error without its error number."""
+    if _CONNECT_FAILED.search(str(error)):
+        return _readable_connect_errors(str(error))
+    return getattr(error, "strerror", None) or str(error)
+
+
+def _message(error: BaseException) -> str:
+    text = _readable_connect_errors(str(error)) if isinstance(error, OSError) else str(error)
+    lines = text.strip().splitlines()
     state = getattr(error, "sqlstate", None)
     name = type(error).__name__
-    words = shortened(said[0], LONGEST_WORDS).replace("\n", " ") if said else name
+    words = shortened(lines[0], MAX_MESSAGE_LENGTH).replace("\n", " ") if lines else name
     return f"{words} ({state})" if state else words

@@ -95,16 +95,16 @@ async def read_stream(program: bytes, stdin: Writer, stdout: Reader, take: Take)
     stdin.write(program)
     await stdin.drain()
     stdin.write_eof()
-    said: list[bytes] = []
+    lines: list[bytes] = []
     while line := await stdout.readline():
-        said.append(line)
-        if sum(map(len, said)) > LINES_LIMIT:
+        lines.append(line)
+        if sum(map(len, lines)) > LINES_LIMIT:
             break
         if line == b"data=\n":
-            said.append(await _forward_to_verdict(stdout, take))
+            lines.append(await _forward_to_verdict(stdout, take))
         elif line.startswith(b"data="):
             await _forward(int(line.removeprefix(b"data=")), stdout, take)
-    return b"".join(said).decode(errors="replace")
+    return b"".join(lines).decode(errors="replace")
 
 
 async def _forward(count: int, stdout: Reader, take: Take) -> None:
@@ -123,13 +123,13 @@ async def _forward_to_verdict(stdout: Reader, take: Take) -> bytes:
 
     Returns nothing if there is no verdict, which means that the output was cut off.
     """
-    held = bytearray()
+    buffer = bytearray()
     while more := await stdout.read(BLOCK):
-        held += more
-        if len(held) >= BLOCK + OUTPUT_LIMIT:
-            await take(bytes(held[:BLOCK]))
-            del held[:BLOCK]
-    data, verdict, rest = held.rpartition(b"\nverdict=")
+        buffer += more
+        if len(buffer) >= BLOCK + OUTPUT_LIMIT:
+            await take(bytes(buffer[:BLOCK]))
+            del buffer[:BLOCK]
+    data, verdict, rest = buffer.rpartition(b"\nverdict=")
     if data:
         await take(bytes(data))
     return bytes(verdict + rest) if verdict else b""
@@ -141,13 +141,13 @@ async def write_stream(
     """Run the program with `blocks` as its input data and return its output."""
     feeding = asyncio.create_task(_feed(program, stdin, blocks))
     try:
-        said = ""
-        while len(said) <= LINES_LIMIT and (line := await stdout.readline()):
-            said += line.decode(errors="replace")
+        output = ""
+        while len(output) <= LINES_LIMIT and (line := await stdout.readline()):
+            output += line.decode(errors="replace")
             hear(line.decode(errors="replace").rstrip("\n"))
-        return said
+        return output
     finally:
-        feeding.cancel()  # whatever became of it, the answer tells what has arrived
+        feeding.cancel()  # the reply reports what arrived, whatever happened to this task
         await asyncio.gather(feeding, return_exceptions=True)
 
 
@@ -160,7 +160,7 @@ async def _feed(program: bytes, stdin: Writer, blocks: AsyncIterator[bytes]) -> 
             await stdin.drain()
         stdin.write_eof()
     except (BrokenPipeError, ConnectionResetError):
-        pass  # it has said why already
+        pass  # the program has already printed why it stopped reading
 
 
 OUTPUT_LIMIT = 4096
@@ -194,15 +194,15 @@ class HostAnswer:
 
     def number(self, name: str) -> int | None:
         """Return a field as a non-negative integer, or None if it is missing or invalid."""
-        said = self.field(name)
-        return int(said) if said.isdecimal() and len(said) <= DIGITS else None
+        text = self.field(name)
+        return int(text) if text.isdecimal() and len(text) <= DIGITS else None
 
     def seconds(self, name: str) -> float:
         """Return a field as seconds. Raises ValueError if it is missing or out of range."""
-        told = float(self.field(name))
-        if not 0 <= told <= LONGEST_S:
+        value = float(self.field(name))
+        if not 0 <= value <= LONGEST_S:
             raise ValueError(name)
-        return told
+        return value
 
     @property
     def done(self) -> bool:
@@ -255,7 +255,7 @@ class Host(abc.ABC):
         limit = str(max(1, round(timeout_s + 1)))
         return (*self._become, "timeout", "-k", "2", limit, "sh", *shell)
 
-    def open_ahead(self, timeout_s: float) -> None:  # noqa: B027 - here it is open at once
+    def open_ahead(self, timeout_s: float) -> None:  # noqa: B027  # optional for subclasses
         """Open a shell in advance for the next call with this timeout, if that saves time."""
 
     @abc.abstractmethod
@@ -305,17 +305,17 @@ class Call:
         lines = output.rstrip("\n").split("\n")
         begin = f"begin={self.nonce}"
         begun = begin in lines
-        if begun:  # what a login shell said before is not the program's
+        if begun:  # discard anything the login shell printed before the program began
             lines = lines[lines.index(begin) + 1 :]
-        ended = exit_status is not None and exit_status >= 0  # negative: by a signal
+        ended = exit_status is not None and exit_status >= 0  # negative means killed by a signal
         if ended and lines[-1:] == [f"nonce={self.nonce}"]:
             outcome = Outcome.OK
         elif become and not begun and exit_status == 1:
             outcome = Outcome.MISCONFIGURED
         else:
             outcome = _CUT_OFF.get(exit_status, Outcome.LOST)
-        said = "\n".join(_readable(line) for line in lines if not _untold(line))
-        run = self._run(said, duration_s, exit_status)
+        shown = "\n".join(_readable(line) for line in lines if not _is_hidden(line))
+        run = self._run(shown, duration_s, exit_status)
         code = ""
         if outcome is Outcome.MISCONFIGURED and not begun:
             code = HOST_PROGRAM if exit_status == REFUSED else BECOME if become else ""
@@ -356,17 +356,17 @@ _CUT_OFF: Mapping[int | None, Outcome] = {
 """Outcomes by exit status for a program that did not finish. Source: timeout(1), sh(1)."""
 
 
-def _untold(line: str) -> bool:
+def _is_hidden(line: str) -> bool:
     return _secret(line) or line.startswith(("nonce=", *_DATA))
 
 
 def _fields(lines: Sequence[str]) -> dict[str, tuple[str, ...]]:
-    found: dict[str, list[str]] = {}
+    fields: dict[str, list[str]] = {}
     for line in lines:
         key, equals, value = line.partition("=")
         if equals:
-            found.setdefault(key, []).append(value)
-    return {key: tuple(values) for key, values in found.items()}
+            fields.setdefault(key, []).append(value)
+    return {key: tuple(values) for key, values in fields.items()}
 
 
 def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
@@ -378,7 +378,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
         checkpoint = answer.field("checkpoint_lsn")
         guard_epoch = answer.field("guard_epoch")
         state = _present(answer, "control_state")
-        known = state in ControlState.__members__.values()
+        is_known_state = state in ControlState.__members__.values()
         return HostFacts(
             seen_at=seen_at,
             boot_id=_present(answer, "boot_id"),
@@ -386,7 +386,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             user=_present(answer, "user"),
             directory_identity=_present(answer, "directory_identity"),
             system_identifier=SystemIdentifier(_present(answer, "system_identifier")),
-            control_state=ControlState(state) if known else ControlState.UNKNOWN,
+            control_state=ControlState(state) if is_known_state else ControlState.UNKNOWN,
             control_timeline=Timeline(int(answer.field("control_timeline"))),
             checkpoint_lsn=Lsn.parse(checkpoint) if checkpoint else None,
             processes=tuple(_process(line) for line in answer.fields.get("process", ())),
