@@ -37,7 +37,7 @@ from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import EffectFailed, StillAlive
 from failoverd.transport.addresses import NodeAddresses
 from failoverd.transport.error_outcomes import os_error_text
-from failoverd.transport.host import Exchange, Host, HostAnswer, host_facts
+from failoverd.transport.host import Exchange, Host, HostAnswer, HostExit, host_facts
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlAnswer, SqlSession, connect
 
 INLINE_BYTES = 1024 * 1024
@@ -100,8 +100,7 @@ JUST_NOW_S = 0.5
 
 LOOK_LIMIT_S = 5.0
 NOT_LEADING = "another failoverd instance has taken over, so this one took no action"
-EXIT_STALE_EPOCH = 14
-EXIT_EXPIRED = 15
+EXIT_STALE_EPOCH = HostExit.STALE_EPOCH
 
 
 @dataclass(frozen=True, slots=True)
@@ -341,7 +340,7 @@ class Attempt:
         clock = self.world.clock_of(self.name)
         if clock is not None:
             answer = await self.act(verb, clock, timeout_s, **extra)
-            if answer.exit_status != EXIT_EXPIRED:
+            if answer.exit_status != HostExit.EXPIRED:
                 return answer
         answer, facts = await self.status()
         if facts is None:

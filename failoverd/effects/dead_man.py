@@ -9,13 +9,12 @@ from failoverd.core.facts.dead_man import FIRED, HOLD_S, HostClockReading, Serve
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan
 from failoverd.core.state.results import STALE_EPOCH, DeadManArmed, DeadManDisarmed
 from failoverd.effects.context import (
-    EXIT_STALE_EPOCH,
     Attempt,
     EffectContext,
     failure_text,
     host_clock_reading,
 )
-from failoverd.transport.host import HostAnswer
+from failoverd.transport.host import HostAnswer, HostExit
 
 ARM_LIMIT_S = 10.0
 """Timeout for arming. The host waits up to 4 s for its lock and 3 s for the watcher to start."""
@@ -40,7 +39,7 @@ async def arm(effect: ArmDeadMan, world: EffectContext) -> DeadManArmed:
     )
     armed_for = server_run(answer)
     if not answer.done or armed_for is None:
-        reason = STALE_EPOCH if answer.exit_status == EXIT_STALE_EPOCH else ""
+        reason = STALE_EPOCH if answer.exit_status == HostExit.STALE_EPOCH else ""
         raise attempt.not_done(failure_text(answer), reason)
     sentence = f"The dead-man switch is watching process {armed_for.postmaster_pid}"
     return DeadManArmed(answer.field("arming"), armed_for, reading, attempt.evidence(sentence))
@@ -60,7 +59,7 @@ async def disarm(effect: DisarmDeadMan, world: EffectContext) -> DeadManDisarmed
     if answer.done:
         return DeadManDisarmed(attempt.evidence(f"{effect.node}'s dead-man switch is disarmed"))
     reason = FIRED if answer.field("verdict") == FIRED else ""
-    if answer.exit_status == EXIT_STALE_EPOCH:
+    if answer.exit_status == HostExit.STALE_EPOCH:
         reason = STALE_EPOCH
     raise attempt.not_done(failure_text(answer), reason)
 

@@ -35,7 +35,6 @@ from failoverd.core.reconcile.dead_man import is_same_server_run
 from failoverd.core.state.effects import Fence, StopMode
 from failoverd.core.state.results import DEAD_MAN_VOID, STALE_EPOCH, Fenced, StillAlive
 from failoverd.effects.context import (
-    EXIT_STALE_EPOCH,
     INLINE_BYTES,
     LAST_LOOK_S,
     LOOK_LIMIT_S,
@@ -49,7 +48,7 @@ from failoverd.effects.context import (
 )
 from failoverd.text import listed, span, they
 from failoverd.transport.fence_agent import PowerState, act, power
-from failoverd.transport.host import HostAnswer, host_facts
+from failoverd.transport.host import HostAnswer, HostExit, host_facts
 from failoverd.transport.local import run_program
 
 
@@ -202,11 +201,9 @@ UNRESPONSIVE_HOST_TIMEOUT_S = 0.5
 RETRANSMIT_S = 0.2
 """The minimum time before Linux retransmits a lost packet (TCP_RTO_MIN)."""
 
-EXIT_WRONG_CLUSTER = 10
-EXIT_ALIVE = 13
-EXIT_FOREIGN_GUARD = 17
-EXIT_OTHER_MANAGER = 18
-NOT_TO_BE_FENCED = frozenset({EXIT_WRONG_CLUSTER, EXIT_FOREIGN_GUARD, EXIT_OTHER_MANAGER})
+NOT_TO_BE_FENCED = frozenset(
+    {HostExit.WRONG_CLUSTER, HostExit.FOREIGN_GUARD, HostExit.OTHER_MANAGER}
+)
 
 STREAMS = """
 select max(sender_host) as host, max(sender_port) as port from pg_stat_wal_receiver
@@ -246,7 +243,7 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
     _check_same_server(before, attempt)
     arguments = {"mode": str(effect.mode), **_wal_arguments(effect, world)}
     answer = await attempt.act("stop", before, world.limits.fence_s, **arguments)
-    if answer.exit_status == EXIT_ALIVE:
+    if answer.exit_status == HostExit.ALIVE:
         raise Alive(failure_text(answer))
     if not answer.done:
         raise NoProof(failure_text(answer), _after_failure(answer))
@@ -288,7 +285,7 @@ def _probe_timeout_s(effect: Fence, world: EffectContext, node: Node) -> float:
 
 
 def _after_failure(answer: HostAnswer) -> AfterNoProof:
-    if answer.exit_status == EXIT_STALE_EPOCH:
+    if answer.exit_status == HostExit.STALE_EPOCH:
         return AfterNoProof.NUMBERED_ANEW
     return AfterNoProof.NO_FURTHER if answer.exit_status in NOT_TO_BE_FENCED else AfterNoProof.ON
 

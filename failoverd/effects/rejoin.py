@@ -16,7 +16,7 @@ from failoverd.effects.conninfo import passfile_line, replication_options, setti
 from failoverd.effects.context import Attempt, EffectContext, Node, failure_text
 from failoverd.effects.repoint import missing_wal
 from failoverd.text import size
-from failoverd.transport.host import HostAnswer
+from failoverd.transport.host import HostAnswer, HostExit
 
 STATUS_LIMIT_S = 10.0
 SOURCE_LIMIT_S = 40.0
@@ -27,7 +27,6 @@ This is several times wal_retrieve_retry_interval.
 """
 
 STARTS_WITHIN_S = 10
-EXIT_ALIVE = 13
 
 RECEIVES = """
 select pg_is_in_recovery() as in_recovery,
@@ -115,7 +114,7 @@ async def _start(attempt: Attempt, primary: NodeName, method: str) -> Rejoining:
         "rejoin_start", limits.freeze_s + 10, method=method, limit=str(int(limits.rejoin_s)),
         **arguments,
     )  # fmt: skip
-    is_alive = started.exit_status == EXIT_ALIVE and started.outcome is Outcome.OK
+    is_alive = started.exit_status == HostExit.ALIVE and started.outcome is Outcome.OK
     attempt.done(started, REJOIN_FAILED if is_alive else "not_started")
     return Rejoining(True, attempt.evidence(_progress(node.name, started)))
 

@@ -28,10 +28,9 @@ from failoverd.effects.context import (
     wal_on_disk,
 )
 from failoverd.text import size, span
-from failoverd.transport.host import BLOCK, HostAnswer, read_stream, write_stream
+from failoverd.transport.host import BLOCK, HostAnswer, HostExit, read_stream, write_stream
 
 CHUNK = 16 * 1024 * 1024
-EXIT_NO_SEGMENT = 19
 CHECKED_S = 10.0
 """Timeout for reading the candidate's WAL, unless a quarter of the remaining time is longer."""
 
@@ -185,7 +184,7 @@ class _WalCopy:
             held = None
             if answer.done:
                 self._advance(until)
-            elif answer.exit_status == EXIT_NO_SEGMENT and at % source.segment_bytes:
+            elif answer.exit_status == HostExit.NO_SEGMENT and at % source.segment_bytes:
                 self._from = self._at = at // source.segment_bytes * source.segment_bytes
             elif packer and self._at == at and answer.outcome is Outcome.OK:
                 packer = ""  # compression may be what is failing, on either host

@@ -11,6 +11,7 @@ import abc
 import asyncio
 import base64
 import dataclasses
+import enum
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -44,6 +45,31 @@ LINES_LIMIT = 64 * 1024
 Take = Callable[[bytes], Awaitable[None]]
 Hear = Callable[[str], None]
 """A callback that receives each line of a reply as it arrives."""
+
+
+class HostExit(enum.IntEnum):
+    """The host program's failure statuses, which match `EXIT_*` in host_program/*.sh."""
+
+    WRONG_CLUSTER = 10
+    """The data directory has a different system identifier."""
+    NOT_DONE = 11
+    """The action did not succeed. The reply's verdict and reason say why."""
+    NO_DATA_DIR = 12
+    """The data directory does not exist, or its location is unknown."""
+    ALIVE = 13
+    """A server is running, and the action requires that none is."""
+    STALE_EPOCH = 14
+    """Another daemon has acted on the host with this epoch or a later one, or none was given."""
+    EXPIRED = 15
+    """The action arrived after its expiry time or after a reboot, or had no expiry time."""
+    CANNOT = 16
+    """The host lacks something that the program needs, such as a tool or a permission."""
+    FOREIGN_GUARD = 17
+    """The server is a genuine standby, or its guard belongs to another failover."""
+    OTHER_MANAGER = 18
+    """Another tool also manages the server."""
+    NO_SEGMENT = 19
+    """The WAL segment that the data should be appended to does not exist."""
 
 
 class Reader(Protocol):
