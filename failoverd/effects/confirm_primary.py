@@ -1,4 +1,4 @@
-"""Confirms that the candidate is the primary: identity, timeline, a write, its own log."""
+"""Confirm a promotion: check the identity and timeline, commit a write, and read the server log."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ DEFAULT_WRITE = "select pg_logical_emit_message(true, 'failoverd', 'confirm')"
 
 
 async def confirm(effect: Confirm, world: EffectContext) -> Confirmed:
-    """Every sign of it, or what is missing; tried again until the step's time is over."""
+    """Verify that the candidate is a working primary, retrying until the step times out."""
     attempt = Attempt(world, effect.candidate, "unconfirmed")
     deadline = world.monotonic() + world.limits.confirm_s
     while True:
@@ -88,7 +88,7 @@ async def _check_signs(effect: Confirm, attempt: Attempt, session: SqlSession) -
 
 
 async def _server_log(attempt: Attempt) -> tuple[tuple[str, ...], str]:
-    """What the server logged about its promotion, since the last request."""
+    """Return the server log since the last promote request, or the reason it is unreadable."""
     answer = await attempt.ask("log", attempt.world.limits.freeze_s)
     if not answer.done or answer.field("readable") == "no":
         return (), answer.field("reason") or f"not readable ({answer.outcome.words})"
@@ -101,9 +101,10 @@ async def _server_log(attempt: Attempt) -> tuple[tuple[str, ...], str]:
 
 
 async def _switch_point(effect: Confirm, attempt: Attempt, timeline: Timeline) -> Lsn | None:
-    """Where the old timeline ended, by the history file of the new one.
+    """Return the LSN at which the old timeline ended, from the new timeline's history file.
 
-    A server that was promoted, stopped and promoted again went through a timeline in between.
+    The old timeline need not be the last entry: a server that was promoted, stopped and promoted
+    again has passed through another one.
     """
     limit_s = attempt.world.limits.freeze_s
     answer = await attempt.ask("history", limit_s, timeline=str(timeline))

@@ -1,7 +1,7 @@
-"""Connection strings for replication, read and written as libpq does.
+"""Parse and write replication connection strings the way libpq does.
 
 Source: PostgreSQL documentation, "Connection Strings", "The Password File";
-src/interfaces/libpq/fe-connect.c, which the tests compare with; GUC_scanstr in
+src/interfaces/libpq/fe-connect.c, which the tests compare against; GUC_scanstr in
 src/backend/utils/misc/guc-file.l for quoted settings.
 """
 
@@ -15,33 +15,33 @@ from failoverd.config.models import Replication
 
 
 def replication_options(role: Replication, host: str, port: int) -> dict[str, str]:
-    """To connect there as that role, but for its password."""
+    """Return the options for connecting to a server as `role`, without the password."""
     options = {"host": host, "port": str(port), "user": role.user, "sslmode": role.sslmode}
     files = {"sslrootcert": role.sslrootcert, "sslcert": role.sslcert, "sslkey": role.sslkey}
     return {**options, **{name: file for name, file in files.items() if file}}
 
 
 def setting(name: str, value: str) -> str:
-    """A line of postgresql.auto.conf."""
+    """Format a setting as a line of postgresql.auto.conf."""
     return f"{name} = '" + value.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
 def passfile_line(password: str) -> str:
-    """For any host, since the file serves one connection alone."""
+    """Format a password file line. It matches any host, as only one connection uses the file."""
     return "*:*:*:*:" + password.replace("\\", "\\\\").replace(":", "\\:")
 
 
 class NotUnderstood(ValueError):  # noqa: N818 - what happened
-    """libpq wouldn't take it either. The message never contains the string."""
+    """Raised for a connection string that libpq would reject. The message never includes it."""
 
     def __init__(self, why: str = "its primary_conninfo is not understood") -> None:
         super().__init__(why)
 
 
 def conninfo_to(conninfo: str, host: str, port: int) -> str:
-    """The same connection to another host. Raises NotUnderstood.
+    """Return the connection string with its host and port replaced. Raises NotUnderstood.
 
-    A string that lists several hosts, this one among them, stays as it is: libpq finds it.
+    A string that already lists `host` among several hosts keeps its list, since libpq tries each.
     """
     options = parse_conninfo(conninfo)
     hosts = options.get("host", "").split(",")
@@ -62,7 +62,7 @@ def _value(value: str) -> str:
 
 
 def parse_conninfo(conninfo: str) -> dict[str, str]:
-    """Its options by name. Raises NotUnderstood."""
+    """Parse a connection string or URI into its options. Raises NotUnderstood."""
     prefix = re.match(r"postgres(ql)?://", conninfo)
     return _parse_pairs(conninfo) if prefix is None else _parse_uri(conninfo[prefix.end() :])
 
@@ -91,7 +91,7 @@ _PLACE = re.compile(r"(?:\[([^]]+)\]|(?!\[)([^:/?,]*))(?::([^/?,]*))?")
 
 
 def _parse_uri(rest: str) -> dict[str, str]:
-    """What follows `postgresql://`."""
+    """Parse the part of a connection URI that follows `postgresql://`."""
     account = re.match(r"([^@/]*)@", rest)
     user, _, password = account[1].partition(":") if account else ("", "", "")
     rest = rest[account.end() :] if account else rest

@@ -1,4 +1,7 @@
-"""Detaches a standby from its upstream and attaches it again. Its settings are journaled first."""
+"""Freeze a standby by detaching it from its upstream, and thaw it by attaching it again.
+
+The standby's settings are saved in the journal before it is frozen.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ SETTINGS = (
 
 
 async def read_settings(effect: ReadSettings, world: EffectContext) -> SettingsRead:
-    """The settings that detaching would change. Changes nothing."""
+    """Read the settings that a freeze would overwrite."""
     attempt = Attempt(world, effect.node, "not_read")
     answer = await attempt.ask("settings", world.limits.freeze_s)
     if answer.field("already_frozen") == "yes":
@@ -37,7 +40,7 @@ def _saved(answer: HostAnswer, setting: str) -> str | None:
 
 
 async def freeze(effect: Freeze, world: EffectContext) -> FrozenAt:
-    """Detach it: it follows nobody, and its position stands still."""
+    """Detach a standby from its upstream, so that its WAL position stops advancing."""
     attempt = Attempt(world, effect.node, "not_frozen", effect.epoch)
     answer = attempt.done(await attempt.act_now("freeze", world.limits.freeze_s))
     try:
@@ -51,7 +54,7 @@ async def freeze(effect: Freeze, world: EffectContext) -> FrozenAt:
 
 
 async def thaw(effect: Thaw, world: EffectContext) -> Thawed:
-    """Attach it again with its own settings."""
+    """Attach a frozen standby again by restoring its saved settings."""
     attempt = Attempt(world, effect.node, "not_thawed", effect.epoch)
     for key in [key for key in world.frozen_at if key[0] == effect.node]:
         del world.frozen_at[key]
@@ -61,7 +64,7 @@ async def thaw(effect: Thaw, world: EffectContext) -> Thawed:
 
 
 def settings_to_restore(settings: Iterable[tuple[str, str | None]]) -> dict[str, str]:
-    """As arguments of the host program; None: to be reset."""
+    """Encode settings as host program arguments. A value of None resets the setting."""
     return {
         f"restore_{name}_{'unset' if value is None else 'b64'}": "yes"
         if value is None

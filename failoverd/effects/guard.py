@@ -1,6 +1,6 @@
-"""Keeps an old primary or a failed candidate down, or takes that back.
+"""Keep an old primary or a failed candidate from running as a primary, or undo that.
 
-None of this may delay a promotion, so it comes after it.
+None of this may delay a promotion, so it runs afterwards.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from failoverd.effects.fence import UNSEEN
 from failoverd.text import they
 
 TELLING_S = 30.0
-"""For up to three calls of systemctl, beside the stop itself."""
+"""Time allowed for up to three systemctl calls, in addition to the stop itself."""
 
 
 async def keep_down(effect: KeepDown, world: EffectContext) -> KeptDown:
-    """Stop it under our guard, also by its service.
+    """Stop a guarded server and keep its service from restarting it.
 
-    If the service can't be used, the guard alone holds it.
+    If the service cannot be controlled, only the guard keeps it from starting as a primary.
     """
     attempt = Attempt(world, effect.node, "not_kept_down", effect.epoch)
     limit_s = world.limits.fence_s + TELLING_S
@@ -42,7 +42,7 @@ async def keep_down(effect: KeepDown, world: EffectContext) -> KeptDown:
 
 
 async def quarantine(effect: Quarantine, world: EffectContext) -> Quarantined:
-    """Stop whatever runs there; from now on it starts as a standby. Nothing is proved by it."""
+    """Stop the server and guard it so that it starts as a standby. This yields no fence proof."""
     attempt = Attempt(world, effect.node, "not_guarded", effect.epoch)
     seen, limit_s = await attempt.look(), world.limits.fence_s
     attempt.done(await attempt.act("stop", seen, limit_s, mode=StopMode.FAST))
@@ -52,11 +52,11 @@ async def quarantine(effect: Quarantine, world: EffectContext) -> Quarantined:
 
 
 PROMOTED = "promoted"
-"""What a host says on whose disk the promotion is."""
+"""The host's verdict when the data directory shows that the server was promoted."""
 
 
 async def retire(effect: Retire, world: EffectContext) -> Retired:
-    """No process of it is left, it can only start as a standby, and its disk shows no promotion."""
+    """Stop and guard a failed candidate, and verify on its disk that it was not promoted."""
     node = effect.node
     attempt = Attempt(world, node, "not_retired", effect.epoch)
     seen = await attempt.look()
@@ -83,38 +83,38 @@ async def retire(effect: Retire, world: EffectContext) -> Retired:
 
 RETRY_S = 0.1
 START_GRACE_S = 5.0
-"""The host ends a start that takes too long itself, and says so."""
+"""Extra time for the host to abort a slow start itself and report that."""
 
 
 async def unguard(effect: Unguard, world: EffectContext) -> Unguarded:
-    """Remove our guard from the data directory; anybody else's stays."""
+    """Remove our guard from the data directory. A standby.signal that is not ours is kept."""
     attempt = Attempt(world, effect.node, "not_unguarded", effect.epoch)
     return Unguarded(attempt.evidence(await _unguard(attempt, world.limits.freeze_s)))
 
 
 async def _unguard(attempt: Attempt, limit_s: float, **more: str) -> str:
-    """Returns what to say of it."""
+    """Remove our guard if it is present, and return a sentence that describes the result."""
     seen = await attempt.look()
     if seen.guard is not Guard.OURS:
         return f"{attempt.name} was not held back"
     if seen.guard_epoch is not None and seen.guard_epoch > attempt.epoch:
         raise attempt.not_done("a later failover holds it back")
-    # The guard names the incident that laid it, which may be older than the present epoch.
+    # The guard records the incident that placed it, which may be older than the current epoch.
     incident = str(seen.guard_epoch or attempt.epoch)
     attempt.done(await attempt.act("unguard", seen, limit_s, incident=incident, **more))
     return f"{attempt.name} may be a primary again"
 
 
 async def unfence(effect: Unfence, world: EffectContext) -> Unfenced:
-    """The old primary runs read-write again. Only if no standby was asked to promote."""
+    """Restart the old primary read-write. This is valid only if no standby was asked to promote."""
     attempt = Attempt(world, effect.node, "not_unguarded", effect.epoch)
-    # Another daemon may have promoted one meanwhile.
+    # Another daemon may have promoted a standby in the meantime.
     served = await attempt.of_others(Attempt.answers_as_primary)
     writing = [name for name, serving in served.items() if serving]
     if writing:
         sentence = f"{they(writing, 'takes', 'take')} writes, and there must not be two primaries"
         raise attempt.not_done(sentence, "others_write")
-    # A unit with Restart= may have started it under our guard, as a standby of nobody.
+    # A unit with Restart= may have started it under our guard, as a standby with no upstream.
     await _unguard(attempt, world.limits.fence_s, mode=StopMode.FAST, fast_seconds="5")
     seen = await attempt.look("not_started")
     if not seen.processes:
@@ -124,8 +124,8 @@ async def unfence(effect: Unfence, world: EffectContext) -> Unfenced:
 
 
 def _why_it_cannot_start(node: Node, facts: HostFacts) -> str:
-    """Why waiting is useless; empty: it may still start."""
-    # It runs, and is not only named in a file that was left.
+    """Return why the server will never come up, or an empty string if it still may."""
+    # Check that the postmaster is really running, and not just named in a stale postmaster.pid.
     found = [state for pid, state in facts.processes if pid == facts.postmaster_pid]
     if not found:
         left = ", but processes of an earlier one do" if facts.processes else ""
@@ -136,10 +136,10 @@ def _why_it_cannot_start(node: Node, facts: HostFacts) -> str:
 
 
 async def _wait_until_writable(attempt: Attempt) -> Unfenced:
-    """It must be out of recovery, not just started, within the limit of a promotion.
+    """Wait until the server has left recovery, for at most the promotion timeout.
 
-    If it doesn't answer, its host is asked: without a running postmaster there is nothing to wait
-    for.
+    If the server does not respond, its host is probed, and the wait ends early if no postmaster is
+    running.
     """
     world, node, runs = attempt.world, attempt.node, attempt.runs
     deadline = world.monotonic() + world.limits.promote_s

@@ -1,4 +1,4 @@
-"""Measures what only the old primary or a stale node has, on its own disk. Changes nothing."""
+"""Measure the WAL that exists only on the old primary or a diverged node. This is read-only."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from failoverd.transport.host import HostAnswer
 
 READ_S = 5.0
 COUNT_S = 20.0
-"""For pg_waldump on one timeline; what it has counted by then is told as a lower bound."""
+"""Timeout for pg_waldump on one timeline. A partial count is reported as a lower bound."""
 
 ROUND_TRIP_S = 3.0
 
 
 async def measure_divergence(effect: MeasureDivergence, world: EffectContext) -> DivergenceMeasured:
-    """From the timeline histories of both, and the WAL of the stale one."""
+    """Find where two nodes' timelines forked, and count what the stale node wrote after that."""
     attempt = Attempt(world, effect.node, "not_counted")
     facts = await attempt.look()
     own = await _lineage(attempt, effect.timeline)
@@ -91,7 +91,7 @@ def _sum(
 
 
 def _bytes(branch: Branch, answer: HostAnswer) -> int:
-    """From the start to the end that was found; 0 if none was, and then it is incomplete."""
+    """Return the bytes of WAL on a branch, or 0 if its end was not found (an incomplete count)."""
     with contextlib.suppress(ValueError):
         return max(0, Lsn.parse(answer.field("end")) - branch.start)
     return 0
@@ -99,11 +99,11 @@ def _bytes(branch: Branch, answer: HostAnswer) -> int:
 
 LIMIT_S = 30.0
 ANOTHER_TIMELINE = "gone"
-"""What a host says whose WAL has gone on, on a later timeline."""
+"""The host's verdict when its WAL has continued on a later timeline."""
 
 
 async def measure(effect: MeasureLoss, world: EffectContext) -> LossMeasured:
-    """Reads, and changes nothing."""
+    """Read the old primary's end of WAL and compute exactly how much was lost."""
     attempt = Attempt(world, effect.node, "unread")
     answer = await attempt.ask(
         "wal_end",

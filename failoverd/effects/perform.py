@@ -1,6 +1,6 @@
-"""Carries out an effect: one table from each kind of effect to its function.
+"""Perform an effect by dispatching it to the function for its type.
 
-Once another daemon leads, no host is asked for anything more, whatever was begun.
+Once another daemon is the leader, no further calls are made to any host, even mid-effect.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from failoverd.effects.salvage import salvage
 
 
 async def perform(effect: effects.Effect, world: EffectContext) -> Result:
-    """The result with its proof, or why there is none. Nothing is done unless this daemon leads."""
+    """Perform an effect and return its result or failure. Do nothing unless we are the leader."""
     if not world.may_act():
         return EffectFailed("not_leading", Evidence(NOT_LEADING))
     try:
@@ -36,7 +36,7 @@ async def perform(effect: effects.Effect, world: EffectContext) -> Result:
     except NotDone as ended:
         return ended.result
     except Exception as error:
-        # One more failure of one step, as any other; the watch of every cluster goes on.
+        # Treat a bug like any other failed step, so that monitoring of all clusters continues.
         logging.getLogger(__name__).exception("unexpected: %s", type(effect).__name__)
         sentence = f"an error in failoverd itself, see its log ({type(error).__name__})"
         return EffectFailed("failed", Evidence(sentence))

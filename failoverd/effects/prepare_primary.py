@@ -1,9 +1,9 @@
-"""Prepares a new primary: the old one's slots and archive, synchronous standbys, and a checkpoint.
+"""Prepare a new primary: replication slots, WAL archive, synchronous standbys and a checkpoint.
 
-A missing physical slot is made, and keeps WAL from then on. What a logical slot hadn't delivered
-is lost, and reported. Without a checkpoint pg_rewind would take the new primary for one of the old
-timeline (PostgreSQL 15 and older say "no rewind required"). Source: PostgreSQL documentation,
-"Logical Replication Failover", "pg_rewind".
+Missing physical slots are created and retain WAL from then on. Changes that a missing logical slot
+had not delivered are lost, which is reported. Without a checkpoint, pg_rewind would think that the
+new primary is still on the old timeline (PostgreSQL 15 and older report "no rewind required").
+Source: PostgreSQL documentation, "Logical Replication Failover", "pg_rewind".
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from failoverd.transport.postgres import SqlSession, connect
 
 CHECKPOINT = "checkpoint"
 CHECKPOINT_S = 20.0
-"""Waited for; it goes on when nobody waits any more."""
+"""How long to wait for the checkpoint. It continues on the server after this timeout."""
 
 SLOTS = """
 select coalesce(array_agg(slot_name::text order by slot_name), '{}') as names,
@@ -27,11 +27,11 @@ select coalesce(array_agg(slot_name::text order by slot_name), '{}') as names,
        coalesce(current_setting('synchronized_standby_slots', true), '') as awaited
   from pg_replication_slots
 """
-"""`own` is the slot that it had on the old primary: here it would hold back WAL for nobody."""
+"""`own` is the slot this node used on the old primary. Here it would only retain WAL unused."""
 
 
 async def prepare_primary(effect: PreparePrimary, world: EffectContext) -> PrimaryPrepared:
-    """As many slots as can be made, and a checkpoint. Repeating it does no harm."""
+    """Create the missing slots, take over WAL archiving and run a checkpoint. Safe to repeat."""
     attempt = Attempt(world, effect.node, "not_equipped", effect.epoch)
     there = await attempt.select(SLOTS)
     attempt.runs.add_sql(
@@ -45,7 +45,7 @@ async def prepare_primary(effect: PreparePrimary, world: EffectContext) -> Prima
     kept = sorted(s.name for s in effect.slots if s.logical and s.name in names)
     physical = {s for s in effect.slots if not s.logical and SLOT_NAME.fullmatch(s.name)}
     absent = {s for s in physical if s.name not in (*names, there.row["own"])}
-    # Of whoever comes back, too: the WAL since the promotion is what it will lack.
+    # Nodes that will rejoin also need a slot, to retain the WAL written since the promotion.
     returning = {slot_name(n) for n in stopped if world.nodes[n].replication} - names
     missing = sorted({s.name for s in absent if s.active} | returning)
     unused = sorted(s.name for s in absent if not s.active and s.name not in returning)
@@ -75,7 +75,7 @@ async def prepare_primary(effect: PreparePrimary, world: EffectContext) -> Prima
 
 
 async def _stopped_nodes(attempt: Attempt) -> dict[NodeName, tuple[str, ...]]:
-    """The servers that we stopped in this incident, and the WAL that each hadn't archived."""
+    """Return the nodes stopped in this incident, each with the WAL files it had not archived."""
     epoch, limit_s = {"epoch": str(attempt.epoch)}, attempt.world.limits.freeze_s
     answers = await attempt.of_others(lambda one: one.call("unarchived", epoch, limit_s))
     found: dict[NodeName, tuple[str, ...]] = {}
@@ -92,7 +92,10 @@ NAMED = 20
 async def _take_over_archive(
     attempt: Attempt, stopped: dict[NodeName, tuple[str, ...]]
 ) -> tuple[str, str]:
-    """Archive what they hadn't, before a checkpoint removes WAL. Returns what to say about it."""
+    """Archive the WAL that the stopped nodes had not, before a checkpoint removes it.
+
+    Returns two notes for the operator: one on the archive and one on the WAL retention limit.
+    """
     segments = [name for left in stopped.values() for name in left]
     limit_s = attempt.world.limits.freeze_s
     done = await attempt.act_now("take_over", limit_s, segments=" ".join(segments))
@@ -118,7 +121,7 @@ select coalesce(array_agg(datname::text order by datname), '{}') as names from p
 
 
 async def _to_reindex(attempt: Attempt) -> str:
-    """Databases whose text indexes were sorted by another version of the libraries."""
+    """Return advice to reindex any databases that were built with another collation version."""
     if attempt.world.memory.version < VERSIONS_SINCE:
         return ""
     found = await attempt.select(SORTED_OTHERWISE)
@@ -138,9 +141,9 @@ VERSIONS_SINCE = 150000
 
 
 async def _checkpoint(attempt: Attempt) -> str:
-    """By our role if it may (pg_checkpoint, PostgreSQL 15), else on the host."""
+    """Run a checkpoint by SQL if our role may (pg_checkpoint, PostgreSQL 15), else on the host."""
     world, node, runs = attempt.world, attempt.node, attempt.runs
-    # A session of its own: for the whole of a checkpoint nobody else could look in it.
+    # Use a separate session, because the checkpoint would block polling in a shared one.
     opened, session = await connect(node.address, world.monotonic, world.poll_timeout_s)
     if session is None:
         runs.add_sql(node.name, "connect", opened)
@@ -164,10 +167,10 @@ SETTING = "synchronous_standby_names"
 
 
 async def set_synchronous(effect: SetSynchronous, world: EffectContext) -> SynchronousSet:
-    """By our role if it may, else on the host as the owner of the data directory.
+    """Set synchronous_standby_names by SQL if our role may, otherwise on the host.
 
-    The next look tells whether it is in force. ALTER SYSTEM itself never waits for a standby, and
-    works on a hot standby, too. Source: PostgreSQL documentation, "ALTER SYSTEM", "GRANT ... ON
+    The next poll shows whether the setting is in effect. ALTER SYSTEM never waits for a standby,
+    and also works on a hot standby. Source: PostgreSQL documentation, "ALTER SYSTEM", "GRANT ... ON
     PARAMETER" (15 and later).
     """
     attempt = Attempt(world, effect.node, "not_set", effect.epoch)
@@ -183,7 +186,7 @@ async def set_synchronous(effect: SetSynchronous, world: EffectContext) -> Synch
 
 
 async def alter_system(names: str, attempt: Attempt, session: SqlSession) -> str | None:
-    """None once it is written and reloaded; else why not."""
+    """Write and reload synchronous_standby_names. Return None on success, or else the reason."""
     world, node, runs = attempt.world, attempt.node, attempt.runs
     if not world.may_act():
         return NOT_LEADING

@@ -1,13 +1,14 @@
-"""Promotes the candidate: one guarded statement, repeated until the server is out of recovery.
+"""Promote the candidate by repeating one conditional statement until it leaves recovery.
 
-`pg_promote` can't be revoked, so the statement itself checks identity, position and expiry. A
-single request may wait for seconds in the server; repeating it every 100 ms ends that wait. Source:
+`pg_promote` cannot be revoked, so the statement itself checks the server's identity, its WAL
+position and the request's expiry time. The server may sleep for seconds before acting on a single
+request; repeating the request every 100 ms wakes it. Source:
 src/backend/access/transam/xlogrecovery.c (WaitForWALToBecomeAvailable,
 wal_retrieve_retry_interval).
 
-A session that holds up replay holds up the promotion. Detaching the standby has set the delays to
-0, but a wait that had begun lasts as long as its session: such a session is terminated a moment
-later, and named. Source: PostgreSQL documentation, "Handling Query Conflicts".
+A session that blocks replay also blocks the promotion. Freezing the standby sets the standby delays
+to 0, but a wait that has already begun lasts as long as the blocking session. Such sessions are
+terminated and reported. Source: PostgreSQL documentation, "Handling Query Conflicts".
 """
 
 from __future__ import annotations
@@ -56,7 +57,10 @@ TERMINATE = "select bool_and(pg_terminate_backend(pid)) as done from unnest($1::
 
 
 class ReplayBlockers:
-    """Terminates sessions that two looks in a row see; one seen once may be ending by itself."""
+    """Terminates sessions that block replay in two consecutive checks.
+
+    A session seen only once may be about to end by itself.
+    """
 
     def __init__(self) -> None:
         self._seen: frozenset[int] = frozenset()
@@ -83,13 +87,13 @@ class ReplayBlockers:
 LOOK_EVERY_S = 0.005
 ASK_EVERY_S = 0.1
 MAY_NOT = "42501"
-"""The role lacks the right. Source: PostgreSQL documentation, "PostgreSQL Error Codes"."""
+"""The SQLSTATE for a missing privilege. Source: "PostgreSQL Error Codes"."""
 
 MAYBE_ASKED = "maybe_asked"
-"""What a host says whose pg_ctl failed, perhaps after it had asked."""
+"""The host's verdict when pg_ctl failed but may already have requested the promotion."""
 
 RECOVERY_IS_OVER = "55000"
-"""What pg_promote says where recovery ended after its own guard had looked."""
+"""The SQLSTATE from pg_promote if recovery ended just after the statement checked for it."""
 
 GUARDED = """
 select pg_is_in_recovery() as in_recovery,
@@ -104,14 +108,16 @@ select pg_is_in_recovery() as in_recovery,
 """
 
 EXPIRES = "select extract(epoch from clock_timestamp() + interval '2 s')::float8 as at"
-"""By the server's own clock, as every act (ACT_LIFETIME_S): what is held up on its way does
-nothing."""
+"""The expiry time of a request by the server's own clock, matching ACT_LIFETIME_S.
+
+A request that is delayed in transit past this time has no effect.
+"""
 
 READ_CLOCK_EVERY_S = 0.5
 
 
 async def promote(effect: Promote, world: EffectContext) -> Promoted:
-    """Out of recovery. Never without a valid proof of this epoch."""
+    """Promote the candidate and wait until it leaves recovery. Requires a proof for this epoch."""
     attempt = Attempt(world, effect.candidate, "no_answer", effect.epoch)
     node, runs = attempt.node, attempt.runs
     if effect.proof.epoch != effect.epoch:
@@ -128,9 +134,9 @@ async def promote(effect: Promote, world: EffectContext) -> Promoted:
 
 
 async def _check_proof(effect: Promote, attempt: Attempt, expiry: _Expiry | None = None) -> None:
-    """Raises NotDone if the old primary was turned on again, so that nobody may be promoted now.
+    """Raise NotDone if the old primary may be powered on again or another node accepts writes.
 
-    `expiry` counts from before the looks.
+    `expiry` is started before the other nodes are probed.
     """
     name, world = effect.proof.node, attempt.world
     powered_off = effect.proof.kind is ProofKind.POWERED_OFF
@@ -142,7 +148,7 @@ async def _check_proof(effect: Promote, attempt: Attempt, expiry: _Expiry | None
 
 
 async def _check_nobody_writes(effect: Promote, attempt: Attempt) -> None:
-    """Raises NotDone if another node takes writes: this daemon may have slept meanwhile."""
+    """Raise NotDone if another node accepts writes, as it may if this daemon was suspended."""
     for name, writes in (await attempt.of_others(Attempt.answers_as_primary)).items():
         if writes and name == effect.proof.node:
             raise attempt.still_alive(f"{name} takes writes again")
@@ -165,7 +171,7 @@ async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSes
     if effect.synchronous is not None:
         await _name_standbys(effect, attempt, session)
     while world.monotonic() < deadline:
-        # The first request expires 2 s after these looks, and can't be taken back.
+        # The first request cannot be revoked, so it expires 2 s after these checks.
         await (expiry.keep_fresh() if accepted else _check_proof(effect, attempt, expiry))
         if not world.may_act():
             raise attempt.not_done(NOT_LEADING, "not_leading")
@@ -202,7 +208,7 @@ async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSes
 
 
 class _Expiry:
-    """When a request expires, by the clock of the server that gets it."""
+    """The time at which a promote request expires, by the clock of the server that receives it."""
 
     def __init__(self, session: SqlSession, world: EffectContext) -> None:
         self._session = session
@@ -211,7 +217,7 @@ class _Expiry:
         self.at = 0.0
 
     async def read(self) -> None:
-        """2 s from now. If the clock can't be read, it has expired."""
+        """Set the expiry to 2 s from now, or to the past if the server's clock is unreadable."""
         self._read_at = self._world.monotonic()
         told = await self._session.row(EXPIRES, timeout_s=self._world.poll_timeout_s)
         self.at = told.row["at"] if told.ok else 0.0
@@ -229,9 +235,10 @@ NAMES = "select current_setting('synchronous_standby_names') as names"
 
 
 async def _name_standbys(effect: Promote, attempt: Attempt, session: SqlSession) -> None:
-    """So that no commit waits for the old primary's standbys; if it fails, it is corrected later.
+    """Set synchronous_standby_names so that commits do not wait for the old primary's standbys.
 
-    With `synchronous: managed` nobody is named: no standby streams from the candidate yet.
+    A failure here is corrected later. With `synchronous: managed` the list is empty, because no
+    standby streams from the candidate yet.
     """
     found = await session.row(NAMES, timeout_s=attempt.world.poll_timeout_s)
     if found.ok and found.row["names"] != effect.synchronous:
@@ -248,7 +255,10 @@ RATE_OVER_S = 0.5
 
 
 async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
-    """While it gets on with its replay it is waited for; else it may be given up."""
+    """Explain why the promotion is still pending.
+
+    If replay is advancing, the core keeps waiting. Otherwise it may give up on this candidate.
+    """
     timeout_s = attempt.world.poll_timeout_s
     first = await session.row(BACKLOG, timeout_s=timeout_s)
     await asyncio.sleep(RATE_OVER_S)
@@ -266,7 +276,7 @@ async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
 
 
 async def _left_recovery(world: EffectContext, session: SqlSession) -> bool:
-    """Looks every 5 ms, for as long as one request needs."""
+    """Poll every 5 ms until the next request is due, and return whether recovery has ended."""
     until = world.monotonic() + ASK_EVERY_S
     while world.monotonic() < until:
         answer = await session.again(ROLE, timeout_s=world.poll_timeout_s)
@@ -279,10 +289,10 @@ async def _left_recovery(world: EffectContext, session: SqlSession) -> bool:
 
 
 async def _promote_by_host(effect: Promote, attempt: Attempt, *, first: bool) -> None:
-    """`pg_ctl promote` on the host, if our role may not use pg_promote.
+    """Run `pg_ctl promote` on the host, for a role that may not call pg_promote.
 
-    Once it was asked, no failure takes that back. Only a request that surely wasn't made counts as
-    refused: an answer may be lost after the act.
+    A request cannot be revoked, and its reply may be lost after it took effect. So a failure counts
+    as "refused" only if the request was certainly not made.
     """
     seen, facts = await attempt.status()
     if facts is None:

@@ -1,11 +1,11 @@
-"""Tells a standby whom to follow, after making its slot on the new upstream.
+"""Point a standby at a new upstream, after creating its replication slot there.
 
-Its user, password file, application_name and other options stay; only host and port change. The
-next looks tell whether it streams.
+Only the host and port change. The user, password file, application_name and other options are kept.
+Later polls show whether the standby is streaming.
 
-The checkpoint at the end of a promotion removes WAL that no slot keeps, and a standby that lacks
-it would wait for ever. So the upstream is asked first. Source: PostgreSQL documentation,
-"Streaming Replication"; src/backend/access/transam/xlog.c, RemoveOldXlogFiles.
+The checkpoint after a promotion removes WAL that no slot retains, and a standby that needs that WAL
+would wait forever. So a retry first checks that the upstream still has it. Source: PostgreSQL
+documentation, "Streaming Replication"; src/backend/access/transam/xlog.c, RemoveOldXlogFiles.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ from failoverd.transport.host import HostAnswer
 
 STANDS_STILL_S = 1.0
 
-# Whoever is paused, delayed or fed by an archive may go on with WAL that is not its upstream's;
-# the last not where it waits to ask everybody anew. Source: PostgreSQL documentation, "The
-# Cumulative Statistics System", wait events of type Timeout.
+# Returns no row for a standby that may still advance without its upstream: one that is paused,
+# delayed or restoring from an archive. The last counts as stalled once it waits to retry all of its
+# WAL sources. Source: PostgreSQL documentation, "The Cumulative Statistics System", wait events of
+# type Timeout.
 POSITION = """
 select (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::bigint as bytes,
        greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())::text as position
@@ -50,7 +51,7 @@ select exists (
 
 
 async def missing_wal(attempt: Attempt, upstream: NodeName) -> str | None:
-    """Why it surely can't go on from `upstream`; None: it may."""
+    """Return a message if `upstream` certainly lacks WAL that the standby needs, or else None."""
     first = await attempt.select(POSITION)
     if not first.ok or not first.row:
         return None
@@ -76,7 +77,7 @@ DELAYS = ("max_standby_archive_delay", "max_standby_streaming_delay")
 
 
 async def repoint(effect: Repoint, world: EffectContext) -> Repointed:
-    """It was told, and its slot is there. Repeating it does no harm."""
+    """Create the standby's slot on the new upstream and reconfigure it. Safe to repeat."""
     attempt = Attempt(world, effect.node, "not_told", effect.epoch)
     node, upstream, limit_s = attempt.node, world.nodes[effect.upstream], world.limits.freeze_s
     said = attempt.done(await attempt.ask("upstream", limit_s))
@@ -95,7 +96,7 @@ async def repoint(effect: Repoint, world: EffectContext) -> Repointed:
         raise attempt.not_done(str(error), advice=_by_hand(node, upstream)) from None
     if slot and not SLOT_NAME.fullmatch(slot):
         raise attempt.not_done("its slot has a name that PostgreSQL does not allow")
-    # None for a standby that used none: WAL that is kept for it would be a new way to fill a disk.
+    # Create no slot for a standby that used none, because retained WAL could fill the disk.
     if slot:
         made = await attempt.at(effect.upstream).act_now("slots", limit_s, slots=slot)
         if not made.done:
@@ -115,7 +116,10 @@ def _conninfo(own: str, upstream: Node) -> str:
 
 
 def _own_setting(setting: str, saved: SavedSettings | None, said: HostAnswer) -> str:
-    """Its value from before it was detached, else the present one, else that of postgresql.conf."""
+    """Return a setting's saved value if the standby was frozen, or else its current value.
+
+    If postgresql.auto.conf has no value, the one from postgresql.conf is used.
+    """
     below = _decoded(said.field(f"saved_below_{setting}_b64"))
     if saved is not None:
         before = dict(saved.values).get(setting)

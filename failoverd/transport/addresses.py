@@ -1,4 +1,4 @@
-"""Finds the node that an address leads to, however the address is written."""
+"""Map an address to the node it belongs to, however the address is written."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LOOK_UP_S = 5.0
 
 
 async def resolve(host: str, timeout_s: float) -> tuple[str, ...]:
-    """The IP addresses of a host. Raises OSError, TimeoutError among them."""
+    """Resolve a host to its IP addresses. Raises OSError, including TimeoutError."""
     if not is_name(host):
         return (canonical_address(host),)
     loop = asyncio.get_running_loop()
@@ -27,13 +27,13 @@ async def resolve(host: str, timeout_s: float) -> tuple[str, ...]:
 
 
 class NodeAddresses:
-    """The addresses of one cluster.
+    """The addresses of the nodes in one cluster.
 
-    Names are resolved in the background, so nobody waits for a name server.
+    Names are resolved in the background, so callers never wait for a name server.
     """
 
     def __init__(self, nodes: Iterable[tuple[str, str]] = ()) -> None:
-        """Of each node its `host`, as the configuration has it, and its address for standbys."""
+        """Take each node's configured `host` and the address that standbys use to reach it."""
         pairs = list(nodes)
         self._written = {canonical_address(also): host for host, also in pairs}
         self._written |= {canonical_address(host): host for host, _ in pairs}
@@ -42,7 +42,7 @@ class NodeAddresses:
         self._looking_up: asyncio.Task[None] | None = None
 
     def host_of(self, told: str) -> str:
-        """`host` of the node with that address; for any other address, the address itself."""
+        """Return the configured `host` of the node with this address, or else the address."""
         if not told or not self._written:
             return told
         address = canonical_address(told)
@@ -75,7 +75,7 @@ class NodeAddresses:
 
 
 async def _addresses(host: str) -> tuple[str, ...]:
-    """None, where nobody knows it or no name server answers."""
+    """Resolve a host, returning no addresses if it is unknown or the lookup fails."""
     try:
         return await resolve(host, LOOK_UP_S)
     except OSError:

@@ -1,6 +1,6 @@
-"""A DNS zone at its primary name server: what a name leads to, and signed updates.
+"""Query a DNS zone's primary name server and send it signed updates.
 
-Source: RFC 2136, RFC 8945. It needs dnspython (the extra `dns`), which is imported at first use.
+Source: RFC 2136, RFC 8945. Requires dnspython (the `dns` extra), which is imported on first use.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from failoverd.config.models import Dns
 from failoverd.transport.addresses import resolve
 
 APEX = "@"
-"""The zone's own name, as zone files write it."""
+"""The zone file notation for the zone's own name."""
 
 
 class DnsFailed(Exception):  # noqa: N818 - what happened
-    """The server didn't answer, or refused. The message contains no secret."""
+    """Raised when the name server fails or refuses. The message contains no secrets."""
 
 
 def _modules() -> Any:
@@ -38,7 +38,7 @@ def _modules() -> Any:
 
 @contextlib.contextmanager
 def _failures(dns: Any) -> Iterator[None]:
-    """Whatever a library raises, of a name that there can't be too, is a failure of this zone."""
+    """Convert any exception, even one for an invalid name, to DnsFailed."""
     try:
         yield
     except DnsFailed:
@@ -52,7 +52,7 @@ def _failures(dns: Any) -> Iterator[None]:
 
 
 async def addresses(zone: Dns) -> list[str]:
-    """Where the name leads, by the zone's own server."""
+    """Return the record's addresses according to the zone's own name server."""
     dns = _modules()
     found: list[str] = []
     with _failures(dns):
@@ -69,7 +69,7 @@ async def addresses(zone: Dns) -> list[str]:
 
 
 async def lead(zone: Dns, address: str) -> None:
-    """Replace all address records by this one, in one update."""
+    """Replace all of the name's address records with this one, in a single update."""
     dns = _modules()
     try:
         keyring = dns.tsigkeyring.from_text({zone.key.name: reveal(zone.key.secret)})
@@ -89,7 +89,7 @@ async def lead(zone: Dns, address: str) -> None:
 
 
 async def _ask(zone: Dns, message: Any) -> Any:
-    """The server may be given by name, which dnspython doesn't accept."""
+    """Send a message over TCP, first resolving the server's name, which dnspython does not do."""
     dns = _modules()
     async with asyncio.timeout(zone.timeout):
         server, *_ = await resolve(zone.server, zone.timeout)

@@ -1,9 +1,9 @@
-"""etcd by its JSON gateway: keys with leases, and transactions that compare before they write.
+"""An etcd client for leases and compare-and-write transactions, using the JSON gateway.
 
-Keys and values are base64, 64-bit numbers are text, and what is zero or false is left out.
-Renewing an expired lease answers 200 without a TTL. Source: etcd documentation, "gRPC gateway"
-(/v3/ from 3.4 on), "Authentication". A client library isn't used: gRPC would take 26 MB of memory
-for these few calls.
+In the gateway's JSON, keys and values are base64, 64-bit numbers are strings, and zero or false
+values are omitted. Renewing an expired lease returns 200 without a TTL. Source: etcd documentation,
+"gRPC gateway" (/v3/ since 3.4), "Authentication". A client library is not used because gRPC would
+cost 26 MB of memory for these few calls.
 """
 
 from __future__ import annotations
@@ -23,30 +23,30 @@ from failoverd.config.files import SecretMissing, etcd_tls, first_line
 from failoverd.config.models import Leadership
 
 ATTEMPT_S = 0.8
-"""Of one member: then the next one is asked."""
+"""Timeout for one etcd member, after which the next one is tried."""
 
 AUTHENTICATION_S = 2.0
-"""A password is slow to check by design. Source: etcd documentation, --bcrypt-cost."""
+"""Timeout when a login is needed, which is slow by design. Source: etcd's --bcrypt-cost."""
 
 LONGEST_ANSWER = 16 * 1024 * 1024
 UNAUTHENTICATED = 16
-"""gRPC's code. Source: grpc.github.io, "Status codes and their use in gRPC"."""
+"""A gRPC status code. Source: grpc.github.io, "Status codes and their use in gRPC"."""
 
 INVALID_ARGUMENT, NOT_FOUND, PERMISSION_DENIED = 3, 5, 7
 PERMANENT = frozenset({INVALID_ARGUMENT, NOT_FOUND, PERMISSION_DENIED})
-"""Another member would say the same."""
+"""Errors that every member would return, so trying another is pointless."""
 
 
 class EtcdFailed(Exception):  # noqa: N818 - what happened
-    """No member did it, or nobody knows. The message contains no secret."""
+    """Raised when a request failed or its outcome is unknown. The message contains no secrets."""
 
 
 class LeaseNotFound(EtcdFailed):
-    """It has expired or was revoked."""
+    """Raised when the lease has expired or was revoked."""
 
 
 class _InvalidArgument(EtcdFailed):
-    """What was asked for can't be; or a JWT is older than the latest change of a user or role."""
+    """Raised for an invalid request, or a JWT older than the latest change to a user or role."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,14 +64,14 @@ class KeyValue:
 
     value: Base64Str = field(default="", repr=False)
     created: Annotated[Number, Field(validation_alias="create_revision")] = 0
-    """The revision at which the key came to be."""
+    """The revision at which the key was created."""
     changed: Annotated[Number, Field(validation_alias="mod_revision")] = 0
     lease: Number = 0
     key: Base64Str = ""
 
 
 class _Answer(BaseModel):
-    """Of any question, and what its parts are made of."""
+    """The response to any request, or any nested part of one."""
 
     id: Number = Field(default=0, alias="ID")
     ttl: Number = Field(default=0, alias="TTL")
@@ -86,7 +86,7 @@ class _Answer(BaseModel):
 
     @property
     def found(self) -> dict[str, KeyValue]:
-        """The keys here and in all responses."""
+        """The keys in this response and all nested ones."""
         found = {one.key: one for one in self.kvs}
         for part in filter(None, (self.response_range, *self.responses)):
             found |= part.found
@@ -95,26 +95,26 @@ class _Answer(BaseModel):
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """The comparison failed; what is there instead."""
+    """The result of a failed comparison, with the keys' current values."""
 
     found: Mapping[str, KeyValue]
 
 
 @dataclass(frozen=True, slots=True)
 class ExtraWrites:
-    """What is written in the same transaction, or not at all."""
+    """Further changes that are applied atomically with a conditional write."""
 
     puts: tuple[tuple[str, str], ...] = ()
-    """Keys with their values; none of them within `gone`."""
+    """Keys and values to write. None of the keys may be in the range `gone`."""
     gone: tuple[str, str] | None = None
-    """From the first key to before the second."""
+    """A key range to delete, including the first key and excluding the second."""
 
 
 class EtcdClient:
-    """One connection pool, to one member until it doesn't answer. Every call ends in time."""
+    """A client that uses one member until it fails, then the next. Every call has a timeout."""
 
     def __init__(self, section: Leadership) -> None:
-        """Raises OSError where its TLS files can't be used."""
+        """Set up the client. Raises OSError if the TLS files are unusable."""
         self._section = section
         self._tls = etcd_tls(section)
         self._session: aiohttp.ClientSession | None = None
@@ -129,19 +129,19 @@ class EtcdClient:
         return GrantedLease(answer.id, float(answer.ttl))
 
     async def keep_alive(self, lease: int, limit_s: float) -> float:
-        """Its new TTL in seconds; 0: it has expired."""
+        """Renew a lease and return its new TTL in seconds, or 0 if it has expired."""
         answer = await self._ask("lease/keepalive", {"ID": str(lease)}, limit_s)
         return float(answer.result.ttl if answer.result else 0)
 
     async def revoke(self, lease: int, limit_s: float) -> None:
-        """With all its keys. It is no error if the lease is gone already."""
+        """Revoke a lease and delete its keys. It is not an error if the lease is already gone."""
         with contextlib.suppress(LeaseNotFound):
             await self._ask("lease/revoke", {"ID": str(lease)}, limit_s)
 
     async def read(
         self, prefix: str, limit_s: float, *, before: str = ""
     ) -> Mapping[str, KeyValue]:
-        """Every key below the prefix, as a majority has it; or those before the key `before`."""
+        """Read all keys under `prefix` with a quorum read, or only those before `before`."""
         last = before or prefix[:-1] + chr(ord(prefix[-1]) + 1)
         asked = {"key": _base64(prefix), "range_end": _base64(last)}
         return (await self._ask("kv/range", asked, limit_s)).found
@@ -151,14 +151,14 @@ class EtcdClient:
         await self._ask("kv/put", asked, limit_s)
 
     async def claim(self, key: str, value: str, lease: int, limit_s: float) -> bool:
-        """Make the key unless it exists; whether this call made it."""
+        """Create the key unless it exists, and return whether this call created it."""
         compare = {"key": _base64(key), "target": "CREATE", "create_revision": "0"}
         put = {"key": _base64(key), "value": _base64(value), "lease": str(lease)}
         asked = {"compare": [compare], "success": [{"request_put": put}]}
         return (await self._ask("kv/txn", asked, limit_s)).succeeded
 
     async def give_up(self, key: str, created: int, limit_s: float) -> None:
-        """Delete the key if it is still the one made then."""
+        """Delete the key if its creation revision is still `created`."""
         compare = {"key": _base64(key), "target": "CREATE", "create_revision": str(created)}
         gone = {"request_delete_range": {"key": _base64(key)}}
         await self._ask("kv/txn", {"compare": [compare], "success": [gone]}, limit_s)
@@ -171,10 +171,10 @@ class EtcdClient:
         beside: ExtraWrites,
         limit_s: float,
     ) -> int | Refused:
-        """The new revision of the value; or what is there, if a comparison fails.
+        """Write a value conditionally. Return its new revision, or Refused on a mismatch.
 
-        `holds`: a key, and the revision at which it must have been made. `known`: the key to
-        write, and the revision of its last change; 0: it must not exist.
+        `holds` is a key and the revision at which it must have been created. `known` is the key to
+        write and the revision of its last change, or 0 if it must not exist.
         """
         (holder, created), (key, changed) = holds, known
         compare = [
@@ -200,7 +200,7 @@ class EtcdClient:
         if session is not None:
             await session.close()
 
-    # One question, to one member after the other.
+    # Send a request, trying one member after another.
 
     async def _ask(self, path: str, body: Mapping[str, object], limit_s: float) -> _Answer:
         members, failures = self._section.endpoints, dict[str, str]()
@@ -262,11 +262,11 @@ class EtcdClient:
 
 
 class _Unavailable(Exception):  # noqa: N818 - what happened
-    """This member cannot do it now."""
+    """Raised when this member cannot serve the request right now."""
 
 
 class _Unauthenticated(_Unavailable):
-    """The token is not known any more."""
+    """Raised when the authentication token is no longer valid."""
 
 
 def _why_unavailable(error: Exception) -> str:
@@ -329,7 +329,7 @@ _MEMBER_CERTIFICATE = (
 
 
 def _printable(told: object) -> str:
-    """What a member says, safe to show."""
+    """Return a member's error message, truncated and without unprintable characters."""
     return "".join(one for one in str(told)[:200] if one.isprintable()) or "it says nothing"
 
 

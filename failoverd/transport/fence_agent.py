@@ -1,8 +1,8 @@
-"""A fence agent: a program with the standard interface, run on this machine.
+"""Run a standard fence agent on the failoverd host.
 
-Options are key=value lines on standard input, so none is in an argument list. Exit status 0 means
-done, or on; for `status` 2 means off; 1 is a failure. Source: ClusterLabs, "Fence Agent API"
-(doc/FenceAgentAPI.md).
+Options are passed as key=value lines on standard input, so none appears in the process list. Exit
+status 0 means success (for `status`: on), 1 means failure, and 2 from `status` means off. Source:
+ClusterLabs, "Fence Agent API" (doc/FenceAgentAPI.md).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _STATES: Mapping[int | None, PowerState] = {0: PowerState.ON, 2: PowerState.OFF}
 
 
 async def act(agent: Agent, action: str, node: NodeName, monotonic: Monotonic) -> CommandRun:
-    """Its exit status, None if it didn't end in time; and what it printed."""
+    """Run one action of the agent. The result's exit status is None if it did not finish."""
     began = monotonic()
     try:
         revealed = {option: reveal(secret) for option, secret in agent.secrets.items()}
@@ -45,14 +45,14 @@ async def act(agent: Agent, action: str, node: NodeName, monotonic: Monotonic) -
 async def power(
     agent: Agent, node: NodeName, monotonic: Monotonic
 ) -> tuple[PowerState, CommandRun, Instant]:
-    """What the agent says now, and when it was asked."""
+    """Query the power state. Return it with the command that was run and its start time."""
     asked_at = monotonic()
     run = await act(agent, "status", node, monotonic)
     return _STATES.get(run.exit_status, PowerState.UNKNOWN), run, asked_at
 
 
 def _text(options: Mapping[str, str]) -> bytes:
-    """Raises ValueError where a value would be two lines."""
+    """Encode the options for standard input. Raises ValueError if a value has a line break."""
     for option, value in options.items():
         if "\n" in value or "\r" in value:
             raise ValueError(f"the option {option} has a line break")
@@ -62,9 +62,10 @@ def _text(options: Mapping[str, str]) -> bytes:
 
 
 def _quoted_if_needed(value: str) -> str:
-    """Agents strip blanks and one pair of quotes, so such a value gets a pair to strip.
+    """Quote a value that the agent would otherwise alter by stripping spaces or quotes.
 
-    Source: fence-agents, lib/fencing.py.py, _parse_input_stdin.
+    Agents strip trailing spaces and one pair of quotes. Source: fence-agents, lib/fencing.py.py,
+    _parse_input_stdin.
     """
     stripped = value != value.rstrip() or (len(value) > 1 and value[0] == value[-1] == '"')
     return f'"{value}"' if stripped else value

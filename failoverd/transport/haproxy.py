@@ -1,4 +1,4 @@
-"""HAProxy's runtime API: a line of commands there, all of their output back.
+"""Send commands to HAProxy's runtime API and read their output.
 
 Source: HAProxy, "Management Guide", 9.3 (Unix socket commands).
 """
@@ -14,7 +14,7 @@ LONGEST_ANSWER = 1 << 20
 
 
 async def ask(api: Haproxy, commands: Sequence[str]) -> str:
-    """What HAProxy says to the commands, in order. Raises OSError, TimeoutError among them."""
+    """Send the commands and return their output. Raises OSError, including TimeoutError."""
     async with asyncio.timeout(api.timeout):
         if api.socket is not None:
             reader, writer = await asyncio.open_unix_connection(str(api.socket))
@@ -27,6 +27,6 @@ async def ask(api: Haproxy, commands: Sequence[str]) -> str:
             while len(answer) < LONGEST_ANSWER and (more := await reader.read(LONGEST_ANSWER)):
                 answer += more
         finally:
-            # Never waits: what a peer that hangs does not read would be waited for without end.
+            # Abort rather than close, which would wait forever for a hung peer to read our data.
             writer.transport.abort()
     return answer.decode(errors="replace")

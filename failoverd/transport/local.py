@@ -1,4 +1,4 @@
-"""Programs on this machine, with a deadline that holds; and this machine as a database host."""
+"""Run local programs with an enforced timeout, and use the local host as a database host."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from failoverd.transport.host import LINES_LIMIT, Exchange, Host, read_answer
 
 KILL_GRACE_S = 1.0
 OUTPUT_LIMIT = 4096
-"""Characters of what an operator's program said that are told."""
+"""Maximum characters of output that are reported from an operator's program."""
 
 SHORTEST_SECRET = 3
-"""Characters. A shorter one is not worth hiding: to replace it would leave nothing readable."""
+"""Shorter secrets are not masked, because replacing them would make the output unreadable."""
 
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8", "HOME": "/"}
-"""Nothing of ours: some are Python programs of the system, and ours may be another Python."""
+"""A clean environment. Ours could break fence agents that use the system's Python."""
 
 
 @dataclass(frozen=True, slots=True)
 class FinishedProgram:
     exit_status: int | None
-    """Negative where a signal ended it; None where it was killed at its limit, or never ran."""
+    """Negative if a signal ended the program. None if it timed out or could not be started."""
     output: str
 
     @property
@@ -46,9 +46,9 @@ async def run_program(
     environment: Mapping[str, str] | None = None,
     hidden: Sequence[str] = (),
 ) -> FinishedProgram:
-    """An operator's own program; `hidden`: secrets, not told if it prints them.
+    """Run an operator's program, masking the secrets in `hidden` in its output.
 
-    Whatever goes wrong with it is told as its output.
+    A timeout or a failure to start is reported as the output rather than raised.
     """
     variables = {**ENVIRONMENT, **(environment or {})}
     try:
@@ -74,9 +74,9 @@ async def run_program(
 async def start_program(
     argv: Sequence[str], *, environment: Mapping[str, str] | None = None, with_errors: bool = False
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    """With pipes to it. Whatever of it still runs at the end is killed.
+    """Start a program with pipes attached. If it is still running on exit, it is killed.
 
-    Raises OSError where it cannot be started.
+    Raises OSError if it cannot be started.
     """
     errors = asyncio.subprocess.STDOUT if with_errors else asyncio.subprocess.DEVNULL
     try:
@@ -97,17 +97,20 @@ async def start_program(
             if process.returncode is None:
                 await _end(process)
         finally:
-            # What ran as another user may outlive that, with our pipes in its hands.
+            # A process running as another user may survive the kill and keep our pipes open.
             process._transport.close()  # type: ignore[attr-defined]  # noqa: SLF001
 
 
 def _passable(text: str) -> str:
-    """Without what no variable can hold: some power switches put out NUL bytes."""
+    """Replace characters that an environment variable cannot hold.
+
+    Some power switches print NUL bytes.
+    """
     return text.replace("\0", "\ufffd").encode(errors="replace").decode()
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
-    """Out of time, or cancelled: nothing of it may go on, and nothing may be left to reap."""
+    """Kill a program and all its children after a timeout or cancellation, and reap it."""
     for pid in _session(process.pid):
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(pid, signal.SIGKILL)
@@ -117,7 +120,10 @@ async def _end(process: asyncio.subprocess.Process) -> None:
 
 
 def _session(leader: int) -> list[int]:
-    """All of it: each timeout(1) has a process group of its own. Source: proc(5), stat."""
+    """Return all process IDs in a session. Source: proc(5), stat.
+
+    The process group is not enough, because each timeout(1) creates its own.
+    """
     found = [leader]
     for entry in Path("/proc").iterdir():
         with contextlib.suppress(OSError, ValueError, IndexError):
@@ -128,7 +134,7 @@ def _session(leader: int) -> list[int]:
 
 
 class LocalHost(Host):
-    """For a daemon on the database host itself. Needs no SSH, and runs as the daemon's user."""
+    """A database host that failoverd itself runs on. Commands run as its user, without SSH."""
 
     async def _run(
         self, words: Sequence[str], text: bytes, exchange: Exchange, *, with_errors: bool
@@ -140,11 +146,11 @@ class LocalHost(Host):
             return await process.wait(), output
 
     def _why(self, error: Exception) -> Failure:
-        """No process, no descriptor, no sh: whatever it is, it is this machine's fault."""
+        """Classify an error. An OS error, such as a failed fork, is a fault on our side."""
         if isinstance(error, TimeoutError):
             return Failure(Outcome.TIMED_OUT, "no answer in time")
         ours = isinstance(error, OSError)
         return Failure(Outcome.OUR_FAULT if ours else Outcome.UNKNOWN, str(error))
 
     async def close(self) -> None:
-        """Nothing is held open."""
+        """Do nothing, because no connection is kept open."""

@@ -1,8 +1,8 @@
-"""PgBouncer's admin console: simple queries alone, so its rows are read here.
+"""A client for PgBouncer's admin console.
 
-asyncpg connects and authenticates; then the connection is taken over, since asyncpg reads the
-rows of no simple query, and the console speaks nothing else. Sources: PgBouncer, "Admin console";
-PostgreSQL, "Message Formats".
+The console supports only the simple query protocol, for which asyncpg returns no rows. So asyncpg
+only connects and authenticates, and this module then takes over the connection. Sources: PgBouncer,
+"Admin console"; PostgreSQL, "Message Formats".
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from failoverd.transport.error_outcomes import sql_outcome
 from failoverd.transport.postgres import SqlAddress
 
 LONGEST = 1 << 20
-"""Of a message; the longest row of `SHOW DATABASES` has some hundred bytes."""
+"""Maximum size of a message. The longest row of `SHOW DATABASES` is a few hundred bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class ConsoleAnswer:
-    """What a command came to. `error`: the console's own words; empty: done."""
+    """The result of a command. `error` is the console's error message, or empty on success."""
 
     error: str = ""
     rows: tuple[Mapping[str, str], ...] = field(default=())
 
 
 async def connect(address: SqlAddress, timeout_s: float) -> Console:
-    """Raises OSError, TimeoutError among them, where the console is not there."""
+    """Open a console session. Raises OSError, including TimeoutError, on failure."""
     try:
         async with asyncio.timeout(timeout_s):
             connection = await asyncpg.connect(
@@ -52,7 +52,7 @@ async def connect(address: SqlAddress, timeout_s: float) -> Console:
 
 
 class Console:
-    """One session."""
+    """One session with the admin console."""
 
     def __init__(self, connection: asyncpg.Connection[Any], timeout_s: float) -> None:
         self._connection = connection
@@ -64,11 +64,11 @@ class Console:
         messages.connection_made(self._transport)
 
     def close(self) -> None:
-        """Once is enough, and twice does no harm."""
+        """Close the session. Safe to call more than once."""
         self._connection.terminate()
 
     async def run(self, command: str, timeout_s: float | None = None) -> ConsoleAnswer:
-        """Its outcome. Raises OSError; after a TimeoutError the console is still busy with it."""
+        """Run a command. Raises OSError. After a TimeoutError, the command is still running."""
         text = command.encode() + b"\0"
         self._transport.write(b"Q" + struct.pack("!i", len(text) + 4) + text)
         columns: list[str] = []
@@ -91,14 +91,14 @@ class Console:
                         pass
 
     async def _message(self) -> tuple[bytes, bytes]:
-        """Type and body."""
+        """Read one protocol message and return its type and body."""
         try:
             kind, length = struct.unpack("!ci", await self._said.readexactly(5))
             if 4 <= length <= LONGEST:
                 return kind, await self._said.readexactly(length - 4)
         except (EOFError, OSError):
             pass
-        # Also where no message can be so long: where the next one begins nobody knows.
+        # An invalid length is treated the same way, because the next message cannot be located.
         raise ConnectionResetError("the console ended the connection")
 
 

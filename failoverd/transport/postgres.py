@@ -1,8 +1,8 @@
-"""One PostgreSQL session, with a deadline on everything, settings of its own, and no pool.
+"""A single PostgreSQL session with its own settings, a timeout on every operation, and no pool.
 
-The deadline is asyncio's own alone: a second one, asyncpg's, would be a timer more for each look.
-After a time-out a session is terminated and never used again: asyncpg opens a second
-connection to cancel in the background, and what the first would still say is unknown.
+Only asyncio's timeout is used for statements; asyncpg's would add a second timer to every probe.
+After a timeout the session is terminated and never reused: asyncpg cancels the statement through a
+second connection in the background, and what the first one would still return is unknown.
 """
 
 from __future__ import annotations
@@ -42,29 +42,30 @@ SETTINGS = {
     "bytea_output": "hex",
     "jit": "off",
 }
-"""Of every session of ours, from its start: what a role or a database has set isn't inherited.
+"""The settings of every failoverd session, which override those of the role and database.
 
-With another search_path an ordinary user's function could run with our rights; a standby refuses
-serializable transactions; a statement that PostgreSQL cancels while it waits for a synchronous
-standby counts as committed. `default_transaction_read_only` stays, since it is looked at.
+With another search_path, an ordinary user's function could run with our privileges. A standby
+rejects serializable transactions. A statement that PostgreSQL cancels while it waits for a
+synchronous standby counts as committed. `default_transaction_read_only` is left alone because the
+probe reports it.
 """
 
 LONGEST_ERROR = 1 << 20
 
 LONGEST_MESSAGE = 16 << 20
-"""No statement of ours is answered by a longer row: whoever begins one is let go of."""
+"""Maximum size of a message. None of our queries returns more, so a longer one aborts."""
 
 
 class _Protocol(asyncpg.protocol.Protocol):
-    """Errors and notices are read even where they aren't UTF-8.
+    """An asyncpg protocol that can read errors and notices that are not valid UTF-8.
 
-    What a server says before a session has begun is in the encoding of its lc_messages, and in a
-    database of SQL_ASCII everything is; asyncpg would give up the connection, and the SQLSTATE.
+    Messages sent before a session starts use the encoding of lc_messages, as do all messages in an
+    SQL_ASCII database. asyncpg would drop the connection and lose the SQLSTATE.
     """
 
     _rest = b""
     _ahead = 0
-    """Bytes that still belong to a message whose beginning was handed on."""
+    """The remaining bytes of a message whose beginning has already been forwarded."""
 
     def data_received(self, data: bytes) -> None:  # type: ignore[override]
         data, self._rest = self._rest + data, b""
@@ -81,14 +82,14 @@ class _Protocol(asyncpg.protocol.Protocol):
                 handed_on += [data[begun:at], _in_utf8(data[at : at + length])]
                 begun = at + length
             at += max(length, MESSAGE_HEAD)
-        # Of an error that isn't whole yet nothing is handed on, nor of a head.
+        # Hold back an incomplete error message or an incomplete header.
         end = min(at, len(data))
         self._ahead, self._rest = at - end, data[end:]
         super().data_received(b"".join([*handed_on, data[begun:end]]))
 
 
 MESSAGE_HEAD = 5
-"""Bytes: a type and a length. Source: PostgreSQL, "Message Formats"."""
+"""The size of a message header (type and length). Source: PostgreSQL, "Message Formats"."""
 
 
 def _in_utf8(message: bytes) -> bytes:
@@ -100,20 +101,20 @@ def _in_utf8(message: bytes) -> bytes:
     return message
 
 
-# asyncpg takes no protocol by argument.
+# asyncpg has no argument for the protocol class.
 asyncpg.protocol.Protocol = _Protocol  # type: ignore[misc, assignment]
 
-# A login hashes the password 4096 times, which is half of what a new connection costs here.
-# It comes out the same until the password is set anew.
+# A login hashes the password 4096 times, which is half of our cost of a new connection. The result
+# stays the same until the password is set again, so it is cached.
 asyncpg.protocol.protocol.hashlib = SimpleNamespace(  # type: ignore[attr-defined]
     **{**vars(hashlib), "pbkdf2_hmac": functools.lru_cache(1024)(hashlib.pbkdf2_hmac)}
 )
 
 
 def certificate_end(tls: object) -> WallTime | None:
-    """Until when a server's certificate is good, as it was shown in the TLS handshake.
+    """Return the expiry time of the certificate that the server presented in the TLS handshake.
 
-    None where there is no TLS, or what was shown is no certificate that we can read.
+    Returns None without TLS, or if the certificate cannot be parsed.
     """
     if not isinstance(tls, ssl.SSLObject | ssl.SSLSocket):
         return None
@@ -131,7 +132,7 @@ Monotonic = Callable[[], Instant]
 
 @dataclass(frozen=True, slots=True)
 class SqlAddress:
-    """Where and as whom to connect. The password is read at each connect, and never shown."""
+    """PostgreSQL connection parameters. The password is read on each connect and never shown."""
 
     host: str
     port: int
@@ -143,7 +144,7 @@ class SqlAddress:
     application_name: str = "failoverd"
 
     def tls(self) -> Any:
-        """Asyncpg takes libpq's words but for the two that need a certificate store."""
+        """Return asyncpg's `ssl` argument: the sslmode, or a context for the verify modes."""
         if self.sslmode not in ("verify-ca", "verify-full"):
             return self.sslmode
         context = verifying_context(self.sslrootcert)
@@ -153,7 +154,7 @@ class SqlAddress:
 
 @dataclass(frozen=True, slots=True)
 class SqlAnswer:
-    """A look at a server, and the one row that it gave, if it gave one."""
+    """The outcome of a statement and its first row, if it returned one."""
 
     look: Look
     row: Mapping[str, Any] = field(default_factory=dict)
@@ -164,12 +165,12 @@ class SqlAnswer:
 
     @property
     def sqlstate(self) -> str:
-        """Of a statement that was refused; else empty."""
+        """The SQLSTATE of a failed statement, or the empty string."""
         return self.look.code
 
 
 class SqlSession:
-    """A connection that is either usable or gone."""
+    """A connection that is either usable or closed, never in an unknown state."""
 
     def __init__(self, connection: asyncpg.Connection[Any], monotonic: Monotonic) -> None:
         self._connection = connection
@@ -179,7 +180,10 @@ class SqlSession:
         self._lent = False
 
     def borrowed(self) -> SqlSession:
-        """For somebody else beside its owner, statement by statement: `close` leaves it open."""
+        """Return a handle that shares this connection, one statement at a time.
+
+        Closing the handle leaves the connection open.
+        """
         other = SqlSession(self._connection, self._monotonic)
         other._turn, other._prepared, other._lent = self._turn, self._prepared, True
         return other
@@ -189,12 +193,12 @@ class SqlSession:
         return not self._connection.is_closed()
 
     def certificate_ends_at(self) -> WallTime | None:
-        """Of the server; None without TLS."""
+        """Return the expiry time of the server's certificate, or None without TLS."""
         return certificate_end(self._told("ssl_object"))
 
     @property
     def tls(self) -> ssl.SSLContext | None:
-        """As it was agreed on when this session began; None: without."""
+        """The TLS context that this session was opened with, or None without TLS."""
         context = self._told("sslcontext")
         return context if isinstance(context, ssl.SSLContext) else None
 
@@ -203,26 +207,26 @@ class SqlSession:
         return None if transport is None else transport.get_extra_info(name)
 
     def on_death(self, notify: Callable[[], None]) -> None:
-        """Call `notify` as soon as the connection ends, by whosever doing."""
+        """Call `notify` as soon as the connection is closed by either side."""
         self._connection.add_termination_listener(lambda _: notify())
 
     async def row(self, statement: str, *arguments: object, timeout_s: float) -> SqlAnswer:
-        """The first row of a statement."""
+        """Run a statement and return its first row."""
         return await self._asked(self._connection.fetchrow(statement, *arguments), timeout_s)
 
     async def again(self, statement: str, *, timeout_s: float) -> SqlAnswer:
-        """The first row of a statement that is asked over and over: parsed and planned once."""
+        """Run a frequently used statement, prepared only once, and return its first row."""
         return await self._asked(self._prepared_row(statement), timeout_s)
 
     async def run(self, script: str, *, timeout_s: float) -> SqlAnswer:
-        """Several statements in one simple query, without a result."""
+        """Run several statements as one simple query, discarding their results."""
         return await self._asked(self._executed(script), timeout_s)
 
     async def _prepared_row(self, statement: str) -> asyncpg.Record | None:
-        """By a name: without one, asyncpg has it parsed each time.
+        """Fetch a row using a named prepared statement; asyncpg would reparse an unnamed one.
 
-        A pooler may lead each statement to another session, where that name isn't known, or is
-        another client's: so it is made of what is asked.
+        A pooler may route each statement to another backend, where the name is unknown or was
+        prepared by another client. The name is therefore derived from the statement's text.
         """
         try:
             prepared = self._prepared.get(statement)
@@ -241,7 +245,7 @@ class SqlSession:
     async def _asked(
         self, asking: Coroutine[Any, Any, asyncpg.Record | None], timeout_s: float
     ) -> SqlAnswer:
-        """Whoever waits in vain for a turn has asked nothing: the session stands."""
+        """Run a query under the lock. Timing out while waiting for it keeps the session open."""
         began, begun = self._monotonic(), False
         try:
             async with asyncio.timeout(timeout_s), self._turn:
@@ -262,12 +266,12 @@ class SqlSession:
         return SqlAnswer(Look(Outcome.OK, began, self._monotonic()), found)
 
     def terminate(self) -> None:
-        """Drop the connection at once; leaves no task and waits for nobody."""
+        """Drop the connection immediately, without waiting or leaving a task behind."""
         with contextlib.suppress(Exception):
             self._connection.terminate()
 
     async def close(self, timeout_s: float = 1.0) -> None:
-        """Part in good order, or at once where the server does not answer."""
+        """Close the connection gracefully, or drop it if the server does not respond."""
         if self._lent:
             return
         try:
@@ -278,7 +282,7 @@ class SqlSession:
 
 
 _TURNED_AWAY = {(Outcome.MISCONFIGURED, code) for code in ("", "28000")}
-"""For want of TLS, or of a certificate that is trusted; or by a rule of pg_hba.conf."""
+"""Rejections due to missing TLS, an untrusted certificate or a pg_hba.conf rule."""
 
 _NOT_PREPARED_HERE = (
     asyncpg.InvalidSQLStatementNameError,
@@ -291,7 +295,7 @@ _SESSION_IS_OVER = frozenset(
 
 
 async def _resolves(host: str, timeout_s: float) -> bool:
-    """False where nobody answers the question: that silence is not the server's."""
+    """Return False if the name lookup times out, which must not be blamed on the server."""
     try:
         await resolve(host, timeout_s)
     except TimeoutError:
@@ -304,10 +308,10 @@ async def _resolves(host: str, timeout_s: float) -> bool:
 async def connect(
     address: SqlAddress, monotonic: Monotonic, timeout_s: float, like: SqlSession | None = None
 ) -> tuple[Look, SqlSession | None]:
-    """A fresh connection within `timeout_s`, or what came of the attempt.
+    """Open a new session within `timeout_s`. Return the outcome and the session, if any.
 
-    `like`: with TLS or without as in that session, since to prepare it anew takes as long as all
-    the rest. A server that has changed its mind since is asked as configured.
+    If `like` is given, its TLS context (or lack of TLS) is reused, because building a context takes
+    as long as the rest of the connection. If the server rejects that, the configured mode is tried.
     """
     began, may_be_plain = monotonic(), like is not None and address.sslmode == "prefer"
     try:
@@ -326,7 +330,7 @@ async def connect(
         if like is None or (look.outcome, look.code) not in _TURNED_AWAY:
             return look, None
         again, session = await connect(address, monotonic, timeout_s - (look.ended_at - began))
-        # Who has refused us is there, also if the time left was too short for another answer.
+        # The first rejection shows that the server is alive, even if the retry ran out of time.
         return (again if again.outcome in SPOKE else look), session
     return Look(Outcome.OK, began, monotonic()), SqlSession(connection, monotonic)
 
@@ -334,7 +338,7 @@ async def connect(
 async def _opened(
     address: SqlAddress, password: str | None, tls: Any, timeout_s: float
 ) -> asyncpg.Connection[Any]:
-    """With our settings from its start; a pooler in between may know them only afterwards."""
+    """Connect with SETTINGS as startup parameters, or use SET if a pooler rejects them."""
 
     async def attempt(settings: Mapping[str, str]) -> asyncpg.Connection[Any]:
         return await asyncpg.connect(
@@ -362,7 +366,7 @@ async def _opened(
 
 
 def _set(name: str) -> str:
-    """A list is one word each, not one text."""
+    """Format a setting's value for SET. search_path is a list, so it is not quoted."""
     return SETTINGS[name] if name == "search_path" else f"'{SETTINGS[name]}'"
 
 

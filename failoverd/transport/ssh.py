@@ -1,13 +1,13 @@
-"""A host over SSH: one warm connection, each call bounded, host keys always verified.
+"""Reach a host over SSH, using a persistent connection, timeouts and verified host keys.
 
-A command whose connection dies has no exit status and raises nothing; that is unknown, never done.
-After a time-out the next call makes a new connection, since an sshd that hangs would swallow it,
-too; calls that are under way keep the old one until they end.
+If the connection dies, a command has no exit status and raises nothing. Its outcome is then
+unknown, never success. After a timeout, the next call opens a new connection, because a hung sshd
+would swallow that call too. Calls in progress keep the old connection until they end.
 
-Of all clusters only so many connections stay open while nobody uses them. No call ever waits for
-another: what is needed is opened, and the one that was not used for longest is closed instead.
+The number of idle connections is limited across all clusters. No call waits for room: the
+connection it needs is opened, and the least recently used one is closed.
 
-Also reads a host's key, and keeps the file of the known ones.
+This module also fetches host keys and maintains the known hosts file.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ from failoverd.transport.host import Exchange, Host, HostAnswer, Reader, Writer,
 from failoverd.transport.postgres import Monotonic
 
 KEPT_S = 5.0
-"""What was used within so long is not closed for another."""
+"""A connection that was used this recently is not closed to make room for another."""
 
 MOST = 400
 
 
 class SshConnectionPool:
-    """Of all hosts of one process."""
+    """Limits the number of open SSH connections across all hosts of this process."""
 
     def __init__(self, monotonic: Monotonic, most: int = MOST) -> None:
         self._monotonic = monotonic
@@ -51,7 +51,7 @@ class SshConnectionPool:
         return len(self._used)
 
     def make_room(self) -> None:
-        """Before one more is opened."""
+        """Close the least recently used idle connections, so that one more fits."""
         latest = self._monotonic() - KEPT_S
         idle = [one for one, at in self._used.items() if at <= latest and not one.in_use]
         for host in idle[: max(0, len(self._used) + 1 - self._most)]:
@@ -59,46 +59,52 @@ class SshConnectionPool:
             host.hang_up()
 
     def use(self, host: SshHost) -> None:
-        """It has a connection, and it is used now."""
+        """Record that the host's connection is being used now."""
         self._used[host] = self._monotonic()
         self._used.move_to_end(host)
 
     def gone(self, host: SshHost) -> None:
-        """It has none any more."""
+        """Record that the host no longer has a connection."""
         self._used.pop(host, None)
 
 
 CIPHERS = "^aes128-gcm@openssh.com,aes256-gcm@openssh.com"
-"""First, since WAL that is brought over costs half as much time with them."""
+"""Ciphers to prefer, because they halve the time needed to copy WAL."""
 
 RENEWED_AFTER_S = 600.0
-"""So old a connection may lead to where a name led before, by a key that was replaced since.
+"""The age at which a connection is replaced, as its DNS name or key may have changed.
 
-A new one is made in calm, by a look at readiness: none is made while an incident is open.
+Connections are replaced only by the readiness probe, which does not run during an incident.
 """
 
 SESSIONS_AT_ONCE = 6
-"""OpenSSH allows ten a connection by default (MaxSessions); where it is fewer, more are opened."""
+"""Sessions per connection. OpenSSH's MaxSessions defaults to 10.
+
+If a host allows fewer than this, more connections are opened.
+"""
 
 CLOSE_GRACE_S = 1.0
 
 KEEPALIVE_S, KEEPALIVES = 5, 2
-"""A connection is given up after so many unanswered questions. During a call sshd is asked. An idle
-one is left to the kernels (tcp(7)), which wakes neither this daemon nor sshd."""
+"""The keepalive interval, and how many missed keepalives end a connection.
+
+SSH keepalives are used during a call. An idle connection uses TCP keepalives (tcp(7)), which wake
+neither this daemon nor sshd.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class SshAddress:
-    """Where and as whom to log in."""
+    """The host and login details for an SSH connection."""
 
     host: str
     ssh: Ssh
     become: tuple[str, ...] = ()
-    """Words before whatever is run there, such as `sudo -n -u postgres`."""
+    """A prefix for every command, such as `sudo -n -u postgres`."""
 
 
 def login_of(ssh: Ssh) -> Login:
-    """With the public half of the key, for whoever must let it in."""
+    """Return the SSH user and public key, which the operator must authorize on the host."""
     try:
         key = asyncssh.read_private_key(str(ssh.key))
         public_key = key.export_public_key().decode().strip()
@@ -109,14 +115,14 @@ def login_of(ssh: Ssh) -> Login:
 
 @dataclass(slots=True, eq=False)
 class _Line:
-    """A connection, and how many calls are using it."""
+    """An SSH connection and the number of calls that are using it."""
 
     connection: asyncssh.SSHClientConnection
     opened_at: Instant
     calls: int = 0
     dropped: bool = False
     served: bool = False
-    """A session was opened on it."""
+    """True once a session has run on this connection."""
 
     @property
     def usable(self) -> bool:
@@ -124,13 +130,13 @@ class _Line:
 
 
 WAITS_S = 0.8
-"""So long a shell that was opened ahead waits for its call: its own time limit is 1 s longer."""
+"""How long a shell opened in advance waits for its call. Its own timeout has 1 s to spare."""
 
 
 class _ShellAhead:
-    """A shell that waits for what it is to run; given nothing, it ends.
+    """A shell opened in advance that waits for a program, and exits if it gets none.
 
-    One that can't be opened, or does not end, is given up after `timeout_s`.
+    It is abandoned after `timeout_s` if it cannot be opened or does not exit.
     """
 
     def __init__(
@@ -156,7 +162,7 @@ class _ShellAhead:
         return not (self._given.done() or self._task.done() or self._task.cancelling())
 
     async def use(self, text: bytes, exchange: Exchange) -> tuple[int | None, str]:
-        """Within the caller's own limit."""
+        """Run a program in this shell. From here on, only the caller's timeout applies."""
         self._limit.cancel()
         self._given.set_result((text, exchange))
         return await self._task
@@ -166,7 +172,7 @@ class _ShellAhead:
 
 
 class SshHost(Host):
-    """Connects when first asked, and again when the connection was lost."""
+    """A host reached over SSH. It connects on first use and reconnects when needed."""
 
     def __init__(
         self,
@@ -180,7 +186,7 @@ class SshHost(Host):
         self._address = address
         self._open: list[_Line] = []
         self._most_calls = SESSIONS_AT_ONCE
-        """On one connection, as far as its sshd has shown."""
+        """The number of concurrent calls per connection that this host's sshd appears to allow."""
         self._attempt: asyncio.Task[_Line] | None = None
         self._sessions = asyncio.Semaphore(SESSIONS_AT_ONCE)
         self._ahead: dict[tuple[str, ...], _ShellAhead] = {}
@@ -194,7 +200,7 @@ class SshHost(Host):
         return ssh_outcome(error)
 
     def open_ahead(self, timeout_s: float) -> None:
-        """Not where its sshd takes few sessions at once: what is asked now comes first."""
+        """Open a shell in advance, unless sshd allows so few sessions that calls need them."""
         words = self._words(timeout_s, "-s")
         is_there = words in self._ahead and self._ahead[words].waits
         if self._most_calls == SESSIONS_AT_ONCE and not is_there:
@@ -212,7 +218,10 @@ class SshHost(Host):
     async def _run_anew(
         self, words: Sequence[str], text: bytes, exchange: Exchange, *, with_errors: bool
     ) -> tuple[int | None, str]:
-        """On another connection where this one takes no more sessions: then nothing was begun."""
+        """Run a command in a new session, on another connection if this one is full.
+
+        The retry is safe because a refused session has not started anything.
+        """
         errors = asyncssh.STDOUT if with_errors else asyncssh.DEVNULL
         async with self._sessions:
             while True:
@@ -240,7 +249,7 @@ class SshHost(Host):
 
     @contextlib.asynccontextmanager
     async def _connected(self) -> AsyncIterator[_Line]:
-        """A warm connection, or a new one. Whatever fails on it is its end for later calls."""
+        """Yield an open or new connection. After any failure, later calls do not reuse it."""
         while (line := self._free_line()) is None:
             if self._attempt is None:
                 self._lines.make_room()
@@ -281,17 +290,17 @@ class SshHost(Host):
         return self._attempt is not None or any(line.calls for line in self._open)
 
     def hang_up(self) -> None:
-        """The next call opens another connection."""
+        """Close all connections. The next call opens a new one."""
         lines, self._open = self._open, []
         for line in lines:
             line.dropped = True
             line.connection.close()
 
     async def _new_line(self) -> _Line:
-        """One attempt at a time, which all who wait share, and which outlives those who give up.
+        """Wait for the connection attempt that all callers share, starting it if needed.
 
-        It is bounded by the connect time limit: a host that is slow to log in to would never
-        be reached if each short look began anew.
+        The attempt continues when a caller gives up, until the connect timeout. Otherwise a host
+        with slow logins would never be reached, because each short probe would start over.
         """
         if self._attempt is None:
             self._attempt = asyncio.create_task(self._open_line(), name=f"ssh {self._node}")
@@ -299,9 +308,9 @@ class SshHost(Host):
         return await asyncio.shield(self._attempt)
 
     async def _open_line(self) -> _Line:
-        """The attempt is over before anybody else runs.
+        """Connect, and clear the attempt before any other task runs.
 
-        Who found one that is done would ask for it again and again, and never let the loop go on.
+        A task that found a finished attempt would await it in a loop and starve the event loop.
         """
         try:
             line = await self._connect()
@@ -318,7 +327,7 @@ class SshHost(Host):
                 ssh.port,
                 username=ssh.user,
                 client_keys=[str(ssh.key)],
-                # Without any asyncssh would verify nothing.
+                # Always pass known hosts: with None, asyncssh would not verify the host key.
                 known_hosts=await asyncio.to_thread(_known_hosts, ssh.host_keys),
                 utf8_decode_errors="replace",  # of a banner, which may be in any encoding
                 config=None,
@@ -333,13 +342,13 @@ class SshHost(Host):
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S)
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVES)
-            # No keepalive is sent while the last words of a call are not acknowledged.
+            # TCP sends no keepalives while data is unacknowledged, so limit that time as well.
             silent_ms = (KEEPALIVES + 1) * KEEPALIVE_S * 1000
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silent_ms)
         return _Line(connection, self._monotonic())
 
     async def close(self) -> None:
-        """Everything of it is gone within a second or two."""
+        """Close all shells and connections, within about two seconds."""
         while self._ahead:
             self._ahead.popitem()[1].cancel()
         attempt = self._attempt
@@ -358,15 +367,15 @@ class SshHost(Host):
 
 
 def _ignore_failure(attempt: asyncio.Task[Any]) -> None:
-    """Whoever waited for it was told, and may have given up."""
+    """Mark a task's exception as retrieved, since all of its waiters may have given up."""
     if not attempt.cancelled():
         attempt.exception()
 
 
 def _known_hosts(file: Path) -> asyncssh.SSHKnownHosts:
-    """Lines that aren't understood are passed over, as by OpenSSH; asyncssh refuses the file.
+    """Load a known hosts file. Raises OSError.
 
-    Raises OSError.
+    Invalid lines are skipped, as OpenSSH does. asyncssh on its own would reject the whole file.
     """
     known = asyncssh.import_known_hosts("")
     for line in file.read_text(errors="replace").splitlines():
@@ -379,7 +388,7 @@ KEY_WITHIN_S = 10.0
 
 
 async def read_host_key(host: str, port: int) -> asyncssh.SSHKey:
-    """As the host shows it to anybody. Raises ValueError with the reason where it shows none."""
+    """Fetch a host's key without verifying it. Raises ValueError with the reason on failure."""
     try:
         async with asyncio.timeout(KEY_WITHIN_S):
             key = await asyncssh.get_server_host_key(host, port, config=None)
@@ -391,10 +400,10 @@ async def read_host_key(host: str, port: int) -> asyncssh.SSHKey:
 
 
 def replace_host_key(file: Path, host: str, port: int, key: asyncssh.SSHKey) -> None:
-    """The one key by which that host is known from now on. Raises OSError.
+    """Make `key` the only known key of the host. Raises OSError.
 
-    A daemon, who isn't root, may read the file at any time: it is replaced as a whole, and stays
-    whose it was.
+    The daemon does not run as root and may read the file at any time, so the file is replaced
+    atomically and keeps its owner and mode.
     """
     file.touch()
     named = host if port == 22 else f"[{host}]:{port}"
@@ -410,7 +419,7 @@ def replace_host_key(file: Path, host: str, port: int, key: asyncssh.SSHKey) -> 
 
 
 def _without(line: str, host: str) -> str | None:
-    """The line for the other hosts that it names; None: it names no other."""
+    """Remove `host` from a known hosts line. Return None if the line names no other host."""
     names, _, key = line.partition(" ")
     if not key or line.startswith(("#", "@")):
         return line
@@ -419,7 +428,7 @@ def _without(line: str, host: str) -> str | None:
 
 
 def _is_of(line: str, host: str) -> bool:
-    """Whether it is of this host by name, and not by a pattern."""
+    """Return whether a known hosts line names this host explicitly, not through a pattern."""
     if any(sign in line.partition(" ")[0] for sign in "*?!"):
         return False
     try:

@@ -1,4 +1,4 @@
-"""A redirect target that is the operator's own program; it reads standard input and environment."""
+"""A redirect target that runs the operator's program, passing input by stdin and environment."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from failoverd.transport.local import FinishedProgram, run_program
 def facts(
     a: RedirectAttempt, action: str, primary: NodeName, epoch: int, attempt: int
 ) -> dict[str, object]:
-    """What the program is given."""
+    """Return the values that are passed to the program."""
     node = a.world.nodes[primary]
     return {
         "action": action,
@@ -38,12 +38,12 @@ def facts(
 
 @dataclass(frozen=True, slots=True)
 class CommandTarget(RedirectTarget):
-    """A program of the operator's."""
+    """A redirect target implemented by the operator's own program."""
 
     config: section.RedirectCommand
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport | None:
-        """None if it has no `check`."""
+        """Run the program's `check` action, or return None if it has none."""
         primary = attempt.world.memory.primary
         if not self.config.check or primary is None:
             return None
@@ -59,7 +59,7 @@ class CommandTarget(RedirectTarget):
                 raise RedirectFailed(f"check {done.ending}: {said}")
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        """Without a `check` its exit status 0 is believed."""
+        """Run the program's `redirect` action. Without `check`, exit status 0 is trusted."""
         done = await self._run(attempt, "redirect", effect.primary, effect.epoch, effect.attempt)
         said = done.output or "it said nothing"
         if done.exit_status != 0:

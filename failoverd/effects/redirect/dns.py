@@ -1,4 +1,4 @@
-"""A DNS name with a low TTL as a redirect target: slow, since clients and resolvers keep it."""
+"""A DNS name with a low TTL as a redirect target. It is slow, as clients and resolvers cache it."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ async def _asked(doing: Awaitable[Found], command: str, attempt: RedirectAttempt
 
 @dataclass(frozen=True, slots=True)
 class DnsName(RedirectTarget):
-    """A name whose one address record leads to the primary."""
+    """A DNS name whose only address record points at the primary."""
 
     config: section.Dns
     addresses: Mapping[NodeName, tuple[str, int]]
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
-        """By the zone's own server. What resolvers still remember can't be known."""
+        """Query the zone's own name server. What resolvers still cache is unknown."""
         began = attempt.world.monotonic()
         name = f"{self.config.record}.{self.config.zone}"
         found = await _asked(addresses(self.config), f"query {name}", attempt)

@@ -1,7 +1,8 @@
-"""HAProxy as a redirect target, by its runtime API. It keeps its state when failoverd stops.
+"""HAProxy as a redirect target, through its runtime API.
 
-A reload of HAProxy forgets it unless HAProxy saves its state in a file; the next look notices.
-Source: HAProxy, "Management Guide", 9.3: `set server`, `show servers state`.
+HAProxy keeps the server states when failoverd stops. It loses them on a reload unless it saves them
+in a state file; the next poll detects that. Source: HAProxy, "Management Guide", 9.3: `set server`,
+`show servers state`.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectT
 from failoverd.transport.haproxy import ask
 
 CLOSED = 0x01 | 0x02 | 0x08 | 0x10 | 0x20 | 0x40
-"""Bits of srv_admin_state that keep traffic away; 0x04 only says how the server began."""
+"""The bits of srv_admin_state that block traffic. 0x04 only records the initial state."""
 
 RUNNING = (1, 2)
-"""Of srv_op_state: starting, running."""
+"""The srv_op_state values for starting and running."""
 
 AGENT_CHECKED = 0x04
-"""Of srv_agent_state: an agent check is enabled."""
+"""The bit of srv_agent_state that shows that an agent check is enabled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +40,7 @@ class Server:
 
 
 def _same(one: tuple[str, int], other: tuple[str, int]) -> bool:
-    """HAProxy writes IPv6 addresses in its own way."""
+    """Compare two addresses and ports, allowing for HAProxy's own spelling of IPv6 addresses."""
     return one[1] == other[1] and same_address(one[0], other[0])
 
 
@@ -48,7 +49,7 @@ def _takes(server: Server) -> bool:
 
 
 def parse_servers(said: str) -> dict[str, Server]:
-    """By name. Lines that aren't understood are left out."""
+    """Parse `show servers state` into servers by name, skipping malformed lines."""
     lines = said.splitlines()
     head = next((line for line in lines if line.startswith("# be_id ")), "")
     columns = head.removeprefix("# ").split()
@@ -70,19 +71,19 @@ def parse_servers(said: str) -> dict[str, Server]:
 
 @dataclass(frozen=True, slots=True)
 class Haproxy(RedirectTarget):
-    """One server of a backend for each node, or one whose address is set."""
+    """An HAProxy backend with one server per node, or a single server whose address is changed."""
 
     config: section.Haproxy
     addresses: Mapping[NodeName, tuple[str, int]]
 
     @property
     def servers(self) -> Mapping[NodeName, str]:
-        """Its name for each node; empty where there is one for all."""
+        """HAProxy's server name for each node. Empty if a single server is used for all."""
         named = {node: self.config.servers.get(node, node) for node in self.addresses}
         return {} if self.config.server else named
 
     def _path(self, server: str) -> str:
-        """As its commands have it."""
+        """Return the `backend/server` name that runtime commands expect."""
         return f"{self.config.backend}/{server}"
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
@@ -110,7 +111,7 @@ class Haproxy(RedirectTarget):
         return frozenset(), f"{where} takes none: {why}"
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        """Close all other nodes first and end their sessions: none goes on with the old primary."""
+        """Disable the other nodes and end their sessions, then enable the primary."""
         servers, commands = await self._servers(attempt), list[str]()
         if self.config.server:
             (host, port), opened = self.addresses[effect.primary], servers[self.config.server]
@@ -125,7 +126,7 @@ class Haproxy(RedirectTarget):
         return ""
 
     async def close(self, primary: NodeName, attempt: RedirectAttempt) -> str:
-        """Set its server to maintenance and end its sessions."""
+        """Put the primary's server into maintenance and end its sessions."""
         name = self.config.server or self.servers[primary]
         await self._tell(self._commands_to_close(name), attempt)
         server = (await self._servers(attempt))[name]
@@ -138,13 +139,13 @@ class Haproxy(RedirectTarget):
         return [f"set server {server} state maint", f"shutdown sessions server {server}"]
 
     def _commands_to_open(self, server: Server) -> list[str]:
-        """The agent check's last answer is from before it was the primary, so it is reset."""
+        """Return the commands that enable a server and reset its outdated agent check."""
         named = self._path(server.name)
         agent = [f"set server {named} agent up"] if server.agent else []
         return [f"set server {named} state ready", *agent]
 
     async def _tell(self, commands: list[str], attempt: RedirectAttempt) -> None:
-        """Its output decides nothing: the state is looked at afterwards."""
+        """Send commands and ignore their output. The caller checks the state afterwards."""
         await attempt.ran("; ".join(commands), ask(self.config, commands))
 
     async def _servers(self, attempt: RedirectAttempt) -> dict[str, Server]:

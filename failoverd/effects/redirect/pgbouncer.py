@@ -1,7 +1,7 @@
-"""PgBouncer as a redirect target: PAUSE, a new line for each database, RELOAD, RESUME.
+"""PgBouncer as a redirect target: rewrite its database entries, then PAUSE, RELOAD and RESUME.
 
-It is never left paused: whatever fails in between, RESUME is tried, and a paused database doesn't
-count as leading to the primary, so it is tried again. Source: PgBouncer, "Admin console".
+RESUME is attempted whatever fails in between. A paused database does not count as redirected, so
+the redirect is retried until it is resumed. Source: PgBouncer, "Admin console".
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ MARK = "; written by failoverd: its databases are led to the primary (docs/redir
 
 
 async def _databases(console: Console, attempt: RedirectAttempt) -> dict[str, dict[str, str]]:
-    """By name.
+    """Return the rows of SHOW DATABASES by name.
 
-    If PgBouncer as a whole is paused, all of them are; SHOW DATABASES doesn't say that.
+    If PgBouncer as a whole is paused, every row is marked paused, which SHOW DATABASES does not do.
     """
     rows = (await _run(console, "SHOW DATABASES", attempt)).rows
     state = await console.run("SHOW STATE")  # an error before PgBouncer 1.22
@@ -43,16 +43,16 @@ async def _databases(console: Console, attempt: RedirectAttempt) -> dict[str, di
 
 
 _DIFFERS = ("unix_socket_dir", "pidfile", "logfile", "peer_id")
-"""Settings by which processes behind one port are told apart. Source: PgBouncer, so_reuseport."""
+"""Settings that distinguish processes sharing one port. Source: PgBouncer, so_reuseport."""
 
 TRIES = 6
-"""Times the number of processes that there may be: one look in a thousand misses one."""
+"""Connections to open per possible process. About one probe in a thousand misses a process."""
 
 
 async def _pause_one(
     console: Console, name: str, attempt: RedirectAttempt, limit_s: float, *, kill: bool
 ) -> bool:
-    """False if a transaction goes on."""
+    """Pause one database. Return False if a transaction is still running at the timeout."""
     command, ignored = f'PAUSE "{name}"', ("no such database", ALL_PAUSED)
     try:
         said = await _run(console, command, attempt, limit_s, ignored)
@@ -65,7 +65,7 @@ async def _pause_one(
 
 
 ALL_PAUSED = "already suspended/paused"
-"""Somebody has paused the whole PgBouncer, which no single database can be taken out of."""
+"""PgBouncer's error when it is paused as a whole. Single databases cannot be resumed then."""
 
 
 async def _run(
@@ -103,12 +103,15 @@ def _content(read: HostAnswer) -> str:
 
 @dataclass(frozen=True, slots=True)
 class PgBouncer(RedirectTarget):
-    """Its databases are lines of a file of ours; its console makes clients wait meanwhile."""
+    """A PgBouncer whose databases are defined in a file that failoverd writes.
+
+    Its admin console is used to make clients wait during the change.
+    """
 
     config: section.PgBouncer
     addresses: Mapping[NodeName, tuple[str, int]]
     host: Host
-    """Where its file is."""
+    """The host that the databases file is on."""
 
     @property
     def databases(self) -> Mapping[str, str]:
@@ -121,9 +124,9 @@ class PgBouncer(RedirectTarget):
         return SqlAddress(way.host, way.port, way.user, "pgbouncer", revealed, way.sslmode)
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
-        """Where its databases lead, and whether they are paused, which an operator may do.
+        """Report where the databases point, and whether any are paused or disabled.
 
-        A file that couldn't be written in a failover counts as a failure now.
+        Also fails if the file is not writable, so that this is noticed before a failover needs it.
         """
         began = attempt.world.monotonic()
         try:
@@ -170,10 +173,10 @@ class PgBouncer(RedirectTarget):
     async def _processes(
         self, attempt: RedirectAttempt, sessions: int = 1
     ) -> AsyncIterator[list[list[Console]]]:
-        """That many sessions with each process behind the port. Raises OSError.
+        """Open `sessions` console sessions with each process on the port. Raises OSError.
 
-        With so_reuseport several processes share a port and the kernel chooses one, so we connect
-        until no new one answers. The next look finds any that was missed.
+        With so_reuseport, several processes share a port and the kernel picks one per connection,
+        so we keep connecting until no new process appears. The next poll finds any that was missed.
         """
         began = attempt.world.monotonic()
         opened: list[Console] = []
@@ -211,7 +214,7 @@ class PgBouncer(RedirectTarget):
                 console.close()
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        """The file first, for a PgBouncer that starts meanwhile."""
+        """Write the file, then reload. The file comes first in case PgBouncer restarts."""
         try:
             await self.prepare(effect, attempt)
         except RedirectFailed:
@@ -229,7 +232,7 @@ class PgBouncer(RedirectTarget):
         return ""
 
     async def close(self, _primary: NodeName, attempt: RedirectAttempt) -> str:
-        """Clients wait and keep their sessions. Transactions that go on are left alone."""
+        """Pause the databases. Clients stay connected, and running transactions continue."""
         try:
             async with self._processes(attempt, len(self.databases) + 1) as processes:
                 await self._pause(attempt, processes, kill=False)
@@ -243,10 +246,10 @@ class PgBouncer(RedirectTarget):
     async def _pause(
         self, attempt: RedirectAttempt, processes: list[list[Console]], *, kill: bool
     ) -> None:
-        """All databases within one time limit; after it their sessions are ended, or it has failed.
+        """Pause all databases within one timeout. After it, kill their sessions or fail.
 
-        Each database needs a session of its own, which waits until no transaction is left. The last
-        session stays free.
+        PAUSE blocks until no transaction is running, so each database needs its own console
+        session. The last session is kept free for other commands.
         """
         waiting = [
             _pause_one(console, name, attempt, self.config.pause_timeout, kill=kill)
@@ -266,7 +269,7 @@ class PgBouncer(RedirectTarget):
                 await _run(console, f'KILL "{name}"', attempt)
 
     async def _resume(self, attempt: RedirectAttempt) -> None:
-        """In any state. Raises RedirectFailed if it may be left paused."""
+        """Resume all databases, paused or not. Raises RedirectFailed if any may stay paused."""
         try:
             async with self._processes(attempt) as processes:
                 for (console,) in processes:
@@ -279,7 +282,7 @@ class PgBouncer(RedirectTarget):
         await self.host.close()
 
     async def prepare(self, effect: Redirect, attempt: RedirectAttempt) -> None:
-        """The file alone, which PgBouncer reads when it starts."""
+        """Write only the databases file, which PgBouncer reads when it starts."""
         wanted = self.lines(effect.primary)
         read = await self._done(attempt, mode="read")
         if _content(read) != wanted:
@@ -300,7 +303,7 @@ class PgBouncer(RedirectTarget):
         return f"{self.config.file} cannot be written: {why}"
 
     def lines(self, primary: NodeName) -> str:
-        """The whole file."""
+        """Return the content of the databases file for the given primary."""
         host, port = self.addresses[primary]
         rows = [
             f"{name} = host={host} port={port} {words.strip()}".rstrip()

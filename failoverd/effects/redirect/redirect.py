@@ -1,4 +1,4 @@
-"""Redirect targets: look where they lead, lead them to the primary, close them."""
+"""Probe redirect targets, point them at the primary, and close them to a primary."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFa
 
 
 async def look_at(name: TargetName, world: EffectContext) -> TargetReport | None:
-    """Where it leads now; None if it can't tell."""
+    """Report which nodes a target points at, or return None if it cannot be queried."""
     way = world.targets[name]
     attempt, began = RedirectAttempt(name, world, way.timeout_s), world.monotonic()
     try:
@@ -32,7 +32,7 @@ async def look_at(name: TargetName, world: EffectContext) -> TargetReport | None
 
 
 async def redirect(effect: Redirect, world: EffectContext) -> Result:
-    """It leads to the primary, or why not."""
+    """Point a target at the primary unless it already does, and verify the result."""
     way = world.targets.get(effect.target)
     if way is None:
         return NotConfigured(Evidence(""))
@@ -55,7 +55,7 @@ async def redirect(effect: Redirect, world: EffectContext) -> Result:
 
 
 async def close_target(effect: CloseTarget, world: EffectContext) -> Result:
-    """No application reaches that primary by this target, or why that isn't known."""
+    """Stop a target from routing applications to the given primary."""
     way = world.targets.get(effect.target)
     if way is None:
         return NotConfigured(Evidence(""))

@@ -1,7 +1,8 @@
-"""A virtual IP as a redirect target: on the primary's host, and on no other.
+"""A virtual IP address as a redirect target. Only the primary's host may hold it.
 
-It is removed from every host that answers. If one doesn't, the new host first asks the network
-whether anybody has the address (RFC 5227). A host that answers and keeps it stops the change.
+The address is removed from every other host that responds. If a host does not respond, the new host
+first probes the network for the address (RFC 5227). If a host responds but cannot release the
+address, the redirect fails.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def _why(answer: HostAnswer) -> str:
 
 @dataclass(frozen=True, slots=True)
 class VirtualIp(RedirectTarget):
-    """An address of the primary's host alone."""
+    """An IP address that is assigned only to the primary's host."""
 
     config: section.VirtualIp
 
