@@ -33,43 +33,43 @@ commit
 DEFAULT_WRITE = "select pg_logical_emit_message(true, 'failoverd', 'confirm')"
 
 
-async def confirm(effect: Confirm, world: EffectContext) -> Confirmed:
+async def confirm(effect: Confirm, context: EffectContext) -> Confirmed:
     """Verify that the candidate is a working primary, retrying until the step times out."""
-    attempt = Attempt(world, effect.candidate, "unconfirmed")
-    deadline = world.monotonic() + world.limits.confirm_s
+    attempt = Attempt(context, effect.candidate, "unconfirmed")
+    deadline = context.monotonic() + context.limits.confirm_s
     while True:
         async with attempt.session() as (opened, session):
             if session is None:
-                found: Confirmed | str = f"it does not answer ({opened.outcome.words})"
+                result: Confirmed | str = f"it is not responding ({opened.outcome.words})"
             else:
-                found = await _check_signs(effect, attempt, session)
-        if isinstance(found, Confirmed):
-            return found
-        if world.monotonic() >= deadline:
-            raise attempt.not_done(f"{effect.candidate} was promoted, but {found}")
+                result = await _check_primary(effect, attempt, session)
+        if isinstance(result, Confirmed):
+            return result
+        if context.monotonic() >= deadline:
+            raise attempt.not_done(f"{effect.candidate} was promoted, but {result}")
         await asyncio.sleep(RETRY_S)
 
 
-async def _check_signs(effect: Confirm, attempt: Attempt, session: SqlSession) -> Confirmed | str:
-    world, node, runs = attempt.world, attempt.node, attempt.runs
-    timeout_s = world.poll_timeout_s
+async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession) -> Confirmed | str:
+    context, node, runs = attempt.context, attempt.node, attempt.runs
+    timeout_s = context.poll_timeout_s
     role = await session.row(PRIMARY, timeout_s=timeout_s)
     if not role.ok:
-        return f"it does not answer ({role.look.outcome.words}: {role.look.detail})"
+        return f"it is not responding ({role.look.outcome.words}: {role.look.detail})"
     if role.row["in_recovery"]:
         return "it is still a standby"
-    if role.row["system_identifier"] != world.memory.system_identifier:
+    if role.row["system_identifier"] != context.memory.system_identifier:
         return f"it belongs to another cluster ({role.row['system_identifier']})"
     timeline = Timeline(role.row["timeline"])
     if timeline <= effect.old_timeline:
-        return f"it has begun no new timeline ({timeline})"
+        return f"it has not switched to a new timeline (it is on timeline {timeline})"
     runs.add_sql(node.name, "timeline and role", role.look, f"timeline {timeline}, not in recovery")
     local = await session.run(LOCAL_WRITE, timeout_s=timeout_s)
-    runs.add_sql(node.name, "a write, committed locally", local.look, "committed")
+    runs.add_sql(node.name, "test write with local commit", local.look, "committed")
     if not local.ok:
         return f"a test write failed ({local.look.outcome.words}: {local.look.detail})"
     default = await session.row(DEFAULT_WRITE, timeout_s=DEFAULT_COMMIT_S)
-    runs.add_sql(node.name, "a write, committed as applications do", default.look, "committed")
+    runs.add_sql(node.name, "test write with default commit", default.look, "committed")
     sync_blocked = default.look.outcome is Outcome.TIMED_OUT
     if not default.ok and not sync_blocked:
         return f"a test write failed ({default.look.outcome.words}: {default.look.detail})"
@@ -82,14 +82,16 @@ async def _check_signs(effect: Confirm, attempt: Attempt, session: SqlSession) -
         sync_blocked=sync_blocked,
         server_log=lines,
         server_log_unreadable=unreadable,
-        evidence=runs.evidence(f"{node.name} is the primary on timeline {timeline} and writes"),
+        evidence=runs.evidence(
+            f"{node.name} is the primary on timeline {timeline} and accepts writes"
+        ),
         switch_point=switch_point,
     )
 
 
 async def _server_log(attempt: Attempt) -> tuple[tuple[str, ...], str]:
     """Return the server log since the last promote request, or the reason it is unreadable."""
-    answer = await attempt.ask("log", attempt.world.limits.freeze_s)
+    answer = await attempt.ask("log", attempt.context.limits.freeze_s)
     if not answer.done or answer.field("readable") == "no":
         return (), answer.field("reason") or f"not readable ({answer.outcome.words})"
     lines = [
@@ -106,10 +108,10 @@ async def _switch_point(effect: Confirm, attempt: Attempt, timeline: Timeline) -
     The old timeline need not be the last entry: a server that was promoted, stopped and promoted
     again has passed through another one.
     """
-    limit_s = attempt.world.limits.freeze_s
+    limit_s = attempt.context.limits.freeze_s
     answer = await attempt.ask("history", limit_s, timeline=str(timeline))
-    told = answer.fields.get("parent", ()) if answer.done else ()
-    parents = dict(one.split(maxsplit=1) for one in told if " " in one)
+    entries = answer.fields.get("parent", ()) if answer.done else ()
+    parents = dict(entry.split(maxsplit=1) for entry in entries if " " in entry)
     try:
         return Lsn.parse(parents[str(effect.old_timeline)])
     except (ValueError, KeyError):

@@ -31,10 +31,10 @@ def passfile_line(password: str) -> str:
     return "*:*:*:*:" + password.replace("\\", "\\\\").replace(":", "\\:")
 
 
-class NotUnderstood(ValueError):  # noqa: N818 - what happened
+class NotUnderstood(ValueError):  # noqa: N818  # named after the outcome
     """Raised for a connection string that libpq would reject. The message never includes it."""
 
-    def __init__(self, why: str = "its primary_conninfo is not understood") -> None:
+    def __init__(self, why: str = "its primary_conninfo could not be parsed") -> None:
         super().__init__(why)
 
 
@@ -87,7 +87,7 @@ def _parse_pairs(conninfo: str) -> dict[str, str]:
     return options
 
 
-_PLACE = re.compile(r"(?:\[([^]]+)\]|(?!\[)([^:/?,]*))(?::([^/?,]*))?")
+_HOST_AND_PORT = re.compile(r"(?:\[([^]]+)\]|(?!\[)([^:/?,]*))(?::([^/?,]*))?")
 
 
 def _parse_uri(rest: str) -> dict[str, str]:
@@ -97,13 +97,13 @@ def _parse_uri(rest: str) -> dict[str, str]:
     rest = rest[account.end() :] if account else rest
     hosts, ports, more = list[str](), list[str](), True
     while more:
-        place = _PLACE.match(rest)
-        if place is None:
+        address = _HOST_AND_PORT.match(rest)
+        if address is None:
             raise NotUnderstood
-        hosts.append(place[1] or place[2] or "")
-        ports.append(place[3] or "")
-        more = rest[place.end() :].startswith(",")
-        rest = rest[place.end() + more :]
+        hosts.append(address[1] or address[2] or "")
+        ports.append(address[3] or "")
+        more = rest[address.end() :].startswith(",")
+        rest = rest[address.end() + more :]
     path, _, query = rest.partition("?")
     if path and not path.startswith("/"):
         raise NotUnderstood
@@ -114,7 +114,7 @@ def _parse_uri(rest: str) -> dict[str, str]:
         name, equals, value = parameter.partition("=")
         if not equals or "=" in value:
             raise NotUnderstood
-        if (_decoded(name), _decoded(value)) == ("ssl", "true"):  # as JDBC has it
+        if (_decoded(name), _decoded(value)) == ("ssl", "true"):  # libpq accepts this JDBC spelling
             name, value = "sslmode", "require"
         options[_decoded(name)] = _decoded(value)
     return options

@@ -256,7 +256,7 @@ class NotDone(Exception):  # noqa: N818  # named after the outcome
 class Attempt:
     """One attempt to perform an effect on a node, with the log of the commands it ran."""
 
-    world: EffectContext
+    context: EffectContext
     name: NodeName
     reason: str
     """The default failure code that is reported to the core if the attempt fails."""
@@ -265,7 +265,7 @@ class Attempt:
 
     @property
     def node(self) -> Node:
-        return self.world.nodes[self.name]
+        return self.context.nodes[self.name]
 
     def at(self, name: NodeName) -> Attempt:
         """Return an attempt on another node that shares this attempt's epoch and command log."""
@@ -273,7 +273,7 @@ class Attempt:
 
     async def of_others(self, ask: Callable[[Attempt], Awaitable[T]]) -> dict[NodeName, T]:
         """Run `ask` on all other nodes concurrently and return the results by node name."""
-        others = [self.at(name) for name in sorted(self.world.nodes) if name != self.name]
+        others = [self.at(name) for name in sorted(self.context.nodes) if name != self.name]
         results = await asyncio.gather(*map(ask, others))
         return {other.name: result for other, result in zip(others, results, strict=True)}
 
@@ -298,11 +298,16 @@ class Attempt:
         self, verb: str, extra: Mapping[str, str], timeout_s: float, data: Exchange | None = None
     ) -> HostAnswer:
         """Call the host program without logging the call, and record any clock reading."""
-        asked_at, arguments = self.world.monotonic(), {**self.world.arguments(self.node), **extra}
-        answer = await self.world.call(self.name, self.node.host, verb, arguments, timeout_s, data)
-        clock = host_clock_reading(answer, asked_at, self.world.monotonic())
+        asked_at, arguments = (
+            self.context.monotonic(),
+            {**self.context.arguments(self.node), **extra},
+        )
+        answer = await self.context.call(
+            self.name, self.node.host, verb, arguments, timeout_s, data
+        )
+        clock = host_clock_reading(answer, asked_at, self.context.monotonic())
         if answer.done and clock is not None:
-            self.world.clocks[self.name] = clock
+            self.context.clocks[self.name] = clock
         return answer
 
     async def ask(self, verb: str, timeout_s: float, **extra: str) -> HostAnswer:
@@ -312,7 +317,7 @@ class Attempt:
     async def status(self, limit_s: float = LOOK_LIMIT_S) -> tuple[HostAnswer, HostFacts | None]:
         """Probe the host. Return its reply and the parsed facts, or None if there are none."""
         answer = await self.ask("status", limit_s)
-        return answer, host_facts(answer, self.world.monotonic()) if answer.done else None
+        return answer, host_facts(answer, self.context.monotonic()) if answer.done else None
 
     async def look(self, reason: str = "") -> HostFacts:
         """Return fresh host facts to base an action on. Raise NotDone if the probe fails."""
@@ -324,7 +329,7 @@ class Attempt:
     def of_an_act(self, clock: ClockSeen) -> dict[str, str]:
         """Return the arguments that tie an action to this epoch and set its expiry time."""
         return {
-            "owner": self.world.owner,
+            "owner": self.context.owner,
             "epoch": str(self.epoch),
             "incident": str(self.epoch),
             "boot_id": clock.boot_id,
@@ -337,7 +342,7 @@ class Attempt:
 
     async def act_now(self, verb: str, timeout_s: float, **extra: str) -> HostAnswer:
         """Call `act`, probing the host first unless its clock was read just now."""
-        clock = self.world.clock_of(self.name)
+        clock = self.context.clock_of(self.name)
         if clock is not None:
             answer = await self.act(verb, clock, timeout_s, **extra)
             if answer.exit_status != HostExit.EXPIRED:
@@ -357,15 +362,15 @@ class Attempt:
         is about to be promoted. With `at_hand`, the polling session is tried first and used if it
         responds promptly. That saves a login, which takes longer than the query.
         """
-        timeout_s, held = min(limit_s, self.world.poll_timeout_s), self.world.held(self.name)
+        timeout_s, held = min(limit_s, self.context.poll_timeout_s), self.context.held(self.name)
         if at_hand and held is not None:
             answer = await held.borrowed().row(ROLE, timeout_s=min(LAST_LOOK_S, timeout_s))
             if answer.ok:
                 yield answer.look, held.borrowed()
                 return
-        opened, session = await connect(self.node.address, self.world.monotonic, timeout_s)
+        opened, session = await connect(self.node.address, self.context.monotonic, timeout_s)
         if session is None and opened.outcome in LETS_NOBODY_IN:
-            held = self.world.held(self.name)
+            held = self.context.held(self.name)
             session = None if held is None else held.borrowed()
         try:
             yield opened, session
@@ -380,7 +385,7 @@ class Attempt:
         async with self.session(limit_s=limit_s, at_hand=at_hand) as (opened, session):
             if session is None:
                 return SqlAnswer(opened)
-            timeout_s = min(limit_s, self.world.poll_timeout_s)
+            timeout_s = min(limit_s, self.context.poll_timeout_s)
             return await session.row(statement, *arguments, timeout_s=timeout_s)
 
     async def answers_as_primary(self) -> bool:
@@ -423,7 +428,7 @@ class RedirectAttempt:
     """One attempt to probe or change a redirect target, with the commands it ran."""
 
     target: TargetName
-    world: EffectContext
+    context: EffectContext
     timeout_s: float
     runs: list[CommandRun] = field(default_factory=list)
 
@@ -432,21 +437,21 @@ class RedirectAttempt:
 
         Raises RedirectFailed on a timeout or a connection error.
         """
-        began = self.world.monotonic()
+        began = self.context.monotonic()
         try:
             output = await operation
         except TimeoutError:
             self.note(command, "timed out", began)
             raise RedirectFailed(f"timed out after {self.timeout_s:g} s") from None
         except (OSError, UnicodeError) as error:  # UnicodeError: an invalid host name
-            self.note(command, str(error), began)
+            self.note(command, os_error_text(error), began)
             raise RedirectFailed(f"cannot connect: {os_error_text(error)}") from None
         self.note(command, output, began)
         return output
 
     async def call(self, host: Host, verb: str, arguments: Mapping[str, str]) -> HostAnswer:
         with_port, name = {"port": "0", **arguments}, NodeName(self.target)
-        answer = await self.world.call(name, host, verb, with_port, self.timeout_s)
+        answer = await self.context.call(name, host, verb, with_port, self.timeout_s)
         self.runs.append(answer.run)
         return answer
 
@@ -457,8 +462,8 @@ class RedirectAttempt:
         except ValueError:
             raise RedirectFailed("its host did not report its clock") from None
         return {
-            "system_identifier": self.world.memory.system_identifier or "",
-            "owner": self.world.owner,
+            "system_identifier": self.context.memory.system_identifier or "",
+            "owner": self.context.owner,
             "epoch": str(effect.epoch),
             "boot_id": probe.field("boot_id"),
             "expires": expires,
@@ -467,14 +472,14 @@ class RedirectAttempt:
     def note(
         self, command: str, output: str, began: Instant, exit_status: int | None = None
     ) -> None:
-        duration_s = self.world.monotonic() - began
+        duration_s = self.context.monotonic() - began
         name, excerpt = NodeName(self.target), output.strip()[:OUTPUT_LIMIT]
         self.runs.append(CommandRun(name, command, excerpt, duration_s, exit_status))
 
     def seen(
         self, began: Instant, points_at: frozenset[NodeName], sentence: str, *, paused: bool = False
     ) -> TargetReport:
-        look = Look(Outcome.OK, began, self.world.monotonic())
+        look = Look(Outcome.OK, began, self.context.monotonic())
         return TargetReport(self.target, look, points_at, sentence, paused)
 
 

@@ -22,12 +22,12 @@ ARM_LIMIT_S = 10.0
 DISARM_LIMIT_S = 2.0
 
 
-async def arm(effect: ArmDeadMan, world: EffectContext) -> DeadManArmed:
+async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
     """Arm the switch. The host confirms once the watcher runs and has queried the server."""
-    attempt = Attempt(world, effect.node, "not_armed", effect.epoch)
-    asked_at = world.boottime()
+    attempt = Attempt(context, effect.node, "not_armed", effect.epoch)
+    asked_at = context.boottime()
     facts = await attempt.look()
-    reading = HostClockReading(facts.boot_id, facts.uptime_s, asked_at, world.boottime())
+    reading = HostClockReading(facts.boot_id, facts.uptime_s, asked_at, context.boottime())
     answer = await attempt.act(
         "dead_man_arm",
         facts,
@@ -35,7 +35,7 @@ async def arm(effect: ArmDeadMan, world: EffectContext) -> DeadManArmed:
         sent=centiseconds(facts.uptime_s),
         ttl=centiseconds(effect.ttl_s),
         hold=centiseconds(HOLD_S),
-        standbys="\n".join(sorted({world.memory.name_on_primary(n) for n in effect.standbys})),
+        standbys="\n".join(sorted({context.memory.name_on_primary(n) for n in effect.standbys})),
     )
     armed_for = server_run(answer)
     if not answer.done or armed_for is None:
@@ -45,14 +45,14 @@ async def arm(effect: ArmDeadMan, world: EffectContext) -> DeadManArmed:
     return DeadManArmed(answer.field("arming"), armed_for, reading, attempt.evidence(sentence))
 
 
-async def disarm(effect: DisarmDeadMan, world: EffectContext) -> DeadManDisarmed:
+async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarmed:
     """Disarm the switch. Raises NotDone if that fails or the switch has already fired."""
-    attempt = Attempt(world, effect.node, "not_disarmed", effect.epoch)
-    asked_at = world.monotonic()
+    attempt = Attempt(context, effect.node, "not_disarmed", effect.epoch)
+    asked_at = context.monotonic()
     # This verb does not read the data directory, whose disk may be hung.
     answer = await attempt.ask("dead_man_status", DISARM_LIMIT_S)
     if answer.done and answer.field("verdict") != "not_armed":
-        clock = host_clock_reading(answer, asked_at, world.monotonic())
+        clock = host_clock_reading(answer, asked_at, context.monotonic())
         if clock is None:
             raise attempt.not_done("its host did not report its clock")
         answer = await attempt.act("dead_man_disarm", clock, DISARM_LIMIT_S)

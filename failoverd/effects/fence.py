@@ -115,22 +115,22 @@ def _stop_command(node: Node) -> str:
     return _as_owner(node, [pg_ctl, "-D", arguments["data_dir"], "stop", "-m", "immediate"])
 
 
-async def fence(effect: Fence, world: EffectContext) -> Fenced | StillAlive:
+async def fence(effect: Fence, context: EffectContext) -> Fenced | StillAlive:
     """Fence the node and return the proof, or StillAlive if it turns out to be running.
 
     Raises NotDone if no step succeeds. Safe to repeat.
     """
-    attempt = Attempt(world, effect.node, "no_proof", effect.epoch)
+    attempt = Attempt(context, effect.node, "no_proof", effect.epoch)
     node, runs = attempt.node, attempt.runs
     failures: list[str] = []
     reason = ""
     probed_at = -math.inf
     for rung in node.rungs:
-        if not world.may_act():
+        if not context.may_act():
             failures.append(NOT_LEADING)
             break
-        if _needs_probe_first(rung, effect) and world.monotonic() - probed_at > PROBE_VALID_S:
-            probed_at = world.monotonic()
+        if _needs_probe_first(rung, effect) and context.monotonic() - probed_at > PROBE_VALID_S:
+            probed_at = context.monotonic()
             probes_itself = isinstance(rung, Stop)  # `stop` probes SQL and the host concurrently
             if not probes_itself and await attempt.answers_as_primary():
                 runs.tried.append(RungTried(rung.name, "still_alive"))
@@ -224,25 +224,25 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
 
     Raises Alive or NoProof. Safe to repeat.
     """
-    world, node = attempt.world, attempt.node
-    before, asked_at = world.just_seen(node.name), world.monotonic()
+    context, node = attempt.context, attempt.node
+    before, asked_at = context.just_seen(node.name), context.monotonic()
     if before is not None:
         recovered = await _has_recovered(effect, attempt)
     else:
-        limit_s = _probe_timeout_s(effect, world, node)
+        limit_s = _probe_timeout_s(effect, context, node)
         (answer, before), recovered = await asyncio.gather(
             attempt.status(limit_s), _has_recovered(effect, attempt)
         )
         if before is None and not recovered:
             raise NoProof(failure_text(answer), _after_failure(answer))
         # A slow probe suggests that the network has just recovered, so the server may respond now.
-        if not recovered and world.monotonic() - asked_at > LAST_LOOK_S + RETRANSMIT_S:
+        if not recovered and context.monotonic() - asked_at > LAST_LOOK_S + RETRANSMIT_S:
             recovered = await _has_recovered(effect, attempt)
     if recovered or before is None:
         raise Alive(f"{node.name} is responding again")
     _check_same_server(before, attempt)
-    arguments = {"mode": str(effect.mode), **_wal_arguments(effect, world)}
-    answer = await attempt.act("stop", before, world.limits.fence_s, **arguments)
+    arguments = {"mode": str(effect.mode), **_wal_arguments(effect, context)}
+    answer = await attempt.act("stop", before, context.limits.fence_s, **arguments)
     if answer.exit_status == HostExit.ALIVE:
         raise Alive(failure_text(answer))
     if not answer.done:
@@ -259,27 +259,27 @@ async def _has_recovered(effect: Fence, attempt: Attempt) -> bool:
     return was_unresponsive and await attempt.answers_as_primary()
 
 
-def _wal_arguments(effect: Fence, world: EffectContext) -> dict[str, str]:
+def _wal_arguments(effect: Fence, context: EffectContext) -> dict[str, str]:
     """Return the arguments that make `stop` also report the end of WAL and the last pages.
 
     This saves a round trip when the candidate is missing only a little WAL.
     """
     if effect.wal_from is None:
         return {}
-    start, cached = effect.wal_from, world.wal.get(effect.node)
+    start, cached = effect.wal_from, context.wal.get(effect.node)
     if cached and cached.epoch == effect.epoch and cached.end.last_record - start > INLINE_BYTES:
         # Reading gigabytes again would take longer than the next proof is valid.
         start = cached.end.last_record
     return {
         "start": str(start),
-        "timeline": str(world.memory.timeline),
+        "timeline": str(context.memory.timeline),
         "inline": str(INLINE_BYTES),
         "seconds": "1",
     }
 
 
-def _probe_timeout_s(effect: Fence, world: EffectContext, node: Node) -> float:
-    silent = not world.view.report(node.name).host.look.ok
+def _probe_timeout_s(effect: Fence, context: EffectContext, node: Node) -> float:
+    silent = not context.view.report(node.name).host.look.ok
     can_wait = effect.attempt > 0 or len(node.rungs) == 1
     return UNRESPONSIVE_HOST_TIMEOUT_S if silent and not can_wait else LOOK_LIMIT_S
 
@@ -291,8 +291,8 @@ def _after_failure(answer: HostAnswer) -> AfterNoProof:
 
 
 async def _stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
-    world, node = attempt.world, attempt.node
-    facts = host_facts(answer, world.monotonic())
+    context, node = attempt.context, attempt.node
+    facts = host_facts(answer, context.monotonic())
     if facts is None:
         raise NoProof("the reply from its host could not be parsed")
     # If the server was restarted after the guard was placed, it is now a standby. It may stream its
@@ -326,7 +326,7 @@ async def _stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
 
 
 def _wal_end(answer: HostAnswer, attempt: Attempt) -> WalEnd | None:
-    wal, cache = wal_on_disk(answer, attempt.epoch), attempt.world.wal
+    wal, cache = wal_on_disk(answer, attempt.epoch), attempt.context.wal
     if wal is None:
         cache.pop(attempt.name, None)
         return None
@@ -349,7 +349,7 @@ def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
 
     Finding no processes proves nothing unless the same probe has found them before.
     """
-    memory = attempt.world.memory
+    memory = attempt.context.memory
     if facts.system_identifier != memory.system_identifier:
         other = f"its data directory belongs to another cluster ({facts.system_identifier})"
         raise NoProof(other, AfterNoProof.NO_FURTHER)
@@ -369,7 +369,7 @@ async def _still_streaming(primary: Attempt) -> str | None:
 
     When a server really stops, the standby's row in pg_stat_wal_receiver disappears immediately.
     """
-    deadline = primary.world.monotonic() + STREAM_GONE_S
+    deadline = primary.context.monotonic() + STREAM_GONE_S
     while True:
         answers = await primary.of_others(lambda other: other.select(STREAMS, at_hand=True))
         streaming = {
@@ -379,7 +379,7 @@ async def _still_streaming(primary: Attempt) -> str | None:
         }
         if not streaming:
             return None
-        if primary.world.monotonic() >= deadline:
+        if primary.context.monotonic() >= deadline:
             result, look = f"streaming: {[*streaming]}", next(iter(streaming.values()))
             primary.runs.add_sql(primary.name, STREAMS, look, result)
             return ", ".join(streaming)
@@ -445,7 +445,7 @@ async def _active_receivers(attempt: Attempt) -> str | None:
 
 async def _received_from(primary: Attempt) -> dict[str, tuple[object, object]]:
     """Return the received LSN and last message time of each standby that may follow the node."""
-    nodes = [node for name, node in primary.world.nodes.items() if name != primary.name]
+    nodes = [node for name, node in primary.context.nodes.items() if name != primary.name]
     return {
         name: (answer.row["received"], answer.row["heard"])
         for name, answer in (await primary.of_others(lambda other: other.select(RECEIVED))).items()
@@ -472,7 +472,7 @@ async def power_off(rung: Agent, attempt: Attempt) -> FenceProof:
 
     The result of the `off` action is not trusted: `status` must report off. Raises NoProof.
     """
-    monotonic, runs = attempt.world.monotonic, attempt.runs
+    monotonic, runs = attempt.context.monotonic, attempt.runs
     runs.done.append(await act(rung, "off", attempt.name, monotonic))
     (state, run, asked_at), evidence = await asyncio.gather(
         power(rung, attempt.name, monotonic), sign_of_life(attempt, off=True)
@@ -487,11 +487,11 @@ async def power_off(rung: Agent, attempt: Attempt) -> FenceProof:
     return outside_proof(ProofKind.POWERED_OFF, attempt, asked_at, sentence)
 
 
-async def still_off(world: EffectContext, node: Node, runs: CommandLog) -> bool:
+async def still_off(context: EffectContext, node: Node, runs: CommandLog) -> bool:
     """Return whether one of the node's fence agents currently reports that it is off."""
     for rung in node.rungs:
         if isinstance(rung, Agent):
-            state, run, _ = await power(rung, NodeName(node.name), world.monotonic)
+            state, run, _ = await power(rung, NodeName(node.name), context.monotonic)
             runs.done.append(run)
             if state is PowerState.OFF:
                 return True
@@ -508,8 +508,8 @@ async def own_command(rung: OwnCommand, effect: Fence, attempt: Attempt) -> Fenc
     Exit status 0 is a proof of kind `vouched`: the command's author is responsible for its being
     true. Raises NoProof if the command fails or the node still shows signs of life.
     """
-    monotonic, name = attempt.world.monotonic, attempt.name
-    began, environment = monotonic(), variables(effect, attempt.world, attempt.node)
+    monotonic, name = attempt.context.monotonic, attempt.name
+    began, environment = monotonic(), variables(effect, attempt.context, attempt.node)
     finished = await run_program(rung.argv, timeout_s=rung.timeout, environment=environment)
     output, duration_s = finished.output, monotonic() - began
     run = CommandRun(name, " ".join(rung.argv), output, duration_s, finished.exit_status)
@@ -523,14 +523,14 @@ async def own_command(rung: OwnCommand, effect: Fence, attempt: Attempt) -> Fenc
     return outside_proof(ProofKind.VOUCHED, attempt, began, sentence)
 
 
-def variables(effect: Fence, world: EffectContext, node: Node) -> dict[str, str]:
+def variables(effect: Fence, context: EffectContext, node: Node) -> dict[str, str]:
     """Return the environment variables for the operator's fence command."""
     return {
         "FAILOVERD_NODE": node.name,
         "FAILOVERD_HOST": node.address.host,
         "FAILOVERD_PORT": str(node.address.port),
         "FAILOVERD_DATA_DIR": node.arguments["data_dir"],
-        "FAILOVERD_SYSTEM_IDENTIFIER": world.memory.system_identifier or "",
+        "FAILOVERD_SYSTEM_IDENTIFIER": context.memory.system_identifier or "",
         "FAILOVERD_EPOCH": str(effect.epoch),
         "FAILOVERD_ATTEMPT": str(effect.attempt),
     }
@@ -540,7 +540,7 @@ def variables(effect: Fence, world: EffectContext, node: Node) -> dict[str, str]
 
 LOOK_EVERY_S = 0.1
 LOOK_AT_HOST_S = 0.5
-FINAL_CHECK_S = 0.7
+BEFORE_IT_OPENS_S = 0.7
 """Time reserved for the final check for signs of life, just before the proof becomes valid."""
 
 STANDS_STILL = """
@@ -558,15 +558,15 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
     check and to kill the server. core/facts/dead_man.py computes that time. Raises Alive or
     NoProof.
     """
-    world = attempt.world
-    dead_man = world.dead_man
-    if dead_man is None or world.memory.primary != attempt.name:
+    context = attempt.context
+    dead_man = context.dead_man
+    if dead_man is None or context.memory.primary != attempt.name:
         raise _void("its dead-man switch was not armed")
     last_seen = _last_seen(dead_man, attempt)
     if last_seen is None:
         raise _void("its server was restarted after its dead-man switch was armed")
     expiry = window(dead_man, last_seen, await _detached_since(dead_man, attempt))
-    opens = None if expiry is None else expiry.opens(world.boottime())
+    opens = None if expiry is None else expiry.opens(context.boottime())
     if expiry is None or opens is None:
         raise _void(
             "its dead-man switch was last renewed too long ago and may have disarmed itself"
@@ -581,28 +581,28 @@ def _void(why: str) -> NoProof:
 
 def _last_seen(dead_man: DeadMan, attempt: Attempt) -> ServerRun | None:
     """Return the server run that the switch was armed for, or None if it may have restarted."""
-    world, node = attempt.world, attempt.name
-    calibration = world.memory.calibrations.get(node)
+    context, node = attempt.context, attempt.name
+    calibration = context.memory.calibrations.get(node)
     if calibration is None or calibration.boot_id != dead_man.armed_for.boot_id:
         return None
-    server = world.view.report(node).last_server
+    server = context.view.report(node).last_server
     return dead_man.armed_for if is_same_server_run(dead_man.armed_for, server) else None
 
 
 async def _detached_since(dead_man: DeadMan, attempt: Attempt) -> Mapping[NodeName, Instant]:
     """Wait until all standbys named in the switch are detached, and return when each one was."""
-    world = attempt.world
-    deadline = world.boottime() + FROZEN_WITHIN_S
+    context = attempt.context
+    deadline = context.boottime() + FROZEN_WITHIN_S
     while True:
-        asked_at = world.boottime()
+        asked_at = context.boottime()
         problem = await _undetached_standby(dead_man, attempt)
         if not problem:
             # If this process did the freeze, use the time at which it was acknowledged.
             return {
-                name: world.frozen_at.get((name, attempt.epoch), asked_at)
+                name: context.frozen_at.get((name, attempt.epoch), asked_at)
                 for name in dead_man.arming.standbys
             }
-        if world.boottime() >= deadline:
+        if context.boottime() >= deadline:
             raise NoProof(f"{problem}, which may keep the dead-man switch from firing")
         await asyncio.sleep(LOOK_EVERY_S)
 
@@ -612,13 +612,15 @@ async def _undetached_standby(dead_man: DeadMan, attempt: Attempt) -> str:
 
     Returns an empty string if all of them are reachable and detached.
     """
-    world = attempt.world
-    slot = frozen_slot(attempt.epoch, world.owner)
-    nodes = [world.nodes[name] for name in sorted(dead_man.arming.standbys) if name in world.nodes]
-    removed = sorted(dead_man.arming.standbys - world.nodes.keys())
+    context = attempt.context
+    slot = frozen_slot(attempt.epoch, context.owner)
+    nodes = [
+        context.nodes[name] for name in sorted(dead_man.arming.standbys) if name in context.nodes
+    ]
+    removed = sorted(dead_man.arming.standbys - context.nodes.keys())
     if removed:
         return f"{they(removed, 'is', 'are')} no longer in the configuration"
-    identifier = world.memory.system_identifier
+    identifier = context.memory.system_identifier
     answers = await asyncio.gather(
         *(attempt.at(node.name).select(STANDS_STILL, slot, identifier) for node in nodes)
     )
@@ -637,9 +639,9 @@ async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
 
     Raises NoProof if the host responds in the meantime, because another step can then fence it.
     """
-    world = attempt.world
+    context = attempt.context
     unlogged = replace(attempt, runs=CommandLog())
-    while (left_s := opens - FINAL_CHECK_S - world.boottime()) > 0:
+    while (left_s := opens - BEFORE_IT_OPENS_S - context.boottime()) > 0:
         is_primary, answer, _ = await asyncio.gather(
             unlogged.answers_as_primary(),
             unlogged.ask("status", LOOK_AT_HOST_S),
@@ -651,7 +653,7 @@ async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
             raise NoProof("its host is responding again")
     evidence, _ = await asyncio.gather(
         sign_of_life(attempt, off=False),
-        asyncio.sleep(max(0.0, opens - world.boottime())),
+        asyncio.sleep(max(0.0, opens - context.boottime())),
     )
     if evidence is not None:
         raise NoProof(f"its dead-man switch should have stopped it, but {evidence}")
@@ -662,7 +664,7 @@ async def _expired(dead_man: DeadMan, expiry: ExpiryWindow, attempt: Attempt) ->
     problem = await _undetached_standby(dead_man, attempt)
     if problem:
         raise NoProof(f"{problem}, which may have kept the dead-man switch from firing")
-    now = attempt.world.boottime()
+    now = attempt.context.boottime()
     if not expiry.holds(now):
         raise _void("its dead-man switch is about to disarm itself")
     standbys = listed(sorted(dead_man.arming.standbys))
@@ -670,4 +672,4 @@ async def _expired(dead_man: DeadMan, expiry: ExpiryWindow, attempt: Attempt) ->
         f"its dead-man switch has stopped it, after no contact with failoverd or {standbys} for"
         f" {span(now - dead_man.sent_at)}"
     )
-    return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, attempt.world.monotonic(), sentence)
+    return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, attempt.context.monotonic(), sentence)

@@ -22,10 +22,10 @@ SETTINGS = (
 )
 
 
-async def read_settings(effect: ReadSettings, world: EffectContext) -> SettingsRead:
+async def read_settings(effect: ReadSettings, context: EffectContext) -> SettingsRead:
     """Read the settings that a freeze would overwrite."""
-    attempt = Attempt(world, effect.node, "not_read")
-    answer = await attempt.ask("settings", world.limits.freeze_s)
+    attempt = Attempt(context, effect.node, "not_read")
+    answer = await attempt.ask("settings", context.limits.freeze_s)
     if answer.field("already_frozen") == "yes":
         raise attempt.not_done(failure_text(answer), FROZEN_ALREADY)
     attempt.done(answer)
@@ -39,28 +39,28 @@ def _saved(answer: HostAnswer, setting: str) -> str | None:
     return base64.b64decode(answer.field(f"saved_{setting}_b64")).decode(errors="surrogateescape")
 
 
-async def freeze(effect: Freeze, world: EffectContext) -> FrozenAt:
+async def freeze(effect: Freeze, context: EffectContext) -> FrozenAt:
     """Detach a standby from its upstream, so that its WAL position stops advancing."""
-    attempt = Attempt(world, effect.node, "not_frozen", effect.epoch)
-    answer = attempt.done(await attempt.act_now("freeze", world.limits.freeze_s))
+    attempt = Attempt(context, effect.node, "not_frozen", effect.epoch)
+    answer = attempt.done(await attempt.act_now("freeze", context.limits.freeze_s))
     try:
         position = Lsn.parse(answer.field("position"))
         timeline = Timeline(int(answer.field("timeline") or "0"))
     except ValueError:
-        raise attempt.not_done("its WAL position was not understood") from None
-    world.frozen_at[effect.node, effect.epoch] = world.boottime()
+        raise attempt.not_done("its WAL position could not be parsed") from None
+    context.frozen_at[effect.node, effect.epoch] = context.boottime()
     frozen = Frozen(effect.node, position, timeline, effect.saved)
     return FrozenAt(frozen, attempt.evidence(f"{effect.node} has WAL up to {position}"))
 
 
-async def thaw(effect: Thaw, world: EffectContext) -> Thawed:
+async def thaw(effect: Thaw, context: EffectContext) -> Thawed:
     """Attach a frozen standby again by restoring its saved settings."""
-    attempt = Attempt(world, effect.node, "not_thawed", effect.epoch)
-    for key in [key for key in world.frozen_at if key[0] == effect.node]:
-        del world.frozen_at[key]
+    attempt = Attempt(context, effect.node, "not_thawed", effect.epoch)
+    for key in [key for key in context.frozen_at if key[0] == effect.node]:
+        del context.frozen_at[key]
     restore = settings_to_restore(effect.saved.values)
-    attempt.done(await attempt.act_now("thaw", world.limits.freeze_s, **restore))
-    return Thawed(attempt.evidence(f"{effect.node} has its own settings again"))
+    attempt.done(await attempt.act_now("thaw", context.limits.freeze_s, **restore))
+    return Thawed(attempt.evidence(f"{effect.node}'s replication settings were restored"))
 
 
 def settings_to_restore(settings: Iterable[tuple[str, str | None]]) -> dict[str, str]:

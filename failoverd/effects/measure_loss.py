@@ -27,9 +27,11 @@ COUNT_S = 20.0
 ROUND_TRIP_S = 3.0
 
 
-async def measure_divergence(effect: MeasureDivergence, world: EffectContext) -> DivergenceMeasured:
+async def measure_divergence(
+    effect: MeasureDivergence, context: EffectContext
+) -> DivergenceMeasured:
     """Find where two nodes' timelines forked, and count what the stale node wrote after that."""
-    attempt = Attempt(world, effect.node, "not_counted")
+    attempt = Attempt(context, effect.node, "not_counted")
     facts = await attempt.look()
     own = await _lineage(attempt, effect.timeline)
     other = await _lineage(attempt.at(effect.against), effect.against_timeline)
@@ -45,14 +47,14 @@ async def _lineage(attempt: Attempt, own: Timeline) -> Lineage:
     answer = await attempt.ask("history", READ_S, timeline=str(own))
     if not answer.done:
         why = failure_text(answer)
-        raise attempt.not_done(f"the timelines of {attempt.name} could not be read ({why})")
+        raise attempt.not_done(f"the timeline history of {attempt.name} could not be read ({why})")
     parents: list[tuple[Timeline, Lsn]] = []
     with contextlib.suppress(ValueError):
         for line in answer.fields.get("parent", ()):
-            timeline, left = line.split()
-            parents.append((Timeline(int(timeline)), Lsn.parse(left)))
+            timeline, switch_point = line.split()
+            parents.append((Timeline(int(timeline)), Lsn.parse(switch_point)))
         return lineage(own, parents)
-    raise attempt.not_done(f"the timelines of {attempt.name} were not understood")
+    raise attempt.not_done(f"the timeline history of {attempt.name} could not be parsed")
 
 
 async def _count(attempt: Attempt, branch: Branch) -> HostAnswer:
@@ -73,18 +75,18 @@ def _sum(
     effect: MeasureDivergence, facts: HostFacts, fork: Lsn, counts: list[tuple[Branch, HostAnswer]]
 ) -> Divergence:
     answers = [answer for _, answer in counts]
-    firsts = [said for one in answers if (said := one.field("first_commit"))]
-    lasts = [said for one in answers if (said := one.field("last_commit"))]
+    firsts = [commit for answer in answers if (commit := answer.field("first_commit"))]
+    lasts = [commit for answer in answers if (commit := answer.field("last_commit"))]
     return Divergence(
         node=NodeName(effect.node),
         against=effect.against,
         timeline=effect.timeline,
         fork=fork,
-        commits=sum(one.number("commits") or 0 for one in answers),
-        wal_bytes=sum(_bytes(branch, one) for branch, one in counts),
-        complete=all(one.field("complete") == "yes" for one in answers),
+        commits=sum(answer.number("commits") or 0 for answer in answers),
+        wal_bytes=sum(_bytes(branch, answer) for branch, answer in counts),
+        complete=all(answer.field("complete") == "yes" for answer in answers),
         running=may_write(facts),
-        commands=tuple(one.field("command") for one in answers),
+        commands=tuple(answer.field("command") for answer in answers),
         first_commit=firsts[0] if firsts else "",
         last_commit=lasts[-1] if lasts else "",
     )
@@ -102,9 +104,9 @@ ANOTHER_TIMELINE = "gone"
 """The host's verdict when its WAL has continued on a later timeline."""
 
 
-async def measure(effect: MeasureLoss, world: EffectContext) -> LossMeasured:
+async def measure(effect: MeasureLoss, context: EffectContext) -> LossMeasured:
     """Read the old primary's end of WAL and compute exactly how much was lost."""
-    attempt = Attempt(world, effect.node, "unread")
+    attempt = Attempt(context, effect.node, "unread")
     answer = await attempt.ask(
         "wal_end",
         LIMIT_S,
@@ -112,11 +114,11 @@ async def measure(effect: MeasureLoss, world: EffectContext) -> LossMeasured:
         timeline=str(effect.timeline),
         seconds=str(round(LIMIT_S)),
     )
-    found = wal_on_disk(answer, effect.incident)
-    if found is None:
+    wal = wal_on_disk(answer, effect.incident)
+    if wal is None:
         gone = answer.done or answer.field("verdict") == ANOTHER_TIMELINE
         raise attempt.not_done(failure_text(answer), GONE if gone else "")
-    loss = exact_loss(WalLoss(0, True, "nothing"), found.end, effect.switch_point)
+    loss = exact_loss(WalLoss(0, True, "nothing"), wal.end, effect.switch_point)
     return LossMeasured(
-        loss, attempt.evidence(f"The disk of {effect.node} was read: {loss.sentence}")
+        loss, attempt.evidence(f"Read the WAL on {effect.node}'s disk: {loss.sentence}")
     )

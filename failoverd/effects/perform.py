@@ -27,18 +27,18 @@ from failoverd.effects.repoint import repoint
 from failoverd.effects.salvage import salvage
 
 
-async def perform(effect: effects.Effect, world: EffectContext) -> Result:
+async def perform(effect: effects.Effect, context: EffectContext) -> Result:
     """Perform an effect and return its result or failure. Do nothing unless we are the leader."""
-    if not world.may_act():
+    if not context.may_act():
         return EffectFailed("not_leading", Evidence(NOT_LEADING))
     try:
-        return await PERFORMED_BY[type(effect)](effect, world)
+        return await PERFORMED_BY[type(effect)](effect, context)
     except NotDone as ended:
         return ended.result
     except Exception as error:
         # Treat a bug like any other failed step, so that monitoring of all clusters continues.
-        logging.getLogger(__name__).exception("unexpected: %s", type(effect).__name__)
-        sentence = f"an error in failoverd itself, see its log ({type(error).__name__})"
+        logging.getLogger(__name__).exception("unexpected error in %s", type(effect).__name__)
+        sentence = f"internal error in failoverd ({type(error).__name__}); see its log"
         return EffectFailed("failed", Evidence(sentence))
 
 

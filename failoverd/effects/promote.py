@@ -66,27 +66,29 @@ class ReplayBlockers:
         self._seen: frozenset[int] = frozenset()
 
     async def end(self, attempt: Attempt, session: SqlSession) -> None:
-        world, runs = attempt.world, attempt.runs
-        waits = await session.row(HELD_UP, timeout_s=world.poll_timeout_s)
+        context, runs = attempt.context, attempt.runs
+        waits = await session.row(HELD_UP, timeout_s=context.poll_timeout_s)
         if not waits.row.get("held_up"):
             self._seen = frozenset()
             return
-        found = await session.row(READERS, timeout_s=world.poll_timeout_s)
-        pids = frozenset(found.row.get("pids") or ()) if found.ok else frozenset[int]()
-        still, self._seen = pids & self._seen, pids - self._seen
-        if not still:
+        blockers = await session.row(READERS, timeout_s=context.poll_timeout_s)
+        pids = frozenset(blockers.row.get("pids") or ()) if blockers.ok else frozenset[int]()
+        persistent, self._seen = pids & self._seen, pids - self._seen
+        if not persistent:
             return
-        runs.add_sql(attempt.name, "who holds replay up", found.look, str(found.row["told"]))
-        ended = await session.row(TERMINATE, sorted(still), timeout_s=world.poll_timeout_s)
-        runs.add_sql(attempt.name, f"terminate {sorted(still)}", ended.look, "terminated")
-        if ended.sqlstate == MAY_NOT:
-            pids_told = " ".join(str(pid) for pid in sorted(still))
-            await attempt.act_now("end_readers", world.limits.freeze_s, pids=pids_told)
+        runs.add_sql(
+            attempt.name, "list sessions blocking replay", blockers.look, str(blockers.row["told"])
+        )
+        ended = await session.row(TERMINATE, sorted(persistent), timeout_s=context.poll_timeout_s)
+        runs.add_sql(attempt.name, f"terminate {sorted(persistent)}", ended.look, "terminated")
+        if ended.sqlstate == INSUFFICIENT_PRIVILEGE:
+            pid_list = " ".join(str(pid) for pid in sorted(persistent))
+            await attempt.act_now("end_readers", context.limits.freeze_s, pids=pid_list)
 
 
 LOOK_EVERY_S = 0.005
 ASK_EVERY_S = 0.1
-MAY_NOT = "42501"
+INSUFFICIENT_PRIVILEGE = "42501"
 """The SQLSTATE for a missing privilege. Source: "PostgreSQL Error Codes"."""
 
 MAYBE_ASKED = "maybe_asked"
@@ -116,20 +118,20 @@ A request that is delayed in transit past this time has no effect.
 READ_CLOCK_EVERY_S = 0.5
 
 
-async def promote(effect: Promote, world: EffectContext) -> Promoted:
+async def promote(effect: Promote, context: EffectContext) -> Promoted:
     """Promote the candidate and wait until it leaves recovery. Requires a proof for this epoch."""
-    attempt = Attempt(world, effect.candidate, "no_answer", effect.epoch)
+    attempt = Attempt(context, effect.candidate, "no_answer", effect.epoch)
     node, runs = attempt.node, attempt.runs
     if effect.proof.epoch != effect.epoch:
-        why = "that the old primary is stopped was proved for another failover"
+        why = "the proof that the old primary is stopped belongs to another failover"
         raise attempt.not_done(why, "stale_proof")
     async with attempt.session(at_hand=True) as (opened, session):
         if session is None:
             await _check_proof(effect, attempt)
             runs.add_sql(node.name, "connect", opened)
-            raise attempt.not_done(f"{node.name} does not answer")
+            raise attempt.not_done(f"{node.name} is not responding")
         if not opened.ok:
-            runs.add_sql(node.name, "connect; asked in the session that is held", opened)
+            runs.add_sql(node.name, "connect (falling back to the monitoring session)", opened)
         return await _ask_until_promoted(effect, attempt, session)
 
 
@@ -138,70 +140,75 @@ async def _check_proof(effect: Promote, attempt: Attempt, expiry: _Expiry | None
 
     `expiry` is started before the other nodes are probed.
     """
-    name, world = effect.proof.node, attempt.world
+    name, context = effect.proof.node, attempt.context
     powered_off = effect.proof.kind is ProofKind.POWERED_OFF
-    if powered_off and not await still_off(world, world.nodes[name], attempt.runs):
-        raise attempt.still_alive(f"no fence agent says that {name} is still off")
+    if powered_off and not await still_off(context, context.nodes[name], attempt.runs):
+        raise attempt.still_alive(f"no fence agent confirms that {name} is still off")
     if expiry is not None:
         await expiry.read()
-    await _check_nobody_writes(effect, attempt)
+    await _check_no_other_primary(effect, attempt)
 
 
-async def _check_nobody_writes(effect: Promote, attempt: Attempt) -> None:
+async def _check_no_other_primary(effect: Promote, attempt: Attempt) -> None:
     """Raise NotDone if another node accepts writes, as it may if this daemon was suspended."""
     for name, writes in (await attempt.of_others(Attempt.answers_as_primary)).items():
         if writes and name == effect.proof.node:
-            raise attempt.still_alive(f"{name} takes writes again")
+            raise attempt.still_alive(f"{name} is accepting writes again")
         if writes:
-            raise attempt.still_alive(f"{name} takes writes: somebody else has promoted it")
+            raise attempt.still_alive(f"{name} is accepting writes: someone else has promoted it")
 
 
 async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSession) -> Promoted:
-    world, node, runs = attempt.world, attempt.node, attempt.runs
-    began = world.monotonic()
-    deadline = min(began + world.limits.promote_s, effect.proof.proved_at + PROOF_LIFETIME_S)
+    context, node, runs = attempt.context, attempt.node, attempt.runs
+    began = context.monotonic()
+    deadline = min(began + context.limits.promote_s, effect.proof.proved_at + PROOF_LIFETIME_S)
     arguments = (
-        world.memory.system_identifier,
+        context.memory.system_identifier,
         str(effect.position),
-        frozen_slot(effect.epoch, world.owner),
+        frozen_slot(effect.epoch, context.owner),
     )
     accepted = False
-    expiry = _Expiry(session, world)
+    expiry = _Expiry(session, context)
     readers = ReplayBlockers()
     if effect.synchronous is not None:
-        await _name_standbys(effect, attempt, session)
-    while world.monotonic() < deadline:
+        await _set_synchronous_standbys(effect, attempt, session)
+    while context.monotonic() < deadline:
         # The first request cannot be revoked, so it expires 2 s after these checks.
         await (expiry.keep_fresh() if accepted else _check_proof(effect, attempt, expiry))
-        if not world.may_act():
+        if not context.may_act():
             raise attempt.not_done(NOT_LEADING, "not_leading")
-        asked = (*arguments, expiry.at)
-        answer = await session.row(GUARDED, *asked, timeout_s=world.poll_timeout_s)
+        parameters = (*arguments, expiry.at)
+        answer = await session.row(GUARDED, *parameters, timeout_s=context.poll_timeout_s)
         if answer.ok and not answer.row["in_recovery"]:
             return _promoted(node, runs, began, answer.look)
         if answer.ok and answer.row["late"] and answer.row["asked"] is None:
             expiry.forget()
-            continue  # and look at everybody again
-        if answer.look.outcome is Outcome.MISCONFIGURED and answer.sqlstate == MAY_NOT:
+            continue  # and check all nodes again
+        if (
+            answer.look.outcome is Outcome.MISCONFIGURED
+            and answer.sqlstate == INSUFFICIENT_PRIVILEGE
+        ):
             if not accepted:
                 runs.add_sql(node.name, "pg_promote", answer.look)
             await _promote_by_host(effect, attempt, first=not accepted)
-            accepted = True  # whoever refuses now may have left recovery
+            accepted = True  # a later refusal may just mean that it has left recovery
         elif not answer.ok and answer.sqlstate != RECOVERY_IS_OVER:
             runs.add_sql(node.name, "pg_promote", answer.look)
-            why = f"it did not answer ({answer.look.outcome.words}), and may do it yet"
+            why = f"it did not respond ({answer.look.outcome.words}) and may still be promoted"
             raise attempt.not_done(why)
         elif answer.ok and answer.row["asked"] is None and not accepted:
-            runs.add_sql(node.name, "pg_promote, if it is safe", answer.look, "it was not")
+            runs.add_sql(node.name, "pg_promote, if it is safe", answer.look, "not safe")
             why = (
-                f"{node.name} is not as it was a moment ago (identity, WAL position, slot or"
+                f"{node.name} has changed since it was chosen (identity, WAL position, slot or"
                 " upstream), so it was not promoted"
             )
             raise attempt.not_done(why, "refused")
         if answer.ok and answer.row["asked"] is not None and not accepted:
-            runs.add_sql(node.name, "select pg_promote(false), if it is safe", answer.look, "asked")
+            runs.add_sql(
+                node.name, "select pg_promote(false), if it is safe", answer.look, "requested"
+            )
             accepted = True
-        if await _left_recovery(world, session):
+        if await _left_recovery(context, session):
             return _promoted(node, runs, began, answer.look)
         await readers.end(attempt, session)
     raise await _why_pending(attempt, session)
@@ -210,20 +217,20 @@ async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSes
 class _Expiry:
     """The time at which a promote request expires, by the clock of the server that receives it."""
 
-    def __init__(self, session: SqlSession, world: EffectContext) -> None:
+    def __init__(self, session: SqlSession, context: EffectContext) -> None:
         self._session = session
-        self._world = world
+        self._context = context
         self._read_at: float | None = None
         self.at = 0.0
 
     async def read(self) -> None:
         """Set the expiry to 2 s from now, or to the past if the server's clock is unreadable."""
-        self._read_at = self._world.monotonic()
-        told = await self._session.row(EXPIRES, timeout_s=self._world.poll_timeout_s)
-        self.at = told.row["at"] if told.ok else 0.0
+        self._read_at = self._context.monotonic()
+        answer = await self._session.row(EXPIRES, timeout_s=self._context.poll_timeout_s)
+        self.at = answer.row["at"] if answer.ok else 0.0
 
     async def keep_fresh(self) -> None:
-        now = self._world.monotonic()
+        now = self._context.monotonic()
         if self._read_at is None or now - self._read_at > READ_CLOCK_EVERY_S:
             await self.read()
 
@@ -234,14 +241,14 @@ class _Expiry:
 NAMES = "select current_setting('synchronous_standby_names') as names"
 
 
-async def _name_standbys(effect: Promote, attempt: Attempt, session: SqlSession) -> None:
+async def _set_synchronous_standbys(effect: Promote, attempt: Attempt, session: SqlSession) -> None:
     """Set synchronous_standby_names so that commits do not wait for the old primary's standbys.
 
     A failure here is corrected later. With `synchronous: managed` the list is empty, because no
     standby streams from the candidate yet.
     """
-    found = await session.row(NAMES, timeout_s=attempt.world.poll_timeout_s)
-    if found.ok and found.row["names"] != effect.synchronous:
+    current = await session.row(NAMES, timeout_s=attempt.context.poll_timeout_s)
+    if current.ok and current.row["names"] != effect.synchronous:
         await alter_system(effect.synchronous or "", attempt, session)
 
 
@@ -259,27 +266,27 @@ async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
 
     If replay is advancing, the core keeps waiting. Otherwise it may give up on this candidate.
     """
-    timeout_s = attempt.world.poll_timeout_s
+    timeout_s = attempt.context.poll_timeout_s
     first = await session.row(BACKLOG, timeout_s=timeout_s)
     await asyncio.sleep(RATE_OVER_S)
     second = await session.row(BACKLOG, timeout_s=timeout_s)
     sentence = "it is still a standby"
     if not (first.ok and second.ok) or second.row["at"] is None:
         return attempt.not_done(sentence, "pending")
-    done = first.row["left"] - second.row["left"]
-    left = f"{size(second.row['left'])} of WAL are left to replay"
+    replayed_bytes = first.row["left"] - second.row["left"]
+    backlog = f"{size(second.row['left'])} of WAL remains to be replayed"
     if first.row["at"] == second.row["at"]:
-        return attempt.not_done(f"{sentence}, its replay stands still, and {left}", "pending")
-    seconds = second.row["left"] * RATE_OVER_S / done if done > 0 else 0.0
-    about = f", which takes about {span(seconds)}" if seconds else ""
-    return attempt.not_done(f"{sentence}, and {left}{about}", REPLAYING)
+        return attempt.not_done(f"{sentence}, its replay has stalled, and {backlog}", "pending")
+    seconds = second.row["left"] * RATE_OVER_S / replayed_bytes if replayed_bytes > 0 else 0.0
+    estimate = f", which will take about {span(seconds)}" if seconds else ""
+    return attempt.not_done(f"{sentence}, and {backlog}{estimate}", REPLAYING)
 
 
-async def _left_recovery(world: EffectContext, session: SqlSession) -> bool:
+async def _left_recovery(context: EffectContext, session: SqlSession) -> bool:
     """Poll every 5 ms until the next request is due, and return whether recovery has ended."""
-    until = world.monotonic() + ASK_EVERY_S
-    while world.monotonic() < until:
-        answer = await session.again(ROLE, timeout_s=world.poll_timeout_s)
+    until = context.monotonic() + ASK_EVERY_S
+    while context.monotonic() < until:
+        answer = await session.again(ROLE, timeout_s=context.poll_timeout_s)
         if answer.ok and not answer.row["in_recovery"]:
             return True
         if not answer.ok:
@@ -294,22 +301,22 @@ async def _promote_by_host(effect: Promote, attempt: Attempt, *, first: bool) ->
     A request cannot be revoked, and its reply may be lost after it took effect. So a failure counts
     as "refused" only if the request was certainly not made.
     """
-    seen, facts = await attempt.status()
+    status, facts = await attempt.status()
     if facts is None:
         if first:
-            told = f"failoverd's role may not promote, and {failure_text(seen)}"
-            raise attempt.not_done(told, "refused")
+            why = f"failoverd's role may not call pg_promote, and {failure_text(status)}"
+            raise attempt.not_done(why, "refused")
         return
     if first:
-        await _check_nobody_writes(effect, attempt)
-    answer = await attempt.act("promote", facts, attempt.world.limits.freeze_s)
+        await _check_no_other_primary(effect, attempt)
+    answer = await attempt.act("promote", facts, attempt.context.limits.freeze_s)
     if first and not answer.done:
         refused = answer.outcome is Outcome.OK and answer.field("verdict") != MAYBE_ASKED
-        told = f"failoverd's role may not promote, and its host did not: {failure_text(answer)}"
-        raise attempt.not_done(told, "refused" if refused else "no_answer")
+        why = f"failoverd's role may not call pg_promote, and pg_ctl failed: {failure_text(answer)}"
+        raise attempt.not_done(why, "refused" if refused else "no_answer")
 
 
-def _promoted(node: Node, runs: CommandLog, began: float, seen: Look) -> Promoted:
-    took = max(0.0, seen.ended_at - began)
-    runs.add_sql(node.name, ROLE, seen, "in_recovery=False")
-    return Promoted(runs.evidence(f"{node.name} was promoted in {took * 1000:.0f} ms"))
+def _promoted(node: Node, runs: CommandLog, began: float, look: Look) -> Promoted:
+    duration_s = max(0.0, look.ended_at - began)
+    runs.add_sql(node.name, ROLE, look, "in_recovery=False")
+    return Promoted(runs.evidence(f"{node.name} was promoted in {duration_s * 1000:.0f} ms"))

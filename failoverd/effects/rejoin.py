@@ -53,9 +53,9 @@ DOING = {
 }
 
 
-async def rejoin(effect: Rejoin, world: EffectContext) -> Rejoining | Rejoined:
+async def rejoin(effect: Rejoin, context: EffectContext) -> Rejoining | Rejoined:
     """Take the next step of the rejoin, or report the progress of the current one."""
-    attempt = Attempt(world, effect.node, REJOIN_FAILED, effect.epoch)
+    attempt = Attempt(context, effect.node, REJOIN_FAILED, effect.epoch)
     status = attempt.done(await attempt.ask("rejoin_status", STATUS_LIMIT_S), "no_answer")
     phase, running = status.field("phase"), status.field("running") == "yes"
     same_source = status.field("source") == effect.primary
@@ -93,7 +93,7 @@ def _progress(node: NodeName, status: HostAnswer) -> str:
 
 
 async def _start(attempt: Attempt, primary: NodeName, method: str) -> Rejoining:
-    world, node = attempt.world, attempt.node
+    context, node = attempt.context, attempt.node
     if node.replication is None:
         raise attempt.not_done("no replication role is configured")
     source = attempt.at(primary)
@@ -109,7 +109,7 @@ async def _start(attempt: Attempt, primary: NodeName, method: str) -> Rejoining:
         why = f"cannot read the replication password: {error}"
         raise attempt.not_done(why, "no_password") from None
     arguments = _arguments(node, node.replication, source.node, ready, secret)
-    limits = world.limits
+    limits = context.limits
     started = await attempt.act_now(
         "rejoin_start", limits.freeze_s + 10, method=method, limit=str(int(limits.rejoin_s)),
         **arguments,
@@ -182,7 +182,7 @@ async def _both_ends_stream(attempt: Attempt, primary: NodeName) -> bool | None:
 
 
 async def _finish(attempt: Attempt, primary: NodeName) -> Rejoined:
-    limit_s = attempt.world.limits.freeze_s
+    limit_s = attempt.context.limits.freeze_s
     done = attempt.done(await attempt.act_now("rejoin_finish", limit_s), "not_finished")
     how = HOW.get(done.field("method"), "it was started as a standby")
     kept = done.field("kept")
@@ -202,10 +202,10 @@ HOW = {
 }
 
 
-async def checkpoint(effect: Checkpoint, world: EffectContext) -> Checkpointed:
+async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed:
     """Run a checkpoint on the node and wait for it to complete."""
-    attempt = Attempt(world, effect.node, "no_checkpoint", effect.epoch)
-    limit_s, seconds = world.limits.checkpoint_s, str(int(world.limits.checkpoint_s))
+    attempt = Attempt(context, effect.node, "no_checkpoint", effect.epoch)
+    limit_s, seconds = context.limits.checkpoint_s, str(int(context.limits.checkpoint_s))
     done = await attempt.act_now("checkpoint_now", limit_s + STATUS_LIMIT_S, seconds=seconds)
     unarchived = attempt.done(done).number("unarchived")
     note = (

@@ -21,7 +21,7 @@ from failoverd.effects.context import Attempt, EffectContext, Node, failure_text
 from failoverd.effects.freeze import settings_to_restore
 from failoverd.transport.host import HostAnswer
 
-STANDS_STILL_S = 1.0
+STALL_CHECK_S = 1.0
 
 # Returns no row for a standby that may still advance without its upstream: one that is paused,
 # delayed or restoring from an archive. The last counts as stalled once it waits to retry all of its
@@ -55,20 +55,20 @@ async def missing_wal(attempt: Attempt, upstream: NodeName) -> str | None:
     first = await attempt.select(POSITION)
     if not first.ok or not first.row:
         return None
-    await asyncio.sleep(STANDS_STILL_S)
+    await asyncio.sleep(STALL_CHECK_S)
     again = await attempt.select(POSITION)
     if not again.ok or again.row != first.row:
         return None
     position = again.row["position"]
-    there = await attempt.at(upstream).select(RETAINED, again.row["bytes"])
+    answer = await attempt.at(upstream).select(RETAINED, again.row["bytes"])
     attempt.runs.add_sql(
-        upstream, f"is there WAL from {position} on", there.look, str(dict(there.row))
+        upstream, f"check for WAL from {position}", answer.look, str(dict(answer.row))
     )
-    if not there.ok or there.row["retained"]:
+    if not answer.ok or answer.row["retained"]:
         return None
     return (
         f"{upstream} no longer has the WAL that {attempt.name} needs (from {position}), so"
-        f" {attempt.name} must be copied anew"
+        f" {attempt.name} must be rebuilt from a base backup"
     )
 
 
@@ -76,33 +76,33 @@ CONNINFO, SLOT = "primary_conninfo", "primary_slot_name"
 DELAYS = ("max_standby_archive_delay", "max_standby_streaming_delay")
 
 
-async def repoint(effect: Repoint, world: EffectContext) -> Repointed:
+async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
     """Create the standby's slot on the new upstream and reconfigure it. Safe to repeat."""
-    attempt = Attempt(world, effect.node, "not_told", effect.epoch)
-    node, upstream, limit_s = attempt.node, world.nodes[effect.upstream], world.limits.freeze_s
-    said = attempt.done(await attempt.ask("upstream", limit_s))
-    if said.field("in_recovery") != "true":
-        raise attempt.not_done(f"{node.name} is no standby")
-    if effect.attempt and effect.upstream == world.memory.primary:
+    attempt = Attempt(context, effect.node, "not_told", effect.epoch)
+    node, upstream, limit_s = attempt.node, context.nodes[effect.upstream], context.limits.freeze_s
+    current = attempt.done(await attempt.ask("upstream", limit_s))
+    if current.field("in_recovery") != "true":
+        raise attempt.not_done(f"{node.name} is not a standby")
+    if effect.attempt and effect.upstream == context.memory.primary:
         lacking = await missing_wal(attempt, effect.upstream)
         if lacking is not None:
             raise attempt.not_done(lacking, WAL_GONE, f"failoverd rejoin {node.name}")
-    if said.field("frozen") == "yes" and effect.saved is None:
-        raise attempt.not_done("it is detached, and its own settings are not known here")
-    slot = _own_setting(SLOT, effect.saved, said)
+    if current.field("frozen") == "yes" and effect.saved is None:
+        raise attempt.not_done("it is detached, and this failoverd has no saved settings for it")
+    slot = _own_setting(SLOT, effect.saved, current)
     try:
-        conninfo = _conninfo(_own_setting(CONNINFO, effect.saved, said), upstream)
+        conninfo = _conninfo(_own_setting(CONNINFO, effect.saved, current), upstream)
     except NotUnderstood as error:
-        raise attempt.not_done(str(error), advice=_by_hand(node, upstream)) from None
+        raise attempt.not_done(str(error), advice=_manual_advice(node, upstream)) from None
     if slot and not SLOT_NAME.fullmatch(slot):
-        raise attempt.not_done("its slot has a name that PostgreSQL does not allow")
+        raise attempt.not_done("its primary_slot_name is not a valid slot name")
     # Create no slot for a standby that used none, because retained WAL could fill the disk.
     if slot:
-        made = await attempt.at(effect.upstream).act_now("slots", limit_s, slots=slot)
-        if not made.done:
-            why = f"its slot could not be made on {upstream.name} ({failure_text(made)})"
+        created = await attempt.at(effect.upstream).act_now("slots", limit_s, slots=slot)
+        if not created.done:
+            why = f"its slot could not be created on {upstream.name} ({failure_text(created)})"
             raise attempt.not_done(why, "no_slot")
-    delays = [one for one in effect.saved.values if one[0] in DELAYS] if effect.saved else []
+    delays = [pair for pair in effect.saved.values if pair[0] in DELAYS] if effect.saved else []
     settings = settings_to_restore([(CONNINFO, conninfo), (SLOT, slot), *delays])
     attempt.done(await attempt.act_now("follow", limit_s, **settings))
     with_slot = f" with its slot {slot}" if slot else ""
@@ -111,27 +111,27 @@ async def repoint(effect: Repoint, world: EffectContext) -> Repointed:
 
 def _conninfo(own: str, upstream: Node) -> str:
     if not own.strip():
-        raise NotUnderstood("no primary_conninfo of its own is known, to lead it elsewhere")
+        raise NotUnderstood("it has no known primary_conninfo to point at the new upstream")
     return conninfo_to(own, upstream.upstream_host, upstream.address.port)
 
 
-def _own_setting(setting: str, saved: SavedSettings | None, said: HostAnswer) -> str:
+def _own_setting(setting: str, saved: SavedSettings | None, current: HostAnswer) -> str:
     """Return a setting's saved value if the standby was frozen, or else its current value.
 
     If postgresql.auto.conf has no value, the one from postgresql.conf is used.
     """
-    below = _decoded(said.field(f"saved_below_{setting}_b64"))
+    base_value = _decoded(current.field(f"saved_below_{setting}_b64"))
     if saved is not None:
         before = dict(saved.values).get(setting)
-        return below if before is None else before
-    return _decoded(said.field(f"saved_{setting}_b64")) or below
+        return base_value if before is None else before
+    return _decoded(current.field(f"saved_{setting}_b64")) or base_value
 
 
 def _decoded(text: str) -> str:
     return base64.b64decode(text).decode(errors="surrogateescape")
 
 
-def _by_hand(node: Node, upstream: Node) -> str:
+def _manual_advice(node: Node, upstream: Node) -> str:
     host, port = upstream.upstream_host, upstream.address.port
     return (
         f"on {node.name}: ALTER SYSTEM SET primary_conninfo = 'host={host} port={port} user=...';"

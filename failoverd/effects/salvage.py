@@ -61,11 +61,13 @@ def _no_loss(summary: str) -> WalLoss:
     return WalLoss(0, True, f"no data is lost: {summary}")
 
 
-async def salvage(effect: Salvage, world: EffectContext) -> Salvaged | NotSalvaged | NotConfigured:
+async def salvage(
+    effect: Salvage, context: EffectContext
+) -> Salvaged | NotSalvaged | NotConfigured:
     """Copy all missing WAL, or report what is known about the gap. Safe to repeat."""
     if effect.source is None or effect.position is None:
         return NotConfigured(Evidence("salvage: no source to copy WAL from"))
-    source = Attempt(world, effect.source, "", effect.epoch)
+    source = Attempt(context, effect.source, "", effect.epoch)
     return await _WalCopy(effect, source, effect.position).run()
 
 
@@ -83,9 +85,9 @@ class _WalCopy:
     def __init__(self, effect: Salvage, source: Attempt, position: Lsn) -> None:
         self._effect = effect
         self._position = position
-        self._world, self._runs = source.world, source.runs
+        self._context, self._runs = source.context, source.runs
         self._source, self._candidate = source, source.at(effect.candidate)
-        self._began = self._reported_at = self._world.monotonic()
+        self._began = self._reported_at = self._context.monotonic()
         self._from = self._at = self._stop = 0
         """WAL byte offsets: where the copy starts, how far it has got, and where it ends."""
         self._candidate_wal: WalOnDisk | None = None
@@ -97,7 +99,7 @@ class _WalCopy:
             source = self._cached_source_wal() or await self._read(
                 self._source, self._position, self._left_s
             )
-            self._world.wal[self._source.name], end = source, source.end
+            self._context.wal[self._source.name], end = source, source.end
             if self._position < end.end:
                 await self._copy(source)
                 await self._check(end)
@@ -119,14 +121,14 @@ class _WalCopy:
 
     @property
     def _left_s(self) -> float:
-        return self._world.limits.salvage_s - (self._world.monotonic() - self._began)
+        return self._context.limits.salvage_s - (self._context.monotonic() - self._began)
 
     @property
     def _copied_bytes(self) -> int:
         return self._at - self._from
 
     def _cached_source_wal(self) -> WalOnDisk | None:
-        wal = self._world.wal.get(self._source.name)
+        wal = self._context.wal.get(self._source.name)
         if wal is None or wal.epoch != self._effect.epoch:
             return None
         return wal if wal.end == self._effect.known_end else None
@@ -137,7 +139,7 @@ class _WalCopy:
         Earlier WAL may be gone: the candidate replays what arrives and removes it at a
         restartpoint.
         """
-        identifier = self._world.memory.system_identifier
+        identifier = self._context.memory.system_identifier
         answer = await self._candidate.select(REPLAYED, identifier, at_hand=True)
         replayed = Lsn.parse(answer.row.get("lsn") or "0/0")
         start = max(self._position, min(replayed, end.last_record))
@@ -176,7 +178,7 @@ class _WalCopy:
         chunk = max(CHUNK, source.segment_bytes)
         while self._at < self._stop:
             if self._left_s <= 0:
-                raise _Failed(f"the copy timed out after {span(self._world.limits.salvage_s)}")
+                raise _Failed(f"the copy timed out after {span(self._context.limits.salvage_s)}")
             at = self._at
             whole = held is not None or packer
             until = self._stop if whole else min(self._stop, (at // chunk + 1) * chunk)
@@ -204,10 +206,10 @@ class _WalCopy:
     def _advance(self, at: int) -> None:
         """Record that the copy has reached `at`, and report progress if a report is due."""
         self._at = at
-        now = self._world.monotonic()
+        now = self._context.monotonic()
         if now - self._reported_at >= PROGRESS_EVERY_S:
             self._reported_at = now
-            self._world.progress(self._copied_bytes, self._stop - self._from)
+            self._context.progress(self._copied_bytes, self._stop - self._from)
 
     def _on_line(self, line: str) -> None:
         """Track the progress lines that the candidate prints after each segment."""
@@ -260,22 +262,22 @@ class _WalCopy:
 
         Stops early if this daemon loses the leadership.
         """
-        began, passed = self._world.monotonic(), 0
-        rate = self._world.limits.salvage_bytes_s
+        began, passed = self._context.monotonic(), 0
+        rate = self._context.limits.salvage_bytes_s
         while block := await blocks.get():
-            if not self._world.may_act():
+            if not self._context.may_act():
                 return
             yield block
             passed += len(block)
             if rate:
-                ahead_s = passed / rate - (self._world.monotonic() - began)
+                ahead_s = passed / rate - (self._context.monotonic() - began)
                 await asyncio.sleep(max(0.0, ahead_s))
         answer = await sending
         if answer.done:
             yield answer.field("sha256").encode()
 
     async def _receive(self, part: Mapping[str, str], blocks: AsyncIterator[bytes]) -> HostAnswer:
-        clock = self._world.clock_of(self._candidate.name)
+        clock = self._context.clock_of(self._candidate.name)
         if clock is None:
             answer, clock = await self._candidate.status()
             if clock is None:
@@ -292,14 +294,15 @@ class _WalCopy:
             self._runs.add(answer)
 
     def _copied_text(self) -> str:
-        seconds = self._world.monotonic() - self._began
-        return f"{size(self._copied_bytes)} of WAL were copied from {self._source.name} in {span(seconds)}"
+        seconds = self._context.monotonic() - self._began
+        copied = size(self._copied_bytes)
+        return f"{copied} of WAL were copied from {self._source.name} in {span(seconds)}"
 
     def _success(self, end: WalEnd) -> Salvaged:
         summary = _has_all_wal_text(self._effect, end)
         sentence = f"{summary}: {self._copied_text()}" if self._copied_bytes else summary
         if self._copied_bytes:
-            seconds = self._world.monotonic() - self._began
+            seconds = self._context.monotonic() - self._began
             self._runs.done.append(CommandRun(self._candidate.name, "salvage", sentence, seconds))
         return Salvaged(_no_loss(summary), self._runs.evidence(sentence), end, self._copied_bytes)
 

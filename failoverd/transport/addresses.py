@@ -20,10 +20,10 @@ async def resolve(host: str, timeout_s: float) -> tuple[str, ...]:
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
-            found = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except UnicodeError:  # of Python's idna codec, which is no OSError
-        raise OSError(f"{host} is no valid host name") from None
-    return tuple(dict.fromkeys(canonical_address(str(address[0])) for *_, address in found))
+            results = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except UnicodeError:  # raised by Python's idna codec; not an OSError
+        raise OSError(f"{host} is not a valid host name") from None
+    return tuple(dict.fromkeys(canonical_address(str(address[0])) for *_, address in results))
 
 
 class NodeAddresses:
@@ -35,43 +35,45 @@ class NodeAddresses:
     def __init__(self, nodes: Iterable[tuple[str, str]] = ()) -> None:
         """Take each node's configured `host` and the address that standbys use to reach it."""
         pairs = list(nodes)
-        self._written = {canonical_address(also): host for host, also in pairs}
-        self._written |= {canonical_address(host): host for host, _ in pairs}
-        self._found: dict[str, str] = {}
-        self._asked: dict[str, float] = {}
+        self._configured = {canonical_address(alias): host for host, alias in pairs}
+        self._configured |= {canonical_address(host): host for host, _ in pairs}
+        self._resolved: dict[str, str] = {}
+        self._looked_up_at: dict[str, float] = {}
         self._looking_up: asyncio.Task[None] | None = None
 
-    def host_of(self, told: str) -> str:
+    def host_of(self, reported: str) -> str:
         """Return the configured `host` of the node with this address, or else the address."""
-        if not told or not self._written:
-            return told
-        address = canonical_address(told)
-        known = self._written.get(address) or self._found.get(address)
-        if known is None and self._is_worth_asking(address):
+        if not reported or not self._configured:
+            return reported
+        address = canonical_address(reported)
+        host = self._configured.get(address) or self._resolved.get(address)
+        if host is None and self._should_look_up(address):
             self._looking_up = asyncio.create_task(self._look_up(address), name="node addresses")
-        return known or told
+        return host or reported
 
-    def _is_worth_asking(self, address: str) -> bool:
-        if not (is_name(address) or any(map(is_name, self._written))):
+    def _should_look_up(self, address: str) -> bool:
+        if not (is_name(address) or any(map(is_name, self._configured))):
             return False
         if self._looking_up is not None and not self._looking_up.done():
             return False
         now = monotonic()
-        if now - self._asked.get(address, -LOOK_UP_EVERY_S) < LOOK_UP_EVERY_S:
+        if now - self._looked_up_at.get(address, -LOOK_UP_EVERY_S) < LOOK_UP_EVERY_S:
             return False
-        self._asked = {one: at for one, at in self._asked.items() if now - at < LOOK_UP_EVERY_S}
-        self._asked[address] = now
+        self._looked_up_at = {
+            name: at for name, at in self._looked_up_at.items() if now - at < LOOK_UP_EVERY_S
+        }
+        self._looked_up_at[address] = now
         return True
 
     async def _look_up(self, address: str) -> None:
-        names = [one for one in self._written if is_name(one)]
-        found = dict(zip(names, await asyncio.gather(*map(_addresses, names)), strict=True))
-        by_address = {ip: self._written[name] for name, ips in found.items() for ip in ips}
-        by_address |= {one: host for one, host in self._written.items() if not is_name(one)}
-        led_to = {by_address[ip] for ip in await _addresses(address) if ip in by_address}
-        if len(led_to) == 1:
-            by_address[address] = led_to.pop()
-        self._found = {**self._found, **by_address}
+        names = [name for name in self._configured if is_name(name)]
+        ips_by_name = dict(zip(names, await asyncio.gather(*map(_addresses, names)), strict=True))
+        by_address = {ip: self._configured[name] for name, ips in ips_by_name.items() for ip in ips}
+        by_address |= {ip: host for ip, host in self._configured.items() if not is_name(ip)}
+        hosts = {by_address[ip] for ip in await _addresses(address) if ip in by_address}
+        if len(hosts) == 1:
+            by_address[address] = hosts.pop()
+        self._resolved = {**self._resolved, **by_address}
 
 
 async def _addresses(host: str) -> tuple[str, ...]:

@@ -14,18 +14,19 @@ from typing import Any
 from failoverd.config.files import reveal
 from failoverd.config.models import Dns
 from failoverd.transport.addresses import resolve
+from failoverd.transport.error_outcomes import os_error_text
 
 APEX = "@"
 """The zone file notation for the zone's own name."""
 
 
-class DnsFailed(Exception):  # noqa: N818 - what happened
+class DnsFailed(Exception):  # noqa: N818  # named after the outcome
     """Raised when the name server fails or refuses. The message contains no secrets."""
 
 
 def _modules() -> Any:
     try:
-        import dns.asyncquery  # noqa: PLC0415 - an extra
+        import dns.asyncquery  # noqa: PLC0415  # an optional dependency
         import dns.exception  # noqa: PLC0415
         import dns.message  # noqa: PLC0415
         import dns.rcode  # noqa: PLC0415
@@ -44,28 +45,30 @@ def _failures(dns: Any) -> Iterator[None]:
     except DnsFailed:
         raise
     except (TimeoutError, dns.exception.Timeout):
-        raise DnsFailed("no answer in time") from None
+        raise DnsFailed("timed out") from None
     except EOFError:
-        raise DnsFailed("it has ended the connection in the middle of its answer") from None
+        raise DnsFailed("the name server closed the connection during its reply") from None
     except Exception as error:  # noqa: BLE001 - see above
-        raise DnsFailed(f"it cannot be asked: {str(error) or type(error).__name__}") from None
+        raise DnsFailed(
+            f"the request failed: {os_error_text(error) or type(error).__name__}"
+        ) from None
 
 
 async def addresses(zone: Dns) -> list[str]:
     """Return the record's addresses according to the zone's own name server."""
     dns = _modules()
-    found: list[str] = []
+    ips: list[str] = []
     with _failures(dns):
         name = zone.zone if zone.record == APEX else f"{zone.record}.{zone.zone}"
         for kind in ("A", "AAAA"):
-            answer = await _ask(zone, dns.message.make_query(name, kind))
+            answer = await _send(zone, dns.message.make_query(name, kind))
             if answer.rcode() == dns.rcode.NXDOMAIN:
                 return []
             if answer.rcode() != dns.rcode.NOERROR:
-                raise DnsFailed(f"it answers {dns.rcode.to_text(answer.rcode())}")
-            items = [item for one in answer.answer for item in one]
-            found += [item.address for item in items if hasattr(item, "address")]
-    return sorted(found)
+                raise DnsFailed(f"the name server returned {dns.rcode.to_text(answer.rcode())}")
+            items = [item for rrset in answer.answer for item in rrset]
+            ips += [item.address for item in items if hasattr(item, "address")]
+    return sorted(ips)
 
 
 async def lead(zone: Dns, address: str) -> None:
@@ -73,22 +76,24 @@ async def lead(zone: Dns, address: str) -> None:
     dns = _modules()
     try:
         keyring = dns.tsigkeyring.from_text({zone.key.name: reveal(zone.key.secret)})
-    except Exception:  # noqa: BLE001 - it would say the secret
+    except Exception:  # noqa: BLE001  # the error could reveal the secret
         raise DnsFailed(f"the key {zone.key.name} cannot be used: is it base64?") from None
     with _failures(dns):
         update = dns.update.UpdateMessage(
             zone.zone, keyring=keyring, keyalgorithm=f"{zone.key.algorithm}."
         )
         kind = "A" if ipaddress.ip_address(address).version == 4 else "AAAA"
-        for either in ("A", "AAAA"):
-            update.delete(zone.record, either)
+        for record_type in ("A", "AAAA"):
+            update.delete(zone.record, record_type)
         update.add(zone.record, zone.ttl, kind, address)
-        answer = await _ask(zone, update)
+        answer = await _send(zone, update)
         if answer.rcode() != dns.rcode.NOERROR:
-            raise DnsFailed(f"it refuses the update: {dns.rcode.to_text(answer.rcode())}")
+            raise DnsFailed(
+                f"the name server refused the update: {dns.rcode.to_text(answer.rcode())}"
+            )
 
 
-async def _ask(zone: Dns, message: Any) -> Any:
+async def _send(zone: Dns, message: Any) -> Any:
     """Send a message over TCP, first resolving the server's name, which dnspython does not do."""
     dns = _modules()
     async with asyncio.timeout(zone.timeout):

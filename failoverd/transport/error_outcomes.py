@@ -210,7 +210,7 @@ def ssh_outcome(error: BaseException) -> Failure:
             return Failure(os_outcome(error), _message(error))
 
 
-MAX_MESSAGE_LENGTH = 1000
+LONGEST_WORDS = 1000
 """Maximum length of an error message in the log, journal, status and reports."""
 
 
@@ -237,5 +237,5 @@ def _message(error: BaseException) -> str:
     lines = text.strip().splitlines()
     state = getattr(error, "sqlstate", None)
     name = type(error).__name__
-    words = shortened(lines[0], MAX_MESSAGE_LENGTH).replace("\n", " ") if lines else name
+    words = shortened(lines[0], LONGEST_WORDS).replace("\n", " ") if lines else name
     return f"{words} ({state})" if state else words

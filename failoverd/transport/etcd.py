@@ -21,6 +21,7 @@ from pydantic import Base64Str, BaseModel, Field, StrictBool, ValidationError
 
 from failoverd.config.files import SecretMissing, etcd_tls, first_line
 from failoverd.config.models import Leadership
+from failoverd.transport.error_outcomes import os_error_text
 
 ATTEMPT_S = 0.8
 """Timeout for one etcd member, after which the next one is tried."""
@@ -37,7 +38,7 @@ PERMANENT = frozenset({INVALID_ARGUMENT, NOT_FOUND, PERMISSION_DENIED})
 """Errors that every member would return, so trying another is pointless."""
 
 
-class EtcdFailed(Exception):  # noqa: N818 - what happened
+class EtcdFailed(Exception):  # noqa: N818  # named after the outcome
     """Raised when a request failed or its outcome is unknown. The message contains no secrets."""
 
 
@@ -87,10 +88,10 @@ class _Answer(BaseModel):
     @property
     def found(self) -> dict[str, KeyValue]:
         """The keys in this response and all nested ones."""
-        found = {one.key: one for one in self.kvs}
+        keys = {entry.key: entry for entry in self.kvs}
         for part in filter(None, (self.response_range, *self.responses)):
-            found |= part.found
-        return found
+            keys |= part.found
+        return keys
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,46 +123,46 @@ class EtcdClient:
         self._token = ""
 
     async def grant(self, ttl_s: float, limit_s: float) -> GrantedLease:
-        asked = {"TTL": str(max(1, round(ttl_s)))}
-        answer = await self._ask("lease/grant", asked, limit_s)
-        if not answer.id:  # it would be none: what is to end with it would stay for ever
-            raise EtcdFailed("an answer that is not understood: ID")
+        request = {"TTL": str(max(1, round(ttl_s)))}
+        answer = await self._request("lease/grant", request, limit_s)
+        if not answer.id:  # ID 0 means no lease, so keys attached to it would never expire
+            raise EtcdFailed("invalid response field: ID")
         return GrantedLease(answer.id, float(answer.ttl))
 
     async def keep_alive(self, lease: int, limit_s: float) -> float:
         """Renew a lease and return its new TTL in seconds, or 0 if it has expired."""
-        answer = await self._ask("lease/keepalive", {"ID": str(lease)}, limit_s)
+        answer = await self._request("lease/keepalive", {"ID": str(lease)}, limit_s)
         return float(answer.result.ttl if answer.result else 0)
 
     async def revoke(self, lease: int, limit_s: float) -> None:
         """Revoke a lease and delete its keys. It is not an error if the lease is already gone."""
         with contextlib.suppress(LeaseNotFound):
-            await self._ask("lease/revoke", {"ID": str(lease)}, limit_s)
+            await self._request("lease/revoke", {"ID": str(lease)}, limit_s)
 
     async def read(
         self, prefix: str, limit_s: float, *, before: str = ""
     ) -> Mapping[str, KeyValue]:
         """Read all keys under `prefix` with a quorum read, or only those before `before`."""
         last = before or prefix[:-1] + chr(ord(prefix[-1]) + 1)
-        asked = {"key": _base64(prefix), "range_end": _base64(last)}
-        return (await self._ask("kv/range", asked, limit_s)).found
+        request = {"key": _base64(prefix), "range_end": _base64(last)}
+        return (await self._request("kv/range", request, limit_s)).found
 
     async def put(self, key: str, value: str, lease: int, limit_s: float) -> None:
-        asked = {"key": _base64(key), "value": _base64(value), "lease": str(lease)}
-        await self._ask("kv/put", asked, limit_s)
+        request = {"key": _base64(key), "value": _base64(value), "lease": str(lease)}
+        await self._request("kv/put", request, limit_s)
 
     async def claim(self, key: str, value: str, lease: int, limit_s: float) -> bool:
         """Create the key unless it exists, and return whether this call created it."""
         compare = {"key": _base64(key), "target": "CREATE", "create_revision": "0"}
         put = {"key": _base64(key), "value": _base64(value), "lease": str(lease)}
-        asked = {"compare": [compare], "success": [{"request_put": put}]}
-        return (await self._ask("kv/txn", asked, limit_s)).succeeded
+        request = {"compare": [compare], "success": [{"request_put": put}]}
+        return (await self._request("kv/txn", request, limit_s)).succeeded
 
     async def give_up(self, key: str, created: int, limit_s: float) -> None:
         """Delete the key if its creation revision is still `created`."""
         compare = {"key": _base64(key), "target": "CREATE", "create_revision": str(created)}
-        gone = {"request_delete_range": {"key": _base64(key)}}
-        await self._ask("kv/txn", {"compare": [compare], "success": [gone]}, limit_s)
+        delete = {"request_delete_range": {"key": _base64(key)}}
+        await self._request("kv/txn", {"compare": [compare], "success": [delete]}, limit_s)
 
     async def write_if(
         self,
@@ -181,16 +182,16 @@ class EtcdClient:
             {"key": _base64(holder), "target": "CREATE", "create_revision": str(created)},
             {"key": _base64(key), "target": "MOD", "mod_revision": str(changed)},
         ]
-        done: list[dict[str, object]] = [
-            {"request_put": {"key": _base64(one), "value": _base64(text)}}
-            for one, text in ((key, value), *beside.puts)
+        writes: list[dict[str, object]] = [
+            {"request_put": {"key": _base64(name), "value": _base64(text)}}
+            for name, text in ((key, value), *beside.puts)
         ]
         if beside.gone is not None:
             first, last = map(_base64, beside.gone)
-            done.append({"request_delete_range": {"key": first, "range_end": last}})
-        look = [{"request_range": {"key": _base64(one)}} for one in (holder, key)]
-        asked = {"compare": compare, "success": done, "failure": look}
-        answer = await self._ask("kv/txn", asked, limit_s)
+            writes.append({"request_delete_range": {"key": first, "range_end": last}})
+        reads = [{"request_range": {"key": _base64(name)}} for name in (holder, key)]
+        request = {"compare": compare, "success": writes, "failure": reads}
+        answer = await self._request("kv/txn", request, limit_s)
         if answer.succeeded:
             return answer.header.revision if answer.header else 0
         return Refused(answer.found)
@@ -202,23 +203,23 @@ class EtcdClient:
 
     # Send a request, trying one member after another.
 
-    async def _ask(self, path: str, body: Mapping[str, object], limit_s: float) -> _Answer:
+    async def _request(self, path: str, body: Mapping[str, object], limit_s: float) -> _Answer:
         members, failures = self._section.endpoints, dict[str, str]()
         try:
             async with asyncio.timeout(limit_s):
                 while len(failures) < len(members):
                     url = members[self._member]
-                    known = self._section.user is None or self._token
+                    is_logged_in = self._section.user is None or self._token
                     try:
-                        async with asyncio.timeout(ATTEMPT_S if known else AUTHENTICATION_S):
+                        async with asyncio.timeout(ATTEMPT_S if is_logged_in else AUTHENTICATION_S):
                             return await self._authenticated(url, path, body)
                     except EtcdFailed:
                         raise
-                    except Exception as error:  # noqa: BLE001 - of a name that there can't be, too
+                    except Exception as error:  # noqa: BLE001  # includes invalid host names
                         failures[url] = _why_unavailable(error)
                     self._member = (self._member + 1) % len(members)
         except TimeoutError:
-            failures.setdefault(members[self._member], f"no answer in {limit_s:g} s")
+            failures.setdefault(members[self._member], f"timed out after {limit_s:g} s")
             self._member = (self._member + 1) % len(members)
         raise EtcdFailed("; ".join(f"{url}: {why}" for url, why in failures.items()))
 
@@ -229,16 +230,16 @@ class EtcdClient:
             try:
                 return await self._post(url, path, body)
             except (_Unauthenticated, _InvalidArgument):
-                self._token = ""  # if the argument is at fault, it's refused again
+                self._token = ""  # if the request itself is invalid, the retry fails too
         file = self._section.password_file
         try:
             secret = "" if file is None else first_line(file)
         except SecretMissing as error:
-            raise EtcdFailed(f"the password of etcd: {error}") from None
-        asked = {"name": self._section.user, "password": secret}
-        answer = await self._post(url, "auth/authenticate", asked)
+            raise EtcdFailed(f"cannot read the etcd password: {error}") from None
+        request = {"name": self._section.user, "password": secret}
+        answer = await self._post(url, "auth/authenticate", request)
         if not answer.token or not answer.token.isascii() or not answer.token.isprintable():
-            raise _Unavailable("an answer that is not understood: token")
+            raise _Unavailable("invalid response field: token")
         self._token = answer.token
         return await self._post(url, path, body)
 
@@ -252,16 +253,16 @@ class EtcdClient:
         tls = True if self._tls is None else self._tls.now()
         async with self._session.post(
             f"{url}/v3/{path}", json=body, headers=headers, ssl=tls, allow_redirects=False
-        ) as answered:
-            said = await answered.content.read(LONGEST_ANSWER)
-            while chunk := await answered.content.read(LONGEST_ANSWER):
-                said += chunk
-                if len(said) > LONGEST_ANSWER:
-                    raise _Unavailable("an answer without end")
-        return _understood(answered.status, said)
+        ) as response:
+            content = await response.content.read(LONGEST_ANSWER)
+            while chunk := await response.content.read(LONGEST_ANSWER):
+                content += chunk
+                if len(content) > LONGEST_ANSWER:
+                    raise _Unavailable("the response is too large")
+        return _parse_response(response.status, content)
 
 
-class _Unavailable(Exception):  # noqa: N818 - what happened
+class _Unavailable(Exception):  # noqa: N818  # named after the outcome
     """Raised when this member cannot serve the request right now."""
 
 
@@ -272,65 +273,65 @@ class _Unauthenticated(_Unavailable):
 def _why_unavailable(error: Exception) -> str:
     match error:
         case TimeoutError():
-            return "no answer in time"
+            return "timed out"
         case _Unavailable():
             return str(error)
         case aiohttp.ClientConnectorCertificateError():
-            return f"its certificate is not believed: {error.certificate_error}"
+            return f"its certificate is not trusted: {error.certificate_error}"
         case _:
-            why = getattr(error, "strerror", None) or str(error) or type(error).__name__
+            why = os_error_text(error) or type(error).__name__
             return why + (_MEMBER_CERTIFICATE if "closed network connection" in why else "")
 
 
-def _understood(status: int, said: bytes) -> _Answer:
+def _parse_response(status: int, content: bytes) -> _Answer:
     try:
-        answer = json.loads(said)
+        answer = json.loads(content)
     except (ValueError, RecursionError):
         raise _Unavailable(
-            f"it answers {status}, and no JSON: {_NO_JSON.get(status, _OLD)}"
+            f"HTTP {status} response is not JSON: {_NO_JSON.get(status, _OLD)}"
         ) from None
     if not isinstance(answer, dict):
-        raise _Unavailable(f"it answers {status}, and no JSON object")
+        raise _Unavailable(f"HTTP {status} response is not a JSON object")
     error = answer.get("error")
-    if isinstance(error, dict):  # within a stream
+    if isinstance(error, dict):  # streaming endpoints nest the error
         answer = error
     if status == 200 and error is None:
         try:
             return _Answer.model_validate(answer)
-        except ValidationError as wrong:
-            where = ".".join(map(str, wrong.errors()[0]["loc"]))
-            raise EtcdFailed(f"an answer that is not understood: {where}") from None
-    told = _printable(answer.get("message") or answer.get("error") or status)
+        except ValidationError as invalid:
+            location = ".".join(map(str, invalid.errors()[0]["loc"]))
+            raise EtcdFailed(f"invalid response field: {location}") from None
+    message = _printable(answer.get("message") or answer.get("error") or status)
     code = answer.get("code", answer.get("grpc_code"))
-    if code == UNAUTHENTICATED or "invalid auth token" in told:
-        raise _Unauthenticated(told)
+    if code == UNAUTHENTICATED or "invalid auth token" in message:
+        raise _Unauthenticated(message)
     if code == INVALID_ARGUMENT:
-        raise _InvalidArgument(told)
-    if code == NOT_FOUND and "lease" in told:
-        raise LeaseNotFound(told)
+        raise _InvalidArgument(message)
+    if code == NOT_FOUND and "lease" in message:
+        raise LeaseNotFound(message)
     if type(code) is int and code in PERMANENT:
-        raise EtcdFailed(told)
-    raise _Unavailable(told + (_MEMBER_CERTIFICATE if "bad certificate" in told else ""))
+        raise EtcdFailed(message)
+    raise _Unavailable(message + (_MEMBER_CERTIFICATE if "bad certificate" in message else ""))
 
 
 _OLD = "is it etcd 3.4 or later?"
 
 _NO_JSON = {
-    400: "with users and --client-cert-auth, it takes no client certificate that has a common name"
-    " (CN); write one without into cert_file",
-    404: "is it etcd 3.4 or later, and before 3.5 with enable-grpc-gateway: true in its"
-    " configuration file?",
+    400: "with users and --client-cert-auth, etcd rejects a client certificate that has a common"
+    " name (CN); set cert_file to one without a CN",
+    404: "is it etcd 3.4 or later? Before 3.5, its configuration file also needs"
+    " enable-grpc-gateway: true",
 }
 
 _MEMBER_CERTIFICATE = (
-    "; with --client-cert-auth the member's own certificate must be good for clients, too"
+    "; with --client-cert-auth, the member's own certificate must also be valid for clients"
     " (extendedKeyUsage = serverAuth, clientAuth)"
 )
 
 
-def _printable(told: object) -> str:
+def _printable(message: object) -> str:
     """Return a member's error message, truncated and without unprintable characters."""
-    return "".join(one for one in str(told)[:200] if one.isprintable()) or "it says nothing"
+    return "".join(char for char in str(message)[:200] if char.isprintable()) or "no message"
 
 
 def _base64(text: str) -> str:

@@ -31,15 +31,15 @@ async def act(agent: Agent, action: str, node: NodeName, monotonic: Monotonic) -
     began = monotonic()
     try:
         revealed = {option: reveal(secret) for option, secret in agent.secrets.items()}
-        text = _text({**agent.options, **revealed, "action": action})
+        text = _stdin_options({**agent.options, **revealed, "action": action})
     except (SecretMissing, ValueError) as error:
         finished = FinishedProgram(None, f"it could not be run: {error}")
     else:
         finished = await run_program(
             [str(agent.path)], timeout_s=agent.timeout, stdin=text, hidden=[*revealed.values()]
         )
-    told = f"{agent.path} action={action}{_shown(agent.options)}"
-    return CommandRun(node, told, finished.output, monotonic() - began, finished.exit_status)
+    command = f"{agent.path} action={action}{_shown(agent.options)}"
+    return CommandRun(node, command, finished.output, monotonic() - began, finished.exit_status)
 
 
 async def power(
@@ -51,11 +51,11 @@ async def power(
     return _STATES.get(run.exit_status, PowerState.UNKNOWN), run, asked_at
 
 
-def _text(options: Mapping[str, str]) -> bytes:
+def _stdin_options(options: Mapping[str, str]) -> bytes:
     """Encode the options for standard input. Raises ValueError if a value has a line break."""
     for option, value in options.items():
         if "\n" in value or "\r" in value:
-            raise ValueError(f"the option {option} has a line break")
+            raise ValueError(f"the option {option} contains a line break")
     return "".join(
         f"{option}={_quoted_if_needed(value)}\n" for option, value in options.items()
     ).encode()

@@ -35,7 +35,7 @@ class FinishedProgram:
     @property
     def ending(self) -> str:
         status = self.exit_status
-        return "did not end" if status is None else f"ended with {status}"
+        return "did not finish" if status is None else f"exited with status {status}"
 
 
 async def run_program(
@@ -61,7 +61,7 @@ async def run_program(
             output = await read_answer(stdin, process.stdin, process.stdout, LINES_LIMIT)
             await process.wait()
     except TimeoutError:
-        return FinishedProgram(None, f"no end within {timeout_s:g} s: it was killed")
+        return FinishedProgram(None, f"timed out after {timeout_s:g} s and was killed")
     except (OSError, ValueError) as error:
         return FinishedProgram(None, f"it could not be run: {error}")
     for secret in hidden:
@@ -86,7 +86,8 @@ async def start_program(
             stdout=asyncio.subprocess.PIPE,
             stderr=errors,
             start_new_session=True,
-            env=environment and {name: _passable(value) for name, value in environment.items()},
+            env=environment
+            and {name: _safe_for_environment(value) for name, value in environment.items()},
         )
     except ValueError as error:  # a NUL byte in an argument
         raise OSError(str(error)) from None
@@ -95,13 +96,13 @@ async def start_program(
     finally:
         try:
             if process.returncode is None:
-                await _end(process)
+                await _kill_session(process)
         finally:
             # A process running as another user may survive the kill and keep our pipes open.
             process._transport.close()  # type: ignore[attr-defined]  # noqa: SLF001
 
 
-def _passable(text: str) -> str:
+def _safe_for_environment(text: str) -> str:
     """Replace characters that an environment variable cannot hold.
 
     Some power switches print NUL bytes.
@@ -109,9 +110,9 @@ def _passable(text: str) -> str:
     return text.replace("\0", "\ufffd").encode(errors="replace").decode()
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
+async def _kill_session(process: asyncio.subprocess.Process) -> None:
     """Kill a program and all its children after a timeout or cancellation, and reap it."""
-    for pid in _session(process.pid):
+    for pid in _session_pids(process.pid):
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(pid, signal.SIGKILL)
     with contextlib.suppress(TimeoutError):
@@ -119,18 +120,18 @@ async def _end(process: asyncio.subprocess.Process) -> None:
             await process.wait()
 
 
-def _session(leader: int) -> list[int]:
+def _session_pids(leader: int) -> list[int]:
     """Return all process IDs in a session. Source: proc(5), stat.
 
     The process group is not enough, because each timeout(1) creates its own.
     """
-    found = [leader]
+    pids = [leader]
     for entry in Path("/proc").iterdir():
         with contextlib.suppress(OSError, ValueError, IndexError):
             pid = int(entry.name)
             if int((entry / "stat").read_text().rpartition(") ")[2].split()[3]) == leader:
-                found.append(pid)
-    return found
+                pids.append(pid)
+    return pids
 
 
 class LocalHost(Host):
@@ -148,9 +149,9 @@ class LocalHost(Host):
     def _why(self, error: Exception) -> Failure:
         """Classify an error. An OS error, such as a failed fork, is a fault on our side."""
         if isinstance(error, TimeoutError):
-            return Failure(Outcome.TIMED_OUT, "no answer in time")
-        ours = isinstance(error, OSError)
-        return Failure(Outcome.OUR_FAULT if ours else Outcome.UNKNOWN, str(error))
+            return Failure(Outcome.TIMED_OUT, "timed out")
+        is_local_fault = isinstance(error, OSError)
+        return Failure(Outcome.OUR_FAULT if is_local_fault else Outcome.UNKNOWN, str(error))
 
     async def close(self) -> None:
         """Do nothing, because no connection is kept open."""

@@ -46,7 +46,7 @@ async def connect(address: SqlAddress, timeout_s: float) -> Console:
             )
     except TimeoutError:
         raise
-    except Exception as error:  # noqa: BLE001 - one table sorts every failure
+    except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
         raise OSError(sql_outcome(error, connecting=True).words) from None
     return Console(connection, timeout_s)
 
@@ -57,8 +57,8 @@ class Console:
     def __init__(self, connection: asyncpg.Connection[Any], timeout_s: float) -> None:
         self._connection = connection
         self._timeout_s = timeout_s
-        self._said = asyncio.StreamReader()
-        messages = asyncio.StreamReaderProtocol(self._said)
+        self._reader = asyncio.StreamReader()
+        messages = asyncio.StreamReaderProtocol(self._reader)
         self._transport = connection._transport  # type: ignore[attr-defined]  # noqa: SLF001
         self._transport.set_protocol(messages)
         messages.connection_made(self._transport)
@@ -79,9 +79,9 @@ class Console:
                 kind, body = await self._message()
                 match kind:
                     case b"T":
-                        columns = _understood(_columns, body)
+                        columns = _parse(_columns, body)
                     case b"D":
-                        values = _understood(_values, body)
+                        values = _parse(_values, body)
                         rows.append(dict(zip(columns, values, strict=False)))
                     case b"E":
                         error = _error(body)
@@ -93,20 +93,20 @@ class Console:
     async def _message(self) -> tuple[bytes, bytes]:
         """Read one protocol message and return its type and body."""
         try:
-            kind, length = struct.unpack("!ci", await self._said.readexactly(5))
+            kind, length = struct.unpack("!ci", await self._reader.readexactly(5))
             if 4 <= length <= LONGEST:
-                return kind, await self._said.readexactly(length - 4)
+                return kind, await self._reader.readexactly(length - 4)
         except (EOFError, OSError):
             pass
         # An invalid length is treated the same way, because the next message cannot be located.
-        raise ConnectionResetError("the console ended the connection")
+        raise ConnectionResetError("the console closed the connection")
 
 
-def _understood(read: Callable[[bytes], list[str]], body: bytes) -> list[str]:
+def _parse(read: Callable[[bytes], list[str]], body: bytes) -> list[str]:
     try:
         return read(body)
     except (ValueError, struct.error):
-        raise OSError("the console answers what is not understood") from None
+        raise OSError("the console's reply could not be parsed") from None
 
 
 def _columns(body: bytes) -> list[str]:

@@ -69,7 +69,7 @@ class _Protocol(asyncpg.protocol.Protocol):
 
     def data_received(self, data: bytes) -> None:  # type: ignore[override]
         data, self._rest = self._rest + data, b""
-        at, handed_on = self._ahead, []
+        at, forwarded = self._ahead, []
         begun = 0
         while len(data) - at >= MESSAGE_HEAD:
             length = 1 + struct.unpack_from("!i", data, at + 1)[0]
@@ -79,13 +79,13 @@ class _Protocol(asyncpg.protocol.Protocol):
             if data[at] in b"EN" and MESSAGE_HEAD <= length <= LONGEST_ERROR:
                 if len(data) - at < length:
                     break
-                handed_on += [data[begun:at], _in_utf8(data[at : at + length])]
+                forwarded += [data[begun:at], _in_utf8(data[at : at + length])]
                 begun = at + length
             at += max(length, MESSAGE_HEAD)
         # Hold back an incomplete error message or an incomplete header.
         end = min(at, len(data))
         self._ahead, self._rest = at - end, data[end:]
-        super().data_received(b"".join([*handed_on, data[begun:end]]))
+        super().data_received(b"".join([*forwarded, data[begun:end]]))
 
 
 MESSAGE_HEAD = 5
@@ -118,11 +118,11 @@ def certificate_end(tls: object) -> WallTime | None:
     """
     if not isinstance(tls, ssl.SSLObject | ssl.SSLSocket):
         return None
-    shown = tls.getpeercert(binary_form=True)
-    if not shown:
+    certificate = tls.getpeercert(binary_form=True)
+    if not certificate:
         return None
     try:
-        return WallTime(x509.load_der_x509_certificate(shown).not_valid_after_utc.timestamp())
+        return WallTime(x509.load_der_x509_certificate(certificate).not_valid_after_utc.timestamp())
     except ValueError:
         return None
 
@@ -177,7 +177,7 @@ class SqlSession:
         self._monotonic = monotonic
         self._prepared: dict[str, Any] = {}
         self._turn = asyncio.Lock()
-        self._lent = False
+        self._is_borrowed = False
 
     def borrowed(self) -> SqlSession:
         """Return a handle that shares this connection, one statement at a time.
@@ -185,7 +185,7 @@ class SqlSession:
         Closing the handle leaves the connection open.
         """
         other = SqlSession(self._connection, self._monotonic)
-        other._turn, other._prepared, other._lent = self._turn, self._prepared, True
+        other._turn, other._prepared, other._is_borrowed = self._turn, self._prepared, True
         return other
 
     @property
@@ -194,15 +194,15 @@ class SqlSession:
 
     def certificate_ends_at(self) -> WallTime | None:
         """Return the expiry time of the server's certificate, or None without TLS."""
-        return certificate_end(self._told("ssl_object"))
+        return certificate_end(self._transport_info("ssl_object"))
 
     @property
     def tls(self) -> ssl.SSLContext | None:
         """The TLS context that this session was opened with, or None without TLS."""
-        context = self._told("sslcontext")
+        context = self._transport_info("sslcontext")
         return context if isinstance(context, ssl.SSLContext) else None
 
-    def _told(self, name: str) -> object:
+    def _transport_info(self, name: str) -> object:
         transport = getattr(self._connection, "_transport", None)
         return None if transport is None else transport.get_extra_info(name)
 
@@ -212,15 +212,15 @@ class SqlSession:
 
     async def row(self, statement: str, *arguments: object, timeout_s: float) -> SqlAnswer:
         """Run a statement and return its first row."""
-        return await self._asked(self._connection.fetchrow(statement, *arguments), timeout_s)
+        return await self._execute(self._connection.fetchrow(statement, *arguments), timeout_s)
 
     async def again(self, statement: str, *, timeout_s: float) -> SqlAnswer:
         """Run a frequently used statement, prepared only once, and return its first row."""
-        return await self._asked(self._prepared_row(statement), timeout_s)
+        return await self._execute(self._prepared_row(statement), timeout_s)
 
     async def run(self, script: str, *, timeout_s: float) -> SqlAnswer:
         """Run several statements as one simple query, discarding their results."""
-        return await self._asked(self._executed(script), timeout_s)
+        return await self._execute(self._run_script(script), timeout_s)
 
     async def _prepared_row(self, statement: str) -> asyncpg.Record | None:
         """Fetch a row using a named prepared statement; asyncpg would reparse an unnamed one.
@@ -239,31 +239,31 @@ class SqlSession:
             row = await self._connection.fetchrow(statement)
         return row
 
-    async def _executed(self, script: str) -> None:
+    async def _run_script(self, script: str) -> None:
         await self._connection.execute(script)
 
-    async def _asked(
-        self, asking: Coroutine[Any, Any, asyncpg.Record | None], timeout_s: float
+    async def _execute(
+        self, query: Coroutine[Any, Any, asyncpg.Record | None], timeout_s: float
     ) -> SqlAnswer:
         """Run a query under the lock. Timing out while waiting for it keeps the session open."""
         began, begun = self._monotonic(), False
         try:
             async with asyncio.timeout(timeout_s), self._turn:
                 begun = True
-                row = await asking
-        except Exception as error:  # noqa: BLE001 - one table sorts every failure
+                row = await query
+        except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
             failure = sql_outcome(error, connecting=False)
             if begun and failure.outcome in _SESSION_IS_OVER:
                 self.terminate()
             return SqlAnswer(_failed(failure, began, self._monotonic()))
         except asyncio.CancelledError:
-            if begun and self._lent:  # what it would still say is not for its owner
+            if begun and self._is_borrowed:  # the owner must not receive this query's result
                 self.terminate()
             raise
         finally:
-            asking.close()
-        found = {} if row is None else dict(row.items())
-        return SqlAnswer(Look(Outcome.OK, began, self._monotonic()), found)
+            query.close()
+        columns = {} if row is None else dict(row.items())
+        return SqlAnswer(Look(Outcome.OK, began, self._monotonic()), columns)
 
     def terminate(self) -> None:
         """Drop the connection immediately, without waiting or leaving a task behind."""
@@ -272,16 +272,16 @@ class SqlSession:
 
     async def close(self, timeout_s: float = 1.0) -> None:
         """Close the connection gracefully, or drop it if the server does not respond."""
-        if self._lent:
+        if self._is_borrowed:
             return
         try:
             async with asyncio.timeout(timeout_s):
                 await self._connection.close(timeout=timeout_s)
-        except Exception:  # noqa: BLE001 - it is gone either way
+        except Exception:  # noqa: BLE001  # it ends up closed either way
             self.terminate()
 
 
-_TURNED_AWAY = {(Outcome.MISCONFIGURED, code) for code in ("", "28000")}
+_MAYBE_TLS_MISMATCH = {(Outcome.MISCONFIGURED, code) for code in ("", "28000")}
 """Rejections due to missing TLS, an untrusted certificate or a pg_hba.conf rule."""
 
 _NOT_PREPARED_HERE = (
@@ -301,7 +301,7 @@ async def _resolves(host: str, timeout_s: float) -> bool:
     except TimeoutError:
         return False
     except OSError:
-        pass  # an answer, if a bad one: the attempt to connect says it in its own words
+        pass  # the lookup did finish, and the connection attempt will report the error
     return True
 
 
@@ -317,17 +317,17 @@ async def connect(
     try:
         password = address.password()
         tls = (like and like.tls) or (not may_be_plain and address.tls())
-    except Exception as error:  # noqa: BLE001 - a file of ours is at fault, whatever it says
+    except Exception as error:  # noqa: BLE001  # any error here is a problem with a local file
         return Look(Outcome.OUR_FAULT, began, monotonic(), str(error)), None
     if not await _resolves(address.host, timeout_s):
-        told = f"no name server told the address of {address.host} within the time limit"
-        return Look(Outcome.OUR_FAULT, began, monotonic(), told), None
+        detail = f"DNS lookup of {address.host} timed out"
+        return Look(Outcome.OUR_FAULT, began, monotonic(), detail), None
     try:
         async with asyncio.timeout(timeout_s):
-            connection = await _opened(address, password, tls, timeout_s)
-    except Exception as error:  # noqa: BLE001 - one table sorts every failure
+            connection = await _open_connection(address, password, tls, timeout_s)
+    except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
         look = _failed(sql_outcome(error, connecting=True), began, monotonic())
-        if like is None or (look.outcome, look.code) not in _TURNED_AWAY:
+        if like is None or (look.outcome, look.code) not in _MAYBE_TLS_MISMATCH:
             return look, None
         again, session = await connect(address, monotonic, timeout_s - (look.ended_at - began))
         # The first rejection shows that the server is alive, even if the retry ran out of time.
@@ -335,7 +335,7 @@ async def connect(
     return Look(Outcome.OK, began, monotonic()), SqlSession(connection, monotonic)
 
 
-async def _opened(
+async def _open_connection(
     address: SqlAddress, password: str | None, tls: Any, timeout_s: float
 ) -> asyncpg.Connection[Any]:
     """Connect with SETTINGS as startup parameters, or use SET if a pooler rejects them."""

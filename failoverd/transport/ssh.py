@@ -53,7 +53,7 @@ class SshConnectionPool:
     def make_room(self) -> None:
         """Close the least recently used idle connections, so that one more fits."""
         latest = self._monotonic() - KEPT_S
-        idle = [one for one, at in self._used.items() if at <= latest and not one.in_use]
+        idle = [host for host, at in self._used.items() if at <= latest and not host.in_use]
         for host in idle[: max(0, len(self._used) + 1 - self._most)]:
             del self._used[host]
             host.hang_up()
@@ -109,7 +109,7 @@ def login_of(ssh: Ssh) -> Login:
         key = asyncssh.read_private_key(str(ssh.key))
         public_key = key.export_public_key().decode().strip()
     except (OSError, ValueError, asyncssh.Error):
-        public_key = ""  # the login itself tells what is wrong with it
+        public_key = ""  # the login attempt will report what is wrong with the key
     return Login(ssh.user, public_key)
 
 
@@ -145,26 +145,26 @@ class _ShellAhead:
         timeout_s: float,
     ) -> None:
         self._limit = asyncio.get_running_loop().call_later(timeout_s, self.cancel)
-        self._given: asyncio.Future[tuple[bytes, Exchange]] = asyncio.Future()
+        self._request: asyncio.Future[tuple[bytes, Exchange]] = asyncio.Future()
         self._task = asyncio.create_task(open_shell(self._exchange))
         self._task.add_done_callback(_ignore_failure)
 
     async def _exchange(self, _: bytes, stdin: Writer, stdout: Reader) -> str:
-        await asyncio.wait({self._given}, timeout=WAITS_S)
-        if self._given.done():
-            text, exchange = self._given.result()
+        await asyncio.wait({self._request}, timeout=WAITS_S)
+        if self._request.done():
+            text, exchange = self._request.result()
             return await exchange(text, stdin, stdout)
-        self._given.cancel()
+        self._request.cancel()
         return await read_answer(b"", stdin, stdout)
 
     @property
     def waits(self) -> bool:
-        return not (self._given.done() or self._task.done() or self._task.cancelling())
+        return not (self._request.done() or self._task.done() or self._task.cancelling())
 
     async def use(self, text: bytes, exchange: Exchange) -> tuple[int | None, str]:
         """Run a program in this shell. From here on, only the caller's timeout applies."""
         self._limit.cancel()
-        self._given.set_result((text, exchange))
+        self._request.set_result((text, exchange))
         return await self._task
 
     def cancel(self) -> None:
@@ -182,10 +182,10 @@ class SshHost(Host):
         lines: SshConnectionPool | None = None,
     ) -> None:
         super().__init__(node, monotonic, address.become)
-        self._lines = lines or SshConnectionPool(monotonic)
+        self._pool = lines or SshConnectionPool(monotonic)
         self._address = address
         self._open: list[_Line] = []
-        self._most_calls = SESSIONS_AT_ONCE
+        self._max_calls = SESSIONS_AT_ONCE
         """The number of concurrent calls per connection that this host's sshd appears to allow."""
         self._attempt: asyncio.Task[_Line] | None = None
         self._sessions = asyncio.Semaphore(SESSIONS_AT_ONCE)
@@ -193,7 +193,7 @@ class SshHost(Host):
 
     async def call(self, verb: str, arguments: Mapping[str, str], **how: Any) -> HostAnswer:
         if verb == "readiness":
-            self._leave_old_lines(self._monotonic())
+            self._drop_old_connections(self._monotonic())
         return await super().call(verb, arguments, **how)
 
     def _why(self, error: Exception) -> Failure:
@@ -202,9 +202,9 @@ class SshHost(Host):
     def open_ahead(self, timeout_s: float) -> None:
         """Open a shell in advance, unless sshd allows so few sessions that calls need them."""
         words = self._words(timeout_s, "-s")
-        is_there = words in self._ahead and self._ahead[words].waits
-        if self._most_calls == SESSIONS_AT_ONCE and not is_there:
-            shell = partial(self._run_anew, words, b"", with_errors=bool(self._become))
+        is_open = words in self._ahead and self._ahead[words].waits
+        if self._max_calls == SESSIONS_AT_ONCE and not is_open:
+            shell = partial(self._run_in_new_session, words, b"", with_errors=bool(self._become))
             self._ahead[words] = _ShellAhead(shell, timeout_s)
 
     async def _run(
@@ -213,9 +213,9 @@ class SshHost(Host):
         ahead = self._ahead.pop(tuple(words), None)
         if ahead is not None and ahead.waits:
             return await ahead.use(text, exchange)
-        return await self._run_anew(words, text, exchange, with_errors=with_errors)
+        return await self._run_in_new_session(words, text, exchange, with_errors=with_errors)
 
-    async def _run_anew(
+    async def _run_in_new_session(
         self, words: Sequence[str], text: bytes, exchange: Exchange, *, with_errors: bool
     ) -> tuple[int | None, str]:
         """Run a command in a new session, on another connection if this one is full.
@@ -232,9 +232,9 @@ class SshHost(Host):
                         )
                     except asyncssh.ChannelOpenError:
                         if line.calls > 1:
-                            self._most_calls = min(self._most_calls, line.calls - 1)
+                            self._max_calls = min(self._max_calls, line.calls - 1)
                         elif line.served:
-                            line.dropped = True  # an earlier session isn't quite over there
+                            line.dropped = True  # sshd still counts an earlier session
                         else:
                             raise
                         continue
@@ -250,15 +250,15 @@ class SshHost(Host):
     @contextlib.asynccontextmanager
     async def _connected(self) -> AsyncIterator[_Line]:
         """Yield an open or new connection. After any failure, later calls do not reuse it."""
-        while (line := self._free_line()) is None:
+        while (line := self._free_connection()) is None:
             if self._attempt is None:
-                self._lines.make_room()
-            if not (await self._new_line()).usable:
-                raise asyncssh.ConnectionLost("it was closed as soon as we were let in")
+                self._pool.make_room()
+            if not (await self._new_connection()).usable:
+                raise asyncssh.ConnectionLost("the connection was closed right after login")
         line.calls += 1
         if line.calls == 1:
             line.connection.set_keepalive(KEEPALIVE_S, KEEPALIVES)
-        self._lines.use(self)
+        self._pool.use(self)
         try:
             yield line
         except BaseException:
@@ -270,19 +270,19 @@ class SshHost(Host):
                 line.connection.set_keepalive(0)
             if line.dropped and not line.calls:
                 line.connection.abort()
-                if self._free_line() is None and not self.in_use:
-                    self._lines.gone(self)
+                if self._free_connection() is None and not self.in_use:
+                    self._pool.gone(self)
 
-    def _leave_old_lines(self, now: Instant) -> None:
+    def _drop_old_connections(self, now: Instant) -> None:
         for line in self._open:
             if now - line.opened_at > RENEWED_AFTER_S:
                 line.dropped = True
                 if not line.calls:
                     line.connection.abort()
 
-    def _free_line(self) -> _Line | None:
+    def _free_connection(self) -> _Line | None:
         self._open = [line for line in self._open if line.usable or line.calls]
-        free = (line for line in self._open if line.usable and line.calls < self._most_calls)
+        free = (line for line in self._open if line.usable and line.calls < self._max_calls)
         return next(free, None)
 
     @property
@@ -296,18 +296,18 @@ class SshHost(Host):
             line.dropped = True
             line.connection.close()
 
-    async def _new_line(self) -> _Line:
+    async def _new_connection(self) -> _Line:
         """Wait for the connection attempt that all callers share, starting it if needed.
 
         The attempt continues when a caller gives up, until the connect timeout. Otherwise a host
         with slow logins would never be reached, because each short probe would start over.
         """
         if self._attempt is None:
-            self._attempt = asyncio.create_task(self._open_line(), name=f"ssh {self._node}")
+            self._attempt = asyncio.create_task(self._open_connection(), name=f"ssh {self._node}")
             self._attempt.add_done_callback(_ignore_failure)
         return await asyncio.shield(self._attempt)
 
-    async def _open_line(self) -> _Line:
+    async def _open_connection(self) -> _Line:
         """Connect, and clear the attempt before any other task runs.
 
         A task that found a finished attempt would await it in a loop and starve the event loop.
@@ -329,7 +329,7 @@ class SshHost(Host):
                 client_keys=[str(ssh.key)],
                 # Always pass known hosts: with None, asyncssh would not verify the host key.
                 known_hosts=await asyncio.to_thread(_known_hosts, ssh.host_keys),
-                utf8_decode_errors="replace",  # of a banner, which may be in any encoding
+                utf8_decode_errors="replace",  # a banner may be in any encoding
                 config=None,
                 agent_path=None,
                 preferred_auth="publickey",
@@ -355,9 +355,9 @@ class SshHost(Host):
         if attempt is not None:
             attempt.cancel()
             await asyncio.wait([attempt], timeout=CLOSE_GRACE_S)
-            self._attempt = None  # also where it had not begun
+            self._attempt = None  # in case it was cancelled before it started
         lines, self._open = self._open, []
-        self._lines.gone(self)
+        self._pool.gone(self)
         for line in lines:
             line.dropped = True
             line.connection.abort()
@@ -377,11 +377,11 @@ def _known_hosts(file: Path) -> asyncssh.SSHKnownHosts:
 
     Invalid lines are skipped, as OpenSSH does. asyncssh on its own would reject the whole file.
     """
-    known = asyncssh.import_known_hosts("")
+    known_hosts = asyncssh.import_known_hosts("")
     for line in file.read_text(errors="replace").splitlines():
         with contextlib.suppress(ValueError):
-            known.load(line)
-    return known
+            known_hosts.load(line)
+    return known_hosts
 
 
 KEY_WITHIN_S = 10.0
@@ -395,7 +395,7 @@ async def read_host_key(host: str, port: int) -> asyncssh.SSHKey:
     except (OSError, ValueError, asyncssh.Error) as error:
         raise ValueError(ssh_outcome(error).words) from error
     if key is None:
-        raise ValueError("it shows no key")
+        raise ValueError("it presented no host key")
     return key
 
 
@@ -423,16 +423,16 @@ def _without(line: str, host: str) -> str | None:
     names, _, key = line.partition(" ")
     if not key or line.startswith(("#", "@")):
         return line
-    others = [one for one in names.split(",") if not _is_of(f"{one} {key}", host)]
+    others = [name for name in names.split(",") if not _names_host(f"{name} {key}", host)]
     return f"{','.join(others)} {key}" if others else None
 
 
-def _is_of(line: str, host: str) -> bool:
+def _names_host(line: str, host: str) -> bool:
     """Return whether a known hosts line names this host explicitly, not through a pattern."""
     if any(sign in line.partition(" ")[0] for sign in "*?!"):
         return False
     try:
-        found = asyncssh.import_known_hosts(line).match(host, "", None)
+        matches = asyncssh.import_known_hosts(line).match(host, "", None)
     except ValueError:
-        return False  # asyncssh doesn't understand it, so it lets nobody in
-    return bool(found[0])
+        return False  # asyncssh cannot parse the line, so it matches no host
+    return bool(matches[0])

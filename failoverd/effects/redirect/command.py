@@ -14,24 +14,24 @@ from failoverd.transport.local import FinishedProgram, run_program
 
 
 def facts(
-    a: RedirectAttempt, action: str, primary: NodeName, epoch: int, attempt: int
+    call: RedirectAttempt, action: str, primary: NodeName, epoch: int, attempt: int
 ) -> dict[str, object]:
     """Return the values that are passed to the program."""
-    node = a.world.nodes[primary]
+    node = call.context.nodes[primary]
     return {
         "action": action,
-        "target": a.target,
-        "cluster": a.world.cluster,
+        "target": call.target,
+        "cluster": call.context.cluster,
         "primary": primary,
         "host": node.address.host,
         "port": node.address.port,
-        "timeline": a.world.memory.timeline,
-        "system_identifier": a.world.memory.system_identifier or "",
+        "timeline": call.context.memory.timeline,
+        "system_identifier": call.context.memory.system_identifier or "",
         "epoch": epoch,
         "attempt": attempt,
         "nodes": {
-            name: {"host": one.address.host, "port": one.address.port}
-            for name, one in sorted(a.world.nodes.items())
+            name: {"host": other.address.host, "port": other.address.port}
+            for name, other in sorted(call.context.nodes.items())
         },
     }
 
@@ -44,43 +44,47 @@ class CommandTarget(RedirectTarget):
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport | None:
         """Run the program's `check` action, or return None if it has none."""
-        primary = attempt.world.memory.primary
+        primary = attempt.context.memory.primary
         if not self.config.check or primary is None:
             return None
-        began = attempt.world.monotonic()
-        done = await self._run(attempt, "check", primary, 0, 0)
-        said = done.output or "it said nothing"
-        match done.exit_status:
+        began = attempt.context.monotonic()
+        finished = await self._run(attempt, "check", primary, 0, 0)
+        output = finished.output or "no output"
+        match finished.exit_status:
             case 0:
-                return attempt.seen(began, frozenset({primary}), said)
-            case 1:  # applications are led elsewhere; any other status: that isn't known
-                return attempt.seen(began, frozenset(), said)
+                return attempt.seen(began, frozenset({primary}), output)
+            case 1:  # it points elsewhere; any other status means unknown
+                return attempt.seen(began, frozenset(), output)
             case _:
-                raise RedirectFailed(f"check {done.ending}: {said}")
+                raise RedirectFailed(f"check {finished.ending}: {output}")
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
         """Run the program's `redirect` action. Without `check`, exit status 0 is trusted."""
-        done = await self._run(attempt, "redirect", effect.primary, effect.epoch, effect.attempt)
-        said = done.output or "it said nothing"
-        if done.exit_status != 0:
-            raise RedirectFailed(f"{self.config.argv[0]} {done.ending}: {said}")
-        return f"{self.config.argv[0]} ended with 0: {said}"
+        finished = await self._run(
+            attempt, "redirect", effect.primary, effect.epoch, effect.attempt
+        )
+        output = finished.output or "no output"
+        if finished.exit_status != 0:
+            raise RedirectFailed(f"{self.config.argv[0]} {finished.ending}: {output}")
+        return f"{self.config.argv[0]} succeeded: {output}"
 
     async def _run(
-        self, a: RedirectAttempt, action: str, primary: NodeName, epoch: int, attempt: int
+        self, call: RedirectAttempt, action: str, primary: NodeName, epoch: int, attempt: int
     ) -> FinishedProgram:
-        told = facts(a, action, primary, epoch, attempt)
+        inputs = facts(call, action, primary, epoch, attempt)
         environment = {
             f"FAILOVERD_{key.upper()}": str(value)
-            for key, value in told.items()
+            for key, value in inputs.items()
             if not isinstance(value, dict)
         }
-        began = a.world.monotonic()
-        done = await run_program(
+        began = call.context.monotonic()
+        finished = await run_program(
             self.config.argv,
             timeout_s=self.timeout_s,
-            stdin=json.dumps(told).encode() + b"\n",
+            stdin=json.dumps(inputs).encode() + b"\n",
             environment=environment,
         )
-        a.note(f"{' '.join(self.config.argv)} ({action})", done.output, began, done.exit_status)
-        return done
+        call.note(
+            f"{' '.join(self.config.argv)} ({action})", finished.output, began, finished.exit_status
+        )
+        return finished

@@ -15,13 +15,13 @@ from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectT
 from failoverd.transport.dns import DnsFailed, addresses
 from failoverd.transport.dns import lead as update
 
-Found = TypeVar("Found")
+T = TypeVar("T")
 
 
-async def _asked(doing: Awaitable[Found], command: str, attempt: RedirectAttempt) -> Found:
-    began = attempt.world.monotonic()
+async def _request(operation: Awaitable[T], command: str, attempt: RedirectAttempt) -> T:
+    began = attempt.context.monotonic()
     try:
-        return await doing
+        return await operation
     except DnsFailed as error:
         attempt.note(command, str(error), began)
         raise RedirectFailed(str(error)) from None
@@ -36,21 +36,23 @@ class DnsName(RedirectTarget):
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
         """Query the zone's own name server. What resolvers still cache is unknown."""
-        began = attempt.world.monotonic()
+        began = attempt.context.monotonic()
         name = f"{self.config.record}.{self.config.zone}"
-        found = await _asked(addresses(self.config), f"query {name}", attempt)
+        records = await _request(addresses(self.config), f"query {name}", attempt)
         server = self.config.server
-        attempt.note(f"query {name} at {server}", " ".join(found) or "no address", began)
+        attempt.note(f"query {name} at {server}", " ".join(records) or "no address", began)
         nodes = {canonical_address(host): node for node, (host, _) in self.addresses.items()}
-        found = [canonical_address(one) for one in found]
-        known = frozenset(nodes[one] for one in found if one in nodes)
-        where = known if all(one in nodes for one in found) else frozenset[NodeName]()
-        return attempt.seen(began, where, f"{name} is {' and '.join(found) or 'nowhere'}")
+        records = [canonical_address(ip) for ip in records]
+        matching = frozenset(nodes[ip] for ip in records if ip in nodes)
+        points_at = matching if all(ip in nodes for ip in records) else frozenset[NodeName]()
+        return attempt.seen(
+            began, points_at, f"{name} resolves to {' and '.join(records) or 'no address'}"
+        )
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        began, (address, _) = attempt.world.monotonic(), self.addresses[effect.primary]
+        began, (address, _) = attempt.context.monotonic(), self.addresses[effect.primary]
         name = f"{self.config.record}.{self.config.zone}"
         command = f"update {name} {self.config.ttl} {address} at {self.config.server}"
-        await _asked(update(self.config, address), command, attempt)
+        await _request(update(self.config, address), command, attempt)
         attempt.note(command, "done", began)
         return ""

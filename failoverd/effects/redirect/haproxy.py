@@ -39,25 +39,25 @@ class Server:
     agent: bool
 
 
-def _same(one: tuple[str, int], other: tuple[str, int]) -> bool:
+def _same_endpoint(first: tuple[str, int], second: tuple[str, int]) -> bool:
     """Compare two addresses and ports, allowing for HAProxy's own spelling of IPv6 addresses."""
-    return one[1] == other[1] and same_address(one[0], other[0])
+    return first[1] == second[1] and same_address(first[0], second[0])
 
 
-def _takes(server: Server) -> bool:
+def _accepts_connections(server: Server) -> bool:
     return server.admitted and server.running
 
 
-def parse_servers(said: str) -> dict[str, Server]:
+def parse_servers(output: str) -> dict[str, Server]:
     """Parse `show servers state` into servers by name, skipping malformed lines."""
-    lines = said.splitlines()
+    lines = output.splitlines()
     head = next((line for line in lines if line.startswith("# be_id ")), "")
     columns = head.removeprefix("# ").split()
-    found: dict[str, Server] = {}
+    servers: dict[str, Server] = {}
     for line in lines:
         row = dict(zip(columns, line.split(), strict=False))
         try:
-            found[row["srv_name"]] = Server(
+            servers[row["srv_name"]] = Server(
                 row["srv_name"],
                 (row["srv_addr"], int(row["srv_port"])),
                 running=int(row["srv_op_state"]) in RUNNING,
@@ -66,7 +66,7 @@ def parse_servers(said: str) -> dict[str, Server]:
             )
         except (KeyError, ValueError):
             continue
-    return found
+    return servers
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,51 +87,51 @@ class Haproxy(RedirectTarget):
         return f"{self.config.backend}/{server}"
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
-        began = attempt.world.monotonic()
+        began = attempt.context.monotonic()
         servers = await self._servers(attempt)
         if self.config.server:
             return attempt.seen(began, *self._by_address(servers))
-        open_to = {n for n, name in self.servers.items() if _takes(servers[name])}
-        found = " and ".join(sorted(self.servers[n] for n in open_to)) or "no server"
+        open_to = {n for n, name in self.servers.items() if _accepts_connections(servers[name])}
+        names = " and ".join(sorted(self.servers[n] for n in open_to)) or "no server"
         down = [
-            f"{one.name} is admitted, and HAProxy finds it down itself"
-            for one in (servers[name] for name in self.servers.values())
-            if one.admitted and not one.running
+            f"{server.name} is enabled, but HAProxy's own check reports it down"
+            for server in (servers[name] for name in self.servers.values())
+            if server.admitted and not server.running
         ]
-        said = "; ".join((f"{found} of {self.config.backend} takes sessions", *down))
-        return attempt.seen(began, frozenset(open_to), said)
+        sentence = "; ".join((f"backend {self.config.backend} routes to {names}", *down))
+        return attempt.seen(began, frozenset(open_to), sentence)
 
     def _by_address(self, servers: Mapping[str, Server]) -> tuple[frozenset[NodeName], str]:
         server = servers[self.config.server or ""]
-        at = {n for n, address in self.addresses.items() if _same(address, server.address)}
+        at = {n for n, address in self.addresses.items() if _same_endpoint(address, server.address)}
         where = f"{self._path(server.name)} at {server.address[0]}:{server.address[1]}"
-        if _takes(server):
-            return frozenset(at), f"{where} takes sessions"
-        why = "HAProxy finds it down itself" if server.admitted else "it is in maintenance"
-        return frozenset(), f"{where} takes none: {why}"
+        if _accepts_connections(server):
+            return frozenset(at), f"{where} accepts connections"
+        why = "HAProxy's own check reports it down" if server.admitted else "it is in maintenance"
+        return frozenset(), f"{where} accepts no connections: {why}"
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
         """Disable the other nodes and end their sessions, then enable the primary."""
         servers, commands = await self._servers(attempt), list[str]()
         if self.config.server:
             (host, port), opened = self.addresses[effect.primary], servers[self.config.server]
-            if not _same(opened.address, (host, port)):
+            if not _same_endpoint(opened.address, (host, port)):
                 move = f"set server {self._path(opened.name)} addr {host} port {port}"
                 commands = [*self._commands_to_close(opened.name), move]
         else:
             opened = servers[self.servers[effect.primary]]
             for node, name in sorted(self.servers.items()):
                 commands += [] if node == effect.primary else self._commands_to_close(name)
-        await self._tell([*commands, *self._commands_to_open(opened)], attempt)
+        await self._send([*commands, *self._commands_to_open(opened)], attempt)
         return ""
 
     async def close(self, primary: NodeName, attempt: RedirectAttempt) -> str:
         """Put the primary's server into maintenance and end its sessions."""
         name = self.config.server or self.servers[primary]
-        await self._tell(self._commands_to_close(name), attempt)
+        await self._send(self._commands_to_close(name), attempt)
         server = (await self._servers(attempt))[name]
         if server.admitted:
-            raise RedirectFailed(f"{self._path(name)} was to be in maintenance, and is not")
+            raise RedirectFailed(f"{self._path(name)} did not go into maintenance")
         return f"{self._path(name)} is in maintenance"
 
     def _commands_to_close(self, name: str) -> list[str]:
@@ -144,19 +144,21 @@ class Haproxy(RedirectTarget):
         agent = [f"set server {named} agent up"] if server.agent else []
         return [f"set server {named} state ready", *agent]
 
-    async def _tell(self, commands: list[str], attempt: RedirectAttempt) -> None:
+    async def _send(self, commands: list[str], attempt: RedirectAttempt) -> None:
         """Send commands and ignore their output. The caller checks the state afterwards."""
         await attempt.ran("; ".join(commands), ask(self.config, commands))
 
     async def _servers(self, attempt: RedirectAttempt) -> dict[str, Server]:
         backend = self.config.backend
         command = f"show servers state {backend}"
-        said = await attempt.ran(command, ask(self.config, [command]))
-        found = parse_servers(said)
+        output = await attempt.ran(command, ask(self.config, [command]))
+        servers = parse_servers(output)
         wanted = [self.config.server] if self.config.server else list(self.servers.values())
-        lacking = [name for name in wanted if name not in found]
-        if lacking and not found:
-            raise RedirectFailed(f"it shows no server of backend {backend}: {said.strip()[:200]!r}")
-        if lacking:
-            raise RedirectFailed(f"backend {backend} has no server {' and '.join(lacking)}")
-        return found
+        missing = [name for name in wanted if name not in servers]
+        if missing and not servers:
+            raise RedirectFailed(
+                f"HAProxy lists no servers in backend {backend}: {output.strip()[:200]!r}"
+            )
+        if missing:
+            raise RedirectFailed(f"backend {backend} has no server {' and '.join(missing)}")
+        return servers

@@ -20,6 +20,7 @@ from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget
+from failoverd.transport.error_outcomes import os_error_text
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.pgbouncer import Console, ConsoleAnswer, connect
 from failoverd.transport.postgres import SqlAddress
@@ -38,11 +39,11 @@ async def _databases(console: Console, attempt: RedirectAttempt) -> dict[str, di
         row.get("key") in ("paused", "suspended") and row.get("value") == "yes"
         for row in state.rows
     )
-    over = {"paused": "1"} if paused else {}
-    return {row.get("name", ""): {**row, **over} for row in rows}
+    override = {"paused": "1"} if paused else {}
+    return {row.get("name", ""): {**row, **override} for row in rows}
 
 
-_DIFFERS = ("unix_socket_dir", "pidfile", "logfile", "peer_id")
+_PER_PROCESS_SETTINGS = ("unix_socket_dir", "pidfile", "logfile", "peer_id")
 """Settings that distinguish processes sharing one port. Source: PgBouncer, so_reuseport."""
 
 TRIES = 6
@@ -55,8 +56,8 @@ async def _pause_one(
     """Pause one database. Return False if a transaction is still running at the timeout."""
     command, ignored = f'PAUSE "{name}"', ("no such database", ALL_PAUSED)
     try:
-        said = await _run(console, command, attempt, limit_s, ignored)
-        if ALL_PAUSED in said.error and kill:
+        answer = await _run(console, command, attempt, limit_s, ignored)
+        if ALL_PAUSED in answer.error and kill:
             await _run(console, "RESUME", attempt, ignore=("not paused",))
             await _run(console, command, attempt, limit_s, ignored)
     except TimeoutError:
@@ -75,30 +76,30 @@ async def _run(
     limit_s: float | None = None,
     ignore: Sequence[str] = (),
 ) -> ConsoleAnswer:
-    began = attempt.world.monotonic()
+    began = attempt.context.monotonic()
     try:
-        said = await console.run(command, limit_s)
+        answer = await console.run(command, limit_s)
     except TimeoutError:
-        attempt.note(command, "no end in time", began)
+        attempt.note(command, "timed out", began)
         raise
-    shown = "\n".join(" ".join(f"{k}={v}" for k, v in row.items()) for row in said.rows)
-    attempt.note(command, said.error or shown or "done", began)
-    if said.error and not any(words in said.error for words in ignore):
-        raise RedirectFailed(f"{command}: {said.error}")
-    return said
+    shown = "\n".join(" ".join(f"{k}={v}" for k, v in row.items()) for row in answer.rows)
+    attempt.note(command, answer.error or shown or "done", began)
+    if answer.error and not any(text in answer.error for text in ignore):
+        raise RedirectFailed(f"{command}: {answer.error}")
+    return answer
 
 
 def _unreachable(error: OSError) -> str:
     if isinstance(error, TimeoutError):
-        return "its console does not answer in time"
-    return f"its console cannot be reached: {error.strerror or error}"
+        return "its admin console timed out"
+    return f"cannot connect to its admin console: {os_error_text(error)}"
 
 
 def _content(read: HostAnswer) -> str:
     try:
         return base64.b64decode(read.field("content_b64")).decode(errors="replace")
     except ValueError:
-        raise RedirectFailed("what its host says of the file cannot be read") from None
+        raise RedirectFailed("the file content returned by its host could not be decoded") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,16 +120,18 @@ class PgBouncer(RedirectTarget):
 
     @property
     def admin(self) -> SqlAddress:
-        way, secret = self.config, self.config.password
+        config, secret = self.config, self.config.password
         revealed = functools.partial(reveal, secret) if secret is not None else lambda: None
-        return SqlAddress(way.host, way.port, way.user, "pgbouncer", revealed, way.sslmode)
+        return SqlAddress(
+            config.host, config.port, config.user, "pgbouncer", revealed, config.sslmode
+        )
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
         """Report where the databases point, and whether any are paused or disabled.
 
         Also fails if the file is not writable, so that this is noticed before a failover needs it.
         """
-        began = attempt.world.monotonic()
+        began = attempt.context.monotonic()
         try:
             async with self._processes(attempt) as processes:
                 shown = [await _databases(console, attempt) for (console,) in processes]
@@ -137,35 +140,37 @@ class PgBouncer(RedirectTarget):
         read = await self._call(attempt, mode="read")
         if read.outcome is Outcome.OK and not read.done:
             raise RedirectFailed(self._not_written(read))
-        lacking = [name for name in self.databases if any(name not in found for found in shown)]
-        if lacking:
-            said = (
-                f"it has no database {' and '.join(lacking)}: does it include {self.config.file}?"
+        missing = [
+            name for name in self.databases if any(name not in databases for databases in shown)
+        ]
+        if missing:
+            sentence = (
+                f"it has no database {' and '.join(missing)}: does it include {self.config.file}?"
             )
-            return attempt.seen(began, frozenset(), said)
-        rows = [(name, found[name]) for found in shown for name in self.databases]
-        places = dict.fromkeys(
+            return attempt.seen(began, frozenset(), sentence)
+        rows = [(name, databases[name]) for databases in shown for name in self.databases]
+        endpoints = dict.fromkeys(
             (name, row.get("host", ""), row.get("port", "")) for name, row in rows
         )
         nodes = {
             (canonical_address(host), str(port)): node
             for node, (host, port) in self.addresses.items()
         }
-        points_at = {nodes.get((canonical_address(host), port)) for _, host, port in places}
+        points_at = {nodes.get((canonical_address(host), port)) for _, host, port in endpoints}
         where = frozenset(node for node in points_at if node is not None)
-        said = ", ".join(f"{name} at {host}:{port}" for name, host, port in places)
+        sentence = ", ".join(f"{name} at {host}:{port}" for name, host, port in endpoints)
         marked = {
             mark: sorted({name for name, row in rows if row.get(mark) == "1"})
             for mark in ("paused", "disabled")
         }
-        waits = "".join(
+        flags = "".join(
             f"; {mark}: {' and '.join(names)}" for mark, names in marked.items() if names
         )
-        strange = None in points_at
+        has_unknown_host = None in points_at
         return attempt.seen(
             began,
-            frozenset() if strange else where,
-            f"{said}{waits}",
+            frozenset() if has_unknown_host else where,
+            f"{sentence}{flags}",
             paused=bool(marked["paused"]),
         )
 
@@ -178,37 +183,41 @@ class PgBouncer(RedirectTarget):
         With so_reuseport, several processes share a port and the kernel picks one per connection,
         so we keep connecting until no new process appears. The next poll finds any that was missed.
         """
-        began = attempt.world.monotonic()
+        began = attempt.context.monotonic()
         opened: list[Console] = []
-        found: dict[str, list[Console]] = {}
+        by_process: dict[str, list[Console]] = {}
 
         async def open_one() -> bool:
             console = await connect(self.admin, self.timeout_s)
             opened.append(console)
             rows = (await console.run("SHOW CONFIG")).rows
-            told = {row.get("key", ""): row.get("value", "") for row in rows}
-            own = found.setdefault(" ".join(told.get(key, "") for key in _DIFFERS), [])
-            if len(own) < sessions:
-                own.append(console)
+            settings = {row.get("key", ""): row.get("value", "") for row in rows}
+            consoles = by_process.setdefault(
+                " ".join(settings.get(key, "") for key in _PER_PROCESS_SETTINGS), []
+            )
+            if len(consoles) < sessions:
+                consoles.append(console)
             else:
                 console.close()
-            return told.get("so_reuseport") == "1"
+            return settings.get("so_reuseport") == "1"
 
         try:
             async with asyncio.timeout(self.timeout_s):
-                shared, known = await open_one(), 0
-                while len(found) > known or any(len(own) < sessions for own in found.values()):
-                    known = len(found)
-                    more = TRIES * (known + 1) if shared else sessions - 1
-                    ended = await asyncio.gather(
-                        *(open_one() for _ in range(more)), return_exceptions=True
+                shared, process_count = await open_one(), 0
+                while len(by_process) > process_count or any(
+                    len(consoles) < sessions for consoles in by_process.values()
+                ):
+                    process_count = len(by_process)
+                    extra = TRIES * (process_count + 1) if shared else sessions - 1
+                    results = await asyncio.gather(
+                        *(open_one() for _ in range(extra)), return_exceptions=True
                     )
-                    for failed in ended:
-                        if isinstance(failed, BaseException):
-                            raise failed
-            if len(found) > 1:
-                attempt.note("SHOW CONFIG", f"{len(found)} processes share its port", began)
-            yield list(found.values())
+                    for result in results:
+                        if isinstance(result, BaseException):
+                            raise result
+            if len(by_process) > 1:
+                attempt.note("SHOW CONFIG", f"{len(by_process)} processes share its port", began)
+            yield list(by_process.values())
         finally:
             for console in opened:
                 console.close()
@@ -241,7 +250,7 @@ class PgBouncer(RedirectTarget):
             if isinstance(error, OSError):
                 raise RedirectFailed(_unreachable(error)) from None
             raise
-        return f"{' and '.join(self.databases)}: clients wait"
+        return f"{' and '.join(self.databases)}: paused, so clients wait"
 
     async def _pause(
         self, attempt: RedirectAttempt, processes: list[list[Console]], *, kill: bool
@@ -256,16 +265,16 @@ class PgBouncer(RedirectTarget):
             for consoles in processes
             for name, console in zip(self.databases, consoles, strict=False)
         ]
-        ended = await asyncio.gather(*waiting)
-        if all(ended):
+        paused = await asyncio.gather(*waiting)
+        if all(paused):
             return
         for *_, console in processes:
             pools = (await _run(console, "SHOW POOLS", attempt)).rows
             busy = {row.get("database", "") for row in pools if row.get("sv_active", "0") != "0"}
             late = [name for name in self.databases if name in busy]
             if late and not kill:
-                raise RedirectFailed(f"transactions of {' and '.join(late)} did not end in time")
-            for name in late:  # which pauses it, too
+                raise RedirectFailed(f"timed out waiting for transactions in {' and '.join(late)}")
+            for name in late:  # KILL also pauses the database
                 await _run(console, f'KILL "{name}"', attempt)
 
     async def _resume(self, attempt: RedirectAttempt) -> None:
@@ -286,27 +295,27 @@ class PgBouncer(RedirectTarget):
         wanted = self.lines(effect.primary)
         read = await self._done(attempt, mode="read")
         if _content(read) != wanted:
-            right = attempt.of_an_act(effect, read)
-            await self._done(attempt, mode="write", lines=wanted, **right)
+            action = attempt.of_an_act(effect, read)
+            await self._done(attempt, mode="write", lines=wanted, **action)
 
-    async def _call(self, attempt: RedirectAttempt, **more: str) -> HostAnswer:
-        return await attempt.call(self.host, "databases", {"file": str(self.config.file), **more})
+    async def _call(self, attempt: RedirectAttempt, **extra: str) -> HostAnswer:
+        return await attempt.call(self.host, "databases", {"file": str(self.config.file), **extra})
 
-    async def _done(self, attempt: RedirectAttempt, **more: str) -> HostAnswer:
-        answer = await self._call(attempt, **more)
+    async def _done(self, attempt: RedirectAttempt, **extra: str) -> HostAnswer:
+        answer = await self._call(attempt, **extra)
         if not answer.done:
             raise RedirectFailed(self._not_written(answer))
         return answer
 
     def _not_written(self, answer: HostAnswer) -> str:
-        why = answer.field("reason") or f"its host does not answer ({answer.outcome})"
+        why = answer.field("reason") or f"its host did not respond ({answer.outcome.words})"
         return f"{self.config.file} cannot be written: {why}"
 
     def lines(self, primary: NodeName) -> str:
         """Return the content of the databases file for the given primary."""
         host, port = self.addresses[primary]
         rows = [
-            f"{name} = host={host} port={port} {words.strip()}".rstrip()
-            for name, words in sorted(self.databases.items())
+            f"{name} = host={host} port={port} {options.strip()}".rstrip()
+            for name, options in sorted(self.databases.items())
         ]
         return "\n".join([MARK, "[databases]", *rows, ""])

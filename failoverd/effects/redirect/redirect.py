@@ -17,51 +17,51 @@ from failoverd.core.state.results import (
 from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFailed
 
 
-async def look_at(name: TargetName, world: EffectContext) -> TargetReport | None:
+async def look_at(name: TargetName, context: EffectContext) -> TargetReport | None:
     """Report which nodes a target points at, or return None if it cannot be queried."""
-    way = world.targets[name]
-    attempt, began = RedirectAttempt(name, world, way.timeout_s), world.monotonic()
+    target = context.targets[name]
+    attempt, began = RedirectAttempt(name, context, target.timeout_s), context.monotonic()
     try:
-        return await way.look(attempt)
+        return await target.look(attempt)
     except RedirectFailed as error:
         why = str(error)
     except Exception as error:
-        logging.getLogger(__name__).exception("unexpected: a look at %s", name)
-        why = f"an error in failoverd itself, see its log ({type(error).__name__})"
-    return TargetReport(name, Look(Outcome.UNKNOWN, began, world.monotonic(), why), sentence=why)
+        logging.getLogger(__name__).exception("unexpected error while probing %s", name)
+        why = f"internal error in failoverd ({type(error).__name__}); see its log"
+    return TargetReport(name, Look(Outcome.UNKNOWN, began, context.monotonic(), why), sentence=why)
 
 
-async def redirect(effect: Redirect, world: EffectContext) -> Result:
+async def redirect(effect: Redirect, context: EffectContext) -> Result:
     """Point a target at the primary unless it already does, and verify the result."""
-    way = world.targets.get(effect.target)
-    if way is None:
+    target = context.targets.get(effect.target)
+    if target is None:
         return NotConfigured(Evidence(""))
-    attempt = RedirectAttempt(effect.target, world, way.timeout_s)
+    attempt = RedirectAttempt(effect.target, context, target.timeout_s)
     try:
         try:
-            before = await way.look(attempt)
+            before = await target.look(attempt)
         except RedirectFailed:
-            await way.prepare(effect, attempt)
+            await target.prepare(effect, attempt)
             raise
         if before is not None and before.leads_to(effect.primary) and not before.paused:
-            return Redirected(_evidence(attempt, f"as before: {before.sentence}"))
-        said = await way.lead(effect, attempt)
-        after = await way.look(attempt)
+            return Redirected(_evidence(attempt, f"no change needed: {before.sentence}"))
+        description = await target.lead(effect, attempt)
+        after = await target.look(attempt)
     except RedirectFailed as error:
         return _failed(attempt, str(error))
     if after is not None and (after.paused or not after.leads_to(effect.primary)):
         return _failed(attempt, after.sentence)
-    return Redirected(_evidence(attempt, said if after is None else after.sentence))
+    return Redirected(_evidence(attempt, description if after is None else after.sentence))
 
 
-async def close_target(effect: CloseTarget, world: EffectContext) -> Result:
+async def close_target(effect: CloseTarget, context: EffectContext) -> Result:
     """Stop a target from routing applications to the given primary."""
-    way = world.targets.get(effect.target)
-    if way is None:
+    target = context.targets.get(effect.target)
+    if target is None:
         return NotConfigured(Evidence(""))
-    attempt = RedirectAttempt(effect.target, world, way.timeout_s)
+    attempt = RedirectAttempt(effect.target, context, target.timeout_s)
     try:
-        return TargetClosed(_evidence(attempt, await way.close(effect.primary, attempt)))
+        return TargetClosed(_evidence(attempt, await target.close(effect.primary, attempt)))
     except RedirectFailed as error:
         return _failed(attempt, str(error))
 

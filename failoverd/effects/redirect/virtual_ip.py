@@ -19,13 +19,13 @@ from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectT
 from failoverd.transport.host import HostAnswer
 
 
-def _has(answer: HostAnswer) -> bool:
+def _has_address(answer: HostAnswer) -> bool:
     return answer.done and answer.field("verdict") == "here"
 
 
-def _why(answer: HostAnswer) -> str:
+def _failure_text(answer: HostAnswer) -> str:
     if answer.outcome is not Outcome.OK:
-        return f"its host does not answer ({answer.outcome})"
+        return f"its host did not respond ({answer.outcome.words})"
     return answer.field("reason") or f"exit status {answer.exit_status}"
 
 
@@ -36,50 +36,58 @@ class VirtualIp(RedirectTarget):
     config: section.VirtualIp
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
-        began = attempt.world.monotonic()
-        seen = await self._everywhere(attempt)
-        here = {node for node, answer in seen.items() if _has(answer)}
-        untold = {node for node in here if seen[node].field("announced") == "no"}
-        asked = [node for node, answer in seen.items() if answer.done]
-        if not asked:
-            raise RedirectFailed("no host can be asked who has it")
-        silent = [f"{node} ({_why(one)})" for node, one in sorted(seen.items()) if not one.done]
-        unknown = f"; not known of {' and '.join(silent)}" if silent else ""
-        neighbours = "; its neighbours have not been told yet" if untold else ""
-        who = " and ".join(sorted(here)) or "nobody"
-        said = f"{who} has {self.config.address}{neighbours}{unknown}"
-        return attempt.seen(began, frozenset(here - untold), said)
+        began = attempt.context.monotonic()
+        answers = await self._probe_all_hosts(attempt)
+        holders = {node for node, answer in answers.items() if _has_address(answer)}
+        unannounced = {node for node in holders if answers[node].field("announced") == "no"}
+        responded = [node for node, answer in answers.items() if answer.done]
+        if not responded:
+            raise RedirectFailed("could not check any host for the address")
+        failures = [
+            f"{node} ({_failure_text(answer)})"
+            for node, answer in sorted(answers.items())
+            if not answer.done
+        ]
+        unknown = f"; could not check {' and '.join(failures)}" if failures else ""
+        pending = "; it has not been announced on the network yet" if unannounced else ""
+        names = " and ".join(sorted(holders)) or "no host"
+        sentence = f"{self.config.address} is on {names}{pending}{unknown}"
+        return attempt.seen(began, frozenset(holders - unannounced), sentence)
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
         primary = effect.primary
-        seen = await self._everywhere(attempt)
-        if not seen[primary].done:
-            raise RedirectFailed(f"{primary} cannot take it: {_why(seen[primary])}")
-        unknown = [node for node, answer in seen.items() if not answer.done]
-        for node in [n for n, answer in seen.items() if n != primary and _has(answer)]:
-            right = attempt.of_an_act(effect, seen[node])
-            removed = await self._call(node, attempt, mode="remove", ask="no", **right)
+        answers = await self._probe_all_hosts(attempt)
+        if not answers[primary].done:
+            raise RedirectFailed(
+                f"cannot add the address to {primary}: {_failure_text(answers[primary])}"
+            )
+        unknown = [node for node, answer in answers.items() if not answer.done]
+        for node in [n for n, answer in answers.items() if n != primary and _has_address(answer)]:
+            action = attempt.of_an_act(effect, answers[node])
+            removed = await self._call(node, attempt, mode="remove", ask="no", **action)
             if not removed.done:
-                raise RedirectFailed(f"{node} still has it: {_why(removed)}")
-        fresh = await self._call(primary, attempt, mode="look") if unknown else seen[primary]
-        right, ask = attempt.of_an_act(effect, fresh), "yes" if unknown else "no"
-        added = await self._call(primary, attempt, mode="add", ask=ask, **right)
+                raise RedirectFailed(
+                    f"could not remove the address from {node}: {_failure_text(removed)}"
+                )
+        fresh = await self._call(primary, attempt, mode="look") if unknown else answers[primary]
+        action, ask = attempt.of_an_act(effect, fresh), "yes" if unknown else "no"
+        added = await self._call(primary, attempt, mode="add", ask=ask, **action)
         if not added.done:
-            raise RedirectFailed(f"{primary} could not take it: {_why(added)}")
+            raise RedirectFailed(f"could not add the address to {primary}: {_failure_text(added)}")
         return ""
 
-    async def _everywhere(self, attempt: RedirectAttempt) -> Mapping[NodeName, HostAnswer]:
-        names = sorted(attempt.world.nodes)
-        answers = await asyncio.gather(*(self._call(node, attempt, mode="look") for node in names))
-        return dict(zip(names, answers, strict=True))
+    async def _probe_all_hosts(self, attempt: RedirectAttempt) -> Mapping[NodeName, HostAnswer]:
+        nodes = sorted(attempt.context.nodes)
+        answers = await asyncio.gather(*(self._call(node, attempt, mode="look") for node in nodes))
+        return dict(zip(nodes, answers, strict=True))
 
-    async def _call(self, node: NodeName, attempt: RedirectAttempt, **more: str) -> HostAnswer:
-        there = attempt.world.nodes[node]
-        known = {
-            "system_identifier": attempt.world.memory.system_identifier or "",
-            "state_dir": there.arguments.get("state_dir", ""),
+    async def _call(self, node: NodeName, attempt: RedirectAttempt, **extra: str) -> HostAnswer:
+        connection = attempt.context.nodes[node]
+        arguments = {
+            "system_identifier": attempt.context.memory.system_identifier or "",
+            "state_dir": connection.arguments.get("state_dir", ""),
             "address": self.config.address,
             "interface": self.config.interfaces.get(node, self.config.interface),
             "root": " ".join(self.config.become),
         }
-        return await attempt.call(there.host, "virtual_ip", {**known, **more})
+        return await attempt.call(connection.host, "virtual_ip", {**arguments, **extra})
