@@ -13,7 +13,7 @@ from failoverd.config.models import Leadership
 from failoverd.demo.postgres import free_ports
 from failoverd.transport.etcd import EtcdClient, EtcdFailed
 from tests.cluster.etcd import Store, at, until_answered
-from tests.unit.test_tls import issue, written
+from tests.support.certificates import issue, written
 from tests.waiting import in_vain
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(90)]  # needs etcd, and no root

@@ -19,29 +19,11 @@ from failoverd.probe.node import Attention, NodeProbe
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster import servers
+from tests.cluster.harness.nodes import node
 from tests.waiting import until, wait_until
 
 PATIENCE_S = 3.0
 """Enough for whoever answers at all."""
-
-
-def node(pair, server) -> Node:
-    password = pair.password_file.read_text().strip()
-    name = NodeName(server.name)
-    arguments = {
-        "data_dir": str(server.data_dir),
-        "bin_dir": str(server.binaries.directory),
-        "port": str(server.port),
-        "socket_dir": str(server.socket_dir),
-        "superuser": "postgres",
-        "become": " ".join(server.become),
-        "state_dir": str(server.directory / "host"),
-        "server_log": str(server.log),
-    }
-    address = SqlAddress(
-        "127.0.0.1", server.port, "failoverd", "postgres", lambda: password, "disable"
-    )
-    return Node(name, LocalHost(name, monotonic), address, arguments)
 
 
 def probe(of: Node) -> NodeProbe:

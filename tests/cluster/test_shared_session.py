@@ -11,7 +11,7 @@ from failoverd.clock import monotonic
 from failoverd.core.facts.cluster import Outcome
 from failoverd.demo import postgres
 from failoverd.transport.postgres import connect
-from tests.cluster.test_probe import node
+from tests.cluster.harness.nodes import node
 
 ASKED = "select 1 as one"
 

@@ -35,15 +35,15 @@ from failoverd.observability.log import fields_of, message_id
 from failoverd.observability.metrics import exposition
 from failoverd.observability.status_document import readiness_document, status_document
 from tests.compatibility.stored_shape import stored_example
+from tests.support.dry_run import nodes
+from tests.support.journal_records import all_records
+from tests.support.log_capture import tell, written
+from tests.support.metrics import told as metrics_after
+from tests.support.notifications import SAID, hook, next_of, telling
+from tests.support.redirect_command import own
+from tests.support.status_source import Source
 from tests.unit.story import PG2, POLICY, failover
 from tests.unit.survey import healthy
-from tests.unit.test_journal import all_records
-from tests.unit.test_log import tell, written
-from tests.unit.test_metrics import told as metrics_after
-from tests.unit.test_notifications import SAID, hook, next_of, telling
-from tests.unit.test_page import Source
-from tests.unit.test_rehearsal import nodes
-from tests.unit.test_way_command import own
 from tests.unit.ways import led, world
 from tests.waiting import until
 

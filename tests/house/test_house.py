@@ -17,7 +17,7 @@ from failoverd.daemon.notifications import NoticeKind
 from failoverd.observability.headline import node_state
 from tests.house import configuration_page
 from tests.house.pages import PAGES
-from tests.lab.detection.test_conditions import CONDITIONS
+from tests.lab.detection.catalog import CONDITIONS
 
 ROOT = Path(__file__).parents[2]
 SOURCES = sorted((ROOT / "failoverd").rglob("*.py"))

@@ -14,7 +14,7 @@ from tests.lab.cluster import wait_until_it_would_work
 from tests.lab.host import UNPRIVILEGED_ID
 from tests.lab.monitor import STATE_DIR
 from tests.lab.planned import planned, wait_until_all_stream
-from tests.unit.test_journal_growth import fill
+from tests.support.large_journal import fill
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
 

@@ -6,21 +6,12 @@ import pytest
 
 from tests.lab.bmc import PASSWORD, Controller, ladder
 from tests.lab.cluster import watched
-from tests.lab.server import BIN_DIR, DATABASE, SOCKET_DIR
+from tests.lab.harness.local_writer import LOCAL_WRITER
 from tests.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 ADDRESS = "192.0.2.101"
-# An application on the primary's own host: no network is between it and its commits.
-LOCAL_WRITER = f"""
-n=0
-while {BIN_DIR}/psql -X -q -h {SOCKET_DIR} -d {DATABASE} -c 'insert into of_its_own default values'
-do
-    n=$((n + 1))
-    echo "$n $(date +%s.%N)" >>/var/lib/postgresql/acknowledged
-done
-"""
 
 
 def with_controller(lab, *, password=PASSWORD, rung=None, **more):

@@ -8,8 +8,8 @@ import pytest
 
 from tests.lab.cluster import watched
 from tests.lab.dead_man import DeadMan, is_up, uptime_s
+from tests.lab.harness.local_writer import LOCAL_WRITER
 from tests.lab.server import BIN_DIR, DATA_DIR
-from tests.lab.test_agent import LOCAL_WRITER
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]

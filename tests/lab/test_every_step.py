@@ -15,14 +15,13 @@ from pathlib import Path
 import pytest
 
 from tests.lab.dying import Fate, Kind, Point, Procedure, Way, kind_of, recorded, stage, tried
+from tests.lab.harness.failover_steps import CONFIRM, PROMOTE
 from tests.lab.lab import Lab
 from tests.lab.replaying import every_decision_comes_out_the_same
 from tests.lab.steps_page import Tried, figures, keep, kept
 
 FAILOVER, SWITCHOVER = Procedure.FAILOVER, Procedure.SWITCHOVER
 SALVAGE = Procedure.SALVAGE
-PROMOTE = "then pg_promote(false) end as asked"
-CONFIRM = "select pg_logical_emit_message(true, 'failoverd', 'confirm')"
 WRITE_CHECK = "pg_logical_emit_message"
 
 MATTER_MOST = (

@@ -4,65 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.lab.cluster import wait_until_it_would_work
-from tests.lab.lab import Lab, make_synchronous
+from tests.lab.harness.standbys import new_primary, wait_until_all_follow, watched_with
 
 pytestmark = pytest.mark.lab
-
-
-def watched_with(
-    lab: Lab, standbys: int, *, synchronous: str = "", synchronous_mode: str = "", **sections
-):
-    """pg1, its standbys (the last one without a slot), the daemon, and a writing application."""
-    pg1, pg2 = lab.pair(synchronous=False)
-    others = []
-    for number in range(3, 2 + standbys):
-        other = lab.database_host(f"pg{number}", f"192.0.2.1{number}")
-        other.clone_from(pg1, slot=None if number == 1 + standbys else f"pg{number}")
-        others.append(other)
-    if synchronous:
-        make_synchronous(pg1, synchronous)
-    if synchronous_mode:
-        sections["synchronous"] = synchronous_mode
-    lab.monitor.write_config(lab.servers, **sections)
-    lab.monitor.start_daemon()
-    wait_until_it_would_work(lab)
-    ledger = lab.app.start_ledger(lab.servers, rate=50)
-    ledger.wait_for(20, 30)
-    return pg1, pg2, others, ledger
-
-
-def new_primary(lab: Lab, timeout_s: float = 30):
-    """The confirmed one, once it is watched."""
-    lab.monitor.wait_until(
-        lambda: (s := lab.monitor.status())["state"] == "watching" and s["primary"] != "pg1",
-        timeout_s,
-        "another one is the primary",
-    )
-    name = lab.monitor.status()["primary"]
-    return next(server for server in lab.servers if server.name == name)
-
-
-def wait_until_all_follow(lab: Lab, primary, gone=("pg1",)):
-    others = [s for s in lab.servers if s is not primary and s.name not in gone]
-    for standby in others:
-        standby.wait_for_sql(
-            "select status || ' ' || received_tli || ' ' || sender_host from pg_stat_wal_receiver",
-            f"streaming {primary.timeline} {primary.address}",
-            30,
-        )
-    names = ",".join(sorted(standby.name for standby in others))
-    primary.wait_for_sql(
-        "select string_agg(application_name, ',' order by application_name)"
-        " from pg_stat_replication where state = 'streaming'",
-        names,
-        10,
-    )
-    lab.monitor.wait_until(
-        lambda: all(lab.monitor.status()["nodes"][s.name]["job"] == "ok" for s in others),
-        20,
-        "nothing is owed to them any more",
-    )
 
 
 @pytest.mark.parametrize(

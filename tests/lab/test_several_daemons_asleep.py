@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 import pytest
 
 from tests.lab.gate import Gate, SqlGate, ssh_gate
+from tests.lab.harness.failover_steps import CONFIRM, PROMOTE
 from tests.lab.lab import Lab
 from tests.lab.monitor import Monitor
 from tests.lab.server import DatabaseHost
 from tests.lab.several import several
-from tests.lab.test_every_step import CONFIRM, PROMOTE
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 

@@ -22,8 +22,9 @@ from failoverd.journal.codec import RecordError, dumps, loads
 from failoverd.observability.metrics import Metrics, exposition
 from failoverd.probe.server import server_facts
 from failoverd.transport.host import Call, host_facts
-from tests.sim.scenarios import CRASH, plan
-from tests.sim.simulation import Simulation
+from tests.fuzz.journals import journaled
+
+__all__ = ["journaled"]  # fixtures
 
 ROOT = Path(__file__).parents[2]
 BOUNDED = settings(
@@ -36,21 +37,6 @@ ANYTHING = st.recursive(
     ),
     max_leaves=8,
 )  # fmt: skip
-
-
-@pytest.fixture(scope="module")
-def journaled() -> list[str]:
-    """Machines as a failover leaves them in the journal, one for each record."""
-    records: list[str] = []
-    simulation = Simulation(plan(CRASH))
-    simulation.kernel.run_until(1.0)
-    daemon = simulation.daemons[0]
-    for _ in range(400):
-        simulation.kernel.run_until(simulation.kernel.now + 0.02)
-        if daemon.journal is not None and (not records or records[-1] != daemon.journal):
-            records.append(daemon.journal)
-    assert len(records) > 8
-    return records
 
 
 # The journal.

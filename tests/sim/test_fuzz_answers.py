@@ -6,12 +6,8 @@ A failure that nobody expected ends the daemon, so no answer from outside may be
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import math
-import socket
-import struct
-import threading
 
 import pytest
 from hypothesis import HealthCheck, example, given, settings
@@ -28,7 +24,6 @@ from failoverd.core.facts.cluster import (
     FenceProof,
     Instant,
     Lsn,
-    NodeName,
     ProofKind,
     SavedSettings,
     SystemIdentifier,
@@ -59,8 +54,17 @@ from failoverd.core.state.events import Replied
 from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.perform import perform
 from failoverd.journal.codec import dumps
-from failoverd.transport.host import Call, HostAnswer
 from failoverd.transport.postgres import SqlAddress, connect
+from tests.fuzz.odd_peers import (
+    LIKELY,
+    LOGGED_IN,
+    ODD,
+    PG1,
+    PG2,
+    OddHost,
+    OddServer,
+    message,
+)
 
 pytestmark = pytest.mark.filterwarnings(
     "ignore::pytest.PytestUnraisableExceptionWarning"  # asyncpg's, of connections half made
@@ -69,7 +73,6 @@ pytestmark = pytest.mark.filterwarnings(
 BOUNDED = settings(
     max_examples=150, deadline=None, suppress_health_check=list(HealthCheck), derandomize=True
 )
-PG1, PG2 = NodeName("pg1"), NodeName("pg2")
 EPOCH, AT, ONE = Epoch(1), Lsn.parse("0/3000148"), Timeline(1)
 SAVED = SavedSettings((("primary_conninfo", "host=192.0.2.11"), ("primary_slot_name", None)))
 PROOF = FenceProof(
@@ -97,51 +100,11 @@ HURRIED = StepLimits(**dict.fromkeys(
     ("fence_s", "freeze_s", "promote_s", "start_s", "confirm_s", "checkpoint_s", "rejoin_s",
      "salvage_s"), 0.02,
 ))  # fmt: skip
-LIKELY = {
-    "boot_id": "b", "uptime": "12.3", "user": "postgres", "directory_identity": "1:2",
-    "system_identifier": "7", "control_state": "in production", "control_timeline": "1",
-    "checkpoint_lsn": "0/3000028", "process": "10 S", "postmaster_pid": "10",
-    "postmaster_started": "1", "listener": "no", "guard": "ours", "guard_epoch": "1", "epoch": "1",
-    "already_frozen": "yes", "saved_primary_conninfo_b64": "eA==", "position": "0/3000148",
-    "timeline": "1", "in_recovery": "true", "in_recovery_under_guard": "yes", "frozen": "yes",
-    "readable": "yes", "line_b64": "eA==", "parent": "1 0/3000000", "first_commit": "x",
-    "last_commit": "x", "commits": "3", "complete": "yes", "command": "x", "end": "0/4000000",
-    "wal_end": "0/3000200", "wal_timeline": "1", "last_record": "0/3000148", "answer": "server",
-    "wal_segment": "16777216", "wal_block": "8192", "pages_from": "0/3000000", "pages_b64": "eA==",
-    "phase": "ready", "running": "yes", "source": "pg2", "seconds": "3", "size_kb": "9",
-    "copied_kb": "1", "total_kb": "2", "failure": "x", "history": "1", "tablespaces": "0",
-    "method": "rewind", "kept": "x", "kept_down": "x", "reason": "x", "verdict": "here",
-}  # fmt: skip
 UNLIKELY = st.text(max_size=12) | st.sampled_from(
     ["nan", "inf", "-1", "1e400", "9" * 5000, "0/", "FFFFFFFFF/0", "yes", "\x00", "=", "gA==", "!",
      "²", "0/0", "1 2 3", "a b", "\ud800"]
 )  # fmt: skip
 SAID = st.dictionaries(st.sampled_from(sorted(LIKELY)), st.none() | UNLIKELY, max_size=5)
-
-
-class OddHost:
-    """Answers each call with exit status and nonce, and with whatever it was given to say."""
-
-    node = PG1
-
-    def __init__(self, said: dict[str, str | None], status: int) -> None:
-        fields = {**LIKELY, **said}
-        self._lines = "".join(f"{k}={v}\n" for k, v in fields.items() if v is not None)
-        self._status = status
-
-    async def call(self, verb, arguments, *, timeout_s, data=None) -> HostAnswer:
-        if verb == "wal_send":
-            with contextlib.suppress(ValueError):
-                await data.keywords["take"](self._lines.encode(errors="replace"))
-        if verb == "wal_receive":
-            async for _ in data.keywords["blocks"]:
-                pass
-        call = Call(PG1, verb, arguments, "nonce")
-        text = f"begin=nonce\n{self._lines}nonce=nonce\n"
-        return call.answer(self._status, text, 0.001)
-
-    async def close(self) -> None:
-        pass
 
 
 def world(host: OddHost, port: int) -> EffectContext:
@@ -183,61 +146,11 @@ def test_an_answer_of_which_much_is_odd_has_a_result_too(effect, said, status):
     assert dumps(asyncio.run(done()))
 
 
-# What is no PostgreSQL, or a broken one, on the port.
-
-
-class OddServer:
-    """Answers each connection with the bytes that it was given, and hangs up."""
-
-    def __init__(self) -> None:
-        self.says = b""
-        self._socket = socket.create_server(("127.0.0.1", 0))
-        self.port = self._socket.getsockname()[1]
-        threading.Thread(target=self._serve, daemon=True).start()
-
-    def _serve(self) -> None:
-        while True:
-            try:
-                connection, _ = self._socket.accept()
-            except OSError:
-                return
-            with connection, contextlib.suppress(OSError):
-                self._answer(connection)
-
-    def _answer(self, connection: socket.socket) -> None:
-        connection.settimeout(1)
-        connection.recv(4096)
-        connection.sendall(self.says)
-        connection.shutdown(socket.SHUT_WR)
-        while connection.recv(4096):
-            pass
-
-    def close(self) -> None:
-        self._socket.close()
-
-
 @pytest.fixture(scope="module")
 def server():
     odd = OddServer()
     yield odd
     odd.close()
-
-
-def message(kind: bytes, body: bytes) -> bytes:
-    return kind + struct.pack("!I", len(body) + 4) + body
-
-
-LOGGED_IN = (
-    message(b"R", struct.pack("!I", 0))
-    + message(b"S", b"server_version\x0015.1\x00")
-    + message(b"S", b"client_encoding\x00UTF8\x00")
-    + message(b"K", struct.pack("!II", 1, 2))
-    + message(b"Z", b"I")
-)
-MESSAGES = st.builds(
-    message, st.sampled_from([bytes([c]) for c in b"RSKZETDC12nNtXv"]), st.binary(max_size=30)
-)
-ODD = st.binary(max_size=60) | st.lists(MESSAGES, max_size=4).map(b"".join)
 
 
 @BOUNDED

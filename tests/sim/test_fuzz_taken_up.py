@@ -20,7 +20,7 @@ from failoverd.core.state.restart import follower_machine, restore_machine, take
 from failoverd.daemon.etcd_records import read_shared
 from failoverd.journal.codec import RecordError, dumps
 from failoverd.transport.etcd import KeyValue
-from tests.sim.test_fuzz import journaled  # noqa: F401 - a fixture
+from tests.fuzz.journals import journaled  # noqa: F401 - a fixture
 from tests.unit.vocabulary import Daemon, crashed, cut_off, dead, gone, healthy, streaming, view
 
 MACHINES = 400

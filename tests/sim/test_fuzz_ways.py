@@ -23,7 +23,7 @@ from failoverd.effects.redirect.haproxy import Haproxy
 from failoverd.effects.redirect.pgbouncer import PgBouncer
 from failoverd.effects.redirect.redirect import close_target, look_at, redirect
 from failoverd.journal.codec import dumps
-from tests.sim.test_fuzz_answers import LOGGED_IN, ODD, OddHost, OddServer, message
+from tests.fuzz.odd_peers import LOGGED_IN, ODD, OddHost, OddServer, message
 from tests.unit.vocabulary import PG1, PG2
 from tests.unit.ways import COLUMNS, HOSTS, WAY, world
 

@@ -13,8 +13,8 @@ from failoverd.core.facts.cluster import Installation
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.state.events import OperatorAccepts
 from failoverd.transport.ssh import read_host_key, replace_host_key
-from tests.unit.test_by_hand import of_another_cluster
-from tests.unit.test_unblocking import Cluster
+from tests.support.foreign_nodes import of_another_cluster
+from tests.support.unblocking import Cluster
 from tests.unit.vocabulary import PG1, PG2, healthy, streaming, watching
 
 OLD, NEW = (Installation(f"/{name}", "/bin", 5432, "/run") for name in ("old", "new"))

@@ -4,104 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import socket
 import ssl
-from dataclasses import dataclass
-from pathlib import Path
 
 import pytest
 
 from failoverd.api import server as listening
-from failoverd.api.commands import tcp_application
-from failoverd.api.server import limited
-from failoverd.clock import monotonic
-from failoverd.config.certificates import verifying_context
-from failoverd.config.files import server_tls
-from failoverd.config.load import load
-from failoverd.daemon.clusters import Clusters
-from failoverd.journal.store import Journal
-from failoverd.observability.metrics import Metrics
-from tests.unit.test_config import SHORT
-from tests.unit.test_config_mistakes import told
-from tests.unit.test_tls import issue, written
+from tests.support.api_server import (
+    TLS,
+    TOKEN,
+    WITH_TOKEN,
+    authority,
+    configured,
+    daemon,
+)
+from tests.support.certificates import issue, written
+from tests.support.config_errors import told
 from tests.waiting import until
 
-TOKEN = "0123456789abcdef" * 4
-TLS = "  tls: {{cert_file: {0}/failoverd.crt, key_file: {0}/failoverd.pem{1}}}\n"
-WITH_TOKEN = "  token_file: {0}/automation\n"
+__all__ = ["authority"]  # fixtures
 RELOAD = "/api/v1/reload"
 PAUSE = "/api/v1/clusters/main/pause"
-
-
-@pytest.fixture
-def authority(tmp_path):
-    """The files of a daemon with TLS and a token; the authority of its certificate."""
-    ours = issue("our authority")
-    written(tmp_path, "authority", ours)
-    written(tmp_path, "failoverd", issue("failoverd", ours)).chmod(0o600)
-    token = tmp_path / "automation"
-    token.write_text(f"{TOKEN}\n")
-    token.chmod(0o600)
-    return ours
-
-
-def configured(folder, *lines, more=""):
-    text = SHORT + "daemon:\n" + f"  state_dir: {folder}\n"
-    text += "".join(line.format(folder, more) for line in lines)
-    file = folder / "config.yaml"
-    file.write_text(text)
-    return file
-
-
-@dataclass
-class Listening:
-    folder: Path
-    port: int
-
-    def trust(self, root="authority", client=None):
-        context = verifying_context(self.folder / f"{root}.crt")
-        if client is not None:
-            context.load_cert_chain(client)
-        return context
-
-    async def post(self, path, tls, token=None):
-        """The status, and what was said."""
-        reader, writer = await asyncio.open_connection("127.0.0.1", self.port, ssl=tls)
-        head = f"POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n"
-        head += "" if token is None else f"Authorization: Bearer {token}\r\n"
-        writer.write(f"{head}\r\n".encode())
-        try:
-            async with asyncio.timeout(60):
-                answer = (await reader.read()).decode()
-        finally:
-            writer.close()
-            with contextlib.suppress(OSError):
-                await writer.wait_closed()
-        return int(answer.split()[1]), answer
-
-    def kept(self):
-        file = self.folder / "audit.log"
-        return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
-
-
-@contextlib.asynccontextmanager
-async def daemon(file):
-    """Its port and its fleet, as it has them; what it watches is nowhere."""
-    configuration = load(file, check_files=False)
-    settings = configuration.daemon
-    journal = Journal(settings.state_dir)
-    fleet = Clusters(configuration, file, journal, Metrics())
-    runner = listening.runner_of(tcp_application(fleet, settings, limited(monotonic)))
-    await runner.setup()
-    context = None if settings.tls is None else server_tls(settings.tls)
-    server = await listening.listen(runner, "127.0.0.1", 0, context)
-    try:
-        yield Listening(file.parent, server.sockets[0].getsockname()[1])
-    finally:
-        server.close()
-        await runner.cleanup()
-        journal.close()
 
 
 async def test_whoever_has_the_token_acts_and_the_audit_log_says_who_it_was(tmp_path, authority):

@@ -4,18 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from failoverd.core.facts.cluster import NodeName
-from failoverd.daemon.connections import nodes_of
 from failoverd.effects.fence import advice, commands
-from tests.unit.test_config_mistakes import SHORT, load
-
-
-def node(tmp_path, postgres="", ssh=""):
-    file = tmp_path / "config.yaml"
-    text = SHORT.replace("data_dir: /data", f"data_dir: /data\n{postgres}")
-    file.write_text(text.replace("known_hosts: /known", f"known_hosts: /known{ssh}"))
-    cluster = load(file, check_files=False).clusters["main"]
-    return nodes_of("main", cluster)[NodeName("pg1")]
+from tests.support.node_config import node
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,6 @@ from failoverd.core.facts.cluster import (
     Evidence,
     NodeName,
     ProofKind,
-    SystemIdentifier,
     Timeline,
 )
 from failoverd.core.failover.operator_commands import command_refusal
@@ -27,6 +26,7 @@ from failoverd.core.state.events import (
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.results import Fenced, Quarantined
 from failoverd.core.state.states import Blocked, Reverting, Suspect, Watching
+from tests.support.foreign_nodes import UPGRADED, beside_patroni, of_another_cluster
 from tests.unit.vocabulary import (
     FAILED,
     PAIR,
@@ -36,22 +36,12 @@ from tests.unit.vocabulary import (
     cut_off,
     dead,
     healthy,
-    host,
     proof,
     streaming,
     watching,
 )
 
 WORDS = Evidence("said")
-
-
-def beside_patroni(*, there: bool = True):
-    def node(name, at):
-        known = healthy()(name, at)
-        facts = replace(host(at).facts, other_manager="patroni" if there else "")
-        return replace(known, host=replace(known.host, facts=facts))
-
-    return node
 
 
 def why_not(daemon, command):
@@ -175,22 +165,6 @@ def test_a_failover_in_which_somebody_was_asked_to_promote_is_not_given_up():
     daemon = crashed().answered(Fence, FAILED)
     daemon.machine = replace(daemon.machine, promotion_requested=frozenset({PG2}))
     assert "can't be taken back" in (why_not(daemon, OperatorUnfences("me", PG1)) or "")
-
-
-def of_another_cluster(scene):
-    """As after pg_upgrade: another system identifier, and timeline 1."""
-
-    def seen(name, at):
-        report = scene(name, at)
-        facts = report.host.facts
-        host = replace(report.host, facts=replace(facts, system_identifier=UPGRADED))
-        server = report.server and replace(report.server, system_identifier=UPGRADED)
-        return replace(report, server=server, host=host)
-
-    return seen
-
-
-UPGRADED = SystemIdentifier("7400000000000000001")
 
 
 def test_nobody_is_adopted_during_a_failover_nor_from_another_cluster_beside_this_one():

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from failoverd.cli import check_direct
 from failoverd.cli.main import cli
 from failoverd.config import load as load_module
-from tests.unit.test_config import SHORT
+from tests.support.config_files import SHORT
 
 
 def test_clusters_are_looked_at_beside_each_other_and_told_in_order(tmp_path, monkeypatch):

@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from failoverd.cli.main import cli
-from tests.unit.test_access import TLS, TOKEN, WITH_TOKEN, authority, configured, daemon
-from tests.unit.test_tls import issue, written
+from tests.support.api_server import TLS, TOKEN, WITH_TOKEN, authority, configured, daemon
+from tests.support.certificates import issue, written
 
 __all__ = ["authority"]
 

@@ -29,26 +29,9 @@ from failoverd.core.policy import DeadManPolicy, Policy
 from failoverd.daemon.connections import nodes_of
 from failoverd.text import typed_size
 from tests.house.configuration_page import page
+from tests.support.config_files import SHORT, write
 
 ROOT = Path(__file__).parents[2]
-
-SHORT = """\
-clusters:
-  main:
-    nodes:
-      pg1: {host: 192.0.2.11}
-      pg2: {host: 192.0.2.12}
-    postgres:
-      bin_dir: /usr/bin
-      data_dir: /data
-    ssh: {key_file: /key, known_hosts: /known}
-"""
-
-
-def write(tmp_path, text):
-    file = tmp_path / "config.yaml"
-    file.write_text(text)
-    return file
 
 
 def test_the_short_form_is_enough(tmp_path):

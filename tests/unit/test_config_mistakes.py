@@ -15,15 +15,10 @@ from failoverd.cli.client import socket_path
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Configuration
-from tests.unit.test_config import SHORT
+from tests.support.config_errors import told
+from tests.support.config_files import SHORT
 
 SECRET = "hunter2"
-
-
-def told(file, **options):
-    with pytest.raises(ConfigurationErrors) as caught:
-        load(file, **options)
-    return [str(message).removeprefix(f"{file.parent}/") for message in caught.value.messages]
 
 
 def mistakes(tmp_path, text):

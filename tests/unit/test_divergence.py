@@ -2,11 +2,10 @@
 
 import pytest
 
-from failoverd.core.facts.cluster import Lsn, NodeName, Timeline
-from failoverd.core.facts.divergence import Branch, Divergence, branches, fork_point, lineage
+from failoverd.core.facts.cluster import Lsn
+from failoverd.core.facts.divergence import Branch, branches, fork_point, lineage
+from tests.support.divergence import T1, T2, T3, A, B, C, divergence
 
-A, B, C = Lsn(100), Lsn(200), Lsn(300)
-T1, T2, T3 = Timeline(1), Timeline(2), Timeline(3)
 FIRST = lineage(T1, ())
 
 
@@ -40,14 +39,6 @@ def test_what_lies_beyond_the_fork_is_read_timeline_by_timeline():
     )
     # Left exactly where the other went on: nothing of that timeline is its own.
     assert branches(came_far, A) == (Branch(T2, A, B), Branch(T3, B, None))
-
-
-def divergence(**changes):
-    known = {
-        "node": NodeName("pg1"), "against": NodeName("pg2"), "timeline": T1, "fork": A,
-        "commits": 7, "wal_bytes": 900, "complete": True, "running": False, "commands": ("look",),
-    }  # fmt: skip
-    return Divergence(**{**known, **changes})
 
 
 def test_it_says_how_sure_it_is():

@@ -9,26 +9,15 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import Epoch
 from failoverd.core.reporting import journal_entry
 from failoverd.core.state.events import Observed
 from failoverd.core.state.states import Fencing, StateName, name_of
-from failoverd.journal.records import Basis, Record, replay
+from failoverd.journal.records import replay
 from failoverd.journal.store import Journal
 from failoverd.observability import explanation
-from tests.unit.story import PG2, failover
-from tests.unit.test_journal import all_records
-
-
-def decisions(story=None):
-    """One record for each journaled step of a failover, with what it was made from."""
-    story = story or failover()
-    for before, event, after, entry, now in story.steps:
-        if entry is not None:
-            incident = after.incident or before.incident
-            epoch = incident.epoch if incident is not None else Epoch(0)
-            basis = Basis(before, event, now, story.policy)
-            yield Record("main", now.wall, epoch, entry, after, basis)
+from tests.support.decisions import decisions
+from tests.support.journal_records import all_records
+from tests.unit.story import PG2
 
 
 async def kept(directory, records):

@@ -12,14 +12,15 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import ClusterView, Epoch, WallTime
+from failoverd.core.facts.cluster import WallTime
 from failoverd.core.state.results import StillAlive
 from failoverd.core.state.states import StateName
 from failoverd.journal import store as journal_module
 from failoverd.journal.pruning import Bounds
 from failoverd.journal.records import Record
-from failoverd.journal.schema import READ, JournalCorrupt, JournalFailed, StateDirectoryInUse
+from failoverd.journal.schema import JournalCorrupt, JournalFailed, StateDirectoryInUse
 from failoverd.journal.store import Journal
+from tests.support.journal_records import all_records, all_upkeep, keep, records_of, without_view
 from tests.unit.story import Story, failover
 
 
@@ -28,29 +29,6 @@ def journal(tmp_path):
     opened = Journal(tmp_path / "state")
     yield opened
     opened.close()
-
-
-def records_of(story, cluster="main"):
-    for before, _, after, entry, now in story.steps:
-        if entry is not None:
-            incident = after.incident or before.incident
-            epoch = incident.epoch if incident is not None else Epoch(0)
-            yield Record(cluster, now.wall, epoch, entry, after)
-
-
-async def keep(journal, story, cluster="main"):
-    for record in records_of(story, cluster):
-        await journal.append(record)
-
-
-def all_records(history, cluster="main"):
-    """All its records, oldest first."""
-    rows = history.select(f"{READ} ORDER BY id", {"cluster": cluster})
-    return [history._record(cluster, row) for row in rows]
-
-
-def without_view(machine):
-    return replace(machine, view=ClusterView({}))
 
 
 async def test_a_restart_finds_the_last_machine(tmp_path):
@@ -109,14 +87,6 @@ async def test_the_view_is_kept_where_it_was_decided_on(journal):
     assert deciding[0].machine == next(
         after for _, _, after, entry, _ in story.steps if entry == deciding[0].entry
     )
-
-
-async def all_upkeep(journal):
-    """How many steps it took."""
-    steps = 0
-    while await journal.keep_up():
-        steps += 1
-    return steps
 
 
 async def test_old_records_go_and_the_machine_the_counts_and_the_last_incidents_stay(tmp_path):

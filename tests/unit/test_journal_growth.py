@@ -19,26 +19,12 @@ from failoverd.journal.records import Basis, Record, replay
 from failoverd.journal.schema import EACH_END, KEPT_INCIDENTS, JournalFailed
 from failoverd.journal.store import Journal
 from failoverd.observability.incidents import Incidents
+from tests.support.journal_files import KEPT, in_a_file_system
+from tests.support.journal_records import all_upkeep, keep, records_of, without_view
+from tests.support.large_journal import MANY, fill
 from tests.unit.story import Story, evidence, failover
-from tests.unit.test_journal import all_upkeep, keep, records_of, without_view
-from tests.unit.test_journal_on_disk import KEPT, in_a_file_system
 
 MB = 1 << 20
-MANY = 20_000
-PADDED = "{}" + " " * 2000
-
-FILLED = """
-WITH RECURSIVE number(n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM number WHERE n < :many)
-INSERT INTO records (cluster, at, epoch, incident, version, entry, machine)
-SELECT cluster, at, :epoch + n * :each, :epoch > 0, version, entry, :machine
-FROM number, (SELECT * FROM records WHERE cluster = 'main' AND epoch > 0 ORDER BY id LIMIT 1)
-"""
-"""Copies of one record, in as many incidents or in one."""
-
-
-def fill(path, *, epoch=0, each=0, machine=PADDED, many=MANY):
-    with closing(sqlite3.connect(path)) as db, db:
-        db.execute(FILLED, {"epoch": epoch, "each": each, "machine": machine, "many": many})
 
 
 @contextmanager
@@ -285,7 +271,7 @@ from pathlib import Path
 from failoverd.journal import pruning
 from failoverd.journal.store import Journal
 from tests.unit.story import failover
-from tests.unit.test_journal import all_upkeep, keep, records_of
+from tests.support.journal_records import all_upkeep, keep, records_of
 
 async def go_on():
     pruning.LEFT_ON_DISK_BYTES = 8 << 20

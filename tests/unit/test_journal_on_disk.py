@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import random
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -21,11 +19,9 @@ from failoverd.core.wanted_effects import effects_of_state
 from failoverd.journal.records import Basis
 from failoverd.journal.schema import SCHEMA_VERSION, JournalCorrupt, JournalError
 from failoverd.journal.store import Journal
+from tests.support.journal_files import KEPT, in_a_file_system
+from tests.support.journal_records import all_records, keep, records_of, without_view
 from tests.unit.story import POLICY, WALL, Story, evidence, failover
-from tests.unit.test_journal import all_records, keep, records_of, without_view
-
-KEPT = Path(__file__).parent / "journals"
-CHECKOUT = Path(__file__).parents[2]
 
 
 def switchover() -> Story:
@@ -209,7 +205,7 @@ from failoverd.core.state.states import name_of
 from failoverd.journal.store import Journal
 from failoverd.journal.schema import JournalFailed
 from tests.unit.story import failover
-from tests.unit.test_journal import records_of, all_records
+from tests.support.journal_records import records_of, all_records
 
 async def fill():
     journal = Journal(Path(sys.argv[1]) / "state")
@@ -241,19 +237,6 @@ try:
 except JournalFailed as error:
     print(error)
 """
-
-
-def in_a_file_system(prepare, program, place):
-    """Mounted by ourselves in namespaces of our own, which needs no right of root."""
-    script = f'{prepare} && exec "$0" -c "$1" "$2"'
-    done = subprocess.run(
-        ["unshare", "--map-root-user", "--mount", "sh", "-ec", script,
-         sys.executable, program, str(place)],
-        cwd=CHECKOUT, capture_output=True, text=True, timeout=100, check=False,
-        env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "PYTHONPATH": str(CHECKOUT)},
-    )  # fmt: skip
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 def test_a_full_disk_fails_what_was_not_written_and_room_lets_it_go_on(tmp_path):

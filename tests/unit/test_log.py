@@ -18,6 +18,7 @@ from failoverd.core.state.results import EffectFailed
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.observability import log
 from failoverd.observability.log import message_id, without_repeats
+from tests.support.log_capture import tell, written
 from tests.unit.story import Story, failover
 
 
@@ -31,27 +32,9 @@ def pipe():
     os.close(writer)
 
 
-def written(reader, writer):
-    """What came out, once the log has stopped."""
-    log.stop_logging()
-    os.set_blocking(reader, False)
-    text = b""
-    try:
-        while part := os.read(reader, 65536):
-            text += part
-    except BlockingIOError:
-        pass
-    return text.decode().splitlines()
-
-
 def dropped():
     (family,) = log.DROPPED.collect()
     return family.samples[0].value
-
-
-def tell(story):
-    for before, event, after, entry, _ in story.steps:
-        log.step_logged("main", before, event, after, entry)
 
 
 def test_a_failover_is_a_line_for_each_entry(pipe):

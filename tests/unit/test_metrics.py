@@ -26,32 +26,10 @@ from failoverd.core.state.results import StillAlive
 from failoverd.core.state.states import name_of
 from failoverd.core.transitions import transitions
 from failoverd.observability.metrics import BUCKETS, METRICS, Durations, Metrics, exposition
+from tests.support.metrics import served, told
 from tests.unit.story import PG1, PG2, POLICY, Story, dead, failover, look, well
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "metrics.md"
-
-
-def told(story, metrics=None):
-    """The metrics after a story, as a daemon would have kept them."""
-    if metrics is None:
-        metrics = Metrics()
-        metrics.add("main", story.policy)
-    main = metrics.clusters["main"]
-    for before, event, after, _, now in story.steps:
-        view = getattr(event, "view", None)
-        for report in view.nodes.values() if view is not None else ():
-            main.probed(report, before)
-        main.stepped(before, event, after, now, story.policy)
-    return metrics
-
-
-def served(metrics):
-    """Every sample by name and labels."""
-    return {
-        (sample.name, frozenset(sample.labels.items())): sample.value
-        for family in text_string_to_metric_families(b"".join(exposition(metrics)).decode())
-        for sample in family.samples
-    }
 
 
 def value(metrics, name, **labels):

@@ -10,8 +10,8 @@ from failoverd.core.facts.cluster import WallTime
 from failoverd.core.state.events import OperatorMaintains, OperatorPause
 from failoverd.observability.metrics import exposition as served
 from tests import monitored
+from tests.support.metrics import told
 from tests.unit.story import PG1, Story, failover
-from tests.unit.test_metrics import told
 
 ALERTS = {rule["alert"]: rule for rule in monitored.alerts()}
 WANTED = {

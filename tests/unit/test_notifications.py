@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import json
 import ssl
 import stat
 from dataclasses import replace
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestServer
 
 from failoverd.config.models import Notify, Webhook
 from failoverd.core.facts.cluster import Evidence
@@ -23,17 +19,16 @@ from failoverd.core.wanted_effects import effects_of_state
 from failoverd.daemon import notifications
 from failoverd.daemon import notifications as spool
 from failoverd.daemon import notifications as webhook
-from failoverd.daemon.notifications import NoticeKind, Notifications, notice, signature
+from failoverd.daemon.notifications import NoticeKind, notice, signature
 from failoverd.observability.metrics import Metrics
+from tests.support.api_server import authority
+from tests.support.certificates import issue, written
+from tests.support.metrics import served
+from tests.support.notifications import SAID, hook, next_of, telling
 from tests.unit.story import POLICY, Story, failover
-from tests.unit.test_access import authority
-from tests.unit.test_metrics import served
-from tests.unit.test_tls import issue, written
 from tests.waiting import until
 
 __all__ = ["authority"]
-
-WITHIN_S = 30
 
 
 def notices(story):
@@ -104,47 +99,6 @@ async def test_a_command_is_told_whatever_others_have_said_and_the_next_notice_t
 @pytest.fixture
 def quick(monkeypatch):
     monkeypatch.setattr(notifications, "FIRST_AGAIN_S", 0.01)
-
-
-@contextlib.asynccontextmanager
-async def telling(told, directory, metrics=None):
-    """As a daemon does from its start to its end."""
-    running = Notifications([Notify(**one) for one in told], directory, metrics or Metrics())
-    task = asyncio.create_task(running.run())
-    try:
-        yield running
-    finally:
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
-        running.close()
-
-
-@contextlib.asynccontextmanager
-async def hook(answers, tls=None):
-    """A webhook that answers as it is told, and what it was sent."""
-    got = asyncio.Queue()
-
-    async def post(request):
-        body = await request.read()
-        status = answers.pop(0) if answers else 200
-        got.put_nowait((status, dict(request.headers), body))
-        return web.Response(status=status)
-
-    app = web.Application()
-    app.router.add_post("/hook", post)
-    server = TestServer(app, scheme="http" if tls is None else "https")
-    await server.start_server(ssl=tls)
-    async with server:
-        yield str(server.make_url("/hook")), got
-
-
-async def next_of(queue):
-    async with asyncio.timeout(WITHIN_S):
-        return await queue.get()
-
-
-SAID = {"kind": "blocked", "cluster": "main", "sentence": "why"}
 
 
 async def test_a_webhook_gets_the_document_and_can_see_that_it_is_ours(tmp_path, quick):

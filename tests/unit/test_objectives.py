@@ -20,8 +20,8 @@ from failoverd.core.readiness.recovery_time import (
     objectives,
 )
 from failoverd.core.readiness.survey import Survey
+from tests.support.config_files import SHORT, write
 from tests.unit.story import POLICY
-from tests.unit.test_config import SHORT, write
 
 NOTHING = Backlog()
 STOP, AGENT, DEAD_MAN = RungTiming("stop"), RungTiming("agent", 20.0), RungTiming("dead_man", 5.0)

@@ -30,11 +30,11 @@ from failoverd.core.state.results import (
     StillAlive,
     Unguarded,
 )
+from tests.support.foreign_nodes import beside_patroni as under_patroni
 from tests.unit.armed import BOTH, armed_by, well
 from tests.unit.lagging import MEGABYTE
 from tests.unit.on_call import Watched
 from tests.unit.scenes import CONFIRMED, NEW_PRIMARY, NOTHING
-from tests.unit.test_by_hand import beside_patroni as under_patroni
 from tests.unit.vocabulary import (
     HERE,
     HOSTS,

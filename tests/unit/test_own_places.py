@@ -10,7 +10,7 @@ from failoverd.cli.client import socket_path
 from failoverd.config import places
 from failoverd.config.load import load
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
-from tests.unit.test_config import SHORT
+from tests.support.config_files import SHORT
 
 
 @pytest.fixture

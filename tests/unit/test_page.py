@@ -25,7 +25,7 @@ from failoverd.core.state.results import EffectFailed
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.observability import incident_report as report
 from failoverd.observability.recent import WRITE, RecentHours
-from failoverd.observability.status_document import status_document
+from tests.support.status_source import Source, shown
 from tests.unit.story import Story, failover
 
 EMPTY = {"meta", "img", "br", "link", "input"}
@@ -59,10 +59,6 @@ class Checked(HTMLParser):
     @property
     def words(self):
         return " ".join(" ".join(self.text).split())
-
-
-def shown(story, incidents=(), name="main"):
-    return ClusterOnPage(status_document(name, story.machine, story.now, story.policy), incidents)
 
 
 def parsed(*clusters, events=()):
@@ -233,36 +229,6 @@ def test_what_stands_in_the_way_has_its_fix():
 def happening(**other):
     told = {"cluster": "main", "at": "2026-01-02T03:04:05.678+00:00", "state": "watching"}
     return {**told, "sentence": "watching: pg1 is the primary", **other}
-
-
-class Source:
-    """As the daemon has it."""
-
-    def __init__(self):
-        self.live = EventStream(WallTime(1000.0))
-        self.story = Story().all_well()
-
-    def clusters(self):
-        return ["main"]
-
-    def status(self, cluster):
-        return shown(self.story).status
-
-    @property
-    def incidents(self):
-        return self
-
-    def listed(self, cluster):
-        return []
-
-    def recent(self, cluster):
-        return RecentHours(Instant(0.0)).document(self.story.now)
-
-    def ready(self, cluster):
-        return True
-
-    def metrics(self, wanted):
-        return iter([b""])
 
 
 @pytest.fixture

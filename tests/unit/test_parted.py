@@ -4,46 +4,20 @@ import json
 
 import pytest
 
-from failoverd.core.facts.cluster import Epoch
-from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
-from failoverd.core.state.events import Event, OperatorAdopts, OperatorPause, Replied
+from failoverd.core.state.events import OperatorAdopts, OperatorPause, Replied
 from failoverd.core.state.results import DivergenceMeasured
 from failoverd.observability import incident_report as parted
 from failoverd.observability import incident_report as report
 from failoverd.observability import log
 from failoverd.observability.incident_report import ProcedureStep
-from failoverd.observability.metrics import Metrics, exposition
+from failoverd.observability.metrics import exposition
 from failoverd.observability.status_document import status_document
-from tests.unit.test_divergence import divergence
-from tests.unit.test_split_brain import counts, healthy, isolated
-from tests.unit.vocabulary import PAIR, PG2, WORDS, dead, watching
+from tests.support.divergence import divergence
+from tests.support.incident_teller import Teller
+from tests.support.split_brain import counts, isolated
+from tests.unit.vocabulary import PAIR, PG2, WORDS, dead, healthy, watching
 
 COMMAND = "pg_waldump --path=/d/pg_wal --timeline=1 --start=0/64 --rmgr=Transaction"
-
-
-class Teller:
-    """A daemon whose steps are told as the supervisor tells them."""
-
-    def __init__(self, daemon):
-        self.daemon, self.rows, self.metrics = daemon, [], Metrics()
-        self.metrics.add("main", PAIR)
-        happens = daemon.happens
-
-        def told(event: Event):
-            before, now = daemon.machine, daemon.now
-            happens(event)
-            entry = journal_entry(before, event, daemon.machine, PAIR)
-            self.metrics.clusters["main"].stepped(before, event, daemon.machine, now, PAIR)
-            log.step_logged("main", before, event, daemon.machine, entry)
-            if entry is not None:
-                number = incident_of_step(before, event, daemon.machine) or Epoch(0)
-                self.rows.append((number, now.wall, entry))
-            return daemon
-
-        daemon.happens = told
-
-    def of(self, number):
-        return [(at, entry) for found, at, entry in self.rows if found == number]
 
 
 @pytest.fixture

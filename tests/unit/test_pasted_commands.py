@@ -11,9 +11,9 @@ from failoverd.core.facts.cluster import Look, NodeName, Outcome
 from failoverd.core.readiness.host_checks import _sql_fix
 from failoverd.core.readiness.server_checks import privileges
 from failoverd.effects.fence import commands
+from tests.support.node_config import node
 from tests.unit import survey
 from tests.unit.story import PG1
-from tests.unit.test_advice import node
 
 words = shlex.split
 

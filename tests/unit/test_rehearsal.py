@@ -12,22 +12,8 @@ from failoverd.cli.operator_commands import tell_dry_run
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.state.events import OperatorFailover, OperatorSwitchover, Trigger
 from failoverd.daemon.dry_run import dry_run_document
-from failoverd.effects.context import Node
-from failoverd.transport.local import LocalHost
-from failoverd.transport.postgres import SqlAddress
+from tests.support.dry_run import nodes
 from tests.unit.vocabulary import HOSTS, PG2, PG3, TRIO, gone, healthy, streaming, watching
-
-
-def nodes():
-    return {
-        name: Node(
-            name,
-            LocalHost(name, lambda: 0.0),
-            SqlAddress(host, 5432, "failoverd", "postgres", lambda: "hunter2"),
-            {"data_dir": "/data"},
-        )
-        for name, host in HOSTS.items()
-    }
 
 
 def rehearsed(daemon, policy=TRIO, **order):

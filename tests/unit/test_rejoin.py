@@ -37,7 +37,7 @@ from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.rejoin import rejoin
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
-from tests.unit.test_divergence import divergence
+from tests.support.divergence import divergence
 from tests.unit.vocabulary import (
     FAILED,
     PAIR,

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 from failoverd.journal.store import Journal
 from tests.releases import package_before
+from tests.support.journal_records import all_upkeep, keep
 from tests.unit.story import failover
-from tests.unit.test_journal import all_upkeep, keep
 
 GO_ON = """
 import sys

@@ -23,7 +23,7 @@ from failoverd.journal.store import Journal
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import SqlAddress
 from failoverd.transport.ssh import SshConnectionPool
-from tests.unit.test_config import SHORT
+from tests.support.config_files import SHORT
 from tests.unit.vocabulary import PG1
 from tests.waiting import until
 

@@ -18,8 +18,8 @@ from failoverd.config.certificates import (
 from failoverd.config.load import load
 from failoverd.config.policy import certificate_files
 from failoverd.probe.readiness import daemon_host_readiness
-from tests.unit.test_access import TLS, authority, configured, daemon  # noqa: F401 - a fixture
-from tests.unit.test_tls import issue, written
+from tests.support.api_server import TLS, authority, configured, daemon  # noqa: F401 - a fixture
+from tests.support.certificates import issue, written
 
 DAY_S = 86400.0
 

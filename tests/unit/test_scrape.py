@@ -12,8 +12,8 @@ from aiohttp.test_utils import TestClient, TestServer
 from failoverd.api import routes as http
 from failoverd.api.routes import application
 from failoverd.observability.metrics import Metrics, exposition
+from tests.support.status_source import Source
 from tests.unit.story import POLICY
-from tests.unit.test_page import Source
 
 PARTS = 50
 

@@ -13,7 +13,8 @@ from failoverd.core.state.events import Observed, OperatorAdopts, OperatorPause,
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import DivergenceMeasured, Fenced
 from failoverd.core.state.states import Blocked, BlockReason, Paused, Watching
-from tests.unit.test_divergence import divergence
+from tests.support.divergence import divergence
+from tests.support.split_brain import NEW, counts, isolated
 from tests.unit.vocabulary import (
     FAILED,
     HOSTS,
@@ -31,7 +32,6 @@ from tests.unit.vocabulary import (
 )
 
 FENCES = replace(PAIR, on_split_brain=OnSplitBrain.FENCE)
-NEW = healthy(timeline=2)
 
 
 def fences(daemon):
@@ -39,24 +39,10 @@ def fences(daemon):
     return [e for e in daemon.last.effects if isinstance(e, Fence)]
 
 
-def counts(daemon):
-    assert daemon.last is not None
-    return [e for e in daemon.last.effects if isinstance(e, MeasureDivergence)]
-
-
 def counted(daemon, **changes):
     (asked,) = counts(daemon)
     found = divergence(node=asked.node, against=asked.against, **changes)
     return daemon.happens(Replied(daemon.machine.visit, asked, DivergenceMeasured(found, WORDS)))
-
-
-def isolated(policy=PAIR):
-    """pg1 was cut off, somebody promoted pg2, and that was taken for the primary."""
-    daemon = watching(policy).sees(gone(), cut_off()).sees(gone(), NEW)
-    daemon.sees(gone(), NEW).sees(gone(), NEW)
-    assert daemon.machine.memory.primary == PG2
-    assert daemon.state == Watching()
-    return daemon
 
 
 def test_two_that_were_never_seen_writing_at_one_moment_are_no_split_brain():

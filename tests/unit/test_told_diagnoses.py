@@ -10,7 +10,7 @@ from failoverd.core.facts.cluster import Outcome
 from failoverd.core.state.states import Suspect
 from failoverd.observability import log
 from failoverd.observability.status_document import status_document
-from tests.unit.test_parted import Teller
+from tests.support.incident_teller import Teller
 from tests.unit.vocabulary import PAIR, PG1, says, streaming, watching
 
 

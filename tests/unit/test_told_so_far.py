@@ -12,7 +12,7 @@ from failoverd.daemon.etcd_records import LONGEST, SharedIncidentLog
 from failoverd.journal.store import Journal
 from failoverd.observability import incident_report as report
 from failoverd.transport.etcd import KeyValue
-from tests.unit.test_explain import decisions
+from tests.support.decisions import decisions
 
 BELOW = "/t/main/"
 

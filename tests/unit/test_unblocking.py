@@ -2,43 +2,33 @@
 
 from __future__ import annotations
 
-import shlex
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
-from click.testing import CliRunner
 
 from failoverd import clock
-from failoverd.api.commands import COMMANDS
-from failoverd.cli import context
-from failoverd.cli.main import cli
 from failoverd.cli.status import status_screen
-from failoverd.core.facts.cluster import Frozen, Lsn, Timeline, WalEnd
+from failoverd.core.facts.cluster import Lsn, Timeline, WalEnd
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.advice import advice_to_unblock, command_to_unblock
 from failoverd.core.reporting.journal_entry import journal_entry
 from failoverd.core.state.effects import (
     Confirm,
-    Effect,
     Fence,
-    Freeze,
     Promote,
-    Retire,
     Salvage,
     Thaw,
     Unfence,
-    node_of,
 )
 from failoverd.core.state.events import Observed, OperatorAdopts, OperatorPause, Replied
 from failoverd.core.state.jobs import start_by_hand_advice
-from failoverd.core.state.results import FrozenAt, NotSalvaged, Thawed, Unfenced
-from failoverd.core.state.states import Blocked, BlockReason, Fencing, Paused, Watching
-from failoverd.core.wanted_effects import effects_of_state
+from failoverd.core.state.results import NotSalvaged, Thawed, Unfenced
+from failoverd.core.state.states import Blocked, BlockReason, Fencing, Paused
 from failoverd.daemon.notifications import notice
 from failoverd.observability.status_document import status_document
-from tests.unit import story
+from tests.support.unblocking import Cluster
 from tests.unit.lagging import MEGABYTE
 from tests.unit.scenes import NEW_PRIMARY, QUIET, confirming, promoting, salvaging
 from tests.unit.vocabulary import (
@@ -47,7 +37,6 @@ from tests.unit.vocabulary import (
     PG1,
     PG2,
     WORDS,
-    Daemon,
     cut_off,
     dead,
     frozen_elsewhere,
@@ -57,87 +46,6 @@ from tests.unit.vocabulary import (
     view,
     watching,
 )
-
-
-@dataclass
-class Cluster:
-    """Two nodes that do as they are told, and the daemon that watches them."""
-
-    daemon: Daemon
-    pg1: object
-    pg2: object
-    disk: object = None
-    """What comes of reading the disk of the old primary."""
-
-    @property
-    def status(self):
-        daemon = self.daemon
-        return status_document("main", daemon.machine, daemon.now, daemon.policy)
-
-    @property
-    def blocked(self):
-        return self.status["blocked"]
-
-    def asked(self, _daemon, method, where, body=None, *_):
-        """As the API answers the command line."""
-        daemon = self.daemon
-        if method == "GET":
-            return 200, {"clusters": [self.status]} if where.endswith("clusters") else self.status
-        command = COMMANDS[where.rpartition("/")[2]]("ann", body)
-        refused = command_refusal(daemon.machine, command, daemon.policy)
-        daemon.told(command)
-        return 200, {"ok": refused is None, "message": refused or "done"}
-
-    def types(self, line):
-        """What is answered, and the exit status."""
-        words = shlex.split(line, comments=True)
-        if words[0] == "psql":
-            self.pg1 = NEW_PRIMARY if "pg_promote" in line else self.pg1
-            self.pg2 = cut_off() if "reset primary_slot_name" in line else self.pg2
-            return "", 0
-        assert words.pop(0) == "failoverd"
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(context, "ask", self.asked)
-            patch.setattr(context.Context, "follow", self.followed)
-            run = CliRunner().invoke(cli, words if words == ["ack"] else [*words, "--yes"])
-        return run.output, run.exit_code
-
-    def followed(self, *_):
-        self.goes_on()
-        return self.status
-
-    def answers(self, effect: Effect):
-        """What is silent can't be fenced; all else is done."""
-        node = node_of(effect)
-        match effect:
-            case Fence() | Retire() if getattr(self, node)(node, 0).host.look.ok:
-                setattr(self, node, dead())
-            case Fence() | Retire():
-                return FAILED
-            case Freeze(node=node, saved=saved):
-                return FrozenAt(Frozen(node, Lsn(HERE), Timeline(1), saved), WORDS)
-            case Salvage() if self.disk is not None:
-                return self.disk
-            case Promote():
-                setattr(self, node, NEW_PRIMARY)
-            case Unfence():
-                setattr(self, node, healthy())
-        return story.answer(effect, self.daemon.now, {})
-
-    def goes_on(self):
-        """Until nothing is left to be done, and two looks have changed nothing."""
-        daemon, looks = self.daemon, 0
-        for _ in range(60):
-            if asked := effects_of_state(daemon.machine):
-                answer = self.answers(asked[0])
-                daemon.happens(Replied(daemon.machine.visit, asked[0], answer))
-                looks = 0
-            elif looks < 2 or not isinstance(daemon.state, (Watching, Blocked)):
-                daemon.sees(self.pg1, self.pg2)
-                looks += 1
-            else:
-                return
-        raise AssertionError(f"it does not come to an end: {daemon.state}")
 
 
 def host_gone(written=0):

@@ -6,20 +6,11 @@ import json
 
 import pytest
 
-from failoverd.config.models import RedirectCommand
 from failoverd.core.state.results import EffectFailed, Redirected
-from failoverd.effects.redirect.command import CommandTarget
 from failoverd.effects.redirect.redirect import look_at
+from tests.support.redirect_command import own
 from tests.unit.vocabulary import PG2
 from tests.unit.ways import WAY, led, world
-
-
-def own(tmp_path, text, *, check=False, timeout_s=5.0):
-    script = tmp_path / "redirect"
-    script.write_text(f"#!/bin/sh\n{text}\n")
-    script.chmod(0o755)
-    argv = [str(script), "word"]
-    return CommandTarget(RedirectCommand(argv=argv, check=check, timeout=f"{timeout_s}s"))
 
 
 async def test_a_command_is_told_everything_in_its_environment_and_as_json(tmp_path):

@@ -9,17 +9,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.lab.detection.condition import Condition
-from tests.lab.detection.lost import LOST
-from tests.lab.detection.network import NETWORK
-from tests.lab.detection.ours import OURS
-from tests.lab.detection.refusing import REFUSING
+from tests.lab.detection.catalog import CONDITIONS
 from tests.lab.detection.trial import try_condition
-from tests.lab.detection.writing import WRITING
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
-
-CONDITIONS: tuple[Condition, ...] = (*REFUSING, *WRITING, *NETWORK, *OURS, *LOST)
 
 
 def cases() -> Iterator[object]:

@@ -1,0 +1,12 @@
+"""Every condition that the detection tests try on real servers."""
+
+from __future__ import annotations
+
+from tests.lab.detection.condition import Condition
+from tests.lab.detection.lost import LOST
+from tests.lab.detection.network import NETWORK
+from tests.lab.detection.ours import OURS
+from tests.lab.detection.refusing import REFUSING
+from tests.lab.detection.writing import WRITING
+
+CONDITIONS: tuple[Condition, ...] = (*REFUSING, *WRITING, *NETWORK, *OURS, *LOST)

@@ -1,0 +1,18 @@
+"""Extract the decisions of a scripted failover."""
+
+from __future__ import annotations
+
+from failoverd.core.facts.cluster import Epoch
+from failoverd.journal.records import Basis, Record
+from tests.unit.story import failover
+
+
+def decisions(story=None):
+    """One record for each journaled step of a failover, with what it was made from."""
+    story = story or failover()
+    for before, event, after, entry, now in story.steps:
+        if entry is not None:
+            incident = after.incident or before.incident
+            epoch = incident.epoch if incident is not None else Epoch(0)
+            basis = Basis(before, event, now, story.policy)
+            yield Record("main", now.wall, epoch, entry, after, basis)

@@ -1,0 +1,20 @@
+"""Nodes for tests of a dry run."""
+
+from __future__ import annotations
+
+from failoverd.effects.context import Node
+from failoverd.transport.local import LocalHost
+from failoverd.transport.postgres import SqlAddress
+from tests.unit.vocabulary import HOSTS
+
+
+def nodes():
+    return {
+        name: Node(
+            name,
+            LocalHost(name, lambda: 0.0),
+            SqlAddress(host, 5432, "failoverd", "postgres", lambda: "hunter2"),
+            {"data_dir": "/data"},
+        )
+        for name, host in HOSTS.items()
+    }

@@ -1,0 +1,38 @@
+"""Nodes that belong to another cluster or are managed by Patroni."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import (
+    SystemIdentifier,
+)
+from tests.unit.vocabulary import (
+    healthy,
+    host,
+)
+
+
+def beside_patroni(*, there: bool = True):
+    def node(name, at):
+        known = healthy()(name, at)
+        facts = replace(host(at).facts, other_manager="patroni" if there else "")
+        return replace(known, host=replace(known.host, facts=facts))
+
+    return node
+
+
+def of_another_cluster(scene):
+    """As after pg_upgrade: another system identifier, and timeline 1."""
+
+    def seen(name, at):
+        report = scene(name, at)
+        facts = report.host.facts
+        host = replace(report.host, facts=replace(facts, system_identifier=UPGRADED))
+        server = report.server and replace(report.server, system_identifier=UPGRADED)
+        return replace(report, server=server, host=host)
+
+    return seen
+
+
+UPGRADED = SystemIdentifier("7400000000000000001")

@@ -1,0 +1,33 @@
+"""Record a scripted incident for tests of reports."""
+
+from failoverd.core.facts.cluster import Epoch
+from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
+from failoverd.core.state.events import Event
+from failoverd.observability import log
+from failoverd.observability.metrics import Metrics
+from tests.unit.vocabulary import PAIR
+
+
+class Teller:
+    """A daemon whose steps are told as the supervisor tells them."""
+
+    def __init__(self, daemon):
+        self.daemon, self.rows, self.metrics = daemon, [], Metrics()
+        self.metrics.add("main", PAIR)
+        happens = daemon.happens
+
+        def told(event: Event):
+            before, now = daemon.machine, daemon.now
+            happens(event)
+            entry = journal_entry(before, event, daemon.machine, PAIR)
+            self.metrics.clusters["main"].stepped(before, event, daemon.machine, now, PAIR)
+            log.step_logged("main", before, event, daemon.machine, entry)
+            if entry is not None:
+                number = incident_of_step(before, event, daemon.machine) or Epoch(0)
+                self.rows.append((number, now.wall, entry))
+            return daemon
+
+        daemon.happens = told
+
+    def of(self, number):
+        return [(at, entry) for found, at, entry in self.rows if found == number]

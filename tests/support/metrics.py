@@ -1,0 +1,30 @@
+"""Collect the metrics that a scripted failover produces."""
+
+from __future__ import annotations
+
+from prometheus_client.parser import text_string_to_metric_families
+
+from failoverd.observability.metrics import Metrics, exposition
+
+
+def told(story, metrics=None):
+    """The metrics after a story, as a daemon would have kept them."""
+    if metrics is None:
+        metrics = Metrics()
+        metrics.add("main", story.policy)
+    main = metrics.clusters["main"]
+    for before, event, after, _, now in story.steps:
+        view = getattr(event, "view", None)
+        for report in view.nodes.values() if view is not None else ():
+            main.probed(report, before)
+        main.stepped(before, event, after, now, story.policy)
+    return metrics
+
+
+def served(metrics):
+    """Every sample by name and labels."""
+    return {
+        (sample.name, frozenset(sample.labels.items())): sample.value
+        for family in text_string_to_metric_families(b"".join(exposition(metrics)).decode())
+        for sample in family.samples
+    }

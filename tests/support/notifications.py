@@ -1,0 +1,56 @@
+"""A webhook receiver and a notifier that sends to it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from failoverd.config.models import Notify
+from failoverd.daemon.notifications import Notifications
+from failoverd.observability.metrics import Metrics
+
+WITHIN_S = 30
+
+
+@contextlib.asynccontextmanager
+async def telling(told, directory, metrics=None):
+    """As a daemon does from its start to its end."""
+    running = Notifications([Notify(**one) for one in told], directory, metrics or Metrics())
+    task = asyncio.create_task(running.run())
+    try:
+        yield running
+    finally:
+        task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await task
+        running.close()
+
+
+@contextlib.asynccontextmanager
+async def hook(answers, tls=None):
+    """A webhook that answers as it is told, and what it was sent."""
+    got = asyncio.Queue()
+
+    async def post(request):
+        body = await request.read()
+        status = answers.pop(0) if answers else 200
+        got.put_nowait((status, dict(request.headers), body))
+        return web.Response(status=status)
+
+    app = web.Application()
+    app.router.add_post("/hook", post)
+    server = TestServer(app, scheme="http" if tls is None else "https")
+    await server.start_server(ssl=tls)
+    async with server:
+        yield str(server.make_url("/hook")), got
+
+
+async def next_of(queue):
+    async with asyncio.timeout(WITHIN_S):
+        return await queue.get()
+
+
+SAID = {"kind": "blocked", "cluster": "main", "sentence": "why"}

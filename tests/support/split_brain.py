@@ -1,0 +1,28 @@
+"""Views of a cluster in which two nodes accept writes."""
+
+from failoverd.core.state.effects import MeasureDivergence
+from failoverd.core.state.states import Watching
+from tests.unit.vocabulary import (
+    PAIR,
+    PG2,
+    cut_off,
+    gone,
+    healthy,
+    watching,
+)
+
+NEW = healthy(timeline=2)
+
+
+def counts(daemon):
+    assert daemon.last is not None
+    return [e for e in daemon.last.effects if isinstance(e, MeasureDivergence)]
+
+
+def isolated(policy=PAIR):
+    """pg1 was cut off, somebody promoted pg2, and that was taken for the primary."""
+    daemon = watching(policy).sees(gone(), cut_off()).sees(gone(), NEW)
+    daemon.sees(gone(), NEW).sees(gone(), NEW)
+    assert daemon.machine.memory.primary == PG2
+    assert daemon.state == Watching()
+    return daemon

@@ -1,0 +1,44 @@
+"""A source of status documents for the HTTP API."""
+
+from __future__ import annotations
+
+from failoverd.api.events import EventStream
+from failoverd.api.page import ClusterOnPage
+from failoverd.core.facts.cluster import Instant, WallTime
+from failoverd.observability.recent import RecentHours
+from failoverd.observability.status_document import status_document
+from tests.unit.story import Story
+
+
+def shown(story, incidents=(), name="main"):
+    return ClusterOnPage(status_document(name, story.machine, story.now, story.policy), incidents)
+
+
+class Source:
+    """As the daemon has it."""
+
+    def __init__(self):
+        self.live = EventStream(WallTime(1000.0))
+        self.story = Story().all_well()
+
+    def clusters(self):
+        return ["main"]
+
+    def status(self, cluster):
+        return shown(self.story).status
+
+    @property
+    def incidents(self):
+        return self
+
+    def listed(self, cluster):
+        return []
+
+    def recent(self, cluster):
+        return RecentHours(Instant(0.0)).document(self.story.now)
+
+    def ready(self, cluster):
+        return True
+
+    def metrics(self, wanted):
+        return iter([b""])
