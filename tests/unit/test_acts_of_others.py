@@ -4,11 +4,28 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import ControlState, Guard, Outcome
-from failoverd.core.state.effects import Confirm, Fence, Freeze, Promote, Redirect, Unguard
+from failoverd.core.facts.cluster import ControlState, Guard, Instant, Outcome
+from failoverd.core.state.effects import (
+    Confirm,
+    Fence,
+    Freeze,
+    Promote,
+    ReadSettings,
+    Redirect,
+    Thaw,
+    Unfence,
+    Unguard,
+)
+from failoverd.core.state.events import OperatorFailover, Replied, Trigger
 from failoverd.core.state.jobs import Job
-from failoverd.core.state.results import EffectFailed, Promoted
-from failoverd.core.state.states import Blocked, Confirming, Reverting, Starting
+from failoverd.core.state.results import (
+    FROZEN_ALREADY,
+    STALE_EPOCH,
+    EffectFailed,
+    Promoted,
+    SettingsRead,
+)
+from failoverd.core.state.states import Blocked, Confirming, Fencing, Reverting, Starting
 from tests.unit.scenes import (
     CONFIRMED,
     NEW_PRIMARY,
@@ -20,13 +37,16 @@ from tests.unit.scenes import (
 from tests.unit.vocabulary import (
     FAILED,
     HERE,
+    OWN,
     PG1,
     PG2,
     TRIO,
     WORDS,
+    Daemon,
     crashed,
     cut_off,
     dead,
+    frozen_elsewhere,
     gone,
     healthy,
     host,
@@ -123,3 +143,106 @@ def test_a_demoted_primary_that_its_operator_stops_is_not_failed_over_from():
     for _ in range(6):
         daemon.sees(stopped, cut_off())
         assert daemon.asked(Fence) + daemon.asked(Freeze) == []
+
+
+# Another daemon acts on the same cluster: it is not acted against.
+
+
+def test_nothing_is_begun_beside_a_daemon_that_has_frozen_a_standby():
+    daemon = watching()
+    for _ in range(4):
+        daemon.sees(dead(), frozen_elsewhere)
+    assert isinstance(daemon.state, Blocked)
+    assert "was prepared by another failoverd" in daemon.state.why
+    assert daemon.asked(Fence) == []
+
+
+def test_the_old_primary_is_not_started_again_while_another_daemon_may_be_promoting():
+    daemon = crashed(TRIO).fenced()
+    for ask in daemon.asks:
+        failed = EffectFailed(FROZEN_ALREADY, WORDS)
+        daemon.happens(Replied(daemon.machine.visit, ask, failed))
+    assert isinstance(daemon.state, (Reverting, Blocked))
+    for _ in range(5):
+        assert daemon.asked(Unfence) + daemon.asked(Unguard) == []
+        daemon.sees(dead(), cut_off(), cut_off())
+    assert isinstance(daemon.state, Blocked)
+    assert "may be taking over" in daemon.state.why
+
+
+def test_who_is_refused_for_another_daemon_lets_go_of_the_standbys():
+    stale = EffectFailed(STALE_EPOCH, WORDS)
+    daemon = crashed(TRIO)
+    for ask in daemon.asked(ReadSettings):
+        daemon.happens(Replied(daemon.machine.visit, ask, SettingsRead(OWN, WORDS)))
+    assert len(daemon.asked(Freeze)) == 2
+    daemon.answered(Fence, stale)
+    assert len(daemon.asked(Thaw)) == 2
+    daemon.sees(dead(), cut_off(), cut_off(), after=2)
+    assert isinstance(daemon.state, Fencing)
+    assert daemon.asked(Freeze) == []
+
+
+def test_an_order_that_another_daemon_was_quicker_than_takes_a_later_number():
+    stale = EffectFailed(STALE_EPOCH, WORDS)
+    by_itself = crashed().answered(Fence, stale)
+    assert isinstance(by_itself.state, Blocked)
+    assert isinstance(by_itself.state.returns_to, Fencing)
+    assert by_itself.state.returns_to.incident.epoch == by_itself.machine.epoch
+    daemon = watching().sees(dead(), cut_off()).told(OperatorFailover(Trigger.COMMAND, "me"))
+    first = daemon.machine.epoch
+    daemon.answered(Fence, stale).sees(dead(), cut_off(), after=2)
+    assert daemon.machine.epoch == first + 1
+    assert [effect.epoch for effect in daemon.asked(Fence)] == [first + 1]
+
+
+# Of two daemons without a lease, the one whose later number bars the other's fence.
+
+
+OVERTAKEN = EffectFailed(STALE_EPOCH, WORDS)
+
+
+def barred() -> Daemon:
+    """It has asked pg2, does not hear what came of it, and may not fence pg1 any more."""
+    daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
+    daemon.sees(dead(), gone(), after=2).answered(Fence, OVERTAKEN)
+    assert isinstance(daemon.state, Blocked)
+    assert isinstance(daemon.state.returns_to, Fencing)
+    return daemon
+
+
+def test_whoever_it_had_asked_and_is_the_only_primary_now_is_watched():
+    daemon = barred().sees(dead(), NEW_PRIMARY).sees(dead(), NEW_PRIMARY)
+    assert daemon.machine.memory.primary == PG2
+    assert daemon.machine.incident is None
+
+
+def test_while_nobody_takes_writes_it_waits_on():
+    daemon = barred().sees(dead(), gone()).sees(dead(), cut_off())
+    assert isinstance(daemon.state, (Blocked, Fencing))
+    assert daemon.machine.memory.primary == PG1
+
+
+def test_beside_the_old_primary_nobody_is_believed():
+    daemon = barred().sees(healthy(), NEW_PRIMARY).sees(healthy(), NEW_PRIMARY)
+    assert isinstance(daemon.state, (Blocked, Fencing))
+    assert daemon.machine.memory.primary == PG1
+
+
+def test_a_look_from_before_it_was_barred_does_not_count():
+    daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
+    seen = NEW_PRIMARY(PG2, daemon.at)
+    daemon.sees(dead(), NEW_PRIMARY, after=2).answered(Fence, OVERTAKEN)
+    daemon.sees(dead(), lambda name, at: seen)
+    assert isinstance(daemon.state, Blocked)
+    assert Instant(daemon.state.since) > seen.began_at
+
+
+def test_a_fence_that_fails_for_another_reason_is_proved_as_before():
+    """Nobody else acts: what it has asked for is confirmed beside a proof, and not merely seen."""
+    daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
+    daemon.sees(dead(), gone(), after=2).answered(Fence, EffectFailed("no answer", WORDS))
+    daemon.sees(dead(), NEW_PRIMARY)
+    assert daemon.machine.memory.primary == PG1
+    daemon.sees(dead(), NEW_PRIMARY, after=40)
+    assert isinstance(daemon.state, Fencing)

@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
+import random
+import time
 from collections import Counter
 from dataclasses import replace
 
 import pytest
 
+from failoverd.clock import monotonic
 from failoverd.core.facts.cluster import DaemonReport, Epoch, Instant, NodeName, NodeReport, Outcome
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.states import Suspect
 from failoverd.core.transitions import TWO_LOOKS_APART_S
-from failoverd.daemon.poll_schedule import PollBudget, PollSchedule, next_beat, next_look_at
+from failoverd.daemon import poll_schedule as loop_lag
+from failoverd.daemon.poll_schedule import (
+    BURST,
+    HOST_LOOKS_A_SECOND,
+    SURVEYS_A_SECOND,
+    TICK_S,
+    LoopLag,
+    PollBudget,
+    PollSchedule,
+    next_beat,
+    next_look_at,
+)
+from failoverd.transport.ssh import KEPT_S, SshConnectionPool
 from tests.unit.vocabulary import (
     PAIR,
     PG1,
@@ -123,3 +139,125 @@ def test_many_clusters_are_looked_at_in_groups_all_over_the_second():
     beats = Counter(next_beat(Instant(100.0), 1.0, budget.next_phase_s()) for _ in range(200))
     assert set(beats.values()) == {10}
     assert 100.0 < min(beats) < max(beats) <= 101.0
+
+
+# How late our own loop was since any moment of the last two minutes.
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_worst_since_a_moment_is_the_greatest_of_all_since_then(seed, monkeypatch):
+    chance, now, seen = random.Random(seed), [0.0], []
+    monkeypatch.setattr(loop_lag, "monotonic", lambda: now[0])
+    lag = LoopLag()
+    for _ in range(400):
+        expected = now[0] + TICK_S
+        late = chance.choice([0.0, 0.001, 0.01, 0.3]) * chance.random()
+        now[0] = expected + late
+        lag._note(expected)
+        lag._expected = now[0] + TICK_S
+        seen.append((now[0], now[0] - expected))
+        began = now[0] - chance.random() * 15
+        assert lag.worst_since(began) == max((late for at, late in seen if at >= began), default=0)
+
+
+async def test_a_stall_that_is_not_over_counts(monkeypatch):
+    now = [0.0]
+    monkeypatch.setattr(loop_lag, "monotonic", lambda: now[0])
+    lag = LoopLag()
+    with lag:
+        now[0] = 5.0
+        assert lag.worst_since(4.0) == pytest.approx(5.0 - TICK_S)
+    assert lag.worst_since(4.0) == 0.0
+
+
+async def test_it_is_measured_while_any_look_is_under_way_and_wakes_nobody_else():
+    lag, loop = LoopLag(), asyncio.get_running_loop()
+
+    async def look(seconds):
+        began = monotonic()
+        with lag:
+            await asyncio.sleep(seconds)
+            return lag.worst_since(began)
+
+    looks = [asyncio.create_task(look(seconds)) for seconds in (0.01, 0.5)]
+    await asyncio.sleep(0.1)
+    time.sleep(0.3)  # noqa: ASYNC251 - nobody else gets to anything
+    short, long = await asyncio.gather(*looks)
+    assert short < 0.3 - TICK_S <= long
+    assert not [one for one in loop._scheduled if not one.cancelled()]
+
+
+# What many clusters share: SSH connections, looks at hosts, surveys.
+
+
+class Host:
+    def __init__(self):
+        self.in_use = False
+        self.open = True
+
+    def hang_up(self):
+        self.open = False
+
+
+@pytest.fixture
+def now():
+    return [1000.0]
+
+
+def lines(now, most):
+    return SshConnectionPool(lambda: now[0], most)
+
+
+def opened(lines):
+    lines.make_room()
+    host = Host()
+    lines.use(host)
+    return host
+
+
+def test_the_connection_that_was_not_used_for_longest_makes_room(now):
+    all_of_them = lines(now, 3)
+    first, second, third = (opened(all_of_them) for _ in range(3))
+    now[0] += KEPT_S + 1
+    all_of_them.use(first)
+    fourth = opened(all_of_them)
+    assert [one.open for one in (first, second, third, fourth)] == [True, False, True, True]
+    assert len(all_of_them) == 3
+
+
+def test_what_is_used_every_second_or_at_the_moment_is_never_closed_for_another(now):
+    all_of_them = lines(now, 2)
+    renewed, busy = opened(all_of_them), opened(all_of_them)
+    busy.in_use = True
+    for _ in range(60):
+        now[0] += 1
+        all_of_them.use(renewed)
+        opened(all_of_them)
+    assert renewed.open
+    assert busy.open
+    # Never waited for: beyond the limit are those that were used just now.
+    assert len(all_of_them) <= 2 + KEPT_S + 1
+
+
+def test_more_than_the_limit_are_closed_as_soon_as_they_may_be(now):
+    all_of_them = lines(now, 2)
+    burst = [opened(all_of_them) for _ in range(50)]
+    assert all(one.open for one in burst)
+    now[0] += KEPT_S
+    last = opened(all_of_them)
+    assert len(all_of_them) == 2
+    assert last.open
+
+
+def test_few_nodes_are_looked_at_as_ever_and_many_never_more_often_than_so_many_a_second(now):
+    assert PollBudget(100).host_look_every_s == 10.0
+    assert PollBudget(2000).host_look_every_s == 2000 / HOST_LOOKS_A_SECOND
+    assert PollBudget(2).survey_every_s(ready=True) == 300.0
+    assert PollBudget(2).survey_every_s(ready=False) == 45.0
+    assert PollBudget(2000).survey_every_s(ready=False) == 2000 / SURVEYS_A_SECOND
+    pace, looks = PollBudget(2000), 0
+    for _ in range(600):
+        now[0] += 0.1
+        looks += sum(pace.may_look(now[0]) for _ in range(20))
+    assert looks <= BURST + 60 * HOST_LOOKS_A_SECOND
+    assert looks >= 60 * HOST_LOOKS_A_SECOND - 1

@@ -8,7 +8,14 @@ from datetime import time as time_of_day
 
 import pytest
 
-from failoverd.cli.operator_commands import _seconds, last_time_at
+from failoverd.cli.operator_commands import (
+    SERVES,
+    _seconds,
+    current_state,
+    last_time_at,
+    was_reverted,
+)
+from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.observability.headline import clock_time
 
 
@@ -48,3 +55,32 @@ def test_a_time_to_come_is_that_of_the_clocks_then():
     assert _seconds("2026-10-25T12:00+02:00") == utc(2026, 10, 25, 10)
     assert clock_time(utc(2026, 3, 28, 11)) == "2026-03-28 12:00 CET"
     assert clock_time(utc(2026, 3, 29, 10)) == "2026-03-29 12:00 CEST"
+
+
+# What is said at the end of an act that was followed.
+
+
+def test_only_a_primary_that_serves_is_said_to_be_as_before():
+    assert frozenset(FINE) == SERVES
+    assert current_state("pg1", {"diagnosis": "healthy"}) == "pg1 is the primary as before."
+    blocked = {"diagnosis": "crashed", "blocked": {"advice": "failoverd unfence pg1"}}
+    said = "Nobody has replaced pg1, and it does not work. To do: failoverd unfence pg1"
+    assert current_state("pg1", blocked) == said
+    suspect = {"diagnosis": "crashed", "blocked": None}
+    assert current_state("pg1", suspect).endswith("To do: failoverd status")
+
+
+@pytest.mark.parametrize(
+    ("state", "diagnosis", "over"),
+    [
+        ("reverting", "healthy", False),
+        ("watching", "recovering", False),
+        ("suspect", "recovering", False),
+        ("watching", "sync_blocked", True),
+        ("blocked", "crashed", True),
+    ],
+)
+def test_a_way_back_is_followed_until_somebody_serves_or_nothing_goes_forward(
+    state, diagnosis, over
+):
+    assert was_reverted({"state": state, "diagnosis": diagnosis}) is over

@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import struct
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
 
 from failoverd.clock import monotonic
+from failoverd.config.files import SecretMissing
 from failoverd.core.facts.cluster import Outcome
-from failoverd.transport.postgres import SqlAddress, connect
+from failoverd.transport.postgres import SqlAddress, SqlSession, certificate_end, connect
 from tests.support.certificates import issue, written
 
 SSL_REQUEST = 8
@@ -104,3 +112,153 @@ async def test_verify_ca_takes_another_name(tmp_path, ours):
     chain = written(tmp_path, "server", issue("pg2", ours, address="192.0.2.1"))
     _, heard = await attempt(chain, "verify-ca", root)
     assert b"failoverd" in heard
+
+
+# A file of ours that is missing is our fault, and never evidence against a server.
+
+
+SSL_REQUEST_PACKET = struct.pack("!ii", 8, 80877103)
+
+
+def gone() -> str:
+    raise SecretMissing("/etc/failoverd/password cannot be read: No such file or directory")
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        SqlAddress("127.0.0.1", 1, "failoverd", "postgres", gone),
+        SqlAddress(
+            "127.0.0.1", 1, "failoverd", "postgres", lambda: "x", "verify-full", Path("/no/ca.pem")
+        ),
+    ],
+    ids=["password", "certificates"],
+)
+async def test_what_we_cannot_read_is_our_fault(address):
+    look, session = await connect(address, monotonic, 1.0)
+    assert session is None
+    assert look.outcome is Outcome.OUR_FAULT
+
+
+async def test_a_server_that_announces_a_message_without_end_is_let_go_of():
+    """PostgreSQL sends `R` and the length of what follows it."""
+    left = asyncio.Event()
+
+    async def announce(reader, writer):
+        await reader.read(8)
+        writer.write(b"R" + struct.pack("!i", 1 << 30) + bytes(1000))
+        while await reader.read(1000):
+            pass
+        left.set()
+        writer.close()
+
+    async with await asyncio.start_server(announce, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        address = SqlAddress("127.0.0.1", port, "failoverd", "postgres", lambda: "x", "disable")
+        look, session = await connect(address, monotonic, 60.0)
+        assert (session, look.ok) == (None, False)
+        await asyncio.wait_for(left.wait(), 20)
+
+
+REFUSED = b"SFATAL\0C28000\0Mno pg_hba.conf entry, no encryption\0\0"
+
+
+async def connected(sslmode: str, timeout_s: float, *answers: bytes):
+    """To a server that gives these errors one after the other, and then none; and how it is asked.
+
+    The open session has no TLS.
+    """
+    asked, over = [], []
+
+    async def answer(reader, writer):
+        over.append(asyncio.current_task())
+        asked.append(await reader.read(8))
+        for said in answers[len(asked) - 1 : len(asked)]:
+            writer.write(b"E" + struct.pack("!i", len(said) + 4) + said)
+        while await reader.read(1000):
+            pass
+        writer.close()
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        address = SqlAddress("127.0.0.1", port, "failoverd", "postgres", lambda: "x", sslmode)
+        before = SqlSession(SimpleNamespace(), monotonic)
+        look, session = await connect(address, monotonic, timeout_s, like=before)
+        await asyncio.wait_for(asyncio.gather(*over), 20)
+    assert session is None
+    return look, [one == SSL_REQUEST_PACKET for one in asked]
+
+
+async def test_who_has_refused_us_is_not_silent_if_it_is_too_slow_to_do_so_again():
+    look, with_tls = await connected("prefer", 0.5, REFUSED)
+    assert with_tls == [False, True]
+    assert look.outcome is Outcome.MISCONFIGURED
+
+
+async def test_where_tls_is_required_nothing_is_said_without_it():
+    _, with_tls = await connected("require", 0.5)
+    assert with_tls == [True]
+
+
+def test_a_password_is_not_in_the_words_that_an_address_is_told_with():
+    address = SqlAddress("127.0.0.1", 1, "failoverd", "postgres", lambda: "hunter2")
+    assert "hunter2" not in repr(address)
+
+
+# Until when the certificate is good that a server shows in a real TLS handshake.
+
+
+ENDS = datetime(2031, 2, 3, 4, 5, 6, tzinfo=UTC)
+
+
+def server_context(directory):
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "pg1")])
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(1)
+        .not_valid_before(ENDS - timedelta(days=9000))
+        .not_valid_after(ENDS)
+        .sign(key, hashes.SHA256())
+    )
+    file = directory / "server.pem"
+    file.write_bytes(
+        key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
+        + certificate.public_bytes(serialization.Encoding.PEM)
+    )
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(file)
+    return context
+
+
+def client_after_handshake(context):
+    """As `sslmode: require` has it: encrypted, and nothing is verified."""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    trusting.check_hostname = False
+    trusting.verify_mode = ssl.CERT_NONE
+    client = trusting.wrap_bio(to_client, to_server)
+    server = context.wrap_bio(to_server, to_client, server_side=True)
+    waiting = [client, server]
+    for side in waiting * 8:
+        try:
+            side.do_handshake()
+        except ssl.SSLWantReadError:
+            continue
+    return client
+
+
+def test_the_end_of_a_certificate_is_read_even_where_nothing_is_verified(tmp_path):
+    client = client_after_handshake(server_context(tmp_path))
+    assert certificate_end(client) == ENDS.timestamp()
+
+
+def test_without_tls_there_is_none():
+    assert certificate_end(None) is None

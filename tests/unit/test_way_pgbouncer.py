@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from failoverd.config import models as section
+from failoverd.config.models import PgBouncer as PgBouncerSection
 from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.results import EffectFailed
 from failoverd.effects.redirect import pgbouncer
 from failoverd.effects.redirect.pgbouncer import PgBouncer
+from failoverd.effects.redirect.pgbouncer import PgBouncer as Way
 from failoverd.effects.redirect.redirect import redirect
 from failoverd.transport.local import LocalHost
 from tests.unit.vocabulary import PG1, PG2
@@ -71,3 +73,39 @@ async def test_a_daemon_that_slept_does_not_lead_it_back(home):
     later = world(bouncer(file))
     await redirect(Redirect(PG1, WAY, Epoch(2), 1), later)
     assert "host=192.0.2.12" in file.read_text()
+
+
+# Names and words of PgBouncer's databases: taken as they are, or refused with the cause.
+
+
+HERE = {"host": "192.0.2.6", "file": "/etc/pgbouncer/f.ini"}
+
+
+def refused(**databases):
+    try:
+        PgBouncerSection(**HERE, databases=databases)
+    except ValueError as error:
+        return " ".join(str(error).split())
+    return ""
+
+
+@pytest.mark.parametrize("name", ["my.app", "my app", "größe", "a$b"])
+def test_a_database_with_another_name_is_led_or_told_why_not(name):
+    """PgBouncer takes every name in quotes (its documentation, "Section [databases]")."""
+    told = refused(**{name: ""})
+    assert told == "" or "letters" in told, told
+
+
+def test_an_umlaut_is_no_control_character():
+    assert "control" not in refused(app="dbname=größe")
+
+
+def test_what_stands_in_quotes_is_no_key():
+    assert refused(app="connect_query='select host from seen' dbname=app") == ""
+    assert refused(app="connect_query='set search_path = password, x'") == ""
+
+
+def test_blanks_in_quotes_stay():
+    config = PgBouncerSection(**HERE, databases={"app": "dbname='a  b'"})
+    way = Way(config, {"pg1": ("192.0.2.11", 5432)}, None)
+    assert "dbname='a  b'" in way.lines("pg1")
