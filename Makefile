@@ -67,20 +67,20 @@ sim-long: .venv/ready ## SEEDS from FIRST on, at most SECONDS_AT_MOST; a breach 
 	  --workers $(or $(WORKERS),2) --seconds $(or $(SECONDS_AT_MOST),86400)
 
 mutations: .venv/ready ## one deliberate defect of the decisions at a time: who finds it (fails where one is neither found nor explained)
-	$(BIN)/python -m tests.sim.mutate --simulator --explore --unit --every 3 --seeds $(or $(SEEDS),60) --limit 12
+	$(BIN)/python -m tests.sim.mutations.mutate --simulator --explore --unit --every 3 --seeds $(or $(SEEDS),60) --limit 12
 
 .PHONY: every-step
 every-step: .venv/ready ## kill the daemon wherever it calls out, and see that all is well (root; EVERY_STEP_SECONDS=900)
-	$(BIN)/pytest -s -m campaign tests/lab/test_every_step.py
+	$(BIN)/pytest -s -m campaign tests/lab/daemon/test_killed_at_every_step.py
 
 .PHONY: installations
 installations: .venv/ready ## installations unlike the lab's, each pair of oddities once; or SEEDS from FIRST on, SECONDS at most (root)
-	$(BIN)/python -m tests.lab.installations --seeds $(or $(SEEDS),0) --first $(or $(FIRST),0) \
+	$(BIN)/python -m tests.lab.harness.installations --seeds $(or $(SEEDS),0) --first $(or $(FIRST),0) \
 	  --seconds $(or $(SECONDS),7200) $(ONLY)
 
 .PHONY: next-installations
 next-installations: .venv/ready ## as many of them as three minutes hold, others for each commit (root)
-	$(BIN)/python -m tests.lab.installations --seeds 100 --first $$(git log -1 --format=%ct) \
+	$(BIN)/python -m tests.lab.harness.installations --seeds 100 --first $$(git log -1 --format=%ct) \
 	  --seconds 170 --at-hand
 
 lint: .venv/ready ## format, lint, import rules, shell
@@ -96,7 +96,7 @@ types: .venv/ready ## mypy strict, and pyright strict on the core
 	$(BIN)/pyright
 
 docs: .venv/ready ## write the generated pages of docs/
-	$(BIN)/python -m tests.house.generate
+	$(BIN)/python -m tests.docs.generate
 
 system-packages: ## what the lab needs from the distribution (Debian; root)
 	./tests/lab/install-packages
@@ -130,10 +130,10 @@ bench-once: .venv/ready # that the benchmark itself works: one trial, nothing wr
 lab-long: .venv/ready ## what `make lab` leaves out for its length (root)
 	./tests/lab/install-browser
 	$(BIN)/pytest -m campaign tests --ignore=tests/lab/detection
-	$(BIN)/pytest -n 0 -m lab tests/lab/page_in_a_browser.py
+	$(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
 
 versions: .venv/ready ## a failover from end to end on each major of PostgreSQL, each fetched once, by each Python, by a later etcd (root)
-	$(BIN)/pytest -m lab tests/lab/test_majors.py
+	$(BIN)/pytest -m lab tests/lab/environments/test_majors.py
 	tests/lab/other-pythons $(PYTHONS)
 	tests/lab/other-etcd
 
@@ -142,8 +142,9 @@ detection: .venv/ready ## try every condition on real servers, and write tests/l
 	$(BIN)/python -m tests.lab.detection.page
 
 redirect: .venv/ready ## each way of the applications, in every trouble that it is in for (root)
-	$(BIN)/pytest -m lab tests/lab/test_haproxy.py tests/lab/test_pgbouncer.py \
-	  tests/lab/test_virtual_ip.py tests/lab/test_dns.py tests/lab/test_both_ways.py
+	$(BIN)/pytest -m lab tests/lab/redirect/test_haproxy.py tests/lab/redirect/test_pgbouncer.py \
+	  tests/lab/redirect/test_virtual_ip.py tests/lab/redirect/test_dns.py \
+	  tests/lab/redirect/test_two_targets.py
 
 package: .venv/ready ## wheel, source archive and Debian package, into dist/
 	packaging/build
@@ -157,7 +158,7 @@ soak-once: .venv/ready # each fault, a restart, a reload and an upgrade once, in
 
 .PHONY: package-test audit
 package-test: .venv/ready ## install them on a clean Debian 12, under a real systemd, and fail over (root)
-	$(BIN)/pytest -m 'lab and campaign' tests/lab/test_package.py
+	$(BIN)/pytest -m 'lab and campaign' tests/lab/install/test_package.py
 
 audit: .venv/ready ## what the daemon imports, against withdrawn releases and published advisories (needs their server)
 	@! $(BIN)/pip install --dry-run --ignore-installed --no-deps --require-hashes \
@@ -187,4 +188,4 @@ clean: ## remove what make made
 .PHONY: page
 page: .venv/ready ## the status page in a real browser, and its picture for docs/ (root)
 	./tests/lab/install-browser
-	FAILOVERD_PICTURES=1 $(BIN)/pytest -n 0 -m lab tests/lab/page_in_a_browser.py
+	FAILOVERD_PICTURES=1 $(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py

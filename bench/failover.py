@@ -24,11 +24,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from bench import patroni
-from tests.lab.bmc import PASSWORD, Controller, ladder
-from tests.lab.cluster import Watched, watched
-from tests.lab.lab import Lab
-from tests.lab.ledger import Ledger
-from tests.lab.server import BIN_DIR, DATA_DIR, DatabaseHost
+from tests.lab.harness.bmc import PASSWORD, Controller, ladder
+from tests.lab.harness.cluster import Watched, watched
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.ledger import Ledger
+from tests.lab.harness.server import BIN_DIR, DATA_DIR, DatabaseHost
 
 ROOT = Path(__file__).parents[1]
 COMMITS_A_SECOND = 200
@@ -57,7 +57,7 @@ def plain(lab: Lab) -> Watched:
 
 
 def with_agent(lab: Lab) -> Watched:
-    """`fence_ipmilan` against a simulated controller, as in tests/lab/test_agent.py."""
+    """`fence_ipmilan` on a simulated controller, as in tests/lab/fencing/test_fence_agent.py."""
     lab.monitor  # noqa: B018 - its key opens the hosts: it comes first
 
     def prepare(lab: Lab) -> None:

@@ -16,9 +16,9 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from bench import patroni
-from tests.lab.cluster import wait_until_it_would_work
-from tests.lab.host import Host
-from tests.lab.lab import Lab
+from tests.lab.harness.cluster import wait_until_it_would_work
+from tests.lab.harness.host import Host
+from tests.lab.harness.lab import Lab
 
 TICKS = os.sysconf("SC_CLK_TCK")
 SETTLED_S = 20

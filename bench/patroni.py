@@ -13,9 +13,9 @@ from typing import Any
 
 import yaml
 
-from tests.lab import python_tree
-from tests.lab.lab import Lab
-from tests.lab.server import (
+from tests.lab.harness import python_tree
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.server import (
     BIN_DIR,
     DATA_DIR,
     HOME,
@@ -25,8 +25,8 @@ from tests.lab.server import (
     SOCKET_DIR,
     DatabaseHost,
 )
-from tests.lab.store import Member, wait_for_store
-from tests.waiting import wait_until
+from tests.lab.harness.store import Member, wait_for_store
+from tests.support.waiting import wait_until
 
 PACKAGES = ("patroni[etcd3]==4.1.5", "psycopg[binary]==3.3.10")
 PLACE = Path(__file__).parents[1] / ".cache/patroni"

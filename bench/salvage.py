@@ -17,11 +17,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.failover import COMMITS_A_SECOND, SEED, stamp
-from tests.lab.cluster import Watched, watched
-from tests.lab.held_back import fill, hold_back
-from tests.lab.host import UNPRIVILEGED
-from tests.lab.lab import Lab
-from tests.lab.server import DATA_DIR, HOME
+from tests.lab.harness.cluster import Watched, watched
+from tests.lab.harness.held_back import fill, hold_back
+from tests.lab.harness.host import UNPRIVILEGED
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.server import DATA_DIR, HOME
 
 LIMIT_S = 120
 BEGIN, END = "<!-- salvage: begin -->", "<!-- salvage: end -->"

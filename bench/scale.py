@@ -43,8 +43,8 @@ from failoverd.demo import postgres, unprivileged
 from failoverd.demo.binaries import of_conda_forge
 from failoverd.demo.pair import MONITOR, Pair
 from failoverd.host_program.program import program
-from tests.cluster import servers
-from tests.monitored import samples
+from tests.cluster.harness import servers
+from tests.support.monitored import samples
 
 ROOT = Path(__file__).parents[1]
 LATE_S = 0.05

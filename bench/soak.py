@@ -28,9 +28,9 @@ from failoverd.demo import narration as watched
 from failoverd.demo import pair as pairs
 from failoverd.demo import postgres
 from failoverd.demo.pair import CLUSTER
-from tests.cluster.demo_pair import demo_pair
-from tests.releases import NoHistoryError, release_before
-from tests.waiting import wait_until
+from tests.cluster.harness.demo_pair import demo_pair
+from tests.support.releases import NoHistoryError, release_before
+from tests.support.waiting import wait_until
 
 JOURNAL_MB = 32
 QUICK = {

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from bench.failover import stamp
-from tests.lab.lab import Lab
-from tests.lab.planned import planned, wait_until_all_stream
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.planned import planned, wait_until_all_stream
 
 LOADS: Mapping[str, tuple[str, int, float | None]] = {
     "idle": ("one application, 20 commits a second", 1, 20.0),

@@ -2,9 +2,9 @@ import contextlib
 
 import pytest
 
-from tests.cluster import servers
-from tests.cluster.demo_pair import running_pair
-from tests.cluster.etcd import Store
+from tests.cluster.harness import servers
+from tests.cluster.harness.demo_pair import running_pair
+from tests.cluster.harness.etcd import Store
 
 
 @pytest.fixture(scope="session")

@@ -14,8 +14,8 @@ import pytest
 from failoverd.demo import unprivileged
 from failoverd.demo.demonstration import Result
 from failoverd.demo.writer import Acknowledgement, outage
-from tests.cluster.servers import binaries_by_major
-from tests.waiting import in_vain, wait_until
+from tests.cluster.harness.servers import binaries_by_major
+from tests.support.waiting import in_vain, wait_until
 
 REPOSITORY = Path(__file__).parents[2]
 LIMIT_S = 100

@@ -22,7 +22,7 @@ from failoverd.effects.prepare_primary import CHECKPOINT, SLOTS
 from failoverd.effects.promote import EXPIRES, GUARDED, READERS, TERMINATE
 from failoverd.probe.server import STATUS, WRITE_CHECK, server_facts
 from failoverd.transport.postgres import SqlAddress, connect
-from tests.cluster import servers
+from tests.cluster.harness import servers
 
 ROLE = "watcher"
 PATIENCE_S = 20.0

@@ -18,9 +18,9 @@ from failoverd.effects.context import Node
 from failoverd.probe.node import Attention, NodeProbe
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress, connect
-from tests.cluster import servers
+from tests.cluster.harness import servers
 from tests.cluster.harness.nodes import node
-from tests.waiting import until, wait_until
+from tests.support.waiting import until, wait_until
 
 PATIENCE_S = 3.0
 """Enough for whoever answers at all."""

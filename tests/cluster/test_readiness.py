@@ -12,9 +12,9 @@ import yaml
 
 from failoverd.demo import postgres
 from failoverd.text import sql_literal
-from tests.cluster import servers
-from tests.cluster.demo_pair import demo_pair
-from tests.waiting import wait_until
+from tests.cluster.harness import servers
+from tests.cluster.harness.demo_pair import demo_pair
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(400)
 

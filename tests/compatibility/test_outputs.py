@@ -36,16 +36,16 @@ from failoverd.observability.metrics import exposition
 from failoverd.observability.status_document import readiness_document, status_document
 from tests.compatibility.stored_shape import stored_example
 from tests.support.dry_run import nodes
+from tests.support.fake_targets import led, world
 from tests.support.journal_records import all_records
 from tests.support.log_capture import tell, written
 from tests.support.metrics import told as metrics_after
 from tests.support.notifications import SAID, hook, next_of, telling
+from tests.support.readiness import healthy
 from tests.support.redirect_command import own
+from tests.support.scripted_failover import PG2, POLICY, failover
 from tests.support.status_source import Source
-from tests.unit.story import PG2, POLICY, failover
-from tests.unit.survey import healthy
-from tests.unit.ways import led, world
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def paths(document, where=""):

@@ -33,7 +33,7 @@ from failoverd.journal.store import Journal
 from failoverd.observability.incidents import Incidents
 from failoverd.transport.etcd import KeyValue
 from tests.compatibility.stored_shape import stored_examples
-from tests.written import block
+from tests.support.written import block
 
 HERE = Path(__file__).parent
 IN_ETCD = json.loads((HERE / "etcd.json").read_text())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.scenarios import CRASH, plan
+from tests.sim.scenarios.catalog import CRASH, plan
 from tests.sim.simulation import Simulation
 
 

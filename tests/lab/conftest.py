@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.lab import Lab
-from tests.lab.replaying import every_decision_comes_out_the_same
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.replaying import every_decision_comes_out_the_same
 
 
 @pytest.fixture

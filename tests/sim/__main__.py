@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 from time import perf_counter
 
-from tests.sim.plan import plan_of
+from tests.sim.model.plan import plan_of
 from tests.sim.simulation import run, run_plan
 from tests.sim.telling import shrunk, told
 from tests.sim.thawed import thaw

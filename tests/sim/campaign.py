@@ -18,8 +18,8 @@ from time import perf_counter
 from tests.explore.explorer import explore
 from tests.explore.rules import invariants
 from tests.explore.scenarios import SCENARIOS
-from tests.sim.plan import plan_of
-from tests.sim.scenarios import scenarios
+from tests.sim.model.plan import plan_of
+from tests.sim.scenarios.catalog import scenarios
 from tests.sim.simulation import run_plan
 from tests.sim.telling import shrunk, told
 from tests.sim.thawed import thaw

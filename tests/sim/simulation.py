@@ -9,18 +9,18 @@ from dataclasses import dataclass, field
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.state.states import name_of
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
-from tests.sim.applications import writes, writes_by
-from tests.sim.daemon import Daemon
-from tests.sim.faults import Stage, befall, over_at
-from tests.sim.invariants import Invariants
-from tests.sim.kernel import Kernel
-from tests.sim.plan import Plan, plan_of
-from tests.sim.postgres import FOREIGN_SYSTEM, Host, Server
-from tests.sim.repairs import all_is_mended, rebuilds
-from tests.sim.rest import BOUND_S, Rest
-from tests.sim.store import Store
-from tests.sim.ways import Way
-from tests.sim.world import World
+from tests.sim.faults.catalog import Stage, befall, over_at
+from tests.sim.invariants.invariants import Invariants
+from tests.sim.invariants.liveness import BOUND_S, Rest
+from tests.sim.model.applications import writes, writes_by
+from tests.sim.model.daemon import Daemon
+from tests.sim.model.kernel import Kernel
+from tests.sim.model.plan import Plan, plan_of
+from tests.sim.model.postgres import FOREIGN_SYSTEM, Host, Server
+from tests.sim.model.repairs import all_is_mended, rebuilds
+from tests.sim.model.store import Store
+from tests.sim.model.ways import Way
+from tests.sim.model.world import World
 
 
 @dataclass(slots=True)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import dataclasses
 from dataclasses import replace
 
-from tests.sim.faults import shorter
-from tests.sim.plan import Plan
+from tests.sim.faults.catalog import shorter
+from tests.sim.model.plan import Plan
 from tests.sim.simulation import Outcome, run_plan
 
 

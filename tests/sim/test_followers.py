@@ -6,8 +6,8 @@ import pytest
 
 from failoverd.core.diagnosis import diagnosis
 from failoverd.daemon.etcd_records import PeerReports
-from tests.sim.scenarios import plan
-from tests.sim.scenarios_of_followers import of_followers
+from tests.sim.scenarios.catalog import plan
+from tests.sim.scenarios.followers import of_followers
 from tests.sim.simulation import Simulation, run_plan
 
 PLANS = dict(of_followers(plan, 1))

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.mutate import explained, forked, known, printed, survivors
-from tests.sim.mutations import MUTATIONS
-from tests.sim.planting import place_of, plant
+from tests.sim.mutations.catalog import MUTATIONS
+from tests.sim.mutations.mutate import explained, forked, known, printed, survivors
+from tests.sim.mutations.planting import place_of, plant
 
 ROOT = Path(__file__).parents[2]
 FOUND = [m for m in MUTATIONS if (score := known().get(m.name)) is not None and score.seed]
@@ -83,7 +83,7 @@ def test_so_is_every_other(mutation):
 
 def story_of_a_seed_with(mutation):
     plant(mutation)
-    from tests.sim.plan import plan_of  # noqa: PLC0415
+    from tests.sim.model.plan import plan_of  # noqa: PLC0415
     from tests.sim.simulation import run, run_plan  # noqa: PLC0415
     from tests.sim.telling import shrunk, told  # noqa: PLC0415
 

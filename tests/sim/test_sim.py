@@ -5,10 +5,10 @@ from __future__ import annotations
 import typing
 
 from failoverd.core.state.effects import Effect
-from tests.sim.acting import CONDUCT
-from tests.sim.plan import NAMES, plan_of
-from tests.sim.postgres import SyncNames
-from tests.sim.scenarios import CRASH, plan
+from tests.sim.model.acting import CONDUCT
+from tests.sim.model.plan import NAMES, plan_of
+from tests.sim.model.postgres import SyncNames
+from tests.sim.scenarios.catalog import CRASH, plan
 from tests.sim.simulation import Simulation, run, run_plan
 from tests.sim.telling import shrunk, told
 
@@ -38,7 +38,7 @@ def test_a_rule_that_is_broken_is_told_as_a_story_with_the_fewest_faults(monkeyp
     def never(self, server):
         self.fail(f"{server.name} was promoted")
 
-    monkeypatch.setattr("tests.sim.invariants.Invariants._promoted", never)
+    monkeypatch.setattr("tests.sim.invariants.invariants.Invariants._promoted", never)
     seed = next(s for s in range(1, 60) if run(s).broken and len(plan_of(s).faults) > 2)
     small = shrunk(plan_of(seed))
     assert len(small.faults) < len(plan_of(seed).faults)
@@ -50,7 +50,7 @@ def test_a_rule_that_is_broken_is_told_as_a_story_with_the_fewest_faults(monkeyp
 
 def test_every_effect_of_the_core_has_its_conduct_in_this_world():
     missing = [e.__name__ for e in typing.get_args(Effect) if e not in CONDUCT]
-    assert missing == [], "say in tests/sim/acting.py what they do"
+    assert missing == [], "say in tests/sim/model/acting.py what they do"
 
 
 def test_a_daemon_that_was_killed_knows_what_its_journal_holds_and_nothing_else():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from failoverd.core.facts.cluster import Epoch
 from failoverd.journal.records import Basis, Record
-from tests.unit.story import failover
+from tests.support.scripted_failover import failover
 
 
 def decisions(story=None):

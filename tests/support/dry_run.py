@@ -5,7 +5,7 @@ from __future__ import annotations
 from failoverd.effects.context import Node
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
-from tests.unit.vocabulary import HOSTS
+from tests.support.builders import HOSTS
 
 
 def nodes():

@@ -7,7 +7,7 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import (
     SystemIdentifier,
 )
-from tests.unit.vocabulary import (
+from tests.support.builders import (
     healthy,
     host,
 )

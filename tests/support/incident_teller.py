@@ -5,7 +5,7 @@ from failoverd.core.reporting.journal_entry import incident_of_step, journal_ent
 from failoverd.core.state.events import Event
 from failoverd.observability import log
 from failoverd.observability.metrics import Metrics
-from tests.unit.vocabulary import PAIR
+from tests.support.builders import PAIR
 
 
 class Teller:

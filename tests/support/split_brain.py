@@ -2,7 +2,7 @@
 
 from failoverd.core.state.effects import MeasureDivergence
 from failoverd.core.state.states import Watching
-from tests.unit.vocabulary import (
+from tests.support.builders import (
     PAIR,
     PG2,
     cut_off,

@@ -7,7 +7,7 @@ from failoverd.api.page import ClusterOnPage
 from failoverd.core.facts.cluster import Instant, WallTime
 from failoverd.observability.recent import RecentHours
 from failoverd.observability.status_document import status_document
-from tests.unit.story import Story
+from tests.support.scripted_failover import Story
 
 
 def shown(story, incidents=(), name="main"):

@@ -28,9 +28,8 @@ from failoverd.core.state.results import FrozenAt
 from failoverd.core.state.states import Blocked, Watching
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.observability.status_document import status_document
-from tests.unit import story
-from tests.unit.scenes import NEW_PRIMARY
-from tests.unit.vocabulary import (
+from tests.support import scripted_failover as story
+from tests.support.builders import (
     FAILED,
     HERE,
     WORDS,
@@ -39,6 +38,7 @@ from tests.unit.vocabulary import (
     dead,
     healthy,
 )
+from tests.support.failover_stages import NEW_PRIMARY
 
 
 @dataclass

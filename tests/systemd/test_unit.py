@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import wait_until
 from tests.systemd.machine import CHECKOUT, INTERPRETER, booted
-from tests.waiting import wait_until
 
 CONFIG = """\
 clusters:

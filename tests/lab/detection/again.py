@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from tests.lab.cluster import Watched
+from tests.lab.harness.cluster import Watched
 
 Pause = Callable[[float], object]
 """Wait for so many seconds, or until the condition ends."""

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.lab.cluster import Watched
-from tests.lab.lab import Lab
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.lab import Lab
 
 Act = Callable[[Watched], None]
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.cluster import Watched, watched, would_work
 from tests.lab.detection.condition import Condition
-from tests.lab.lab import Lab, make_synchronous
-from tests.lab.replaying import every_decision_comes_out_the_same
+from tests.lab.harness.cluster import Watched, watched, would_work
+from tests.lab.harness.lab import Lab, make_synchronous
+from tests.lab.harness.replaying import every_decision_comes_out_the_same
 
 COMMITS_A_SECOND = 50
 """Enough to see that it serves, and little enough to leave the machine to what is tried."""

@@ -7,11 +7,17 @@ import os
 import signal
 import subprocess
 
-from tests.lab import python_tree
-from tests.lab.cluster import Watched
-from tests.lab.host import UNPRIVILEGED, Host
-from tests.lab.server import APPLICATION_PASSWORD, APPLICATION_ROLE, BIN_DIR, DATABASE, SOCKET_DIR
-from tests.waiting import wait_until
+from tests.lab.harness import python_tree
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.host import UNPRIVILEGED, Host
+from tests.lab.harness.server import (
+    APPLICATION_PASSWORD,
+    APPLICATION_ROLE,
+    BIN_DIR,
+    DATABASE,
+    SOCKET_DIR,
+)
+from tests.support.waiting import wait_until
 
 GREEDY = """
 import asyncio, sys, asyncpg

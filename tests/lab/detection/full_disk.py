@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.lab.cluster import Watched
-from tests.lab.host import UNPRIVILEGED_ID
-from tests.lab.lab import Lab
-from tests.lab.monitor import STATE_DIR
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.host import UNPRIVILEGED_ID
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.monitor import STATE_DIR
 
 FILL = f"{STATE_DIR}/fill"
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import subprocess
 
-from tests.lab.cluster import Watched
-from tests.lab.server import BIN_DIR, DATABASE, SOCKET_DIR
-from tests.waiting import wait_until
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.server import BIN_DIR, DATABASE, SOCKET_DIR
+from tests.support.waiting import wait_until
 
 LOCKED = "locked\n"
 

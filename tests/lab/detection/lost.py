@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from tests.lab.cluster import Watched
 from tests.lab.detection.condition import Condition
 from tests.lab.detection.frozen_daemon import sleep_while_the_primary_dies
 from tests.lab.detection.refusing import PASSING
 from tests.lab.detection.wrong_clock import crashed_after
-from tests.lab.lab import Lab
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.lab import Lab
 
 
 def can_be_turned_off(lab: Lab) -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.lab.cluster import Watched
-from tests.lab.lab import Lab
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.lab import Lab
 
 NAMES = {"pg1": "pg1.example", "pg2": "pg2.example"}
 BY_NAME = {"nodes": {node: {"host": name} for node, name in NAMES.items()}}

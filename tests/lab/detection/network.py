@@ -6,13 +6,13 @@ and the primary's own Unix socket answers over SSH where SSH gets through: `part
 
 from __future__ import annotations
 
-from tests.lab.cluster import Watched
 from tests.lab.detection.again import Again, Pause
 from tests.lab.detection.condition import Condition, nothing
 from tests.lab.detection.names import BY_NAME, forget_names, known_by_name, lose_name_server
 from tests.lab.detection.pooler import BEHIND_POOLER, install_pooler, kill_pooler, restart_pooler
 from tests.lab.detection.slow_link import SlowLink
-from tests.lab.server import PORT, SOCKET_DIR
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.server import PORT, SOCKET_DIR
 
 SSH = 22
 MOVED_TO = 5433

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from tests.lab.cluster import Watched
 from tests.lab.detection.condition import Condition
 from tests.lab.detection.descriptors import get_them_back, run_out
 from tests.lab.detection.frozen_daemon import sleep_and_wake, suspend_and_resume
 from tests.lab.detection.full_disk import ask_in_vain, fill, make_room, small_state_directory
 from tests.lab.detection.overload import Overload
 from tests.lab.detection.wrong_clock import stepped
+from tests.lab.harness.cluster import Watched
 
 OVERLOAD = Overload(nice=5)
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import signal
 
-from tests.lab.cluster import Watched
 from tests.lab.detection.again import Again, Pause
-from tests.lab.host import signal_all
-from tests.lab.lab import Lab
-from tests.lab.server import (
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.host import signal_all
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.server import (
     MONITOR_PASSWORD,
     MONITOR_ROLE,
     PORT,
@@ -16,7 +16,7 @@ from tests.lab.server import (
     DatabaseHost,
     give_to_postgres,
 )
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 POOLER_PORT = 6432
 DIRECTORY = "/var/lib/postgresql/pooler"

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import signal
 
-from tests.lab.cluster import Watched
-from tests.lab.host import Process
-from tests.lab.server import APPLICATION_ROLE, DatabaseHost
-from tests.waiting import wait_until
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.host import Process
+from tests.lab.harness.server import APPLICATION_ROLE, DatabaseHost
+from tests.support.waiting import wait_until
 
 MUCH_WAL = "insert into churn select generate_series(1, 400000)"
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 
-from tests.lab.cluster import Watched
 from tests.lab.detection.again import Again, Pause
 from tests.lab.detection.certificates import (
     REQUIRED,
@@ -22,8 +21,9 @@ from tests.lab.detection.recovery import (
     lose_a_backend,
     restart_in_immediate_mode,
 )
-from tests.lab.lab import Lab
-from tests.lab.server import quoted
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.server import quoted
 
 SLOTS = 20
 OUR_SESSIONS_END = (

@@ -1,4 +1,4 @@
-"""As tests/lab/fetch.py, over one connection that stands: a daemon that has no descriptor left
+"""As harness/fetch.py, over one connection that stands: a daemon that has no descriptor left
 for another one still answers on it. Only the standard library."""
 
 import http.client

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from tests.lab.cluster import watched, would_work
 from tests.lab.detection.overload import Overload
+from tests.lab.harness.cluster import watched, would_work
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 

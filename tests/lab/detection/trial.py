@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.lab.cluster import Watched
 from tests.lab.detection.condition import Condition
+from tests.lab.harness.cluster import Watched
 
 ROOT = Path(__file__).parents[3]
 RESULTS = ROOT / ".cache" / "detection"

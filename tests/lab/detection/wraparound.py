@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import shutil
 
-from tests.lab.cluster import Watched
-from tests.lab.lab import Lab
-from tests.lab.server import BIN_DIR, DATA_DIR, DatabaseHost
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.server import BIN_DIR, DATA_DIR, DatabaseHost
 
 IDS_LEFT = 20_000
 """Of the application and the daemon, until the condition begins: minutes of theirs."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from tests.lab.cluster import Watched
 from tests.lab.detection.condition import Condition
 from tests.lab.detection.recovery import lose_a_backend
 from tests.lab.detection.storage import (
@@ -17,6 +16,7 @@ from tests.lab.detection.storage import (
     write_much,
 )
 from tests.lab.detection.wraparound import almost_used_up, use_up
+from tests.lab.harness.cluster import Watched
 
 UNWRITABLE_FAILS_OVER = {"failover": {"on_unwritable": "failover"}}
 WRITE_CHECK = "function pg_logical_emit_message(boolean, text, text)"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.lab.server import BIN_DIR, DATABASE, SOCKET_DIR
+from tests.lab.harness.server import BIN_DIR, DATABASE, SOCKET_DIR
 
 # An application on the primary's own host: no network is between it and its commits.
 LOCAL_WRITER = f"""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.lab.cluster import wait_until_it_would_work
-from tests.lab.lab import Lab, make_synchronous
+from tests.lab.harness.cluster import wait_until_it_would_work
+from tests.lab.harness.lab import Lab, make_synchronous
 
 
 def watched_with(

@@ -1,0 +1,49 @@
+"""A fence in doubt asks the server once more after it has waited for the host."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import Epoch, NodeName
+from failoverd.core.state.effects import Fence, StopMode
+from failoverd.demo import postgres
+from failoverd.effects.context import Attempt
+from failoverd.effects.fence import Alive, stop
+from failoverd.transport.postgres import connect
+from tests.cluster.harness import servers
+from tests.cluster.harness.servers import monotonic
+from tests.cluster.harness.worlds import world_of
+
+
+@pytest.mark.long
+async def test_a_server_that_answers_by_the_time_its_host_does_is_left_alone(grounds):
+    with servers.cluster(grounds(servers.binaries_by_major()[0]), "pg2") as cluster:
+        primary = cluster.pg1
+        world, name = world_of(primary, cluster["pg2"]), NodeName(primary.name)
+        fence = Fence(name, StopMode.IMMEDIATE, Epoch(7))
+        with pytest.raises(Alive):
+            await stop(fence, Attempt(world, name, "no_proof", fence.epoch))
+        assert postgres.processes(primary)
+        assert not (primary.data_dir / "standby.signal").exists()
+
+
+@pytest.mark.long
+async def test_a_primary_that_lets_nobody_in_is_seen_to_serve_in_the_session_that_is_held(grounds):
+    """Applications that hold all its slots are whom it serves."""
+    with servers.cluster(grounds(servers.binaries_by_major()[0]), "pg2") as cluster:
+        primary = cluster.pg1
+        postgres.sql(primary, "create role watcher login connection limit 1")
+        _ = postgres.sql(primary, "alter role watcher password 'x'")
+        world, name = world_of(primary, cluster["pg2"]), NodeName(primary.name)
+        node = world.nodes[name]
+        narrow = replace(node.address, user="watcher", password=lambda: "x")
+        _, held = await connect(narrow, monotonic, 5.0)
+        assert held is not None
+        narrowed = replace(world, nodes={**world.nodes, name: replace(node, address=narrow)})
+        assert not await Attempt(narrowed, name, "").answers_as_primary()
+        watched = replace(narrowed, held=lambda _: held)
+        for _ in range(2):  # and is left open
+            assert await Attempt(watched, name, "").answers_as_primary()
+        await held.close()

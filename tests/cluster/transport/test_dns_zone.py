@@ -1,0 +1,98 @@
+"""A zone's name server, asked and told as a redirect target does, against BIND on this machine."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+
+import pytest
+
+from failoverd.config.models import Dns
+from failoverd.demo.postgres import free_ports
+from failoverd.transport.dns import DnsFailed, addresses, lead
+from tests.support.waiting import wait_until
+
+SECRET = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LXNlY3I="
+NAMED = """
+options {{ directory "{place}"; listen-on port {port} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }};
+  recursion no; pid-file none; session-keyfile none; }};
+controls {{ }};
+key "k" {{ algorithm hmac-sha256; secret "{secret}"; }};
+zone "db.test" {{ type primary; file "{place}/zone"; update-policy {{ grant k zonesub any; }}; }};
+"""
+ZONE = "$TTL 60\n@ IN SOA ns.db.test. admin.db.test. 1 60 60 60 5\n@ IN NS ns\nns IN A 127.0.0.1\n"
+
+
+@pytest.fixture(autouse=True)
+def _key(monkeypatch):
+    monkeypatch.setenv("KEY_OF_THE_ZONE", SECRET)
+
+
+def zone_at(server: str, port: int, record: str = "primary") -> Dns:
+    """Whatever the name is: a configuration with one that there cannot be would be refused."""
+    key = {"name": "k", "secret": {"env": "KEY_OF_THE_ZONE"}}
+    zone = Dns(server="ns", port=port, zone="db.test", record="primary", key=key)
+    return zone.model_copy(update={"server": server, "record": record})
+
+
+@pytest.fixture
+def name_server(room):
+    """Its port."""
+    named = shutil.which("named", path="/usr/sbin:/usr/bin")
+    if named is None:
+        pytest.skip("no BIND here")
+    (port,) = free_ports(1)
+    (room / "zone").write_text(ZONE)
+    (room / "conf").write_text(NAMED.format(place=room, port=port, secret=SECRET))
+    process = subprocess.Popen([named, "-f", "-c", room / "conf"], stderr=subprocess.DEVNULL)
+
+    def has_loaded_its_zone() -> bool:
+        try:
+            return bool(asyncio.run(addresses(zone_at("127.0.0.1", port, "ns"))))
+        except DnsFailed:
+            return False
+
+    wait_until(has_loaded_its_zone, 30, "the name server answers for its zone")
+    yield port
+    process.kill()
+    process.wait()
+
+
+@pytest.mark.parametrize("server", ["127.0.0.1", "localhost"])
+@pytest.mark.parametrize("record", ["primary", "@"])
+async def test_a_name_leads_where_it_was_told_to(name_server, server, record):
+    zone = zone_at(server, name_server, record)
+    for address in ("192.0.2.11", "2001:db8::12"):
+        await lead(zone, address)
+        assert await addresses(zone) == [address]
+
+
+@pytest.mark.parametrize("record", ["primary.", "a..b", "x" * 64])
+async def test_a_name_that_there_cannot_be_is_a_failure_of_that_target_alone(record):
+    zone = zone_at("127.0.0.1", free_ports(1)[0], record)
+    with pytest.raises(DnsFailed):
+        await addresses(zone)
+    with pytest.raises(DnsFailed):
+        await lead(zone, "192.0.2.1")
+
+
+async def test_a_name_server_that_there_cannot_be_is_one_too():
+    with pytest.raises(DnsFailed):
+        await addresses(zone_at("ns..test", 53))
+
+
+@pytest.mark.parametrize(
+    ("written", "told"),
+    [
+        ({"record": "primary."}, "ends with a dot; write the name within the zone alone"),
+        ({"record": "a..b"}, "has two dots in a row"),
+        ({"record": "x" * 64}, "is too long for a name"),
+        ({"zone": "db..test"}, "has two dots in a row"),
+        ({"server": "ns..test"}, "has two dots in a row"),
+    ],
+)
+def test_it_is_refused_as_soon_as_it_is_read(written, told):
+    key = {"name": "k", "secret": {"env": "SECRET"}}
+    with pytest.raises(ValueError, match=told):
+        Dns.model_validate({"server": "ns", "zone": "db.test", "record": "p", "key": key} | written)

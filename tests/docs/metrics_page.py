@@ -1,0 +1,32 @@
+"""docs/metrics.md, from what is served and from its definitions."""
+
+from __future__ import annotations
+
+from failoverd.observability.metrics import METRICS, Metrics
+from tests.docs.configuration_page import linked
+
+HEAD = """\
+# Metrics
+
+Served to Prometheus at `GET /metrics`; [monitoring](monitoring.md) has alerts and a dashboard.
+Counters begin anew with each start, if nothing else is said. To get some of them alone, name each:
+`/metrics?name[]=failoverd_ready`.
+
+| name | type | labels | meaning |
+|---|---|---|---|"""
+
+
+def page() -> str:
+    rows = [(one.name, one.kind, ("cluster", *one.labels), one.meaning) for one in METRICS]
+    daemon = Metrics()
+    daemon.notifying("")
+    for family in daemon.registry.collect():
+        if family.name.startswith("failoverd_"):
+            name = family.name + ("_total" if family.type == "counter" else "")
+            labels = tuple(label for label in family.samples[0].labels if label != "le")
+            rows.append((name, family.type, labels, family.documentation))
+    lines = [HEAD]
+    for name, kind, labels, meaning in sorted(rows):
+        shown = ", ".join(f"`{one}`" for one in labels) or "none"
+        lines.append(f"| `{name}` | {kind} | {shown} | {linked(meaning)} |")
+    return "\n".join([*lines, ""])

@@ -1,0 +1,83 @@
+"""Years later: ten thousand incidents, a full disk, and a program that prints a gigabyte."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from failoverd.journal.pruning import LOG_BYTES
+from tests.lab.harness.cluster import wait_until_it_would_work
+from tests.lab.harness.host import UNPRIVILEGED_ID
+from tests.lab.harness.monitor import STATE_DIR
+from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.support.large_journal import fill
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
+
+INCIDENTS = 10_000
+EACH = "{}" + " " * 20_000
+LOUD = f"""#!/bin/sh
+[ ! -e {STATE_DIR}/loud ] || head -c 1000000000 /dev/zero | tr '\\0' R
+"""
+
+
+def grow(state):
+    """Aside, since SQLite finds no file by the root of another process."""
+    files = [file.name for file in state.glob("journal.sqlite3*")]
+    with TemporaryDirectory() as directory:
+        aside = Path(directory)
+        for name in files:
+            shutil.copyfile(state / name, aside / name)
+        fill(aside / "journal.sqlite3", epoch=-INCIDENTS, each=1, machine=EACH, many=INCIDENTS)
+        shutil.copyfile(aside / "journal.sqlite3", state / "journal.sqlite3")
+    for name in files:
+        if name != "journal.sqlite3":
+            (state / name).unlink()
+
+
+def most_memory_mb(lab, daemon):
+    (found,) = (one for one in lab.monitor.processes() if one.pid == daemon.pid)
+    lines = Path(f"/proc/{found.outer_pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) / 1024
+
+
+def test_a_failover_takes_as_long_as_on_the_first_day(lab):
+    disk = f"size=400m,mode=750,uid={UNPRIVILEGED_ID},gid={UNPRIVILEGED_ID}"
+    lab.monitor.run(["mount", "-t", "tmpfs", "-o", disk, "state", STATE_DIR])
+    lab.monitor.private_file("redirect", LOUD, mode=0o755)
+    target = {"command": {"argv": ["/etc/failoverd/redirect"]}}
+    w = planned(lab, redirect=[target], failover={"cooldown": "0s"})
+    w.pg1.kill9_all()
+    w.wait_until_failed_over()
+    wait_until_all_stream(w)
+
+    w.daemon.stop()
+    state = Path(f"/proc/{lab.monitor.init_pid}/root{STATE_DIR}")
+    grow(state)
+    w.restart()
+    log = state / "journal.sqlite3-wal"
+    has_room = "the journal has its place on the disk"
+    w.wait(lambda: log.exists() and log.stat().st_size >= LOG_BYTES, 60, has_room)
+    (state / "loud").touch()
+    filled = lab.monitor.run(["dd", "if=/dev/zero", f"of={STATE_DIR}/rest", "bs=4k"], check=False)
+    assert "No space left on device" in filled.stderr
+    w.daemon.stop()
+    w.restart()
+    wait_until_it_would_work(lab)
+    before_mb = most_memory_mb(lab, w.daemon)
+    w.pg2.kill9_all()
+    w.wait(lambda: w.status()["primary"] == "pg1", 30, "pg1 is the primary")
+    wait_until_all_stream(w)
+
+    # Read to its end, or killed at its limit: a pipe may be slow.
+    assert "/etc/failoverd/redirect " in w.daemon.log_text
+    assert most_memory_mb(lab, w.daemon) < before_mb + 50
+    account = w.ledger.check(w.pg1, enough=100)
+    assert account.lost == ()
+    first, last = account.outages_ms
+    sys.stdout.write(f"nobody wrote for {first:.0f} ms on the first day, for {last:.0f} ms now\n")
+    assert last < 2 * first + 3000

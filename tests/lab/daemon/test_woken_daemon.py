@@ -1,0 +1,96 @@
+"""A daemon that slept through the end of its own failover does no harm when it wakes."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from tests.lab.harness.cluster import watched, with_pg3
+from tests.lab.harness.server import DATA_DIR
+from tests.lab.harness.several import another
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
+
+WATCHES_ALONE = {"failures": 1000, "fast_path": False}
+"""It fails over only when it is told to."""
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        *(pytest.param(one, marks=pytest.mark.campaign) for one in ("fencing", "electing")),
+        "promoting",
+    ],
+)
+def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab, step):
+    """The sleeper would promote pg2, the other was told to promote pg3: never both of them."""
+
+    nodes = {"pg2": {"priority": 200}}
+    w = watched(lab, prepare=with_pg3, synchronous=False, rate=50, nodes=nodes)
+    pg3 = lab.servers[2]
+    elsewhere = another(lab, 2)  # on one machine the second daemon of a cluster ends
+    elsewhere.write_config(lab.servers, detection=WATCHES_ALONE, nodes=nodes)
+    other = elsewhere.start_daemon()
+    elsewhere.wait_until(
+        lambda: elsewhere.status()["outlook"]["obstacles"] == [], 60, "the other is ready"
+    )
+    w.pg1.kill9_postmaster()
+    w.stop_daemon_at(step, before="watching")
+
+    hosts = (w.pg1, w.pg2, pg3)
+
+    def writable() -> list[str]:
+        return [host.name for host in hosts if host.postmaster and not host.in_recovery]
+
+    order = ("failover", "--to", "pg3", "--yes", "--accept-loss", "1GB")
+    elsewhere.failoverd(*order, check=False)
+    # It knows of the freeze before it begins, or learns of it when nobody can be frozen by it.
+    told = ("prepared by another failoverd", "another server writes, or may be taking over")
+    lab.monitor.wait_until(
+        lambda: len(writable()) == 1 or any(word in other.log_text for word in told),
+        60,
+        "the other has ended it, or not",
+    )
+    w.daemon.signal(signal.SIGCONT)
+
+    def follows() -> bool:
+        status = w.status()
+        return status["state"] == "watching" and [status["primary"]] == writable()
+
+    def waits_for_a_word() -> bool:
+        return "another failoverd has acted there" in w.status()["sentence"]
+
+    w.wait(lambda: follows() or waits_for_a_word(), 90, "the sleeper has seen what was done")
+    if not follows():
+        # Each knows of the other's hand on the standbys: nobody promotes without a word.
+        assert writable() == []
+        lab.monitor.failoverd(
+            "confirm-fenced", "pg1", "--reason", "killed and guarded", "--yes", "--no-wait"
+        )
+        w.wait(follows, 90, "the sleeper watches the only primary")
+    assert other.exit_status is None
+    if writable() != ["pg3"]:  # which the application does not know
+        w.ledger.wait_for_node(writable()[0], 20)
+
+
+def test_woken_after_an_operator_has_finished_it_by_hand_it_follows_what_was_done(lab):
+    """The sleeper would promote pg2; somebody has guarded pg1 and promoted pg3 meanwhile."""
+
+    nodes = {"pg2": {"priority": 200}}
+    w = watched(lab, prepare=with_pg3, synchronous=False, rate=50, nodes=nodes)
+    pg3 = lab.servers[2]
+    w.pg1.kill9_postmaster()
+    w.stop_daemon_at("fencing", before="promoting")
+    w.pg1.run(["touch", f"{DATA_DIR}/standby.signal"], user="postgres")
+    w.pg1.kill9_all()
+    pg3.pg_ctl("promote", "-w")
+    w.daemon.signal(signal.SIGCONT)
+    w.wait(
+        lambda: (s := w.status())["state"] == "watching" and s["primary"] == "pg3",
+        60,
+        "the sleeper watches pg3",
+    )
+    assert w.pg2.in_recovery
+    assert w.pg1.postmaster is None
+    assert "promoting pg2" not in w.daemon.log_text

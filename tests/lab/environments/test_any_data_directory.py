@@ -1,0 +1,32 @@
+"""An old primary comes back in a data directory of any name that a file system takes."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness import monitor, server
+from tests.lab.harness.planned import planned, wait_until_all_stream
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
+
+
+@pytest.fixture(
+    params=["a b", "o'brien", "100%s \u00fc", "-f", "back\\slash", "semi;colon&co", "*"]
+)
+def called(request, monkeypatch):
+    place = f"{server.HOME}/15/{request.param}"
+    for module in (server, monitor):
+        monkeypatch.setattr(module, "DATA_DIR", place)
+        monkeypatch.setattr(module, "SERVER_LOG", f"{place}/log/postgresql.log")
+    return place
+
+
+def test_an_old_primary_with_commits_of_its_own_is_rewound_there(lab, called):
+    w = planned(lab, failover={"salvage": False})
+    w.lab.part(w.pg1, w.pg2)
+    w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
+    w.pg1.kill9_postmaster()
+    w.lab.heal()
+    w.wait_until_failed_over()
+    wait_until_all_stream(w, 60)
+    assert "it was rewound" in w.daemon.log_text

@@ -1,0 +1,60 @@
+"""Another standby follows the new primary, however its primary_conninfo is written."""
+
+from __future__ import annotations
+
+import inspect
+
+import pytest
+
+from tests.lab.harness import server
+from tests.lab.harness.cluster import watched, with_pg3
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
+ROLE = server.REPLICATION_ROLE
+
+
+@pytest.fixture
+def latin1(monkeypatch):
+    """Its databases are LATIN1, as initdb makes them under de_DE.ISO-8859-1."""
+    text = inspect.getsource(server.template).replace(
+        '"--locale=C.UTF-8", "-E", "UTF8"', '"--locale=C", "-E", "LATIN1"'
+    )
+    assert "LATIN1" in text
+    there = dict(vars(server))
+    exec(text, there)
+    monkeypatch.setattr(server, "template", there["template"])
+
+
+def follows_as(lab, password, conninfo):
+    def prepare(lab):
+        with_pg3(lab)
+        pg1, pg3 = lab.servers[0], lab.servers[2]
+        pg1.sql(f"alter role {ROLE} password {server.quoted(password)}")
+        pg3.sql(f"alter system set primary_conninfo = {server.quoted(conninfo)}")
+        pg3.sql("select pg_reload_conf()")
+        pg3.wait_for_sql("select status from pg_stat_wal_receiver", "streaming")
+
+    w = watched(lab, prepare=prepare, synchronous=False, rate=100)
+    pg3 = lab.servers[2]
+    w.pg1.kill9_all()
+    w.wait_until_failed_over()
+    upstream = "select status, sender_host from pg_stat_wal_receiver"
+    w.wait(lambda: pg3.sql(upstream) == "streaming|192.0.2.12", 40, "pg3 follows pg2")
+
+
+@pytest.mark.parametrize("password", ["pa#ss", "pa+ss"])
+def test_a_standby_whose_conninfo_is_a_uri_follows(lab, password):
+    where = "192.0.2.11:5432/?application_name=pg3"
+    uri = (
+        f"postgres://{ROLE}:{password}@{where}"
+        if "#" in password
+        else f"postgres://{ROLE}@{where}&password={password}"
+    )
+    follows_as(lab, password, uri)
+
+
+def test_a_standby_with_an_umlaut_in_its_password_follows_where_databases_are_latin1(lab, latin1):
+    assert lab is not None
+    follows_as(
+        lab, "pässwörd", f"host=192.0.2.11 user={ROLE} application_name=pg3 password=pässwörd"
+    )

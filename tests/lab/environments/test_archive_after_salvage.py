@@ -1,0 +1,54 @@
+"""What salvage brings over lies in the archive already: archiving must go on all the same."""
+
+import pytest
+
+from tests.lab.harness.held_back import fill, hold_back
+from tests.lab.harness.planned import planned
+from tests.lab.harness.server import DatabaseHost, give_to_postgres
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+# As PostgreSQL's manual shows it.
+ARCHIVE = {
+    "archive_mode": "on",
+    "archive_command": "test ! -f /archive/%f && cp %p /archive/%f",
+}
+LEFT = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'"
+
+
+class Archives(DatabaseHost):
+    """All of them have one /archive."""
+
+    def _boot(self, read_only, writable):
+        shared = self.directory.parent / "archive"
+        shared.mkdir(exist_ok=True)
+        give_to_postgres(shared)
+        return super()._boot(read_only, {**writable, "/archive": shared})
+
+
+def first_segments_are_gone(pg1, pg2):
+    """As on a standby that was not made today: what its base backup brought is recycled."""
+    fill(pg1, 20)
+    pg1.sql("select pg_switch_wal(); checkpoint")
+    end = pg1.sql("select pg_current_wal_flush_lsn()")
+    pg2.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
+    pg2.sql("checkpoint")
+    pg2.wait_for_sql("select min(name) > '000000010000000000000003' from pg_ls_waldir()", "t")
+
+
+@pytest.mark.parametrize("salvaged", [True, False])
+def test_the_new_primary_goes_on_archiving(lab, salvaged):
+    pg1 = lab.database_host("pg1", "192.0.2.11", Archives)
+    pg2 = lab.database_host("pg2", "192.0.2.12", Archives)
+    pg1.initdb_primary(ARCHIVE)
+    pg2.clone_from(pg1, slot="pg2")
+    w = planned(lab, servers=(pg1, pg2), rate=20)
+    first_segments_are_gone(pg1, pg2)
+    if salvaged:
+        hold_back(pg1, pg2)
+    fill(pg1, 60)
+    pg1.wait_for_sql(LEFT, "0", 60)
+    pg1.kill9_all()
+    w.wait_until_failed_over(90)
+    fill(pg2, 40)
+    pg2.sql("checkpoint")
+    pg2.wait_for_sql(LEFT, "0", 60)

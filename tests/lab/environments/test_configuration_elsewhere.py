@@ -1,0 +1,33 @@
+"""The configuration lies in a folder of its own, which `-D` names: a crashed primary comes back.
+
+tests/cluster/host_program/test_configuration.py tries the other places, in seconds.
+"""
+
+import pytest
+
+from tests.lab.harness.machine import BIN_DIR
+from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.server import DATA_DIR, HOME, START_LOG
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+
+ETC = f"{HOME}/etc"
+MOVE = f"""
+mkdir -m 700 {ETC}
+mv {DATA_DIR}/postgresql.conf {DATA_DIR}/pg_hba.conf {DATA_DIR}/pg_ident.conf {ETC}/
+echo "data_directory = '{DATA_DIR}'" >>{ETC}/postgresql.conf
+"""
+START = [f"{BIN_DIR}/pg_ctl", "-D", ETC, "-w", "-s", "-l", START_LOG, "start"]
+
+
+def test_a_server_whose_configuration_d_names_comes_back(lab):
+    pg1, pg2 = servers = lab.pair(synchronous=False)
+    pg1.pg_ctl_stop()
+    pg1.run(["sh", "-c", MOVE], user="postgres")
+    pg1.run(["sh", "-c", '"$@" >/dev/null 2>&1 </dev/null', "sh", *START], user="postgres")
+    pg2.wait_until_streaming()
+    w = planned(lab, servers=servers, nodes={"pg1": {"postgres": {"start_command": START}}})
+    pg1.kill9_postmaster()
+    w.wait_until_failed_over()
+    wait_until_all_stream(w, 60)
+    assert pg1.sql("show config_file") == f"{ETC}/postgresql.conf"

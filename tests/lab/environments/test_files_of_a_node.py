@@ -1,0 +1,50 @@
+"""Settings and certificates in folders of the data directory: a rewind leaves the node its own."""
+
+import pytest
+
+from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.server import DATA_DIR
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+
+LISTENS = """
+cd "$1" && mkdir postgresql.conf.d
+echo "listen_addresses = '$3'" >postgresql.conf.d/this-host.conf
+echo "include_dir 'postgresql.conf.d'" >>postgresql.conf
+"""
+CERTIFICATE = """
+cd "$1" && mkdir tls && openssl req -x509 -newkey rsa:2048 -nodes -days 9 -subj "/CN=$2" \
+	-keyout tls/server.key -out tls/server.crt 2>/dev/null && chmod 600 tls/server.key
+printf "ssl = on\nssl_cert_file = 'tls/server.crt'\n" >>postgresql.conf
+printf "ssl_key_file = 'tls/server.key'\n" >>postgresql.conf
+"""
+
+
+def rewound(lab, own):
+    """pg1, which had commits of its own, where each node has `own` files in a folder."""
+    servers = lab.pair(synchronous=False)
+    for host in servers:
+        host.run(["sh", "-ec", own, "sh", DATA_DIR, host.name, host.address], user="postgres")
+        host.pg_ctl_stop()
+        host.start()
+    servers[1].wait_until_streaming()
+    w = planned(lab, servers=servers, failover={"salvage": False})
+    lab.part(w.pg1, w.pg2)
+    w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
+    w.pg1.kill9_postmaster()
+    lab.heal()
+    w.wait_until_failed_over()
+    wait_until_all_stream(w, 90)
+    assert "it was rewound" in w.daemon.log_text
+    return w.pg1
+
+
+def test_a_rewound_node_listens_on_its_own_address(lab):
+    pg1 = rewound(lab, LISTENS)
+    assert pg1.sql("show listen_addresses") == pg1.address
+
+
+def test_a_rewound_node_has_its_own_certificate(lab):
+    pg1 = rewound(lab, CERTIFICATE)
+    shown = ["openssl", "x509", "-noout", "-subject", "-in", f"{DATA_DIR}/tls/server.crt"]
+    assert pg1.run(shown).stdout.strip().endswith("pg1")

@@ -1,0 +1,58 @@
+"""A restored test server has left a history file in the archive: failovers go on all the same."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.cluster import watched
+from tests.lab.harness.held_back import fill, hold_back
+from tests.lab.harness.server import HOME
+from tests.lab.harness.standbys import new_primary, watched_with
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+
+EACH = pytest.mark.parametrize("left_there", ["nothing", "a history"])
+
+
+def with_an_archive(lab):
+    pg2 = lab.servers[1]
+    pg2.run(["mkdir", f"{HOME}/archive"], user="postgres")
+    pg2.sql(f"alter system set restore_command = 'cp {HOME}/archive/%f %p'")
+    pg2.reload()
+
+
+def leave_history(pg2):
+    (pg2.home / "archive/00000002.history").write_text("1\t0/2000000\ttest\n")
+
+
+@EACH
+def test_the_history_of_a_test_server_costs_no_commit_and_no_failover(lab, left_there):
+    w = watched(lab, synchronous=False, rate=100, prepare=with_an_archive)
+    if left_there == "a history":
+        leave_history(w.pg2)
+    hold_back(w.pg1, w.pg2)
+    fill(w.pg1, 20)
+    w.ledger.wait_for(100, 20)
+    w.pg1.kill9_all()
+    w.wait_until_failed_over(90)
+    w.ledger.wait_for(100, 30)
+    assert w.ledger.check(w.pg2, enough=200).lost == ()
+
+
+@EACH
+def test_a_candidate_that_hangs_is_not_taken_for_a_promoted_one(lab, left_there):
+    names = "ANY 2 (pg2, pg3)"
+    pg1, pg2, (pg3,), ledger = watched_with(lab, 2, synchronous=names, limits={"promote": "2s"})
+    with_an_archive(lab)
+    if left_there == "a history":
+        leave_history(pg2)
+        # It looks for newer timelines whenever its stream has ended.
+        pg1.sql("select pg_terminate_backend(pid) from pg_stat_replication")
+        lab.monitor.wait_until((pg2.data / "pg_wal/00000002.history").exists, 30, "it is found")
+        streaming = "select count(*) from pg_stat_replication where state = 'streaming'"
+        pg1.wait_for_sql(streaming, "2")
+    ledger.wait_for(50)
+    pg2.sigstop_replay()
+    pg1.kill9_postmaster()
+    assert new_primary(lab, 60) is pg3
+    ledger.wait_for_node("pg3", 15)

@@ -1,0 +1,71 @@
+"""Installations unlike our lab: a few of those that `make installations` goes through."""
+
+from __future__ import annotations
+
+import itertools
+
+import pytest
+
+from tests.lab.harness import majors
+from tests.lab.harness.installations import (
+    DIMENSIONS,
+    OURS,
+    covering_seeds,
+    described,
+    draw,
+    exactly,
+    holds,
+    pairs,
+    smallest,
+)
+
+ONCE_BROKEN = (
+    "fault=all-killed language=german layout=roots-file start=slow",
+    "others=another-on-its-port fault=clean-stop",
+    "others=patroni-of-another",
+    "others=pacemaker-for-an-address",
+    "start=slow",
+    "network=one-for-replication synchronous=any-1 standbys=two",
+    "layout=parent-of-roots fault=switchover",
+    "layout=roots-file",
+    "sshd=one-session fault=hang",
+    "synchronous=any-1 slots=none archive=its-own start=slow",
+    "fault=cut-off layout=roots-file sshd=variables",
+)
+"""Each was a user's, and broke a promise."""
+
+
+@pytest.mark.campaign
+@pytest.mark.lab
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("only", ONCE_BROKEN)
+def test_what_is_promised_holds_in_an_installation_unlike_our_lab(lab, only):
+    holds(lab, exactly(only.split()))
+
+
+def test_few_seeds_draw_every_pair_of_values():
+    of_two = itertools.combinations(DIMENSIONS, 2)
+    every = {((a, x), (b, y)) for a, b in of_two for x in DIMENSIONS[a] for y in DIMENSIONS[b]}
+    assert set().union(*(pairs(draw(seed)) for seed in covering_seeds())) == every
+    assert len(covering_seeds()) < 100
+
+
+def test_what_is_told_is_the_smallest_that_still_fails():
+    def fails(one):
+        return (one["layout"], one["sshd"]) == ("roots-file", "one-session")
+
+    drawn = {dimension: list(values)[-1] for dimension, values in DIMENSIONS.items()}
+    drawn |= {"layout": "roots-file", "sshd": "one-session"}
+    least = smallest(drawn, fails)
+    assert described(least) == "layout=roots-file sshd=one-session"
+    assert described(OURS) == "as in our lab"
+
+
+def test_a_major_that_cannot_be_fetched_is_named_with_the_reason(monkeypatch, tmp_path):
+    async def fetch(*_):
+        raise ModuleNotFoundError("No module named 'rattler'")
+
+    monkeypatch.setattr(majors, "cache_directory", lambda: tmp_path)
+    monkeypatch.setattr(majors, "fetch", fetch)
+    with pytest.raises(AssertionError, match=r"^PostgreSQL 14 can't be fetched.*'rattler'"):
+        majors.programs_of_conda(14)

@@ -1,0 +1,58 @@
+"""failoverd logs out of a host where systemd then removes the owner's shared memory."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.lab.harness.cluster import watched
+from tests.lab.harness.server import HOME
+from tests.lab.harness.systemd_host import SystemdHost
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+AT_ONCE = "[Login]\nUserStopDelaySec=0\n"
+
+
+class HostWithLogind(SystemdHost):
+    """`postgres` is a person there, as somebody made by `useradd` is."""
+
+    wants = f"{SystemdHost.wants} dbus.service systemd-logind.service"
+
+    def _install(self):
+        super()._install()
+        accounts = self._root / "etc/passwd"
+        accounts.write_text(
+            re.sub("(?m)^postgres:x:[0-9]+", "postgres:x:1500", accounts.read_text())
+        )
+        settings = self._root / "etc/systemd/logind.conf.d/lab.conf"
+        settings.parent.mkdir(exist_ok=True)
+        settings.write_text(AT_ONCE)
+
+    def run_sshd(self):
+        self.run(["chown", "-R", "postgres", HOME])
+        super().run_sshd()
+
+    def start(self):
+        self.run(["chown", "-R", "postgres", HOME])
+        super().start()
+
+
+def shared_memory(host):
+    return host.run(["ls", "/dev/shm"]).stdout.split()
+
+
+def test_a_server_keeps_its_shared_memory_when_failoverd_logs_out(lab):
+    w = watched(lab, synchronous=False, rate=20, kind=HostWithLogind)
+    told = lab.monitor.failoverd("check", check=False).stdout
+    assert "loginctl enable-linger postgres" in told
+    before = shared_memory(w.pg1)
+    assert before
+    w.daemon.stop()
+    state = ["loginctl", "show-user", "postgres", "--property=State"]
+    w.wait(
+        lambda: w.pg1.run(state, check=False).stdout.strip() == "State=closing",
+        30,
+        "failoverd has logged out",
+    )
+    assert shared_memory(w.pg1) == before

@@ -1,0 +1,50 @@
+"""max_connections was lowered on the old primary only: it comes back and replays, or it is said."""
+
+import pytest
+
+from tests.lab.harness.planned import planned, wait_until_all_stream
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+
+
+def lowered_on_the_primary_first(lab, **sections):
+    """Both have had 200; pg1 has 100 now, and pg2 was not restarted yet when pg1 fails."""
+    pg1, pg2 = servers = lab.pair(synchronous=False)
+    for host, value in ((pg1, 200), (pg2, 200), (pg1, 100)):
+        host.configure({"max_connections": str(value)})
+        host.pg_ctl_stop()
+        host.start()
+    pg2.wait_until_streaming()
+    return planned(lab, servers=servers, **sections)
+
+
+def replays_or_it_is_said(w):
+    w.pg2.sql("create table since as select 1 as one")
+    there = "select to_regclass('since') is not null"
+    w.wait(
+        lambda: (
+            "max_connections" in w.status()["nodes"]["pg1"]["job_detail"]
+            or "max_connections" in w.lab.monitor.failoverd("check", check=False).stdout
+            or w.pg1.sql(there) == "t"
+        ),
+        60,
+        "pg1 replays what pg2 writes, or its status or `check` names max_connections",
+    )
+
+
+def test_one_that_need_only_follow_replays(lab):
+    w = lowered_on_the_primary_first(lab)
+    w.pg1.kill9_postmaster()
+    w.wait_until_failed_over()
+    wait_until_all_stream(w)
+    replays_or_it_is_said(w)
+
+
+def test_one_that_is_rewound_replays(lab):
+    w = lowered_on_the_primary_first(lab, failover={"salvage": False})
+    lab.part(w.pg1, w.pg2)
+    w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
+    w.pg1.kill9_postmaster()
+    lab.heal()
+    w.wait_until_failed_over()
+    replays_or_it_is_said(w)

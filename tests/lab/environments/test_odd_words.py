@@ -1,0 +1,54 @@
+"""What is written oddly is refused, or told as a failure; it does not end the daemon."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.cluster import wait_until_it_would_work, watched
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
+
+
+def test_a_byte_in_latin_1_in_a_standbys_primary_conninfo_does_not_end_it(lab):
+    """PostgreSQL takes it: of its own path, or of a name, libpq says nothing of an encoding."""
+
+    def prepare(lab):
+        pg2 = lab.servers[1]
+        conf = pg2.data / "postgresql.auto.conf"
+        text = conf.read_bytes()
+        assert b"application_name" in text
+        conf.write_bytes(
+            text.replace(
+                b"application_name",
+                "fallback_application_name=Büro application_name".encode("latin1"),
+            )
+        )
+        pg2.reload()
+        pg2.wait_until_streaming()
+
+    w = watched(lab, prepare=prepare, rate=50)
+    w.pg1.kill9_all()
+    w.wait_until_failed_over()
+
+
+@pytest.mark.parametrize("record", ["primary.", "primary.example.com."])
+def test_a_dot_behind_a_name_of_dns_does_not_end_it(lab, record):
+    """As people write names in a zone: `primary.example.com.`"""
+    servers = lab.pair(synchronous=False)
+    lab.monitor.private_file("tsig", "aGFsbG8=\n")
+    way = {
+        "server": "192.0.2.53",
+        "zone": "example.com",
+        "record": record,
+        "key": {"name": "k", "secret": {"file": "/etc/failoverd/tsig"}},
+    }
+    lab.monitor.write_config(servers, redirect=[{"dns": way}])
+    daemon = lab.monitor.start_daemon()
+    lab.monitor.wait_until(
+        lambda: daemon.exit_status is not None or lab.monitor.fetch("/readyz")[0] == 200,
+        90,
+        "it is ready or ends",
+    )
+    assert daemon.exit_status in (None, 78)  # 78: refused, with the line
+    if daemon.exit_status is None:
+        wait_until_it_would_work(lab)

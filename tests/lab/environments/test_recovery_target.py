@@ -1,0 +1,38 @@
+"""A recovery target that a restore has left: what is fenced does not promote itself.
+
+tests/cluster/host_program/test_configuration.py tries where it may stand, in seconds.
+"""
+
+import time
+
+import pytest
+
+from failoverd.effects.conninfo import setting, write_conninfo
+from tests.lab.harness.planned import planned
+from tests.lab.harness.server import DATA_DIR, REPLICATION_PASSWORD, REPLICATION_ROLE
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+
+PG2 = {"host": "192.0.2.12", "user": REPLICATION_ROLE, "password": REPLICATION_PASSWORD}
+LEFT_BY_A_RESTORE = (
+    setting("recovery_target_time", "2020-01-01"),
+    setting("recovery_target_action", "promote"),
+    setting("primary_conninfo", write_conninfo(PG2)),
+)
+
+
+def test_what_is_fenced_and_started_again_does_not_promote_itself(lab):
+    folder = "of_this_host"
+    servers = lab.pair(synchronous=False)
+    include = f"cd {DATA_DIR} && mkdir {folder} && cat >{folder}/restored.conf"
+    servers[0].run(
+        ["sh", "-c", include], user="postgres", input="\n".join(LEFT_BY_A_RESTORE) + "\n"
+    )
+    servers[0].configure({"include_dir": folder})
+    w = planned(lab, servers=servers, rejoin="manual")
+    w.pg1.pg_ctl_stop()
+    w.wait_until_failed_over()
+    w.wait(lambda: w.status()["nodes"]["pg1"]["guard"] == "ours", 30, "it is guarded")
+    w.pg1.start()
+    time.sleep(15)  # the application writes on pg2, and pg1 receives it
+    assert "selected new timeline" not in w.pg1.server_log_text, w.pg1.server_log_text[-900:]

@@ -1,0 +1,35 @@
+"""Replication has a network of its own, and pg_hba.conf lets it in from there alone.
+
+`check` says so, with what to write. Where that is written, an installation holds as any other:
+`network=one-for-replication` in installations.py.
+"""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.lab.harness.installations import replicate_by_own_network
+from tests.lab.harness.monitor import CLUSTER
+from tests.lab.harness.planned import planned
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+
+
+def test_a_network_for_replication_is_told_with_its_addresses(lab):
+    servers = lab.pair(synchronous=False)
+    for host in servers:
+        replicate_by_own_network(host)
+    servers[1].wait_until_streaming()
+    planned(lab, servers=servers, rate=50)
+
+    def told():
+        done = lab.monitor.failoverd("check", "--json", check=False, timeout_s=100)
+        checks = json.loads(done.stdout)["clusters"][CLUSTER]["checks"]
+        return [one for one in checks if "replication_host" in str(one)]
+
+    (one,) = lab.monitor.wait_until(told, 60, "check tells it")
+    wanted = "{pg1: {replication_host: 198.51.100.11}, pg2: {replication_host: 198.51.100.12}}"
+    assert one["verdict"] == "warn"
+    assert wanted in str(one)

@@ -1,0 +1,48 @@
+"""A primary that shuts down in another language is busy, as it is in English: its clients stay."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from tests.lab.harness.cluster import watched
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
+
+LIMIT_S = 20
+"""Of a crash recovery, which this is none."""
+
+
+def speaks(language):
+    """The server's own translation, and a locale of that name on pg1."""
+
+    def prepare(lab):
+        pg1 = lab.servers[0]
+        pg1.run(["cp", "-r", "/usr/lib/locale", "/opt/locale"])
+        definition = ["localedef", "-i", language, "-f", "UTF-8", f"/opt/locale/{language}.UTF-8"]
+        pg1.run(definition, check=False)  # warnings are an exit status of 1
+        pg1.run(["mount", "--bind", "/opt/locale", "/usr/lib/locale"])
+        pg1.sql(f"alter system set lc_messages = '{language}.UTF-8'")
+        pg1.reload()
+
+    return prepare
+
+
+@pytest.mark.parametrize("language", ["en_US", "de_DE"])
+def test_a_primary_that_waits_for_its_clients_to_leave_is_not_stopped_under_them(lab, language):
+    w = watched(
+        lab,
+        prepare=speaks(language),
+        detection={"recovery_limit": f"{LIMIT_S}s"},
+        failover={"on_clean_stop": "wait"},
+    )
+    w.pg1.pg_ctl("stop", "-m", "smart", "-W", "-s")
+    w.wait(lambda: w.status()["diagnosis"] not in ("healthy", None), 20, "it is noticed")
+    until = time.monotonic() + LIMIT_S + 20
+    while time.monotonic() < until:
+        w.ledger.wait_for(20, 15)
+        assert w.failovers_begun() == 0, w.daemon.tail()
+        time.sleep(1)
+    assert w.status()["diagnosis"] == "busy"
+    assert w.pg2.in_recovery

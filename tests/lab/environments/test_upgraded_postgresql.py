@@ -1,0 +1,44 @@
+"""The package of PostgreSQL is upgraded on one node after the other, as unattended-upgrades does.
+
+One failover may be shorter than the restart; but in the end both serve, and nothing is lost.
+"""
+
+import subprocess
+
+import pytest
+
+from tests.lab.harness.debian import CLUSTER, DebianHost
+from tests.lab.harness.planned import planned, wait_until_all_stream
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(500)]
+
+DEBIAN = {"postgres": {"debian_cluster": CLUSTER}}
+INSTALL = "rm -f /usr/sbin/policy-rc.d; exec dpkg -i $HOME/postgresql-15_*.deb </dev/null 2>&1"
+
+
+def upgrade(host, package):
+    (host.home / package.name).write_bytes(package.read_bytes())
+    return host.spawn(["env", "HOME=/var/lib/postgresql", "sh", "-c", INSTALL])
+
+
+@pytest.mark.parametrize("at_once", [False, True], ids=["one-after-the-other", "both-at-once"])
+def test_after_upgrades_of_the_package_both_serve(lab, tmp_path, at_once):
+    subprocess.run(["apt-get", "download", "-q", "postgresql-15"], cwd=tmp_path, check=True)
+    (package,) = tmp_path.glob("postgresql-15_*.deb")
+    pg1 = lab.database_host("pg1", "192.0.2.11", DebianHost)
+    pg2 = lab.database_host("pg2", "192.0.2.12", DebianHost)
+    pg1.initdb_primary()
+    pg2.clone_from(pg1, slot="pg2")
+    w = planned(lab, servers=(pg1, pg2), nodes={"pg1": DEBIAN, "pg2": DEBIAN})
+    runs = []
+    for host in (pg1, pg2):
+        runs.append(upgrade(host, package))
+        if not at_once:
+            runs[-1].wait(120)
+    for run in runs:
+        said = run.communicate(timeout=120)[0]
+        assert run.returncode == 0, said
+    wait_until_all_stream(w, 150)
+    w.ledger.wait_for(100)
+    primary = pg1 if w.status()["primary"] == "pg1" else pg2
+    assert w.ledger.check(primary, enough=100).lost == ()

@@ -1,0 +1,74 @@
+"""What nobody reads any more does not fill the disk of a new primary."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.detection.storage import MOVE
+from tests.lab.harness.cluster import watched
+from tests.lab.harness.held_back import fill
+from tests.lab.harness.planned import planned
+from tests.lab.harness.server import DATA_DIR, REPLICATION_PASSWORD, REPLICATION_ROLE
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(500)]
+
+LITTLE_WAL = {"max_wal_size": "64MB", "min_wal_size": "32MB"}
+
+
+def small_wal_disk_on_pg2(lab):
+    pg2 = lab.servers[1]
+    pg2.pg_ctl_stop()
+    pg2.run(["sh", "-c", f"mkdir /wal; mount -t tmpfs -o size=200m tmpfs /wal\n{MOVE}"])
+    pg2.configure(LITTLE_WAL)
+    pg2.start()
+    pg2.wait_until_streaming()
+
+
+def backed_up_from_pg1(lab):
+    """As Barman does it, by an address and a slot of its own."""
+    small_wal_disk_on_pg2(lab)
+    pg1 = lab.servers[0]
+    receive = ["env", f"PGPASSWORD={REPLICATION_PASSWORD}", f"{pg1.bin_dir}/pg_receivewal"]
+    receive += ["-h", pg1.address, "-U", REPLICATION_ROLE, "-S", "barman", "-D", "/tmp"]
+    lab.app.run([*receive, "--create-slot"])
+    lab.app.run(["sh", "-c", '"$@" >/dev/null 2>&1 &', "sh", *receive])
+    pg1.wait_for_sql("select active from pg_replication_slots where slot_name = 'barman'", "t")
+
+
+@pytest.mark.parametrize("prepare", [small_wal_disk_on_pg2, backed_up_from_pg1])
+def test_the_new_primary_outlives_a_reader_that_does_not_come(lab, prepare):
+    w = watched(lab, synchronous=False, rate=20, prepare=prepare)
+    w.pg1.kill9_postmaster()
+    w.wait_until_failed_over()
+    for _ in range(20):
+        fill(w.pg2, 15)
+        w.pg2.sql("checkpoint")
+    w.ledger.wait_for(20)
+
+
+# The new primary lets no replication in from the old one.
+REFUSES = f"sed -i '1i host replication all 192.0.2.11/32 reject' {DATA_DIR}/pg_hba.conf"
+ON_A_SMALL_DISK = f"""set -e; mkdir /opt/wal; mount -t tmpfs -o size=500m,mode=700 tmpfs /opt/wal
+ chown postgres:postgres /opt/wal
+ cp -a {DATA_DIR}/pg_wal/. /opt/wal/; rm -r {DATA_DIR}/pg_wal; ln -s /opt/wal {DATA_DIR}/pg_wal"""
+
+
+def test_a_way_back_that_has_failed_does_not_fill_the_new_primary(lab):
+    pg1, pg2 = lab.pair(synchronous=False)
+    for host in (pg1, pg2):
+        host.configure(LITTLE_WAL)
+        host.reload()
+    pg2.pg_ctl_stop("fast")
+    for script in (ON_A_SMALL_DISK, REFUSES):
+        pg2.run(["sh", "-c", script])
+    pg2.start()
+    pg2.wait_until_streaming()
+    w = planned(lab, servers=(pg1, pg2), rate=20, rejoin="manual")
+    pg1.kill9_postmaster()
+    w.wait_until_failed_over()
+    lab.monitor.failoverd("rejoin", "pg1", "--yes", "--no-wait", check=False)
+    given_up = "could not be brought back, and stays stopped"
+    w.wait(lambda: given_up in w.status()["nodes"]["pg1"]["job_detail"], 240, "it is given up")
+    for _ in range(14):
+        fill(pg2, 50)
+        pg2.sql("checkpoint")

@@ -1,0 +1,185 @@
+"""Whatever blocks a failover, what `failoverd status` says to type ends it, typed as it stands."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from failoverd.core.state.states import BlockReason
+from tests.lab.harness import python_tree
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.gate import SqlGate
+from tests.lab.harness.held_back import fill, hold_back
+from tests.lab.harness.host import UNPRIVILEGED
+from tests.lab.harness.machine import PATH
+from tests.lab.harness.monitor import CONFIG
+from tests.lab.harness.planned import of, planned, wait_until_all_stream
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
+
+TO_DO = re.compile(r"^To do: (?:.*(?:then|or): )?(.*?)(?:   # (.*))?$", re.MULTILINE)
+HOLDS = "while [ ! -e /opt/go ]; do sleep 0.1; done"
+
+
+def its_host_is_silent(lab):
+    w = planned(lab)
+    lab.drop(lab.monitor, w.pg1, 22)
+    w.pg1.kill9_all()
+    return w
+
+
+def nobody_is_there(lab):
+    w = planned(lab)
+    w.pg2.pg_ctl_stop("fast")
+    w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 20, "pg2 is down")
+    w.pg1.kill9_postmaster()
+    return w
+
+
+def its_disk_cannot_be_read(lab):
+    w = planned(lab, failover={"max_data_loss": "1MB"})
+    hold_back(w.pg1, w.pg2)
+    fill(w.pg1, 20)
+    w.wait(lambda: w.status()["nodes"]["pg2"]["lag_bytes"] > 10_000_000, 10, "the lag is seen")
+    for file in (w.pg1.data / "pg_wal").glob("0*"):
+        file.chmod(0)
+    w.pg1.kill9_all()
+    return w
+
+
+def it_is_the_second_one(lab, **failover):
+    w = planned(lab, failover=failover)
+    w.pg1.kill9_postmaster()
+    w.wait_until_failed_over()
+    wait_until_all_stream(w)
+    w.pg2.kill9_postmaster()
+    return w
+
+
+def there_was_one_today(lab):
+    return it_is_the_second_one(lab, cooldown="1s", max_per_day=1)
+
+
+def somebody_promoted_the_other(lab):
+    w = planned(lab)
+    w.pg2.sql("select pg_promote()")
+    return w
+
+
+def somebody_made_it_a_standby(lab):
+    w = planned(lab)
+    w.daemon.stop()
+    w.pg1.pg_ctl_stop("fast")
+    w.pg1.run(["touch", f"{w.pg1.data_dir}/standby.signal"], user="postgres")
+    w.pg1.start()
+    w.restart()
+    return w
+
+
+def it_never_worked(lab):
+    """It dies before the first test write of this daemon is answered."""
+    servers = lab.pair(synchronous=False)
+    ledger = lab.app.start_ledger(list(servers), rate=200)
+    gate = lab.keep(SqlGate(lab.monitor))
+    gate.arm("request", servers[0].address, "'failoverd'")
+    lab.monitor.write_config(lab.servers)
+    w = Watched(lab, *servers, lab.monitor.start_daemon(), ledger)
+    w.wait(lambda: gate.holds and w.status()["primary"] == "pg1", 10, "a test write is under way")
+    w.pg1.kill9_postmaster()
+    gate.let_go("drop")
+    return w
+
+
+def somebody_made_room_in_its_wal(lab):
+    """The standby can't be given what it lacks, and the old primary would go on without it."""
+    w = planned(lab, failover={"max_data_loss": "1MB"})
+    hold_back(w.pg1, w.pg2)
+    first = w.pg1.sql("select pg_walfile_name(pg_current_wal_lsn())")
+    fill(w.pg1, 40)
+    w.wait(lambda: w.status()["nodes"]["pg2"]["lag_bytes"] > 30_000_000, 10, "the lag is seen")
+    (w.pg1.data / "pg_wal" / first).unlink()
+    w.pg1.kill9_all()
+    return w
+
+
+def it_is_not_promoted_in_time(lab):
+    w = planned(lab, limits={"promote": "3s"})
+    w.pg2.configure({"recovery_end_command": HOLDS})
+    w.pg2.reload()
+    w.pg1.kill9_postmaster()
+    return w
+
+
+def it_is_lost_once_promoted(lab):
+    """Before a test write has shown that it is the primary."""
+    servers = lab.pair(synchronous=False)
+    gate = lab.keep(SqlGate(lab.monitor))
+    w = planned(lab, servers=servers, limits={"confirm": "1s"})
+    gate.arm("request", w.pg2.address, "'confirm'")
+    w.pg1.kill9_postmaster()
+    w.wait(lambda: gate.holds, 30, "pg2 is promoted")
+    lab.link_down(w.pg2)
+    w.pg2.kill9_all()
+    gate.let_go("drop")
+    return w
+
+
+BLOCKED = {
+    its_host_is_silent: BlockReason.NO_FENCE_PROOF,
+    its_disk_cannot_be_read: BlockReason.NO_FENCE_PROOF,
+    nobody_is_there: BlockReason.NO_CANDIDATE,
+    somebody_made_room_in_its_wal: BlockReason.NO_FENCE_PROOF,
+    it_never_worked: BlockReason.NEVER_SEEN_HEALTHY,
+    it_is_the_second_one: BlockReason.COOLDOWN,
+    there_was_one_today: BlockReason.TOO_MANY_FAILOVERS,
+    somebody_promoted_the_other: BlockReason.SPLIT_BRAIN,
+    somebody_made_it_a_standby: BlockReason.DEMOTED,
+    it_is_not_promoted_in_time: BlockReason.PROMOTION_PENDING,
+    it_is_lost_once_promoted: BlockReason.UNCONFIRMED,
+}
+"""LOSS_TOO_LARGE ends as the old primary has started again: unit/cli/test_unblocking.py has it."""
+EACH_TIME = {nobody_is_there}
+
+
+def to_do(w: Watched) -> tuple[str, str]:
+    """What is to be typed, and its remark; empty: nothing."""
+    found = TO_DO.search(w.lab.monitor.failoverd("status").stdout)
+    return (found[1], found[2] or "") if found else ("", "")
+
+
+def types(w: Watched, line: str, note: str) -> None:
+    """At a terminal, and confirms it; or on the host that the line names."""
+    there = re.match(r"on (\w+) as the owner", note)
+    if there:
+        of(w, there[1]).run(["sh", "-ec", line], user="postgres")
+        return
+    answer = line.split()[2] if "confirm-fenced" in line else "y\ny"
+    path = f"{python_tree.FAILOVERD.parent}:{PATH}"
+    environment = {**python_tree.ENVIRONMENT, "FAILOVERD_CONFIG": CONFIG, "PATH": path}
+    w.lab.monitor.run(
+        ["script", "-qefc", line, "/dev/null"], input=f"{answer}\n", user=UNPRIVILEGED,
+        env=environment, timeout_s=90, check=False,  # where more is to be done
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    "scene",
+    [one if one in EACH_TIME else pytest.param(one, marks=pytest.mark.campaign) for one in BLOCKED],
+)
+def test_what_status_says_is_typed_and_the_cluster_writes_again(lab, scene):
+    w = scene(lab)
+    assert lab.monitor.wait_for_state("blocked", 60)["blocked"]["reason"] == BLOCKED[scene]
+    typed = [""]
+
+    def goes_on():
+        return w.status()["state"] == "watching" or to_do(w)[0] not in typed
+
+    while w.status()["state"] != "watching":
+        w.wait(goes_on, 90, f"something comes of {typed[-1]}")
+        line, note = to_do(w)
+        if line:
+            typed.append(line)
+            assert len(typed) < 5, typed
+            types(w, line, note)
+    w.ledger.wait_for(50, 60)

@@ -1,0 +1,737 @@
+"""Installations that are not ours: a seed draws one value of each dimension; the same holds in all.
+
+    make installations SEEDS=20 FIRST=1 SECONDS=3600            # no longer than that
+    make installations ONLY='layout=wal-elsewhere fault=hang'   # all else as in our lab
+
+A value is a few lines; the first of a dimension is our lab's own. What breaks failoverd on a
+user's machine becomes a value here. One that fails is tried with ever fewer values that are not our
+lab's, and told as the smallest installation that still fails. Root.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import functools
+import itertools
+import json
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from tests.lab.harness.cluster import Watched, wait_until_it_would_work
+from tests.lab.harness.host import UNPRIVILEGED, signal_all
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.machine import own_directory, run
+from tests.lab.harness.majors import BEFORE_ITS_RELEASE, OF_THE_LAB, host_of
+from tests.lab.harness.monitor import CLUSTER, merged
+from tests.lab.harness.network import NETWORK
+from tests.lab.harness.planned import REPLICATION, all_stream, of
+from tests.lab.harness.server import (
+    APPLICATION_ROLE,
+    DATA_DIR,
+    HOME,
+    PORT,
+    REPLICATION_PASSWORD,
+    REPLICATION_ROLE,
+    SOCKET_DIR,
+    SSHD,
+    DatabaseHost,
+    quoted,
+)
+from tests.support.waiting import wait_until
+
+EACH_S = 60.0
+"""For a failover and for a way back, on a busy machine: what is tried is whether, not how fast."""
+
+
+@dataclass(frozen=True, slots=True)
+class Value:
+    settings: Mapping[str, str] = field(default_factory=dict[str, str])
+    """Of every server, from its first start."""
+    at_first: Callable[[DatabaseHost], None] | None = None
+    """On the primary, while it has no standby."""
+    prepare: Callable[[DatabaseHost], None] | None = None
+    """On every host, the primary's first, once all stream; then it must stream again."""
+    sections: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    """Of failoverd's configuration."""
+    found_out: bool = False
+    """Nor does the configuration say where the servers lie."""
+    of_node: Callable[[DatabaseHost], Mapping[str, Any]] | None = None
+    """Of a node's section there."""
+    slots: bool = True
+    standbys: int = 1
+    in_a_row: bool = False
+    """Each standby follows the one before it."""
+    major: int = OF_THE_LAB
+    strike: Callable[[Watched], None] | None = None
+    """The fault; what it has done to others than the primary is mended after the failover."""
+
+
+def as_root(script: str) -> Callable[[DatabaseHost], None]:
+    return lambda host: (host.run(["sh", "-ec", script]), None)[1]
+
+
+def stopped(script: str) -> Callable[[DatabaseHost], None]:
+    """While its server is down."""
+
+    def prepare(host: DatabaseHost) -> None:
+        host.pg_ctl_stop()
+        host.run(["sh", "-ec", script])
+        host.start()
+
+    return prepare
+
+
+def altered(name: str, value: str) -> Callable[[DatabaseHost], None]:
+    def prepare(host: DatabaseHost) -> None:
+        host.sql(f"alter system set {name} = '{value}'")
+        host.sql("select pg_reload_conf()")
+
+    return prepare
+
+
+def sshd(lines: str) -> Callable[[DatabaseHost], None]:
+    def prepare(host: DatabaseHost) -> None:
+        signal_all(host, "sshd", signal.SIGKILL)
+        wait_until(lambda: not host.processes("sshd"), 20, "its sshd has ended")
+        (host.ssh / "sshd_config").write_text(f"{SSHD}{lines}\n")
+        host.run_sshd()
+
+    return prepare
+
+
+@functools.cache
+def german() -> Path:
+    """Made once: it takes seconds."""
+    place = own_directory("german")
+    # What it warns of makes its exit status 1.
+    run(["localedef", "-i", "de_DE", "-f", "UTF-8", place / "de_DE.UTF-8"], check=False)
+    return place / "de_DE.UTF-8"
+
+
+def speaks_german(host: DatabaseHost) -> None:
+    shutil.copytree(german(), host.home / "de_DE.UTF-8")
+    script = f"cp -r /usr/lib/locale /opt/; mv {HOME}/de_DE.UTF-8 /opt/locale/"
+    host.run(["sh", "-ec", f"{script}; mount --bind /opt/locale /usr/lib/locale"])
+
+
+def in_german(host: DatabaseHost) -> None:
+    speaks_german(host)
+    altered("lc_messages", "de_DE.UTF-8")(host)
+
+
+def with_a_german_shell(host: DatabaseHost) -> None:
+    """Numbers have a comma there, for every program that asks."""
+    speaks_german(host)
+    host.run(["sh", "-c", f"echo 'export LC_ALL=de_DE.UTF-8 LANGUAGE=de' >>{HOME}/.bashrc"])
+
+
+def another_logs_in(host: DatabaseHost) -> None:
+    """Who may be the servers' owner by sudo; the owner itself may not log in."""
+    keys = host.home / ".ssh" / "authorized_keys"
+    host.let_in(UNPRIVILEGED, keys.read_text())
+    keys.unlink()
+    host.may_sudo(f"{UNPRIVILEGED} ALL=(postgres) NOPASSWD: ALL")
+    host.run(["sh", "-c", f"echo 127.0.1.1 {host.name} >>/etc/hosts"])  # sudo asks for it
+
+
+def is_lost(w: Watched) -> None:
+    """A host without power."""
+    w.lab.link_down(w.pg1)
+    w.pg1.kill9_all()
+
+
+def loses_a_standby_too(w: Watched) -> None:
+    for host in w.lab.servers[2:]:
+        host.kill9_all()
+    w.pg1.kill9_postmaster()
+
+
+def mend(w: Watched) -> None:
+    """As people do it: cables are put in, and whoever has crashed is started."""
+    w.lab.heal()
+    for host in w.lab.servers[2:]:
+        if host.postmaster is None:
+            host.start()
+
+
+def is_switched_over(w: Watched) -> None:
+    """Asked for again where it was refused or given up: a busy machine may be the cause."""
+    said = ["nothing yet"]
+
+    def done() -> bool:
+        answer = w.lab.monitor.failoverd("switchover", "--yes", check=False, timeout_s=120)
+        said.append(answer.stdout + answer.stderr)
+        return answer.returncode == 0
+
+    wait_until(done, 2 * EACH_S, "it is switched over", evidence=lambda: said[-1], interval_s=5)
+
+
+ELSEWHERE = "192.0.2.100"
+LISTENER = (
+    f"import socket, time; s = socket.create_server(('{ELSEWHERE}', {PORT})); time.sleep(9999)"
+)
+
+
+def own_network_address(host: DatabaseHost) -> str:
+    return host.address.replace("192.0.2.", "198.51.100.")
+
+
+def listen_on(host: DatabaseHost, *more: str) -> None:
+    """From its next start on; an address that it does not have is passed over."""
+    own = [host.address, own_network_address(host), *more]
+    host.configure({"listen_addresses": ",".join(own)})
+
+
+def beside_another_listener(host: DatabaseHost) -> None:
+    """PostgreSQL has its host's own address alone; a balancer has the same port at another."""
+    listen_on(host)
+    host.run_in_network(["ip", "addr", "add", f"{ELSEWHERE}/32", "dev", "lo"])
+    listen = f'setsid python3 -c "{LISTENER}" >/dev/null 2>&1 </dev/null &'
+    stopped(listen)(host)
+
+
+def slow_to_start(host: DatabaseHost) -> None:
+    """It asks a name server that is not there for one of its own names."""
+    listen_on(host, "slow.example")
+    asks = "nameserver 192.0.2.250\noptions timeout:3 attempts:1\n"
+    stopped(f"rm -f /etc/resolv.conf; printf '{asks}' >/etc/resolv.conf")(host)
+
+
+def replicate_by_own_network(host: DatabaseHost) -> None:
+    """pg_hba.conf lets replication in from there alone."""
+    own = own_network_address(host)
+    host.run_in_network(["ip", "addr", "add", f"{own}/24", "dev", "eth0"])
+    rules = host.data / "pg_hba.conf"
+    line = f"host replication {REPLICATION_ROLE} {NETWORK}"
+    assert line in rules.read_text()
+    there = f"host all,replication {REPLICATION_ROLE} 198.51.100.0/24"
+    rules.write_text(rules.read_text().replace(line, there))
+    if host.in_recovery:
+        told = host.sql("show primary_conninfo").replace("192.0.2.", "198.51.100.")
+        host.sql(f"alter system set primary_conninfo = {quoted(told)}")
+    host.reload()
+
+
+def leave_roots_file(host: DatabaseHost) -> None:
+    """On the first primary alone: nothing can be copied from a server that can't read a file."""
+    if not host.in_recovery:
+        file = f"{DATA_DIR}/postgresql.conf"
+        host.run(["sh", "-c", f"umask 077; cp {file} {file}.bak"])
+
+
+def encrypted_only(host: DatabaseHost) -> None:
+    """Each server has a certificate of its own, and lets in only applications without TLS."""
+    make = "openssl req -new -x509 -nodes -subj /CN=pg -keyout server.key -out server.crt 2>&1"
+    host.run(["sh", "-c", f"cd {DATA_DIR}; umask 077; {make}"], user="postgres")
+    rules = host.data / "pg_hba.conf"
+    without = f"host all {APPLICATION_ROLE} {NETWORK} scram-sha-256\n"
+    rules.write_text(rules.read_text().replace("\nhost ", "\nhostssl ") + without)
+    altered("ssl", "on")(host)
+
+
+def of_small_segments(host: DatabaseHost) -> None:
+    """They begin so late that thousands of older ones can lie beside them."""
+    words = [f"{host.bin_dir}/pg_resetwal", "--wal-segsize=1", "-l", "000000010000000100000000"]
+    host.pg_ctl_stop()
+    host.run([*words, DATA_DIR], user="postgres")
+    host.start()
+
+
+def with_a_tablespace(host: DatabaseHost) -> None:
+    """Beside the data directory, with a table that is written to."""
+    place = f"{HOME}/space"
+    host.run(["install", "-d", "-o", "postgres", "-g", "postgres", "-m", "700", place])
+    host.sql(f"create tablespace space location '{place}'")
+    host.sql("create table there tablespace space as select * from generate_series(1, 100000)")
+
+
+def used_much(host: DatabaseHost) -> None:
+    """Older WAL lies on the first primary alone: pg_rewind copies all that a new one has."""
+    if not host.in_recovery:
+        host.run(["sh", "-ec", OLDER_WAL])
+    host.run(["sh", "-ec", MANY_SESSIONS, host.bin_dir])
+
+
+WAL_ELSEWHERE = f"""
+mkdir /opt/wal; cp -a {DATA_DIR}/pg_wal/. /opt/wal/; chown postgres: /opt/wal; chmod 700 /opt/wal
+rm -r {DATA_DIR}/pg_wal; ln -s /opt/wal {DATA_DIR}/pg_wal; mkdir -m 700 /opt/wal/lost+found
+"""
+GROUP_MAY_READ = f"find {DATA_DIR} -type d -exec chmod g+rx {{}} +; chmod -R g+r {DATA_DIR}"
+SESSIONS, WAL_FILES = 200, 3000
+OLDER_WAL = f"""
+cd {DATA_DIR}/pg_wal
+files=$(for one in $(seq {WAL_FILES}); do printf '0000000100000000%08X ' $one; done)
+truncate -s 1M $files; chown postgres: $files; chmod 600 $files
+cd archive_status; touch $(printf '%s.done ' $files); chown postgres: ./*
+"""
+MANY_SESSIONS = f"""
+cd /var/tmp; echo 'select pg_sleep(5)' >waits
+as_owner="setpriv --reuid=postgres --regid=postgres --init-groups"
+(while sleep 1; do
+    $as_owner $0/pgbench -h {SOCKET_DIR} -p {PORT} -n -f waits -T 9999 -c {SESSIONS}
+done) >/dev/null 2>&1 </dev/null &
+"""
+VARIABLES = f"""
+cat >>{HOME}/.bashrc <<'END'
+export PGHOST=192.0.2.250 PGPORT=6432 PGUSER=shop PGDATABASE=shop PGDATA=/srv/other PGAPPNAME=shop
+export PGSSLMODE=verify-full PGSSLROOTCERT=/nowhere PGSSLCERT=/nowhere PGCONNECT_TIMEOUT=1
+export PGOPTIONS='-c search_path=shop' PGTARGETSESSIONATTRS=read-write PGDATESTYLE=German
+export TMPDIR=/nowhere CDPATH=/usr POSIXLY_CORRECT=1 GREP_OPTIONS=-v COLUMNS=20 TZ=Asia/Kathmandu
+END
+printf '\\\\timing on\\n\\\\pset null NULL\\n\\\\x\\n' >{HOME}/.psqlrc
+"""
+ARCHIVED = {
+    "archive_mode": "on",
+    "archive_command": f"mkdir -p {HOME}/archive && test ! -f {HOME}/archive/%f"
+    f" && cp %p {HOME}/archive/%f",
+    "restore_command": f"cp {HOME}/archive/%f %p",
+}
+CAREFUL = {
+    "default_transaction_isolation": "serializable",
+    "standard_conforming_strings": "off",
+    "client_min_messages": "debug1",
+    "lock_timeout": "1s",
+    "idle_in_transaction_session_timeout": "1s",
+}
+NOT_SINCE = {"standard_conforming_strings": 19}
+"""The major from which on a setting can't be changed any more."""
+TIGHT = {
+    "max_connections": "20",
+    "max_wal_senders": "4",
+    "max_replication_slots": "3",
+    "max_worker_processes": "2",
+    "wal_keep_size": "0",
+}
+OTHER_FORMATS = {
+    "datestyle": "SQL, DMY",
+    "intervalstyle": "sql_standard",
+    "timezone": "Asia/Kathmandu",
+    "log_timezone": "America/St_Johns",
+    "extra_float_digits": "-15",
+    "bytea_output": "escape",
+    "log_destination": "csvlog",
+}
+TUNED = {
+    "update_process_title": "off",
+    "restart_after_crash": "off",
+    "wal_recycle": "off",
+    "wal_init_zero": "off",
+    "wal_compression": "on",
+    "wal_level": "logical",
+    "hot_standby_feedback": "on",
+    "max_standby_streaming_delay": "-1",
+    "synchronous_commit": "remote_apply",
+    "track_commit_timestamp": "on",
+    "log_statement": "all",
+}
+EXPLAINED = {
+    "shared_preload_libraries": "pg_stat_statements,auto_explain",
+    "auto_explain.log_min_duration": "0",
+    "auto_explain.log_level": "warning",
+}
+DEAD_MAN = {
+    "fencing": {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
+    # An autovacuum just before the cut makes the estimate of what is lost grow beyond the default.
+    "failover": {"max_data_loss": "1GB"},
+}
+PATRONI = """
+printf 'scope: other\\npostgresql:\\n  data_dir: /srv/other\\n' >/etc/other.yml
+printf '#!/bin/sh\\nwhile sleep 9; do :; done\\n' >/var/tmp/patroni
+chmod 755 /var/tmp/patroni; /var/tmp/patroni /etc/other.yml >/dev/null 2>&1 </dev/null &
+"""
+PACEMAKER = """
+mkdir -p /var/lib/pacemaker/cib
+echo '<cib><primitive id="vip" class="ocf" type="IPaddr2"/></cib>' >/var/lib/pacemaker/cib/cib.xml
+printf '#!/bin/sh\\nwhile sleep 9; do :; done\\n' >/var/tmp/pacemakerd
+chmod 755 /var/tmp/pacemakerd; /var/tmp/pacemakerd >/dev/null 2>&1 </dev/null &
+"""
+PLAIN = Value()
+DIMENSIONS: Mapping[str, Mapping[str, Value]] = {
+    "fault": {
+        "crash": Value(strike=lambda w: w.pg1.kill9_postmaster()),
+        "all-killed": Value(strike=lambda w: w.pg1.kill9_all()),
+        "hang": Value(strike=lambda w: w.pg1.sigstop_all()),
+        "clean-stop": Value(strike=lambda w: w.pg1.pg_ctl_stop()),
+        "switchover": Value(strike=is_switched_over),
+        "standby-lost-too": Value(strike=loses_a_standby_too),
+        "cut-off": Value(sections=DEAD_MAN, strike=lambda w: w.lab.link_down(w.pg1)),
+        "lost-host": Value(sections=DEAD_MAN, strike=is_lost),
+    },
+    "major": {str(major): Value(major=major) for major in (OF_THE_LAB, 13, 14, 16, 17, 18, 19)},
+    "standbys": {
+        "one": PLAIN,
+        "two": Value(standbys=2),
+        "two-in-a-row": Value(standbys=2, in_a_row=True),
+    },
+    "network": {
+        "one": PLAIN,
+        "one-for-replication": Value(
+            prepare=replicate_by_own_network,
+            of_node=lambda host: {"replication_host": own_network_address(host)},
+        ),
+    },
+    "synchronous": {
+        "no": PLAIN,
+        "any-1": Value(prepare=altered("synchronous_standby_names", "ANY 1 (*)")),
+        "managed": Value(sections={"synchronous": "managed"}),
+    },
+    "settings": {
+        "plain": PLAIN,
+        "careful": Value(settings=CAREFUL),
+        "little-wal": Value(settings={"max_wal_size": "64MB", "min_wal_size": "32MB"}),
+        "other-formats": Value(settings=OTHER_FORMATS),
+        "tight": Value(settings=TIGHT),
+        "delayed": Value(settings={"recovery_min_apply_delay": "2s"}),
+        "tuned": Value(settings=TUNED),
+        "explained": Value(settings=EXPLAINED),
+        "no-log": Value(settings={"logging_collector": "off", "log_min_messages": "panic"}),
+    },
+    "language": {
+        "english": PLAIN,
+        "german": Value(prepare=in_german),
+        "german-shell": Value(prepare=with_a_german_shell),
+    },
+    "layout": {
+        "plain": PLAIN,
+        "wal-elsewhere": Value(prepare=stopped(WAL_ELSEWHERE)),
+        "group-may-read": Value(prepare=stopped(GROUP_MAY_READ)),
+        "parent-of-roots": Value(prepare=as_root(f"cd {DATA_DIR}/..; chown root: .; chmod 755 .")),
+        "roots-file": Value(prepare=leave_roots_file),
+        "tablespace": Value(at_first=with_a_tablespace),
+    },
+    "slots": {"each": PLAIN, "none": Value(settings={"wal_keep_size": "1GB"}, slots=False)},
+    "archive": {"none": PLAIN, "its-own": Value(settings=ARCHIVED)},
+    "sshd": {
+        "plain": PLAIN,
+        "one-session": Value(prepare=sshd("MaxSessions 1")),
+        "banner": Value(prepare=sshd("Banner /etc/ssh/sshd_config")),
+        "variables": Value(prepare=as_root(VARIABLES)),
+        "noisy-shell": Value(prepare=as_root(f"echo 'echo Welcome; date >&2' >>{HOME}/.bashrc")),
+    },
+    "login": {
+        "owner": PLAIN,
+        "another-with-sudo": Value(
+            prepare=another_logs_in,
+            sections={
+                "postgres": {"become": "sudo -n -u postgres"},
+                "ssh": {"user": UNPRIVILEGED},
+            },
+        ),
+    },
+    "others": {
+        "nobody": PLAIN,
+        "patroni-of-another": Value(prepare=as_root(PATRONI)),
+        "pacemaker-for-an-address": Value(prepare=as_root(PACEMAKER)),
+        "another-on-its-port": Value(prepare=beside_another_listener),
+    },
+    "encryption": {
+        "at-will": PLAIN,
+        "demanded": Value(prepare=encrypted_only, sections={"sql": {"sslmode": "prefer"}}),
+    },
+    "host": {
+        "plain": PLAIN,
+        "hidden-processes": Value(prepare=as_root("mount -o remount,hidepid=2 /proc")),
+        "bash-for-sh": Value(prepare=as_root("mount --bind /bin/bash /bin/dash")),
+    },
+    "use": {
+        "light": PLAIN,
+        "heavy": Value(
+            settings={"max_connections": str(SESSIONS + 50), "wal_keep_size": "4GB"},
+            at_first=of_small_segments,
+            prepare=used_much,
+        ),
+    },
+    "start": {"quick": PLAIN, "slow": Value(prepare=slow_to_start)},
+    "configuration": {"whole": PLAIN, "short": Value(found_out=True)},
+}
+Installation = Mapping[str, str]
+"""The name of one value of each dimension."""
+OURS: Installation = {dimension: next(iter(values)) for dimension, values in DIMENSIONS.items()}
+
+
+def draw(seed: int) -> Installation:
+    drawn = random.Random(seed)
+    return {dimension: drawn.choice(list(values)) for dimension, values in DIMENSIONS.items()}
+
+
+def exactly(words: Sequence[str]) -> Installation:
+    """`DIMENSION=VALUE` each; all else is as in our lab."""
+    told = dict(word.split("=", 1) for word in words)
+    for dimension, value in told.items():
+        known = DIMENSIONS.get(dimension, {})
+        assert value in known, f"{dimension}={value}: there is {', '.join(known or DIMENSIONS)}"
+    return {**OURS, **told}
+
+
+def described(installation: Installation) -> str:
+    """What is not as in our lab, as `ONLY` takes it."""
+    told = [f"{one}={value}" for one, value in installation.items() if value != OURS[one]]
+    return " ".join(told) or "as in our lab"
+
+
+def pairs(installation: Installation) -> set[tuple[tuple[str, str], ...]]:
+    return set(itertools.combinations(installation.items(), 2))
+
+
+@functools.cache
+def covering_seeds() -> tuple[int, ...]:
+    """Few seeds that draw every pair of values, those with the most new ones first."""
+    drawn = {seed: pairs(draw(seed)) for seed in range(1, 1001)}
+    missing, found = set[tuple[tuple[str, str], ...]]().union(*drawn.values()), list[int]()
+    while missing:
+        found.append(max(drawn, key=lambda seed: len(drawn[seed] & missing)))
+        missing -= drawn[found[-1]]
+    return tuple(found)
+
+
+PLACES = ("port", "bin_dir", "data_dir", "socket_dir", "server_log")
+
+
+def set_up(lab: Lab, installation: Installation) -> Watched:
+    values = [DIMENSIONS[dimension][value] for dimension, value in installation.items()]
+    major = max(values, key=lambda one: one.major != OF_THE_LAB).major
+    settings = {
+        name: text
+        for value in values
+        for name, text in value.settings.items()
+        if major < NOT_SINCE.get(name, major + 1)
+    }
+    slots = all(value.slots for value in values)
+    kind = host_of(major, programs_only=True)
+    pg1 = lab.database_host("pg1", "192.0.2.11", kind)
+    pg1.initdb_primary(settings)
+    for value in values:
+        if value.at_first is not None:
+            value.at_first(pg1)
+    for number in range(max(value.standbys for value in values)):
+        upstream = lab.servers[-1] if any(value.in_a_row for value in values) else pg1
+        standby = lab.database_host(f"pg{number + 2}", f"192.0.2.{number + 12}", kind)
+        standby.clone_from(upstream, slot=standby.name if slots else None)
+    for value in values:
+        for host in lab.servers if value.prepare else ():
+            assert value.prepare is not None
+            value.prepare(host)
+    for standby in lab.servers[1:]:
+        standby.wait_until_streaming()
+    sections: Mapping[str, Any] = {
+        "replication": REPLICATION,
+        "rejoin_delay": "0s",
+        "failover": {"cooldown": "0s"},
+    }
+    for value in values:
+        sections = merged(sections, value.sections)
+        if value.of_node is not None:
+            nodes = {host.name: value.of_node(host) for host in lab.servers}
+            sections = merged(sections, {"nodes": nodes})
+    lab.monitor.private_file("replication", REPLICATION_PASSWORD + "\n")
+    if any(value.found_out for value in values):
+        sections = merged({"postgres": dict.fromkeys(PLACES)}, sections)
+    lab.monitor.write_config(lab.servers, **sections)
+    daemon = lab.monitor.start_daemon()
+    wait_until_it_would_work(lab)
+    ledger = lab.app.start_ledger(lab.servers, rate=50, write_timeout_s=5)
+    ledger.wait_for(50, 60)
+    return Watched(lab, pg1, lab.servers[1], daemon, ledger)
+
+
+def failing(w: Watched) -> list[str]:
+    said = json.loads(w.lab.monitor.failoverd("check", "--json", check=False, timeout_s=100).stdout)
+    checks = said["clusters"][CLUSTER]["checks"]
+    return [
+        f"{one['check']} of {one['node']}: {one['sentence']}"
+        for one in checks
+        if one["verdict"] == "fail"
+    ]
+
+
+def nothing_fails(w: Watched) -> None:
+    """Some checks look only now and then."""
+    found = ["not asked yet"]
+
+    def passes() -> bool:
+        found[:] = failing(w)
+        return not found
+
+    wait_until(passes, EACH_S, "check passes", evidence=lambda: "\n".join(found), interval_s=2)
+
+
+def left_behind(w: Watched) -> list[str]:
+    """What no failover may leave on a host once everything streams again."""
+    names = ", ".join(f"'{host.name}'" for host in w.lab.servers)
+    slots = f"select slot_name from pg_replication_slots where slot_name not in ({names})"
+    # The log of a server that has no other one stays, and is its own.
+    find = ["find", f"{HOME}/15", "-maxdepth", "2", "-name", "*failoverd*", "!", "-name", "*.log"]
+    return [
+        f"{host.name}: {one}"
+        for host in w.lab.servers
+        for one in [*host.sql(slots).split(), *host.run(find).stdout.split()]
+    ]
+
+
+GIVEN_UP, GIVEN_UP_S = "could not be brought back", 10.0
+
+
+def wait_until_all_are_back(w: Watched) -> None:
+    """Not for one that failoverd has given up: nothing more comes of it."""
+    hopeful_at = [time.monotonic()]
+
+    def back() -> bool:
+        nodes = w.status()["nodes"].values()
+        given_up = [one["job_detail"] for one in nodes if GIVEN_UP in one["job_detail"]]
+        if not given_up:
+            hopeful_at.append(time.monotonic())
+        assert time.monotonic() < hopeful_at[-1] + GIVEN_UP_S, "; ".join(given_up)
+        return all_stream(w)
+
+    w.wait(back, 2 * EACH_S, "everything streams again")
+
+
+def holds(lab: Lab, installation: Installation) -> None:
+    """What is promised everywhere. AssertionError where it isn't kept."""
+    w = set_up(lab, installation)
+    nothing_fails(w)
+    strike = DIMENSIONS["fault"][installation["fault"]].strike
+    assert strike is not None
+    strike(w)
+    w.wait(lambda: w.status().get("primary") != "pg1", EACH_S, "another one is the primary")
+    mend(w)
+    wait_until_all_are_back(w)
+    w.ledger.wait_for(50, EACH_S)
+    for _ in range(2):  # there and back
+        is_switched_over(w)
+        wait_until_all_are_back(w)
+        w.ledger.wait_for(50, EACH_S)
+    nothing_fails(w)
+    left = left_behind(w)
+    assert not left, f"left behind: {', '.join(left)}"
+    account = w.ledger.check(of(w, w.status()["primary"]), enough=200)
+    out_of_reach = (
+        installation["fault"] in ("cut-off", "lost-host") and installation["synchronous"] == "no"
+    )
+    assert out_of_reach or not account.lost, repr(account.lost)
+    writable = [host.name for host in lab.servers if not host.in_recovery]
+    assert writable == [w.status()["primary"]], f"two primaries: {', '.join(writable)}"
+
+
+class TimeIsOverError(Exception):
+    """Nothing is known of what was being tried."""
+
+
+@contextlib.contextmanager
+def ended_by(until: float) -> Iterator[None]:
+    """TimeIsOverError wherever it is by then."""
+
+    def over(*_: object) -> None:
+        raise TimeIsOverError
+
+    signal.signal(signal.SIGALRM, over)
+    signal.setitimer(signal.ITIMER_REAL, max(0.001, until - time.monotonic()))
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def fault_of(installation: Installation, logs: Path, until: float) -> str:
+    """Why it does not hold there; empty: it does. What was seen is in `logs`."""
+    logs.mkdir(parents=True, exist_ok=True)
+    directory = Path(tempfile.mkdtemp(dir=logs))
+    with Lab.start(directory) as lab:
+        try:
+            with ended_by(until):
+                holds(lab, installation)
+        except AssertionError as error:
+            (directory / "why.txt").write_text(f"{error}\n{lab.evidence()}")
+            return f"{str(error).strip().splitlines()[0]} ({directory}/why.txt)"
+    return ""
+
+
+def fails_so(reason: str, logs: Path, until: float, installation: Installation) -> bool:
+    """False, too, when the time is over."""
+    if time.monotonic() >= until:
+        return False
+    with contextlib.suppress(TimeIsOverError):
+        return reason in fault_of(installation, logs, until)
+    return False
+
+
+def smallest(installation: Installation, fails: Callable[[Installation], bool]) -> Installation:
+    """Each value that need not be there is as in our lab."""
+    for dimension, plain in OURS.items():
+        if installation[dimension] != plain and fails({**installation, dimension: plain}):
+            installation = {**installation, dimension: plain}
+    return installation
+
+
+def wanted(arguments: argparse.Namespace) -> Iterator[tuple[str, Installation]]:
+    if arguments.only:
+        yield "", exactly(arguments.only)
+        return
+    seeds: Sequence[int] = covering_seeds()
+    if arguments.seeds or arguments.first:
+        first = arguments.first or 1
+        seeds = range(first, first + (arguments.seeds or 1))
+    for seed in seeds:
+        drawn = draw(seed)
+        if not (arguments.at_hand and int(drawn["major"]) in BEFORE_ITS_RELEASE):
+            yield f"seed {seed}: ", drawn
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("only", nargs="*", metavar="DIMENSION=VALUE")
+    parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--seeds", type=int, default=0, help="0: those that cover every pair")
+    parser.add_argument("--seconds", type=float, default=7200.0, help="at most, for all of them")
+    parser.add_argument("--at-hand", action="store_true", help="nothing that takes minutes to get")
+    parser.add_argument("--logs", type=Path, default=Path(tempfile.gettempdir(), "installations"))
+    arguments = parser.parse_args()
+    until, longest_s = time.monotonic() + arguments.seconds, 0.0
+    held = broken = 0
+    for name, installation in wanted(arguments):
+        since = time.monotonic()
+        if since + longest_s > until:
+            break
+        try:
+            why = lasting_fault(installation, arguments.logs, until)
+        except TimeIsOverError:
+            tell(f"no time was left for {name}{described(installation)}")
+            break
+        took_s = time.monotonic() - since
+        tell(f"{'FAILS' if why else 'holds'} in {took_s:.0f} s  {name}{described(installation)}")
+        if not why:
+            held, longest_s = held + 1, max(longest_s, took_s)
+            continue
+        broken += 1
+        tell(f"  {why}")
+        so = functools.partial(fails_so, why.partition(" (")[0], arguments.logs, until)
+        least = smallest(installation, so)
+        tell(f"  again: make installations ONLY='{described(least)}'")
+    tell(f"{held} installations hold, {broken} do not")
+    return 1 if broken else 0
+
+
+def lasting_fault(installation: Installation, logs: Path, until: float) -> str:
+    """What only took too long is tried once more: the machine may have been busy."""
+    why = fault_of(installation, logs, until)
+    if why.startswith("not within"):
+        tell(f"  once more, since {why}")
+        why = fault_of(installation, logs, until)
+    return why
+
+
+def tell(line: str) -> None:
+    print(line, flush=True)  # noqa: T201
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,91 @@
+"""A node that is another than before: nothing is done to it until one command accepts it."""
+
+from __future__ import annotations
+
+import pytest
+import yaml
+
+from tests.lab.harness import python_tree
+from tests.lab.harness.cluster import wait_until_it_would_work, would_work
+from tests.lab.harness.newcomer import Newcomer
+from tests.lab.harness.server import DATA_DIR
+from tests.lab.harness.service_monitor import ServiceMonitor
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(200)]
+
+ELSEWHERE = DATA_DIR + ".new"
+
+
+def leave_out_where_servers_lie(monitor):
+    file = monitor.etc / "config.yaml"
+    written = yaml.safe_load(file.read_text())
+    for key in ("bin_dir", "data_dir"):
+        del written["clusters"]["main"]["postgres"][key]
+    file.write_text(yaml.safe_dump(written))
+
+
+def move_data(host):
+    host.pg_ctl_stop()
+    host.run(["mv", DATA_DIR, ELSEWHERE])
+    start = f"exec {host.bin_dir}/pg_ctl -w -s -D {ELSEWHERE} -l $HOME/start.log start </dev/null"
+    host.run(["sh", "-c", f"{start} >/dev/null 2>&1"], user="postgres")
+
+
+def show_another_key(host):
+    host.run(["kill", *(str(one.pid) for one in host.processes("sshd"))])
+    for half in ("", ".pub"):
+        (host.ssh / f"ssh_host_ed25519_key{half}").unlink()
+    host.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "/etc/ssh/ssh_host_ed25519_key"])
+    host.run_sshd()
+
+
+@pytest.mark.campaign
+def test_a_standby_that_was_installed_anew_is_left_alone_until_one_command_accepts_it(lab):
+    _, pg2 = lab.pair(synchronous=False)
+    monitor = lab.monitor
+    monitor.write_config(lab.servers)
+    leave_out_where_servers_lie(monitor)
+    monitor.start_daemon()
+    wait_until_it_would_work(lab)
+    move_data(pg2)
+    show_another_key(pg2)
+    monitor.wait_until(
+        lambda: "host_key" in monitor.status()["nodes"]["pg2"]["changed"], 60, "it was seen"
+    )
+    assert "failoverd accept pg2" in monitor.failoverd("status").stdout
+    assert "fix: failoverd accept pg2" in monitor.failoverd("check", check=False).stdout
+    refused = monitor.failoverd("accept", "pg1", "--yes", check=False)
+    assert (refused.returncode, refused.stderr) == (
+        1,
+        "refused: pg1 is the one that failoverd knows\n",
+    )
+    done = monitor.run(
+        [*python_tree.failoverd_command(), "accept", "pg2", "--yes"], env=python_tree.ENVIRONMENT
+    ).stdout
+    assert "SHA256:" in done
+    assert f"its data directory was {DATA_DIR} and is {ELSEWHERE} now" in done
+    monitor.wait_until(
+        lambda: (now := monitor.status()["nodes"]["pg2"])["calibrated"] and now["host"] == "ok",
+        60,
+        "its host shows its server again",
+    )
+    wait_until_it_would_work(lab)
+
+
+@pytest.mark.campaign
+def test_where_setup_has_made_the_program_of_the_host_it_makes_it_anew(lab):
+    someone = Newcomer(lab, ServiceMonitor)
+    assert someone.types("failoverd setup pg1 pg2 --applications direct --yes").returncode == 0
+    someone.sees(lambda: would_work(lab), "a failover would work")
+    move_data(someone.host("pg2"))
+    someone.sees(lambda: lab.monitor.status()["nodes"]["pg2"]["changed"], "it was seen")
+    assert someone.types("failoverd accept pg2 --yes").returncode == 0
+    refused = someone.types("failoverd check").stdout
+    assert "fix: failoverd setup " in refused, refused
+    done = someone.types("failoverd setup --yes")
+    assert "done  pg2: /opt/failoverd/failoverd-host" in done.stdout, done
+    someone.sees(
+        lambda: (now := lab.monitor.status()["nodes"]["pg2"])["host"] == "ok" and now["calibrated"],
+        "its host shows its server again",
+    )
+    assert someone.types("failoverd check").returncode == 0

@@ -1,0 +1,182 @@
+"""From a real Patroni or repmgr to failoverd: first beside it, then in its place."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.lab.harness.cluster import would_work
+from tests.lab.harness.network import NETWORK
+from tests.lab.harness.newcomer import FreshHost, Newcomer, written
+from tests.lab.harness.python_tree import CHECKOUT
+from tests.lab.harness.server import (
+    BIN_DIR,
+    DATA_DIR,
+    REPLICATION_PASSWORD,
+    REPLICATION_ROLE,
+    SOCKET_DIR,
+)
+from tests.lab.harness.service_monitor import ServiceMonitor
+from tests.lab.harness.store import Member, wait_for_store
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(600)]
+
+PATRONI = CHECKOUT / ".cache/patroni"
+FILE, REPMGR = "/var/lib/postgresql/patroni.yml", "/var/lib/postgresql/repmgr.conf"
+
+
+class PatroniHost(FreshHost):
+    read_only = (PATRONI,)
+
+    def configuration(self, store):
+        return yaml.safe_dump(
+            {
+                "scope": "main",
+                "name": self.name,
+                "etcd3": {"host": f"{store.address}:2379"},
+                "restapi": dict.fromkeys(("listen", "connect_address"), f"{self.address}:8008"),
+                "bootstrap": {"dcs": {"loop_wait": 2, "ttl": 20, "retry_timeout": 3}},
+                "postgresql": {
+                    "listen": "0.0.0.0:5432",
+                    "connect_address": f"{self.address}:5432",
+                    "data_dir": DATA_DIR,
+                    "bin_dir": BIN_DIR,
+                    "use_unix_socket": True,
+                    "parameters": {"unix_socket_directories": SOCKET_DIR},
+                    "authentication": {
+                        "superuser": {"username": "postgres"},
+                        "replication": {
+                            "username": REPLICATION_ROLE, "password": REPLICATION_PASSWORD,
+                        },
+                    },
+                },
+            }
+        )  # fmt: skip
+
+    def start_patroni(self):
+        start = f'exec "$0" {FILE} >$HOME/patroni.log 2>&1 </dev/null'
+        self.patroni = self.spawn(["sh", "-c", start, PATRONI / "bin/patroni"], user="postgres")
+
+    def patronictl(self, *words):
+        command = [PATRONI / "bin/patronictl", "-c", FILE, *words]
+        return self.run(command, user="postgres", timeout_s=100).stdout
+
+
+@pytest.fixture(scope="module")
+def patroni():
+    """The newest release, in an environment of its own."""
+    if not (PATRONI / "bin/patroni").exists():
+        shutil.rmtree(PATRONI, ignore_errors=True)
+        uv = Path(sys.prefix) / "bin/uv"
+        subprocess.run([uv, "venv", "-q", "--python", "/usr/bin/python3", PATRONI], check=True)
+        packages = ["patroni[etcd3]", "psycopg[binary]"]
+        install = [uv, "pip", "install", "-q", "--python", PATRONI / "bin/python", *packages]
+        subprocess.run(install, check=True)
+
+
+@pytest.mark.usefixtures("patroni")
+def test_patroni_acts_until_it_is_stopped_and_failoverd_from_then_on(lab):
+    someone = Newcomer(lab, ServiceMonitor, hosts=PatroniHost)
+    pg1, pg2 = someone.host("pg1"), someone.host("pg2")
+    store = lab.connected(Member("store", "192.0.2.31", lab.directory / "store"))
+    store.begin([store])
+    wait_for_store([store])
+    for host in (pg1, pg2):
+        text = host.configuration(store)
+        (host.home / "patroni.yml").write_text(text)
+        someone.monitor.run(["sh", "-c", f"cat >/root/{host.name}.yml"], input=text)
+        host.start_patroni()
+        someone.sees(lambda: "running" in pg1.patronictl("list"), "Patroni has taken it up")
+    someone.sees(lambda: "streaming" in pg1.patronictl("list"), "Patroni has both")
+
+    observes_beside(someone, "patroni", "pg1.yml", "pg2.yml")
+    pg1.patronictl("switchover", "--leader", "pg1", "--candidate", "pg2", "--force")
+    someone.sees(lambda: lab.monitor.status()["primary"] == "pg2", "it has seen the switchover")
+    assert lab.monitor.status()["epoch"] == 0
+
+    pg1.patronictl("pause", "--wait")
+    takes_the_place_of(someone, "patroni", primary=pg2, standby=pg1)
+
+
+class RepmgrHost(FreshHost):
+    def install(self, package):
+        """Its /usr is read-only, and stays so below."""
+        (self.home / "repmgr.deb").write_bytes(package.read_bytes())
+        places = "lowerdir=/usr,upperdir=/opt/usr/upper,workdir=/opt/usr/work"
+        self.run(["mkdir", "-p", "/opt/usr/upper", "/opt/usr/work"])
+        self.run(["mount", "-t", "overlay", "overlay", "-o", places, "/usr"])
+        self.run(["dpkg", "-x", "/var/lib/postgresql/repmgr.deb", "/"])
+
+    def prepare(self, number):
+        rules = self.data / "pg_hba.conf"
+        rules.write_text(f"host all,replication repmgr {NETWORK} trust\n{rules.read_text()}")
+        self.configure({"shared_preload_libraries": "repmgr"})
+        self.pg_ctl_stop()
+        self.start()
+        text = (
+            f"node_id={number}\nnode_name='{self.name}'   # as it is called\n"
+            f"conninfo='host={self.address} user=repmgr dbname=repmgr connect_timeout=2'\n"
+            f"data_directory='{DATA_DIR}'\npg_bindir='{BIN_DIR}'\nfailover=automatic\n"
+            f"promote_command='{BIN_DIR}/repmgr -f {REPMGR} standby promote'\n"
+            f"follow_command='{BIN_DIR}/repmgr -f {REPMGR} standby follow'\n"
+        )
+        (self.home / "repmgr.conf").write_text(text)
+        return text
+
+    def repmgr(self, *words):
+        return self.run([f"{BIN_DIR}/repmgr", "-f", REPMGR, *words], user="postgres")
+
+    def start_repmgrd(self):
+        program = f"{BIN_DIR}/repmgrd -f {REPMGR} --daemonize=false"
+        start = f"exec {program} >$HOME/repmgrd.log 2>&1 </dev/null"
+        self.repmgrd = self.spawn(["sh", "-c", start], user="postgres")
+
+
+def test_repmgr_acts_until_it_is_stopped_and_failoverd_from_then_on(lab, tmp_path):
+    subprocess.run(["apt-get", "download", "-q", "postgresql-15-repmgr"], cwd=tmp_path, check=True)
+    (package,) = tmp_path.glob("postgresql-15-repmgr*.deb")
+    someone = Newcomer(lab, ServiceMonitor, hosts=RepmgrHost)
+    pg1, pg2 = someone.host("pg1"), someone.host("pg2")
+    for number, host in enumerate((pg1, pg2), 1):
+        host.install(package)
+        text = host.prepare(number)
+        someone.monitor.run(["sh", "-c", f"cat >/root/{host.name}.conf"], input=text)
+    pg1.sql("create role repmgr superuser login replication")
+    pg1.sql("create database repmgr owner repmgr")
+    pg1.repmgr("primary", "register")
+    pg2.wait_until_streaming()
+    pg2.repmgr("standby", "register", "--force", "--upstream-node-id=1")
+    for host in (pg1, pg2):
+        host.start_repmgrd()
+    observes_beside(someone, "repmgr", "pg1.conf", "pg2.conf")
+    pg1.repmgr("service", "pause")
+    takes_the_place_of(someone, "repmgrd", primary=pg1, standby=pg2)
+
+
+def observes_beside(someone, tool, *files):
+    named = " ".join(f"--from {file}" for file in files)
+    told = someone.types(f"cd /root; failoverd setup {named} --yes")
+    written(someone.lab.directory, "setup.txt", told.stdout + told.stderr)
+    assert f"{tool} goes on as before, and failoverd only observes beside it" in told.stdout
+    status = someone.lab.monitor.status
+    someone.sees(lambda: status().get("primary") == "pg1", "it watches")
+    assert status()["mode"] == "observe"
+
+
+def takes_the_place_of(someone, program, *, primary, standby):
+    """As `failoverd setup` has said."""
+    lab = someone.lab
+    for host in (standby, primary):
+        host.run(["kill", *(str(one.pid) for one in host.processes(program))])
+        someone.sees(lambda host=host: not host.processes(program), f"{program} has ended")
+    assert (standby.in_recovery, primary.in_recovery) == (True, False)
+    someone.types("sed -i '/^ *failover: {mode: observe}$/d' /etc/failoverd/config.yaml")
+    someone.types("failoverd reload")
+    someone.sees(lambda: would_work(lab), "a failover would work")
+    primary.kill9_postmaster()
+    someone.sees(lambda: lab.monitor.status()["primary"] == standby.name, "it has failed over")

@@ -1,0 +1,38 @@
+"""Two neighbouring releases over one etcd, as they are during an upgrade."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.several import several
+from tests.support.releases import package_before
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+
+
+def test_what_a_daemon_of_this_release_began_one_of_the_release_before_finishes(lab):
+    package = package_before()
+    w = several(lab)
+    leader = w.leader()
+    for one in w.others(leader):
+        assert w.daemon_of(one).stop() == 0
+        one.start_daemon(wrapper=["env", f"PYTHONPATH={package}"])
+        one.wait_ready()
+        assert one.metric("failoverd_build_info", version="0.1.0") == 1
+    w.crash_and_wait_until(leader, "fencing").kill()
+    # Whichever leads in the end: on a busy machine that may change meanwhile.
+    older = w.others(leader)
+    w.wait(lambda: any(is_over(w.status(one), "pg2") for one in older), 90, "pg2 is the primary")
+    w.nothing_is_lost()
+    # And back: this release takes over what that one has left, as in an upgrade.
+    leader.start_daemon()
+    leader.wait_ready()
+    for one in older:
+        w.daemon_of(one).kill()
+    assert w.leader((leader,)) is leader
+    assert leader.status()["primary"] == "pg2"
+    assert "pg2 took over" in leader.failoverd("report", "1").stdout
+
+
+def is_over(status, primary):
+    return status.get("primary") == primary and status.get("state") == "watching"

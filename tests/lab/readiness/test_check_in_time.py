@@ -1,0 +1,32 @@
+"""`failoverd check` ends soon, whatever the hosts do."""
+
+from __future__ import annotations
+
+import signal
+import time
+
+import pytest
+
+from tests.lab.harness.host import signal_all
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
+
+
+@pytest.mark.campaign
+def test_hosts_that_say_nothing_cost_eight_seconds_at_most(lab):
+    """One whose packets are lost, and one whose sshd lets somebody in and then says nothing."""
+    pg1, pg2 = lab.pair(synchronous=False)
+    lab.monitor.write_config(lab.servers)
+
+    def check():
+        began = time.monotonic()
+        said = lab.monitor.failoverd("check", "--direct", check=False, timeout_s=120).stdout
+        return time.monotonic() - began, said
+
+    well_s, _ = check()
+    signal_all(pg1, "sshd", signal.SIGSTOP)
+    lab.drop(lab.monitor, pg2)
+    silent_s, said = check()
+    assert silent_s < well_s + 8, said
+    assert said.count("FAIL  main/pg2:") == 1
+    assert "ping 192.0.2.12" in said

@@ -1,0 +1,49 @@
+"""Databases with millions of files, whose sizes take longer to add up than any time limit.
+
+About 4 us a file: 700,000 are too many for the 3 s of a check, 2,300,000 for the 10 s of a way
+back.
+"""
+
+import json
+
+import pytest
+
+from tests.lab.harness.monitor import CLUSTER
+from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.server import DATA_DIR
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(600)]
+
+# Links to few files, since a million files take long to make and to remove.
+LINK = """
+import os, sys
+for one in range(int(sys.argv[1]) // 50000):
+    open(f"x{one}", "w").close()
+    for other in range(50000):
+        os.link(f"x{one}", f"x{one}.{other}")
+"""
+
+
+def many_files(host, number):
+    oid = host.sql("select oid from pg_database where datname = 'postgres'")
+    script = f'cd {DATA_DIR}/base/{oid} && python3 -c "$1" "$2"'
+    host.run(["sh", "-c", script, "sh", LINK, str(number)], user="postgres", timeout_s=400)
+
+
+def test_the_checks_of_the_primary_do_not_depend_on_sizes(lab):
+    servers = lab.pair(synchronous=False)
+    many_files(servers[0], 1_500_000)
+    planned(lab, servers=servers)
+    said = lab.monitor.failoverd("check", "--direct", "--json", check=False, timeout_s=100).stdout
+    checks = json.loads(said)["clusters"][CLUSTER]["checks"]
+    unknown = [one for one in checks if one["node"] == "pg1" and one["verdict"] == "unknown"]
+    assert unknown == []
+
+
+def test_an_old_primary_comes_back(lab):
+    servers = lab.pair(synchronous=False)
+    many_files(servers[1], 3_000_000)
+    w = planned(lab, servers=servers)
+    w.pg1.kill9_postmaster()
+    w.wait_until_failed_over()
+    wait_until_all_stream(w)

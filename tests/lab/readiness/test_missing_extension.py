@@ -1,0 +1,35 @@
+"""An extension that the standby's host does not have is told before the standby takes over."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.cluster import watched
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
+
+FOLDERS = ("/usr/lib/postgresql/15/lib", "/usr/share/postgresql/15/extension")
+
+
+def only_on_pg1(lab):
+    """Its package was never installed on pg2."""
+    pg1, pg2 = lab.servers
+    for number, folder in enumerate(FOLDERS):
+        without = f"/opt/without-{number}"
+        pg2.run(["cp", "-r", folder, without])
+        pg2.run(["sh", "-c", f"rm {without}/hstore*"])
+        pg2.run(["mount", "--bind", without, folder])
+    pg1.sql("create extension hstore")
+    pg1.sql("create table things as select 1 as id, 'colour=>red'::hstore as features")
+
+
+def test_an_extension_that_the_standby_lacks_is_told_by_name(lab):
+    w = watched(lab, rate=50, prepare=only_on_pg1)
+    query = "select features -> 'colour' from things"
+    assert w.pg1.sql(query) == "red"
+    check = lab.monitor.failoverd("check", check=False, timeout_s=100).stdout
+    w.pg1.kill9_postmaster()
+    w.wait_until_failed_over()
+    with pytest.raises(AssertionError, match="could not access file"):
+        w.pg2.sql(query)
+    assert "hstore" in check, check

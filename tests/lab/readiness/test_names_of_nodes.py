@@ -1,0 +1,40 @@
+"""`failoverd check` is content with nodes that are named by a host name or by an IPv6 address."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.cluster import wait_until_it_would_work
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
+
+WAYS = {
+    "IPv4": ("192.0.2.11", "192.0.2.12"),
+    "name": ("db1.example", "db2.example"),
+    "IPv6": ("2001:db8::11", "2001:db8::12"),
+}
+
+
+def six(host, address):
+    host.run_in_network(["ip", "-6", "addr", "add", f"{address}/64", "dev", "eth0", "nodad"])
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_node_may_be_written_in_any_way_that_leads_to_it(lab, way):
+    servers = lab.pair(synchronous=False)
+    known = lab.monitor.etc / "known_hosts"
+    six(lab.monitor, "2001:db8::1")
+    for server, name, address in zip(servers, WAYS[way], WAYS["IPv6"], strict=True):
+        six(server, address)
+        lab.monitor.run(["sh", "-c", f"echo {server.address} {name} >>/etc/hosts"])
+        with (server.data / "pg_hba.conf").open("a") as rules:
+            rules.write("host all all 2001:db8::/64 scram-sha-256\n")
+        server.reload()
+        line = server.known_hosts_line.replace(server.address, name)
+        known.write_text(known.read_text() + line)
+    hosts = zip(servers, WAYS[way], strict=True)
+    lab.monitor.write_config(servers, nodes={s.name: {"host": host} for s, host in hosts})
+    lab.monitor.start_daemon()
+    wait_until_it_would_work(lab)
+    check = lab.monitor.failoverd("check", check=False, timeout_s=100)
+    assert check.returncode == 0, check.stdout

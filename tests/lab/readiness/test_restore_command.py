@@ -1,0 +1,37 @@
+"""check tells of a restore_command that cannot run: PostgreSQL would end that standby."""
+
+import json
+
+import pytest
+
+from tests.lab.harness.cluster import watched
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
+COMMANDS = {
+    "gone": "/opt/gone/archive-get %f %p",
+    # The archive's host is unreachable: ssh ends with 255.
+    "ssh": "ssh -o BatchMode=yes -o ConnectTimeout=2 192.0.2.99 cat /a/%f > %p",
+}
+
+
+def with_restore_command(command):
+    def prepare(lab):
+        pg2 = lab.servers[1]
+        pg2.sql(f"alter system set restore_command = '{COMMANDS[command]}'")
+        pg2.sql("select pg_reload_conf()")
+        pg2.wait_for_sql("show restore_command", COMMANDS[command])
+        pg2.wait_until_streaming()
+
+    return prepare
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_a_restore_command_that_cannot_run_is_told_before_it_is_needed(lab, command):
+    watched(lab, synchronous=False, rate=50, prepare=with_restore_command(command))
+
+    def told():
+        done = lab.monitor.failoverd("check", "--json", check=False)
+        found = json.loads(done.stdout)["clusters"]["main"]["checks"]
+        return [one for one in found if one["verdict"] != "pass" and "restore_command" in str(one)]
+
+    lab.monitor.wait_until(told, 60, "check tells it")

@@ -1,0 +1,26 @@
+"""The new primary has no WAL any more for a standby: it comes back, `restore_command` or not."""
+
+import pytest
+
+from tests.lab.harness.held_back import fill
+from tests.lab.harness.planned import planned, wait_until_all_stream
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(500)]
+
+
+@pytest.mark.parametrize("command", ["", "cp /archive/%f %p"], ids=["none", "empty-archive"])
+def test_a_standby_whose_wal_is_gone_comes_back(lab, command):
+    servers = pg1, pg2, pg3 = lab.trio()
+    pg3.sql(f"alter system set restore_command = '{command}'")
+    pg3.sql("select pg_reload_conf()")
+    w = planned(lab, servers=servers)
+    lab.link_down(pg3)
+    w.wait(lambda: not w.status()["nodes"]["pg3"]["up"], 15, "pg3 is seen to be away")
+    fill(pg1, 100)
+    end = pg1.sql("checkpoint; select pg_current_wal_flush_lsn()")
+    pg2.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
+    pg2.sql("checkpoint")
+    pg1.kill9_postmaster()
+    w.wait_until_failed_over(60)
+    lab.link_up(pg3)
+    wait_until_all_stream(w, 240)

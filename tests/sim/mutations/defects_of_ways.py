@@ -1,0 +1,103 @@
+# ruff: noqa: E501 - text that is replaced stands as it is
+"""Deliberate defects: the dead-man and its renewals, the applications' ways, the lease."""
+
+from __future__ import annotations
+
+from tests.sim.mutations.defect import of
+
+DEAD_MEN = [
+    *of(
+        ("armed-while-paused", '        case Paused(by=by):\n            return f"{by} has paused failoverd"\n', "",
+         "A pause leaves the dead-man armed."),
+        ("armed-in-any-mode", "    if mode_of(machine, policy) is not Mode.AUTOMATIC:\n        return machine.other_managers_text", "    if False:\n        return other_managers_text",
+         "It is armed although nobody would fail over by itself."),
+        ("armed-while-blocked", '        case Blocked(returns_to=None):\n            return "no standby would take over now"\n', "",
+         "It stays armed where nobody could take over any more."),
+        ("stopped-beside-a-dead-man", '        case Fencing(mode=StopMode.FAST):\n            return f"{primary} is being stopped on purpose"\n', "",
+         "A clean stop leaves it armed, so that it fires in the middle of it."),
+        ("left-behind-when-stopping", '            return disarm_dead_man(machine, "failoverd stops")\n', "            return machine\n",
+         "A daemon that stops in good order leaves it armed."),
+        ("names-who-does-not-stream", "if listed and recovering and calls_itself in streaming and not left_out:", "if listed and recovering and not left_out:",
+         "A standby that streams from nobody is named to it."),
+        ("names-are-shared", "    return frozenset(name for name, called in found.items() if bearers[called] <= ours[called])", "    return frozenset(found)",
+         "A name that a stranger bears, too, is named to it."),
+        ("not-frozen-for-it", "    return a.standbys if state.mode is StopMode.IMMEDIATE and nobody_there else frozenset()", "    return frozenset()",
+         "Its standbys are not frozen, and go on answering it."),
+        ("frozen-for-one-within-reach", "nobody_there = state.incident.diagnosis is Diagnosis.UNREACHABLE or state.attempt > 0", "nobody_there = True",
+         "Standbys are frozen before any proof although its host can be reached."),
+        ("its-loss-ignored", "        case DeadManLost(name=name, why=why) if a is not None and name == a.name:", "        case DeadManLost(name=name, why=why) if False:",
+         "A host that says that nothing watches there is not believed."),
+        ("void-and-counted-on", "results.EffectFailed(reason=results.DEAD_MAN_VOID,", "results.EffectFailed(reason=results.STALE_EPOCH,",
+         "What is no proof any more is counted on again."),
+        ("armed-for-nobody", "    if without_disk.candidate is None:\n        return without_disk.sentence\n", "",
+         "A primary is ended by its dead-man though nobody could take over."),
+        ("counted-on-over-a-boot", "        case Observed() if a is not None and _booted_since(machine, a):", "        case Observed() if False:",
+         "A host that was booted since counts as watched."),
+        ("renewed-while-fenced", "    if machine.in_procedure or isinstance(machine.state, Settling):\n        return None\n", "",
+         "It is renewed while its expiry is waited for."),
+        ("another-life-is-kept", "    if not lives_on or a.ttl_s", "    if a.ttl_s",
+         "A server that was started anew keeps the dead-man of the one before."),
+        ("fired-in-vain-forgotten", "    return facts.dead_man == FIRED and facts.guard is Guard.OURS and standbys", "    return False",
+         "What it has ended for nothing is not started again."),
+    ),
+    *of(
+        ("ttl-from-the-acknowledged", "max(dead_man.sent_at + dead_man.arming.ttl_s, frozen_at)", "max(dead_man.acknowledged_at + dead_man.arming.ttl_s, frozen_at)",
+         "A renewal that arrived and was not acknowledged does not count."),
+        ("hold-from-the-sent", "    ends = dead_man.acknowledged_at + HOLD_S - HOLD_MARGIN_S", "    ends = dead_man.sent_at + HOLD_S - HOLD_MARGIN_S",
+         "A renewal that may not have arrived keeps it from disarming itself."),
+        ("freeze-takes-no-time", "max(dead_man.sent_at + dead_man.arming.ttl_s, frozen_at)", "dead_man.sent_at + dead_man.arming.ttl_s",
+         "A standby that was just frozen cannot have answered a moment ago."),
+        ("fires-at-once", "    return ExpiryWindow(Instant(silent_from + FIRES_WITHIN_S), Instant(ends))", "    return ExpiryWindow(Instant(silent_from), Instant(ends))",
+         "It is given no time to ask and to kill."),
+        ("another-life-counts", "    if dead_man is None or last_seen is None or dead_man.armed_for != last_seen:", "    if dead_man is None or last_seen is None:",
+         "The dead-man of another start of the server is a proof."),
+        ("some-frozen-are-enough", "    if not standbys or not standbys <= frozen.keys():", "    if not standbys:",
+         "A named standby that is not frozen does not matter."),
+        ("renewals-claim-now", "    return int((uptime_s + max(0.0, now - answered_at)) * 100)", "    return int((uptime_s + 60.0 + max(0.0, now - answered_at)) * 100)",
+         "A renewal may be a minute late and is done all the same."),
+    ),
+    *of(
+        ("sent-is-forgotten", "sent_at=max(kept.sent_at, kept.latest.answered_at)", "sent_at=kept.sent_at",
+         "Only the arming counts as sent."),
+        ("counts-what-is-lost", "    if arming is None or arming.phase is not Phase.ARMED:\n        return None\n    return renewals_of", "    return renewals_of",
+         "What is not armed is counted on."),
+    ),
+    *of(
+        ("restart-believes-armed", "    phase = Phase.DISARMING if a.phase is Phase.DISARMING else Phase.ASKED\n", "    return a\n    phase = Phase.DISARMING if a.phase is Phase.DISARMING else Phase.ASKED\n",
+         "After a restart the arming of another process is believed."),
+    ),
+]  # fmt: skip
+WAYS = [
+    *of(
+        ("never-reopened", "    yield from () if state.restart and state.guard_owed else redirect\n", "",
+         "A way that was closed to a primary that is alive is not opened before its guard is gone."),
+        ("drift-unseen", "            and not report.leads_to(job.points_at)\n", "            and False\n",
+         "A way that leads elsewhere is not led back."),
+        ("old-answers-count", " or reply.visit != machine.visit or effect.primary != primary:\n", ":\n",
+         "An answer from before the way was closed counts."),
+        ("failed-is-led", "    if isinstance(reply.result, (results.Redirected, results.NotConfigured)):\n", "    if isinstance(reply.result, (results.Redirected, results.NotConfigured, results.EffectFailed)):\n",
+         "A way that could not be led counts as led."),
+        ("led-to-one-in-doubt", "    if primary is None or (watches and machine.diagnosis not in FINE):", "    if primary is None:",
+         "Applications are led to a primary that is not well."),
+        ("old-looks-count", "            and report.look.began_at > max(job.since, machine.memory.primary_since)\n", "",
+         "A look from before a way was led says that it leads elsewhere."),
+    ),
+    *of(
+        ("closed-and-forgotten", "        name: restart_job(job) if job.closes or (pausing and job.pauses) else job", "        name: job",
+         "A way that was closed is owed nothing."),
+        ("confirmed-and-led-nowhere", "targets={name: restart_job(job) for name, job in machine.targets.items()}", "targets=machine.targets",
+         "A new primary owes the ways nothing."),
+    ),
+]  # fmt: skip
+LEASES = [
+    *of(
+        ("a-lease-to-its-end", "        return Instant(self.renewed_at + self.ttl_s - ACTS_EXPIRE_S)", "        return Instant(self.renewed_at + self.ttl_s)",
+         "Its holder acts until it ends, and its acts come later."),
+        ("unknown-is-held", "    return lease is not None and now < lease.acts_until", "    return lease is None or now < lease.acts_until",
+         "Who knows of no lease acts."),
+        ("an-ended-lease-is-held", "    return lease is not None and now < lease.acts_until", "    return lease is not None",
+         "A lease that was not renewed is held for ever."),
+        ("frozen-for-any-term", '    return f"{FROZEN_SLOT}{epoch}_{term}" if term else f"{FROZEN_SLOT}{epoch}"', '    return f"{FROZEN_SLOT}{epoch}"',
+         "A standby that another holder has frozen is promoted."),
+    ),
+]  # fmt: skip

@@ -1,0 +1,70 @@
+"""A deliberate defect in memory: the modules of failoverd are imported with its text replaced.
+
+Nothing is copied and no file is written, so that a process can be forked, be given one defect, and
+be forgotten.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib.machinery
+import sys
+from collections.abc import Sequence
+from importlib.abc import MetaPathFinder
+from importlib.machinery import ModuleSpec
+from pathlib import Path
+from types import CodeType, ModuleType
+
+import failoverd
+from tests.sim.mutations.defect import Mutation
+
+SOURCE = Path(failoverd.__file__).parent
+
+
+def place_of(mutation: Mutation) -> Path | None:
+    """The file that has its text; None where it does not stand once in all of the source."""
+    counts = {file: text.count(mutation.old) for file, text in _sources().items()}
+    found = [file for file, count in counts.items() if count]
+    return found[0] if len(found) == 1 and counts[found[0]] == 1 else None
+
+
+@functools.cache
+def _sources() -> dict[Path, str]:
+    return {file: file.read_text() for file in sorted(SOURCE.rglob("*.py"))}
+
+
+class _Loader(importlib.machinery.SourceFileLoader):
+    def __init__(self, name: str, place: Path, mutation: Mutation) -> None:
+        super().__init__(name, str(place))
+        self._mutation = mutation
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        text = Path(self.path).read_text().replace(self._mutation.old, self._mutation.new)
+        return compile(text, self.path, "exec", dont_inherit=True)
+
+
+class _Finder(MetaPathFinder):
+    def __init__(self, mutation: Mutation, place: Path) -> None:
+        self._mutation, self._place = mutation, place
+        parts = place.relative_to(SOURCE.parent).with_suffix("").parts
+        self._name = ".".join(parts)
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if fullname != self._name:
+            return None
+        loader = _Loader(fullname, self._place, self._mutation)
+        return importlib.machinery.ModuleSpec(fullname, loader, origin=str(self._place))
+
+
+def plant(mutation: Mutation) -> bool:
+    """From here on this process imports failoverd with the defect; False: it applies nowhere."""
+    place = place_of(mutation)
+    if place is None:
+        return False
+    for name in [n for n in sys.modules if n.split(".")[0] in ("failoverd", "tests")]:
+        if name != __name__:
+            del sys.modules[name]
+    sys.meta_path.insert(0, _Finder(mutation, place))
+    return True

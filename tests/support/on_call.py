@@ -1,0 +1,108 @@
+"""What somebody on call reads: a notice, then `status`, `history`, `report`, `explain`, `check`.
+
+It is made by the program's own code from real steps over scripted views.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from failoverd.cli.check import check_lines
+from failoverd.cli.status import status_screen, table
+from failoverd.core.facts.cluster import Epoch, NodeName
+from failoverd.core.readiness.checks import run_checks
+from failoverd.core.readiness.recovery_time import FailoverTiming
+from failoverd.core.readiness.survey import DaemonHostReadiness
+from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
+from failoverd.core.state.events import Event
+from failoverd.daemon.notifications import notice
+from failoverd.daemon.readiness import ReadinessFindings, survey_of
+from failoverd.journal.records import (
+    Basis,
+    Record,
+    TimedEntry,
+    false_alarms,
+    replay,
+)
+from failoverd.journal.schema import records_leading_to
+from failoverd.observability import explanation
+from failoverd.observability.headline import HISTORY, history_row
+from failoverd.observability.incident_report import markdown, summary
+from failoverd.observability.status_document import readiness_document, status_document
+from tests.support import readiness as survey
+from tests.support.builders import PG1, Daemon
+
+
+@dataclass
+class Watched(Daemon):
+    """A daemon that keeps a journal, as the real one does."""
+
+    journal: list[tuple[int | None, Record]] = field(default_factory=list)
+    noticed: str = ""
+    """What a webhook was told last."""
+
+    def happens(self, event: Event) -> Watched:
+        before = self.machine
+        super().happens(event)
+        entry = journal_entry(before, event, self.machine, self.policy)
+        if entry is not None:
+            basis = Basis(before, event, self.now, self.policy)
+            record = Record("main", self.now.wall, Epoch(0), entry, self.machine, basis)
+            number, at = incident_of_step(before, event, self.machine), self.now.wall
+            self.journal.append((number, record))
+            told = notice("main", before, self.machine, entry, number, at, self.policy)
+            self.noticed = self.noticed if told is None else told["sentence"]
+        return self
+
+    @property
+    def happened(self) -> dict[int | str, list[Record]]:
+        """Incidents, false alarms and refusals by their number, as the journal has them."""
+        found: dict[int | str, list[Record]] = {}
+        told = [TimedEntry(record.at, record.entry) for _, record in self.journal]
+        for number in sorted({number for number, _ in self.journal if number}):
+            own = [at for at, (of, _) in enumerate(self.journal) if of == number]
+            first = own[0] - len(records_leading_to(told[: own[0]]))
+            found[number] = [self.journal[at][1] for at in [*range(first, own[0]), *own]]
+        doubtful = [
+            (at, bool(number), told[at])
+            for at, (number, record) in enumerate(self.journal)
+            if "suspect" in (record.entry.from_state, record.entry.to_state)
+            or (not number and record.entry.outcome is not None)
+        ]
+        for alarm in false_alarms(doubtful):
+            of_it = [at for at, one in enumerate(told) if one in alarm.told]
+            found[f"s{alarm.number}"] = [self.journal[at][1] for at in of_it]
+        return found
+
+    def reads(self) -> dict[str, str]:
+        """Each command with what it prints now."""
+        records = self.happened
+        told = {n: [(one.at, one.entry) for one in found] for n, found in records.items()}
+        lines = [summary("main", n, found) for n, found in told.items()]
+        lines.sort(key=lambda one: one["began"], reverse=True)
+        last = next((one for one in lines if isinstance(one["id"], int)), None)
+        number = lines[0]["id"] if lines else 0
+        explained = records.get(number, [record for _, record in self.journal])
+        checks = self._readiness()
+        now, policy = self.now, self.policy
+        status = status_document("main", self.machine, now, policy, last, readiness=checks)
+        return {
+            "notice": self.noticed,
+            "status": status_screen(status),
+            "history": "\n".join(table([HISTORY, *map(history_row, lines)])) if lines else "",
+            "report": markdown("main", number, told[number], full=False) if lines else "",
+            "explain": explanation.text("main", number, [replay(one) for one in explained]),
+            "check": "\n".join(check_lines("main", checks, everything=False)),
+        }
+
+    def _readiness(self) -> dict[str, object]:
+        """Of hosts on which all is well, as far as they answer."""
+        found = ReadinessFindings(own=DaemonHostReadiness(state_dir="/x", state_free_bytes=2 << 30))
+        for name, report in self.machine.view.nodes.items():
+            found.server_looks[name], found.host_looks[name] = report.fresh, report.host.look
+            if report.server is not None:
+                found.servers[name] = survey.server(PG1 if name == PG1 else NodeName("pg2"))
+            if report.host.look.ok:
+                found.hosts[name] = survey.host()
+        seen = survey_of(found, self.machine, self.now, self.policy, FailoverTiming())
+        return readiness_document(run_checks(seen), seen.objectives, 0.0)

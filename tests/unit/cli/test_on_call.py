@@ -1,0 +1,314 @@
+"""What somebody new on call asks at three in the morning is answered by the program alone.
+
+A question names the command that is read; the answer is what must stand there.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from functools import cache
+
+import pytest
+
+from failoverd.core.facts.cluster import ControlState, Evidence, Guard, Outcome, WallTime
+from failoverd.core.policy import Choice, Mode
+from failoverd.core.state.effects import (
+    ArmDeadMan,
+    Confirm,
+    Fence,
+    Promote,
+    Redirect,
+    Salvage,
+    Unguard,
+)
+from failoverd.core.state.events import OperatorMaintains, OperatorPause, OperatorSwitchover
+from failoverd.core.state.results import (
+    EffectFailed,
+    NotConfigured,
+    Promoted,
+    StillAlive,
+    Unguarded,
+)
+from tests.support.builders import (
+    HERE,
+    HOSTS,
+    PAIR,
+    PG1,
+    PG2,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    look,
+    says,
+    streaming,
+)
+from tests.support.dead_man import BOTH, armed_by, well
+from tests.support.failover_stages import CONFIRMED, NEW_PRIMARY, NOTHING
+from tests.support.foreign_nodes import beside_patroni as under_patroni
+from tests.support.on_call import Watched
+from tests.support.salvage import MEGABYTE
+
+OURS = replace(PAIR, can_rejoin=True)
+FOLLOWS = streaming(upstream_host=HOSTS[PG1])
+LONELY = cut_off(upstream_host=HOSTS[PG1])
+UNSEEN = cut_off(upstream_host=HOSTS[PG1], reach=Outcome.TIMED_OUT)
+SAID = Evidence("pg1 has no process left")
+
+
+def watching(policy=OURS, primary=None):
+    daemon = Watched(policy)
+    for _ in range(3):
+        daemon.sees(primary or healthy(), FOLLOWS)
+    return daemon
+
+
+def all_is_well():
+    return watching()
+
+
+def dies(daemon):
+    return daemon.sees(dead(), LONELY).sees(dead(), LONELY)
+
+
+def failed_over():
+    daemon = dies(watching()).fenced().froze({PG2: HERE})
+    daemon.answered(Salvage, NOTHING).answered(Promote, Promoted(SAID))
+    daemon.answered(Confirm, CONFIRMED).answered(Redirect, NotConfigured(Evidence("")))
+    return daemon.sees(dead(guard=Guard.OURS), NEW_PRIMARY, after=20)
+
+
+def host_lost():
+    daemon = watching()
+    while not daemon.asked(Fence):
+        daemon.sees(gone(), UNSEEN)
+    why = Evidence("it is not certain that pg1 is stopped (its host did not answer)")
+    advice = "make sure that pg1 is off for good"
+    return daemon.answered(Fence, EffectFailed("no_proof", why, advice))
+
+
+def standby_far_behind():
+    daemon = watching(replace(OURS, salvage=False))
+    for second in range(3):
+        daemon.sees(healthy(HERE + second * 50 * MEGABYTE), FOLLOWS)
+    return dies(daemon)
+
+
+def shut_down_by_somebody():
+    daemon = watching(replace(OURS, on_clean_stop=Choice.WAIT))
+    for _ in range(8):
+        daemon.sees(dead(ControlState.SHUT_DOWN), LONELY)
+    return daemon
+
+
+def left_to_people():
+    return dies(watching(replace(OURS, mode=Mode.MANUAL))).sees(dead(), LONELY)
+
+
+def beside_patroni():
+    return dies(watching(primary=under_patroni())).sees(dead(), LONELY)
+
+
+def paused():
+    daemon = watching()
+    daemon.told(OperatorPause("ann", WallTime(daemon.now.wall + 1800), "a new switch"))
+    return dies(daemon)
+
+
+def the_old_primary_came_back():
+    back = healthy(data_directory="/old")
+    return failed_over().sees(back, NEW_PRIMARY).sees(back, NEW_PRIMARY)
+
+
+def two_primaries_were_there():
+    return the_old_primary_came_back().sees(dead(), NEW_PRIMARY).sees(dead(), NEW_PRIMARY)
+
+
+def both_are_down():
+    return watching().sees(dead(), dead()).sees(dead(), dead())
+
+
+def wal_is_being_saved():
+    return dies(watching()).fenced().froze({PG2: HERE}).sees(dead(guard=Guard.OURS), LONELY)
+
+
+def it_stumbled():
+    return watching().sees(gone(), FOLLOWS).sees(healthy(), FOLLOWS)
+
+
+def it_has_no_connection_left():
+    daemon = watching()
+    for _ in range(3):
+        daemon.sees(says(Outcome.TOO_MANY_CONNECTIONS), FOLLOWS)
+    return daemon
+
+
+def its_disk_is_full():
+    def full(name, at):
+        return replace(healthy()(name, at), write=look(Outcome.FAILING, at))
+
+    return watching().sees(full, FOLLOWS).sees(full, FOLLOWS)
+
+
+def it_was_alive_after_all():
+    daemon = dies(watching()).answered(Fence, StillAlive(SAID)).answered(Unguard, Unguarded(SAID))
+    for _ in range(3):
+        daemon.sees(healthy(), FOLLOWS)
+    return daemon
+
+
+def the_standby_does_not_stream():
+    return watching().sees(healthy(), LONELY).sees(healthy(), LONELY)
+
+
+def it_is_being_moved():
+    return watching().told(OperatorSwitchover("ann"))
+
+
+def died_again():
+    daemon = failed_over().sees(streaming(upstream=HOSTS[PG2], timeline=2), NEW_PRIMARY)
+    left = streaming(upstream_host=HOSTS[PG2], timeline=2, receiver=None)
+    return daemon.sees(left, dead(timeline=2)).sees(left, dead(timeline=2))
+
+
+def standby_is_rebooted():
+    daemon = watching()
+    daemon.told(OperatorMaintains("ann", PG2, WallTime(daemon.now.wall + 3600), "a new kernel"))
+    return daemon.sees(healthy(), gone())
+
+
+def only_we_are_cut_off():
+    daemon = watching()
+    for _ in range(8):
+        daemon.sees(gone(), FOLLOWS)
+    return daemon
+
+
+def a_burst_of_wal():
+    daemon = watching(replace(BOTH, can_rejoin=True), primary=well())
+    daemon.answered(ArmDeadMan, armed_by())
+    for _ in range(8):
+        daemon.sees(well(lsn=HERE + 30 * MEGABYTE), streaming(-30 * MEGABYTE))
+    return daemon
+
+
+ASKED = [
+    (all_is_well, "who is the primary?", "status", "All is well: pg1 is the primary."),
+    (all_is_well, "is it safe now?", "status", "If pg1 died now, pg2 would take over."),
+    (failed_over, "what happened?", "status", "pg1 crashed, pg2 took over in 1.0 s"),
+    (failed_over, "is data lost?", "notice", "As far as is known, no data is lost."),
+    (failed_over, "is data lost?", "status", "as far as is known no data was lost"),
+    (failed_over, "is it safe now?", "status", "nobody would take over: pg1 must first be brought"),
+    (failed_over, "when is pg1 back?", "status", "a standby again in 60 s"),
+    (failed_over, "may I start pg1?", "check", "failoverd rejoin pg1   # never start it by hand"),
+    (failed_over, "what is left to do?", "report", "or you have typed `failoverd ack`"),
+    (failed_over, "may I start pg1?", "report", "Never start pg1 by hand"),
+    (failed_over, "why did it fail over?", "explain", "Two looks showed it, 1.00 s apart"),
+    (host_lost, "why didn't it fail over?", "status", "it is not certain that pg1 is stopped"),
+    (host_lost, "what must I type?", "status",
+     "\nTo do: make sure that pg1 is off for good, then: failoverd confirm-fenced pg1"),
+    (host_lost, "how to avoid it?", "check", "fencing: {ladder: [stop, {dead_man: {ttl: 5s}}]}"),
+    (standby_far_behind, "what is wrong?", "status", "Needs you: pg1 has crashed; no standby"),
+    (standby_far_behind, "why was I woken?", "notice", "Needs you: pg1 has crashed"),
+    (standby_far_behind, "why didn't it fail over?", "status", "pg2 would lose too much"),
+    (standby_far_behind, "what must I type?", "status",
+     "unfence pg1, which loses nothing; or: failoverd failover --accept-loss 256MB"),
+    (standby_far_behind, "and afterwards?", "history", "no failover was possible"),
+    (shut_down_by_somebody, "what happened?", "status", "pg1 was shut down cleanly."),
+    (shut_down_by_somebody, "why didn't it fail over?", "status", "on_clean_stop is wait"),
+    (shut_down_by_somebody, "what must I type?", "status", "replace it: failoverd failover"),
+    (left_to_people, "why didn't it fail over?", "status", "failover.mode is manual"),
+    (left_to_people, "what must I type?", "status", "replace it: failoverd failover"),
+    (beside_patroni, "why didn't it fail over?", "status", "since patroni also manages pg1."),
+    (beside_patroni, "what happened?", "notice", "pg2, but patroni also manages pg1."),
+    (paused, "is the database down?", "status", "pg1 has crashed; failoverd is paused"),
+    (paused, "why didn't it fail over?", "status", "failoverd is paused by ann (a new switch)"),
+    (paused, "what must I type?", "status", "failoverd resume"),
+    (the_old_primary_came_back, "what is wrong?", "status", "take writes at the same time"),
+    (the_old_primary_came_back, "what must I type?", "status", "\nTo do: failoverd fence pg1"),
+    (two_primaries_were_there, "what happened?", "status", "3 s ago pg1 took writes, too"),
+    (two_primaries_were_there, "is it over?", "report", "Only one node takes writes again."),
+    (both_are_down, "what must I type?", "status", "\nTo do: failoverd unfence pg1"),
+    (wal_is_being_saved, "what does it do?", "status", "Copying the WAL that pg2 may lack"),
+    (wal_is_being_saved, "may I start pg1?", "check", "don't start it by hand"),
+    (it_stumbled, "was anything wrong?", "history", "false alarm about pg1"),
+    (it_has_no_connection_left, "what must I do?", "check", "pg_stat_activity"),
+    (its_disk_is_full, "what is wrong?", "status", "pg1 can be read, but a test write failed."),
+    (its_disk_is_full, "where do I look?", "check", 'df -h "$PGDATA"   # on pg1 as postgres'),
+    (it_was_alive_after_all, "what happened?", "status", "a failover from pg1 was taken back"),
+    (it_was_alive_after_all, "is anything left?", "report", "all was taken back"),
+    (the_standby_does_not_stream, "is all well?", "status", "`failoverd check` says what to mend."),
+    (it_is_being_moved, "does pg1 still serve?", "status", "primary  running"),
+    (died_again, "why didn't it fail over?", "status", "pg2 has crashed; the last failover was"),
+    (died_again, "what must I type?", "status", "\nTo do: failoverd ack"),
+    (standby_is_rebooted, "why is pg2 away?", "status", "maintenance until"),
+    (standby_is_rebooted, "may I reboot pg1?", "status", "If pg1 died now, nobody would take over"),
+    (only_we_are_cut_off, "is the database down?", "status", "pg1 is alive, since others reach it"),
+    (only_we_are_cut_off, "what must I do?", "check", "ping 192.0.2.11"),
+    (a_burst_of_wal, "why is it off?", "status", "The dead-man is off: pg1 wrote so much lately"),
+    (a_burst_of_wal, "and when is it on?", "status", "switched on again after 4 min"),
+    (a_burst_of_wal, "how does it stay on?", "check", "failover: {max_data_loss: 256MB}"),
+]  # fmt: skip
+SITUATIONS = dict.fromkeys(case[0] for case in ASKED)
+
+
+@cache
+def read(situation):
+    return situation().reads()
+
+
+@pytest.mark.parametrize(
+    ("situation", "question", "command", "answer"),
+    ASKED,
+    ids=[f"{case[0].__name__}: {case[1]}" for case in ASKED],
+)
+def test_the_question_is_answered(situation, question, command, answer):
+    said = read(situation)[command]
+    assert answer in said, f"{question}\n{said}"
+
+
+@pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
+def test_the_answer_stands_in_the_first_two_lines(situation):
+    first, second, *_ = read(situation)["status"].splitlines()
+    assert first.startswith("main: ")
+    if first.startswith(("main: Copying ", "main: Switching over")):
+        return  # it needs nobody
+    assert re.match(r"If pg\d died now|If that lasts|To do: |Nobody takes over|That alone", second)
+
+
+@pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
+def test_nobody_is_told_anything_in_words_of_the_design(situation):
+    ours = r"\b(frozen|freez\w+|thaw\w*|guard\w*|rungs?|owed|vouch\w*|quarantin\w+|epochs?|blind)\b"
+    for command, said in read(situation).items():
+        assert re.findall(ours, said) == [], command
+
+
+@pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
+def test_check_and_status_say_the_same_is_to_be_done(situation):
+    said = read(situation)
+    asked = re.search("^To do: (.*?)(   #.*)?$", said["status"], re.MULTILINE)
+    fixes = re.findall("fix: (.*)", said["check"])
+    if asked:
+        assert asked[1] in fixes
+        assert [fix for fix in fixes if " start " in fix] == []
+
+
+@pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
+def test_each_line_of_the_history_names_a_node(situation):
+    assert [line for line in read(situation)["history"].splitlines()[1:] if "pg" not in line] == []
+
+
+@pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
+def test_a_report_gives_no_advice_of_then(situation):
+    """Whoever reads it later would do what is wrong by now."""
+    said = read(situation)["report"]
+    assert "To do: " not in said or ": under way" in said.splitlines()[0]
+    assert "NODE" not in said
+    assert "What only" not in said or "split brain" in said.splitlines()[0]
+
+
+@pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
+def test_all_is_never_well_above_a_check_that_fails(situation):
+    said = read(situation)["status"]
+    assert "All is well" not in said or "failoverd check: fail" not in said

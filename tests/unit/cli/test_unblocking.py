@@ -1,0 +1,238 @@
+"""Whatever blocks a failover, `failoverd status` names the command that ends it, and it works."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from failoverd import clock
+from failoverd.cli.status import status_screen
+from failoverd.core.facts.cluster import Lsn, Timeline, WalEnd
+from failoverd.core.failover.operator_commands import command_refusal
+from failoverd.core.policy import Mode
+from failoverd.core.reporting.advice import advice_to_unblock, command_to_unblock
+from failoverd.core.reporting.journal_entry import journal_entry
+from failoverd.core.state.effects import (
+    Confirm,
+    Fence,
+    Promote,
+    Salvage,
+    Thaw,
+    Unfence,
+)
+from failoverd.core.state.events import Observed, OperatorAdopts, OperatorPause, Replied
+from failoverd.core.state.jobs import start_by_hand_advice
+from failoverd.core.state.results import NotSalvaged, Thawed, Unfenced
+from failoverd.core.state.states import Blocked, BlockReason, Fencing, Paused
+from failoverd.daemon.notifications import notice
+from failoverd.observability.status_document import status_document
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    PG1,
+    PG2,
+    WORDS,
+    cut_off,
+    dead,
+    frozen_elsewhere,
+    gone,
+    healthy,
+    streaming,
+    view,
+    watching,
+)
+from tests.support.failover_stages import NEW_PRIMARY, QUIET, confirming, promoting, salvaging
+from tests.support.salvage import MEGABYTE
+from tests.support.unblocking import Cluster
+
+
+def host_gone(written=0):
+    """The host of the primary is silent, and nothing else can fence it."""
+    daemon = watching().sees(healthy(HERE + written), streaming())
+    while not isinstance(daemon.state, Fencing):
+        daemon.sees(gone(), QUIET)
+    return Cluster(daemon.answered(Fence, FAILED), gone(), cut_off())
+
+
+def busy_host_gone():
+    """It wrote 20 MB a second: more than `max_data_loss` may be lost."""
+    daemon = watching().sees(healthy(HERE + 20 * MEGABYTE), streaming(-20 * MEGABYTE))
+    while not isinstance(daemon.state, Blocked):
+        daemon.sees(gone(), QUIET)
+    return Cluster(daemon, gone(), cut_off())
+
+
+def crashed_where(**changes):
+    """It crashes in a cluster of which that is known."""
+    daemon = watching()
+    memory = replace(daemon.machine.memory, **changes.pop("memory", {}))
+    daemon.machine = replace(daemon.machine, memory=memory, **changes)
+    return seen(dead(), cut_off(), daemon)
+
+
+def seen(pg1, pg2, daemon=None):
+    return Cluster((daemon or watching()).sees(pg1, pg2).sees(pg1, pg2), pg1, pg2)
+
+
+def lacks_much():
+    """The standby lacks 48 MB of what the disk of the primary holds."""
+    end = WalEnd(Timeline(1), Lsn(HERE), Lsn(HERE + 48 * MEGABYTE))
+    disk = NotSalvaged(WORDS, end)
+    daemon = salvaging().answered(Salvage, disk)
+    daemon.answered(Unfence, Unfenced(WORDS)).answered(Thaw, Thawed(WORDS))
+    return Cluster(daemon, dead(), cut_off(), disk)
+
+
+def not_promoted(pg2):
+    daemon = promoting().answered(Promote, FAILED).sees(dead(), pg2, after=0.5)
+    return Cluster(daemon, dead(), pg2)
+
+
+def not_confirmed(pg2):
+    daemon = confirming().answered(Confirm, FAILED).sees(dead(), pg2, after=0.5)
+    return Cluster(daemon, dead(), pg2)
+
+
+WALL = watching().now.wall
+BLOCKED = {
+    BlockReason.NO_FENCE_PROOF: [host_gone],
+    BlockReason.NO_CANDIDATE: [
+        lambda: seen(dead(), gone()),
+        lambda: seen(dead(), frozen_elsewhere),
+        busy_host_gone,
+    ],
+    BlockReason.LOSS_TOO_LARGE: [lacks_much],
+    BlockReason.COOLDOWN: [lambda: crashed_where(last_confirmed=WALL)],
+    BlockReason.TOO_MANY_FAILOVERS: [lambda: crashed_where(failovers=(WALL,) * 9)],
+    BlockReason.NEVER_SEEN_HEALTHY: [lambda: crashed_where(memory={"seen_healthy": False})],
+    BlockReason.SPLIT_BRAIN: [lambda: seen(healthy(), NEW_PRIMARY)],
+    BlockReason.DEMOTED: [lambda: seen(streaming(), streaming())],
+    BlockReason.PROMOTION_PENDING: [lambda: not_promoted(cut_off()), lambda: not_promoted(gone())],
+    BlockReason.UNCONFIRMED: [lambda: not_confirmed(NEW_PRIMARY), lambda: not_confirmed(gone())],
+}
+"""Each situation that has a command of its own."""
+
+
+@pytest.mark.parametrize("reason", BlockReason)
+def test_the_command_that_status_names_ends_it(reason):
+    for scene in BLOCKED[reason]:
+        cluster, typed = scene(), []
+        assert cluster.daemon.state.reason is reason
+        while isinstance(cluster.daemon.state, Blocked):
+            typed.append(cluster.blocked["command"])
+            assert typed[-1] in status_screen(cluster.status)
+            assert len(typed) < 3, typed
+            assert "refused" not in cluster.types(typed[-1])[0]
+            cluster.goes_on()
+        assert cluster.daemon.machine.primary_report.writable, typed
+
+
+def test_nobody_is_adopted_beside_another_that_takes_writes():
+    """Applications would be led to one of two primaries."""
+    daemon = not_confirmed(NEW_PRIMARY).daemon
+    adopt = OperatorAdopts("me", PG2)
+    assert command_refusal(daemon.machine, adopt, daemon.policy) is None
+    both = Observed(view(healthy(), NEW_PRIMARY, at=daemon.at + 1))
+    machine = daemon.machine.with_view(both, daemon.policy)
+    assert "pg1 takes writes, too" in (command_refusal(machine, adopt, daemon.policy) or "")
+
+
+def waits(cluster, minutes):
+    """Nothing changes, and it is tried again and again."""
+    daemon = cluster.daemon
+    for _ in range(2 * minutes):
+        daemon.sees(gone(), cut_off(), after=30)
+        if isinstance(daemon.state, Fencing):
+            daemon.answered(Fence, FAILED)
+    return cluster
+
+
+def accepted(cluster):
+    """The size in the command that is named."""
+    return cluster.blocked["command"].partition("--accept-loss ")[2].partition(" ")[0]
+
+
+def test_the_loss_grows_while_nothing_shows_that_the_old_primary_writes_no_more():
+    cluster = host_gone(written=MEGABYTE)
+    assert accepted(cluster) == "16MB"
+    assert accepted(waits(cluster, 2)) == "128MB"
+    assert accepted(waits(cluster, 10)) == "1GB"
+
+
+def test_it_ends_growing_when_its_processes_are_seen_dead():
+    cluster = crashed_where()
+    cluster.daemon.answered(Fence, FAILED)
+    for _ in range(20):
+        if isinstance(cluster.daemon.state, Fencing):
+            cluster.daemon.answered(Fence, FAILED)
+        cluster.daemon.sees(dead(), cut_off(), after=30)
+    cluster.daemon.answered(Fence, FAILED)
+    assert accepted(cluster) == "16MB"
+
+
+def test_what_was_shown_may_be_typed_an_hour_later():
+    cluster = host_gone(written=MEGABYTE)
+    shown = cluster.blocked["command"]
+    waits(cluster, 60)
+    assert cluster.types(shown)[1] == 0
+    cluster.goes_on()
+    assert cluster.daemon.machine.memory.primary == PG2
+
+
+CONFIRM = 'failoverd confirm-fenced pg1 --reason "the rack"'
+
+
+def test_too_little_is_refused_at_once_with_what_is_enough():
+    cluster = waits(host_gone(written=MEGABYTE), 5)
+    output, status = cluster.types(f"{CONFIRM} --accept-loss 1MB")
+    assert status == 1
+    assert isinstance(cluster.daemon.state, Blocked)
+    assert cluster.types(output.partition("To accept that: ")[2])[1] == 0
+    cluster.goes_on()
+    assert cluster.daemon.machine.memory.primary == PG2
+
+
+def test_what_came_after_it_went_off_is_not_counted(monkeypatch):
+    cluster = host_gone(written=MEGABYTE)
+    daemon, went_off = cluster.daemon, datetime.fromtimestamp(cluster.daemon.now.wall, UTC)
+    waits(cluster, 60)
+    monkeypatch.setattr(clock, "now", lambda: daemon.now)
+    assert "may be lost" in cluster.types(CONFIRM)[0]
+    assert cluster.types(f"{CONFIRM} --off-since {went_off.isoformat()}")[1] == 0
+    cluster.goes_on()
+    assert daemon.machine.memory.primary == PG2
+
+
+def test_nothing_is_advised_that_would_be_refused():
+    daemon = host_gone().daemon
+    follower = status_document("main", daemon.machine, daemon.now, daemon.policy, leads=False)
+    assert (follower["blocked"]["command"], follower["blocked"]["advice"]) == ("", "")
+    observing = seen(dead(), gone())
+    observing.daemon.policy = replace(observing.daemon.policy, mode=Mode.OBSERVE)
+    assert observing.blocked["command"] == ""
+    assert observing.daemon.told(OperatorPause("ann")).state == Paused("ann")
+    assert observing.blocked is None
+
+
+def test_a_primary_that_does_not_start_again_is_mended_or_given_up_and_not_both():
+    daemon = host_gone().daemon
+    advice = start_by_hand_advice(PG1)
+    daemon.machine = replace(daemon.machine, state=replace(daemon.state, advice=advice))
+    said = advice_to_unblock(daemon.machine, daemon.policy)
+    assert f"{advice}; or make sure that it is off for good, then: failoverd confirm" in said
+
+
+def test_the_command_is_in_the_notice_and_in_the_report():
+    daemon = watching()
+    while not isinstance(daemon.state, Fencing):
+        daemon.sees(gone(), QUIET)
+    before, event = daemon.machine, Replied(daemon.machine.visit, daemon.asked(Fence)[0], FAILED)
+    after = daemon.happens(event).machine
+    entry = journal_entry(before, event, after, daemon.policy)
+    command = command_to_unblock(after, daemon.policy)
+    assert command.startswith("failoverd confirm-fenced pg1 --accept-loss 16MB")
+    assert command in entry.sentence
+    told = notice("main", before, after, entry, 1, daemon.now.wall, daemon.policy)
+    assert command in told["advice"]

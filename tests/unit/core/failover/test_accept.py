@@ -1,0 +1,80 @@
+"""`failoverd accept`: what a node is known by, when it is another."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+
+import asyncssh
+import pytest
+
+from failoverd.core.diagnosis.memory import changed_identity
+from failoverd.core.facts.cluster import Installation
+from failoverd.core.failover.operator_commands import command_refusal
+from failoverd.core.state.events import OperatorAccepts
+from failoverd.transport.ssh import read_host_key, replace_host_key
+from tests.support.builders import PG1, PG2, healthy, streaming, watching
+from tests.support.foreign_nodes import of_another_cluster
+from tests.support.unblocking import Cluster
+
+OLD, NEW = (Installation(f"/{name}", "/bin", 5432, "/run") for name in ("old", "new"))
+
+
+def test_another_data_directory_is_refused_nobody_else_and_accepted_once():
+    def at(found):
+        return lambda name, at: replace(streaming()(name, at), installation=found)
+
+    daemon = watching().sees(healthy(), at(OLD)).sees(healthy(), at(NEW))
+    told = changed_identity(daemon.machine.memory, daemon.machine.view.report(PG2))
+    assert told == {"data_dir": "its data directory was /old and is /new now"}
+    refused = command_refusal(daemon.machine, OperatorAccepts("me", PG1), daemon.policy)
+    assert refused == "pg1 has the same data directory as before"
+    memory = daemon.told(OperatorAccepts("me", PG2)).machine.memory
+    assert (memory.installations[PG2], memory.moved) == (NEW, {})
+    assert command_refusal(daemon.machine, OperatorAccepts("me", PG2), daemon.policy)
+
+
+def test_an_upgraded_cluster_is_accepted_by_its_primary_alone():
+    """And with it its standbys, wherever they lie now."""
+    upgraded = of_another_cluster(healthy()), of_another_cluster(streaming())
+    cluster = Cluster(watching().sees(*upgraded).sees(*upgraded), *upgraded)
+    for node in ("pg1", "pg2"):
+        assert "another cluster" in cluster.status["nodes"][node]["changed"]["system_identifier"]
+    said, ended = cluster.types("failoverd accept pg2")
+    assert (ended, "name its primary" in said) == (1, True)
+    said, ended = cluster.types("failoverd accept pg1")
+    assert (ended, "the cluster before is forgotten" in said) == (0, True)
+    cluster.daemon.sees(*upgraded)
+    assert [one["changed"] for one in cluster.status["nodes"].values()] == [{}, {}]
+    assert cluster.types("failoverd accept pg1")[1] == 1
+
+
+KEYS = [asyncssh.generate_private_key("ssh-ed25519") for _ in range(3)]
+PUBLIC = [key.export_public_key().decode().strip() for key in KEYS]
+
+
+def test_a_host_is_known_by_its_new_key_alone_and_others_as_before(tmp_path):
+    file, (old, new, other) = tmp_path / "known_hosts", PUBLIC
+    kept = f"# of ours\n@cert-authority *.example.com {other}\n[pg1]:2222 {other}\npg2 {other}\n"
+    file.write_text(f"{kept}pg1,pg3 {old}\npg1 {other}\n*.example.com {other}\nno key\n")
+    file.chmod(0o640)
+    if os.geteuid() == 0:
+        os.chown(file, 61001, 61002)
+    owner = (file.stat().st_uid, file.stat().st_gid)
+    replace_host_key(file, "pg1", 22, KEYS[1])
+    assert file.read_text() == (f"{kept}pg3 {old}\n*.example.com {other}\nno key\npg1 {new}\n")
+    assert file.stat().st_mode & 0o777 == 0o640
+    assert (file.stat().st_uid, file.stat().st_gid) == owner
+    replace_host_key(file, "pg1", 2222, KEYS[0])
+    assert f"[pg1]:2222 {old}\n" in file.read_text()
+    assert f"[pg1]:2222 {other}\n" not in file.read_text()
+    assert f"\npg1 {new}\n" in file.read_text()
+
+
+async def test_the_key_of_a_host_is_read_without_logging_in():
+    async with asyncssh.listen("127.0.0.1", 0, server_host_keys=[KEYS[0]]) as there:
+        port = there.get_port()
+        found = await read_host_key("127.0.0.1", port)
+        assert found.get_fingerprint() == KEYS[0].get_fingerprint()
+    with pytest.raises(ValueError, match="Errno 111"):
+        await read_host_key("127.0.0.1", port)

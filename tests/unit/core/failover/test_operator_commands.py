@@ -1,0 +1,430 @@
+"""What an operator may ask for, and when it is refused."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import (
+    Evidence,
+    NodeName,
+    Outcome,
+    ProofKind,
+    Timeline,
+    WallTime,
+)
+from failoverd.core.failover.operator_commands import command_refusal
+from failoverd.core.policy import Mode
+from failoverd.core.state.effects import (
+    Confirm,
+    Fence,
+    PreparePrimary,
+    Promote,
+    Quarantine,
+    Redirect,
+    Repoint,
+    Salvage,
+    Thaw,
+    Unfence,
+)
+from failoverd.core.state.events import (
+    OperatorAcknowledges,
+    OperatorAdopts,
+    OperatorFailover,
+    OperatorFences,
+    OperatorPause,
+    OperatorResume,
+    OperatorUnfences,
+    OperatorVouches,
+    Replied,
+    Trigger,
+)
+from failoverd.core.state.jobs import Job
+from failoverd.core.state.results import (
+    Fenced,
+    PrimaryPrepared,
+    Promoted,
+    Quarantined,
+    Repointed,
+    Thawed,
+)
+from failoverd.core.state.states import (
+    Blocked,
+    Electing,
+    Fencing,
+    Paused,
+    Reverting,
+    Settling,
+    Starting,
+    Suspect,
+    Watching,
+)
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    HOSTS,
+    PAIR,
+    PG1,
+    PG2,
+    PG3,
+    TRIO,
+    WORDS,
+    Daemon,
+    crashed,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    proof,
+    says,
+    sender,
+    streaming,
+    watching,
+)
+from tests.support.failover_stages import (
+    CONFIRMED,
+    NOTHING,
+    confirming,
+    electing,
+    promoting,
+    salvaging,
+)
+from tests.support.foreign_nodes import UPGRADED, beside_patroni, of_another_cluster
+
+FAILOVER = OperatorFailover(Trigger.COMMAND, "me")
+PAUSE = OperatorPause("me")
+VOUCH = OperatorVouches("me", PG1, "unplugged")
+
+
+def refused(daemon, command):
+    before = daemon.machine
+    why = command_refusal(daemon.machine, command, daemon.policy)
+    if why is not None:
+        daemon.told(command)
+        assert (daemon.state, daemon.machine.visit) == (before.state, before.visit)
+        assert daemon.machine.paused_by == before.paused_by
+    return why
+
+
+@pytest.mark.parametrize("stage", [crashed, electing, salvaging, promoting, confirming])
+def test_nothing_interrupts_a_failover(stage):
+    daemon = stage()
+    asks = daemon.asks
+    assert "under way" in (refused(daemon, FAILOVER) or "")
+    assert daemon.told(PAUSE).asks == asks
+    daemon.restarted()
+    assert daemon.machine.in_procedure
+    assert daemon.machine.paused_by == "me"
+
+
+def test_nothing_interrupts_the_end_of_a_failover():
+    daemon = confirming().answered(Confirm, CONFIRMED)
+    assert not daemon.machine.in_procedure
+    assert "a failover is under way" in (refused(daemon, FAILOVER) or "")
+    assert isinstance(daemon.told(PAUSE).state, Settling)
+
+
+def test_a_pause_in_the_middle_of_a_failover_begins_when_the_standbys_follow():
+    daemon = crashed(TRIO).told(PAUSE).fenced().froze({PG2: HERE, PG3: HERE})
+    daemon.answered(Salvage, NOTHING).answered(Promote, Promoted(WORDS))
+    daemon.answered(Confirm, CONFIRMED).answered(Redirect, NOTHING)
+    new = healthy(HERE + 100, timeline=2, senders=(sender(PG3),))
+    daemon.sees(dead(), new, cut_off())
+    assert isinstance(daemon.state, Watching)
+    daemon.answered(Repoint, Repointed(WORDS)).answered(Thaw, Thawed(WORDS))
+    daemon.answered(PreparePrimary, PrimaryPrepared(WORDS))
+    follows = streaming(timeline=2, upstream=HOSTS[PG2])
+    assert daemon.sees(dead(), new, follows).state == Paused("me")
+    assert daemon.asks == ()
+
+
+def test_a_pause_that_has_not_begun_can_be_taken_back():
+    daemon = crashed().told(PAUSE).told(OperatorResume("me"))
+    assert isinstance(daemon.state, Fencing)
+    assert daemon.machine.paused_by is None
+
+
+@pytest.mark.parametrize("first", [PAUSE, None], ids=["before", "while it is blocked"])
+@pytest.mark.parametrize("primary", [dead(), gone()])
+def test_a_pause_where_nothing_could_be_fenced_takes_back_what_was_changed(first, primary):
+    daemon = crashed()
+    if first is not None:
+        daemon.told(first)
+    daemon.answered(Fence, FAILED).sees(primary, cut_off(), after=0.5)
+    if first is None:
+        daemon.told(PAUSE)
+    assert isinstance(daemon.state, Reverting)
+    for _ in range(9):
+        for ask in daemon.asks:
+            daemon.happens(Replied(daemon.machine.visit, ask, FAILED))
+        daemon.sees(primary, cut_off(), after=31)
+    assert (daemon.state, daemon.machine.incident) == (Paused("me"), None)
+    assert daemon.told(OperatorResume("me")).machine.jobs[PG1].job is Job.OWED_UNGUARD
+
+
+def test_what_was_not_begun_is_paused_at_once():
+    daemon = watching().sees(dead(), gone()).sees(dead(), gone())
+    assert isinstance(daemon.state, Blocked)
+    assert daemon.told(PAUSE).state == Paused("me")
+
+
+def test_a_pause_watches_and_acts_on_nothing():
+    daemon = watching().told(PAUSE)
+    assert daemon.state == Paused("me")
+    for _ in range(10):
+        daemon.sees(dead(), cut_off())
+    assert daemon.state == Paused("me")
+    assert daemon.asks == ()
+    assert "has paused it already" in (refused(daemon, PAUSE) or "")
+    assert "failoverd resume" in (refused(daemon, FAILOVER) or "")
+    daemon.told(OperatorResume("me"))
+    assert (daemon.state, daemon.machine.paused_by) == (Watching(), None)
+    assert refused(daemon, OperatorResume("me")) is not None
+
+
+def test_a_pause_outlives_a_restart():
+    daemon = watching().told(PAUSE)
+    daemon.restarted()
+    assert daemon.sees(healthy(), streaming()).state == Paused("me")
+
+
+def test_a_pause_for_a_time_ends_by_itself_and_leaves_no_deadline():
+    daemon = watching()
+    daemon.told(OperatorPause("me", WallTime(daemon.now.wall + 5)))
+    assert daemon.last is not None
+    assert daemon.last.wake_at == daemon.at + 5
+    daemon.wakes(5)
+    assert (daemon.state, daemon.machine.paused_until) == (Watching(), None)
+    assert daemon.last.wake_at is None
+
+
+def test_whoever_pauses_before_the_primary_is_known_starts_over_on_resuming():
+    daemon = Daemon().told(PAUSE).sees(healthy(), streaming()).told(OperatorResume("me"))
+    assert daemon.state == Starting()
+    assert daemon.sees(healthy(), streaming()).state == Watching()
+
+
+@pytest.mark.parametrize(
+    ("primary", "standby"),
+    [
+        (gone(), streaming(age=-0.5)),
+        (gone(), gone()),
+        (says(Outcome.MISCONFIGURED), streaming()),
+        (dead(boot="another"), cut_off()),
+        (dead(), gone()),
+        (healthy(), gone()),
+    ],
+)
+def test_an_override_never_goes_against_a_veto_blindness_or_an_election(primary, standby):
+    assert refused(watching().sees(primary, standby), FAILOVER) is not None
+
+
+def test_an_order_must_make_sense():
+    daemon = watching()
+    assert "there is no node" in (refused(daemon, replace(FAILOVER, to=PG3)) or "")
+    assert "is the primary" in (refused(daemon, replace(FAILOVER, to=PG1)) or "")
+    assert refused(daemon, replace(FAILOVER, to=PG2)) is None
+    assert "not known" in (refused(Daemon(), FAILOVER) or "")
+    observing = watching(replace(PAIR, mode=Mode.OBSERVE))
+    assert "observe" in (refused(observing, FAILOVER) or "")
+
+
+def test_an_override_skips_mode_and_cooldown():
+    daemon = watching(replace(PAIR, mode=Mode.MANUAL))
+    daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
+    assert isinstance(daemon.told(FAILOVER).state, Fencing)
+    assert daemon.state.incident.by == "me"
+
+
+def test_a_vouched_fence_is_a_proof_by_name():
+    daemon = crashed().answered(Fence, FAILED).told(VOUCH)
+    assert isinstance(daemon.state, Electing)
+    proof = daemon.state.proof
+    assert (proof.kind, proof.node) == (ProofKind.VOUCHED, PG1)
+    assert (proof.epoch, proof.proved_at) == (daemon.machine.epoch, daemon.at)
+    assert proof.evidence.sentence == "me confirms that pg1 is off: unplugged"
+
+
+def test_nobodys_word_stands_against_a_primary_that_is_heard():
+    blocked = crashed().answered(Fence, FAILED)
+    assert refused(blocked, replace(VOUCH, node=PG2)) is not None
+    assert refused(watching(), VOUCH) is not None
+    blocked.sees(says(Outcome.STARTING_UP), cut_off())
+    assert isinstance(blocked.state, Blocked)
+    assert "starting up" in (refused(blocked, VOUCH) or "")
+    unseen = crashed().answered(Fence, FAILED).sees(gone(), gone())
+    assert "reaches no server" in (refused(unseen, VOUCH) or "")
+
+
+def test_an_acknowledgement_begins_cooldown_and_day_anew():
+    daemon = watching()
+    daemon.machine = replace(
+        daemon.machine, last_confirmed=daemon.now.wall, failovers=(daemon.now.wall,) * 3
+    )
+    daemon.sees(dead(), cut_off()).sees(dead(), cut_off())
+    assert isinstance(daemon.state, Blocked)
+    daemon.told(OperatorAcknowledges("me"))
+    assert (daemon.machine.last_confirmed, daemon.machine.failovers) == (None, ())
+    assert isinstance(daemon.sees(dead(), cut_off()).state, Suspect)
+
+
+def test_an_acknowledgement_of_two_primaries_at_the_start_chooses_neither():
+    daemon = Daemon().sees(healthy(), healthy()).told(OperatorAcknowledges("me"))
+    daemon.sees(healthy(), healthy())
+    assert isinstance(daemon.state, Blocked)
+    assert daemon.machine.memory.primary is None
+
+
+# What an operator does by hand about one node, and beside whom nothing is done at all.
+
+
+def why_not(daemon, command):
+    why = command_refusal(daemon.machine, command, daemon.policy)
+    if why is not None:
+        before = daemon.machine
+        daemon.told(command)
+        assert (daemon.state, daemon.machine.jobs) == (before.state, before.jobs)
+    return why
+
+
+def split():
+    """Two nodes take writes, and nobody is recorded as superseded."""
+    return watching().sees(healthy(), healthy(timeline=2))
+
+
+def test_beside_another_manager_nothing_is_done_and_it_is_said_why():
+    daemon = watching().sees(beside_patroni(), streaming())
+    for _ in range(6):
+        daemon.sees(dead(), cut_off())
+    assert isinstance(daemon.state, Suspect)
+    assert "fail over from pg1" in daemon.state.would
+    why = why_not(daemon, OperatorFailover(Trigger.COMMAND, "me"))
+    assert why is not None
+    assert "patroni also manages pg1, so failoverd only watches" in why
+
+
+def test_once_the_other_manager_is_gone_the_mode_is_what_is_written():
+    daemon = watching().sees(beside_patroni(), streaming())
+    daemon.sees(beside_patroni(there=False), streaming())
+    assert daemon.machine.memory.other_managers == {}
+    daemon.sees(dead(), cut_off()).sees(dead(), cut_off())
+    assert [type(effect) for effect in daemon.asks][:1] == [Fence]
+
+
+def test_of_a_split_brain_the_operator_adopts_one_and_fences_the_other():
+    daemon = split()
+    assert isinstance(daemon.state, Blocked)
+    assert "failoverd adopt NODE" in (why_not(daemon, OperatorFences("me", PG1)) or "")
+    daemon.told(OperatorAdopts("me", PG2))
+    assert (daemon.machine.memory.primary, daemon.machine.memory.timeline) == (PG2, Timeline(2))
+    daemon.sees(healthy(), healthy(timeline=2))
+    assert isinstance(daemon.state, Blocked)
+    before = daemon.machine.epoch
+    daemon.told(OperatorFences("me", PG1))
+    assert daemon.machine.epoch == before + 1
+    (asked,) = daemon.asks
+    assert isinstance(asked, Fence)
+    assert (asked.node, asked.epoch) == (PG1, daemon.machine.epoch)
+    daemon.answered(Fence, Fenced(proof(node=PG1, epoch=daemon.machine.epoch, at=daemon.at)))
+    assert daemon.machine.jobs[PG1].job is Job.QUARANTINED
+    daemon.sees(dead(), healthy(timeline=2))
+    assert daemon.state == Watching()
+
+
+def test_a_fence_by_hand_is_asked_again_until_it_is_proved():
+    daemon = split().told(OperatorAdopts("me", PG2)).told(OperatorFences("me", PG1))
+    daemon.answered(Fence, FAILED)
+    assert daemon.machine.jobs[PG1].job is Job.OWED_FENCE
+    assert daemon.asks == ()
+    daemon.wakes(10)
+    assert [type(effect) for effect in daemon.asks] == [Fence]
+
+
+def test_what_an_operator_turned_off_is_guarded_at_first_contact():
+    daemon = split().told(OperatorAdopts("me", PG2)).told(OperatorFences("me", PG1))
+    off = proof(node=PG1, epoch=daemon.machine.epoch, at=daemon.at, kind=ProofKind.POWERED_OFF)
+    daemon.answered(Fence, Fenced(off))
+    assert [type(effect) for effect in daemon.asks] == [Quarantine]
+    daemon.answered(Quarantine, FAILED)
+    assert daemon.asks == ()
+    daemon.wakes(2)
+    daemon.answered(Quarantine, Quarantined(WORDS))
+    assert daemon.machine.jobs[PG1].job is Job.QUARANTINED
+
+
+@pytest.mark.parametrize(
+    ("command", "said"),
+    [
+        (OperatorFences("me", NodeName("pg9")), "there is no node 'pg9', only pg1 and pg2"),
+        (OperatorFences("me", PG1), "To replace it by another: failoverd failover"),
+        (OperatorFences("me", PG2), "pg2 is a standby"),
+        (OperatorAdopts("me", PG1), "pg1 is the primary already"),
+        (OperatorAdopts("me", PG2), "pg2 takes no writes"),
+        (OperatorUnfences("me", PG1), "failoverd has not stopped pg1"),
+        (OperatorUnfences("me", PG2), "pg1 is the primary, not pg2. To go back to pg2"),
+    ],
+)
+def test_what_makes_no_sense_is_refused_with_what_to_do(command, said):
+    assert said in (why_not(watching(), command) or "")
+
+
+def test_nothing_is_fenced_by_hand_while_paused_or_while_only_observing():
+    paused = split().told(OperatorAdopts("me", PG2)).told(OperatorPause("me"))
+    assert "failoverd resume" in (why_not(paused, OperatorFences("me", PG1)) or "")
+    observing = split().told(OperatorAdopts("me", PG2))
+    observing.policy = replace(PAIR, mode=Mode.OBSERVE)
+    assert "only watches" in (why_not(observing, OperatorFences("me", PG1)) or "")
+
+
+def test_a_failover_that_cannot_be_proved_may_be_given_up_by_hand():
+    daemon = crashed().answered(Fence, FAILED)
+    assert isinstance(daemon.state, Blocked)
+    daemon.told(OperatorUnfences("me", PG1))
+    assert daemon.state == Reverting(PG1, True, None, "me wants pg1 back")
+    assert Unfence(PG1, daemon.machine.epoch) in daemon.asks
+
+
+def test_what_cannot_be_started_again_by_an_order_says_what_to_do():
+    daemon = crashed().answered(Fence, FAILED)
+    daemon.told(OperatorUnfences("me", PG1))
+    while isinstance(daemon.state, Reverting):
+        daemon.answered(Unfence, FAILED).wakes(5)
+    assert isinstance(daemon.state, Blocked)
+    assert daemon.state.advice == (
+        "see in its log why it does not start, then: failoverd unfence pg1"
+    )
+
+
+def test_a_failover_in_which_somebody_was_asked_to_promote_is_not_given_up():
+    daemon = crashed().answered(Fence, FAILED)
+    daemon.machine = replace(daemon.machine, promotion_requested=frozenset({PG2}))
+    assert "can't be taken back" in (why_not(daemon, OperatorUnfences("me", PG1)) or "")
+
+
+def test_nobody_is_adopted_during_a_failover_nor_from_another_cluster_beside_this_one():
+    assert "under way" in (why_not(crashed(), OperatorAdopts("me", PG2)) or "")
+    foreign = watching().sees(healthy(), of_another_cluster(healthy()))
+    assert "pg1 still takes writes for this one" in (
+        why_not(foreign, OperatorAdopts("me", PG2)) or ""
+    )
+
+
+def test_nothing_is_done_to_an_upgraded_cluster_until_an_operator_adopts_it():
+    daemon = watching().sees(healthy(timeline=3), streaming(timeline=3))
+    before = daemon.machine.memory
+    upgraded = of_another_cluster(healthy()), of_another_cluster(streaming())
+    for _ in range(5):
+        daemon.sees(*upgraded)
+    for _ in range(5):
+        daemon.sees(dead(), upgraded[1])
+    assert daemon.machine.memory.system_identifier == before.system_identifier
+    assert daemon.asks == ()
+    daemon.sees(*upgraded).told(OperatorAdopts("me", PG1))
+    daemon.sees(*upgraded).sees(*upgraded)
+    memory = daemon.machine.memory
+    assert (memory.primary, memory.timeline, memory.system_identifier) == (PG1, 1, UPGRADED)
+    assert daemon.state == Watching()
+    crash = of_another_cluster(dead()), of_another_cluster(cut_off())
+    daemon.sees(*crash).sees(*crash)
+    assert [type(effect) for effect in daemon.asks][:1] == [Fence]

@@ -1,0 +1,141 @@
+"""Somebody sets the clock of failoverd's machine: what was to last a time still lasts that time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import WallTime
+from failoverd.core.failover.preconditions import cooldown_remaining_s
+from failoverd.core.state.events import (
+    DeadlinePassed,
+    OperatorMaintains,
+    OperatorPause,
+    OperatorSwitchover,
+)
+from failoverd.core.state.restart import restore_machine
+from failoverd.core.state.states import Paused
+from failoverd.daemon.journaled_machine import (
+    JournaledMachine,
+    JournalWritten,
+    StepDone,
+)
+from tests.support.builders import PAIR, PG2, TRIO, healthy, streaming, watching
+
+HOUR = 3600.0
+SET = pytest.mark.parametrize("by_s", [-HOUR, HOUR, 86400.0])
+
+
+class Clocked:
+    """One process with its journal, and the two clocks of its machine."""
+
+    def __init__(self, daemon):
+        self.daemon = daemon
+        self.course = JournaledMachine("main", daemon.machine)
+        self.journal_error = ""
+        self.told = []
+        self.happens(DeadlinePassed())
+
+    @property
+    def machine(self):
+        return self.course.machine
+
+    def in_s(self, seconds):
+        return WallTime(self.daemon.now.wall + seconds)
+
+    def happens(self, event, after=0.0):
+        self.daemon.at += after
+        now = self.daemon.now
+        turn, written = self.course.turn(event, now, self.daemon.policy), None
+        while True:
+            try:
+                part = turn.send(written)
+            except StopIteration:
+                return self
+            written = None
+            if isinstance(part, tuple):
+                written = JournalWritten(self.journal_error, now.monotonic)
+            if isinstance(part, StepDone) and part.entry is not None:
+                self.told.append(part.entry.sentence)
+
+    def passes(self, seconds):
+        return self.happens(DeadlinePassed(), seconds)
+
+    def is_set(self, by_s):
+        self.daemon.wall_ahead += by_s
+
+
+@SET
+def test_a_pause_of_ten_minutes_lasts_ten_minutes(by_s):
+    someone = Clocked(watching())
+    someone.happens(OperatorPause("ann", someone.in_s(600)))
+    someone.passes(60).is_set(by_s)
+    assert isinstance(someone.passes(539).machine.state, Paused)
+    assert f"machine jumped {'forward' if by_s > 0 else 'back'} by " in someone.told[-1]
+    assert someone.course.wake_at == pytest.approx(someone.daemon.at + 1)
+    assert not isinstance(someone.passes(1.001).machine.state, Paused)
+
+
+@SET
+def test_so_does_maintenance_and_the_cooldown(by_s):
+    daemon = watching(TRIO)
+    confirmed = daemon.now.wall
+    daemon.machine = replace(daemon.machine, last_confirmed=confirmed, failovers=(confirmed,))
+    someone = Clocked(daemon)
+    someone.happens(OperatorMaintains("ann", PG2, someone.in_s(600)))
+    someone.passes(60).is_set(by_s)
+    machine = someone.passes(539).machine
+    left = cooldown_remaining_s(machine, daemon.now, PAIR)
+    assert left == pytest.approx(PAIR.cooldown_s - 599)
+    assert machine.failovers == (machine.last_confirmed,)
+    assert PG2 in machine.memory.maintenance
+    assert not someone.passes(1.001).machine.memory.maintenance
+
+
+def test_what_was_scheduled_for_a_time_of_day_begins_at_that_time():
+    someone = Clocked(watching())
+    someone.happens(OperatorSwitchover("ann", at=someone.in_s(2 * HOUR)))
+    at = someone.machine.scheduled.at
+    someone.is_set(HOUR)
+    assert someone.passes(1).machine.scheduled.at == at
+
+
+def test_a_clock_that_is_kept_right_in_small_steps_is_no_news():
+    someone = Clocked(watching())
+    told = len(someone.told)
+    for _ in range(10):
+        someone.is_set(-0.3)
+        someone.passes(1)
+    assert len(someone.told) == told
+
+
+def test_a_pause_goes_on_while_the_journal_cannot_tell_of_the_clock():
+    someone = Clocked(watching())
+    someone.happens(OperatorPause("ann", someone.in_s(600)))
+    someone.journal_error = "the disk is full"
+    someone.is_set(HOUR)
+    assert isinstance(someone.passes(1).machine.state, Paused)
+    someone.journal_error = ""
+    assert isinstance(someone.passes(2).machine.state, Paused)
+    assert not isinstance(someone.passes(600).machine.state, Paused)
+
+
+def test_a_clock_set_back_while_no_daemon_ran_makes_no_pause_longer():
+    """That it was set forward can't be told from time that has passed."""
+    daemon = watching()
+    daemon.told(OperatorPause("ann", WallTime(daemon.now.wall + 600)))
+    daemon.wall_ahead -= HOUR
+    daemon.machine = restore_machine(daemon.machine, daemon.now.monotonic, -HOUR)
+    daemon.sees(healthy(), streaming())
+    assert isinstance(daemon.state, Paused)
+    assert not isinstance(daemon.wakes(600).state, Paused)
+
+
+def test_a_cooldown_by_the_clock_of_another_daemon_is_no_longer_than_any():
+    daemon = watching()
+    ahead = WallTime(daemon.now.wall + HOUR)
+    daemon.machine = replace(daemon.machine, last_confirmed=ahead, failovers=(ahead,))
+    assert cooldown_remaining_s(daemon.wakes(1).machine, daemon.now, PAIR) == PAIR.cooldown_s
+    daemon.at += PAIR.cooldown_s
+    assert cooldown_remaining_s(daemon.machine, daemon.now, PAIR) == 0

@@ -1,0 +1,248 @@
+"""Somebody else acted while the daemon was away, or beside it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import ControlState, Guard, Instant, Outcome
+from failoverd.core.state.effects import (
+    Confirm,
+    Fence,
+    Freeze,
+    Promote,
+    ReadSettings,
+    Redirect,
+    Thaw,
+    Unfence,
+    Unguard,
+)
+from failoverd.core.state.events import OperatorFailover, Replied, Trigger
+from failoverd.core.state.jobs import Job
+from failoverd.core.state.results import (
+    FROZEN_ALREADY,
+    STALE_EPOCH,
+    EffectFailed,
+    Promoted,
+    SettingsRead,
+)
+from failoverd.core.state.states import Blocked, Confirming, Fencing, Reverting, Starting
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    OWN,
+    PG1,
+    PG2,
+    TRIO,
+    WORDS,
+    Daemon,
+    crashed,
+    cut_off,
+    dead,
+    frozen_elsewhere,
+    gone,
+    healthy,
+    host,
+    report,
+    server,
+    streaming,
+    watching,
+)
+from tests.support.failover_stages import (
+    CONFIRMED,
+    NEW_PRIMARY,
+    blocked_without_proof,
+    electing,
+    promoting,
+    three_promoting,
+)
+
+
+def test_somebody_elses_promotion_ends_an_incident_that_asked_nobody():
+    for daemon in (crashed(), electing(), electing().restarted(), blocked_without_proof()):
+        daemon.sees(dead(), NEW_PRIMARY)
+        assert daemon.state == Starting()
+        daemon.sees(dead(), NEW_PRIMARY)
+        assert daemon.machine.memory.primary == PG2
+        assert daemon.machine.jobs[PG1].job is Job.QUARANTINED
+
+
+def test_whoever_put_the_cluster_right_by_hand_meanwhile_is_left_alone():
+    daemon = promoting().restarted()
+    daemon.sees(healthy(HERE + 500, timeline=3), streaming(timeline=3), after=86400)
+    assert daemon.asked(Fence) == []
+    for _ in range(3):
+        if daemon.asked(Unguard):
+            daemon.answered(Unguard, EffectFailed("no guard", WORDS))
+        daemon.sees(healthy(HERE + 500, timeline=3), streaming(timeline=3), after=40)
+        assert daemon.asked(Fence) == []
+    assert daemon.machine.memory.primary == PG1
+
+
+def test_an_old_primary_that_was_made_a_standby_of_whom_we_asked_is_left_alone():
+    def standby_of_pg2(name, at):
+        facts = server(at, in_recovery=True, timeline=2)
+        return report(name, at, Outcome.OK, facts, host(at))
+
+    daemon = promoting().restarted()
+    daemon.sees(standby_of_pg2, NEW_PRIMARY, after=86400)
+    daemon.sees(standby_of_pg2, NEW_PRIMARY)
+    assert daemon.asked(Fence) == []
+    assert daemon.machine.memory.primary == PG2
+
+
+def test_nobody_is_promoted_beside_a_node_that_takes_writes():
+    daemon = watching(TRIO)
+    for _ in range(3):
+        daemon.sees(dead(), cut_off(), healthy(HERE + 50))
+        assert daemon.asked(Fence) + daemon.asked(Promote) == []
+    assert isinstance(daemon.state, Blocked)
+    assert "pg3 takes writes, and there must not be two" in daemon.state.why
+
+
+def test_an_election_ends_where_somebody_else_takes_writes():
+    daemon = crashed(TRIO).fenced()
+    daemon.sees(dead(), cut_off(), healthy(HERE + 50))
+    assert isinstance(daemon.state, Reverting)
+    assert daemon.asked(Promote) == []
+
+
+def test_an_unconfirmed_promotion_is_over_when_somebody_promotes_another():
+    daemon = three_promoting()
+    daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, FAILED)
+    daemon.sees(dead(), gone(), NEW_PRIMARY)
+    assert daemon.state == Starting()
+
+
+def test_applications_are_not_sent_to_one_of_two_that_write():
+    daemon = three_promoting()
+    daemon.answered(Promote, Promoted(WORDS))
+    daemon.sees(dead(), NEW_PRIMARY, healthy(HERE + 50, timeline=1))
+    assert isinstance(daemon.state, Confirming)
+    daemon.answered(Confirm, CONFIRMED)
+    assert isinstance(daemon.state, Blocked)
+    assert "pg3 takes writes, too" in daemon.state.why
+    assert daemon.asked(Redirect) == []
+
+
+def test_a_superseded_primary_is_not_adopted_when_its_successor_is_out_of_sight():
+    daemon = crashed().sees(dead(), NEW_PRIMARY).sees(healthy(), NEW_PRIMARY)
+    daemon.sees(healthy(), gone(), after=3).sees(healthy(), gone())
+    assert daemon.machine.memory.primary != PG1
+
+
+def test_a_demoted_primary_that_its_operator_stops_is_not_failed_over_from():
+    def a_standby(name, at):
+        return report(name, at, Outcome.OK, server(at, in_recovery=True), host(at))
+
+    def stopped(name, at):
+        node = dead(ControlState.SHUT_DOWN_IN_RECOVERY)(name, at)
+        facts = replace(node.host.facts, guard=Guard.FOREIGN)
+        return replace(node, host=replace(node.host, facts=facts))
+
+    daemon = watching().sees(a_standby, streaming())
+    for _ in range(6):
+        daemon.sees(stopped, cut_off())
+        assert daemon.asked(Fence) + daemon.asked(Freeze) == []
+
+
+# Another daemon acts on the same cluster: it is not acted against.
+
+
+def test_nothing_is_begun_beside_a_daemon_that_has_frozen_a_standby():
+    daemon = watching()
+    for _ in range(4):
+        daemon.sees(dead(), frozen_elsewhere)
+    assert isinstance(daemon.state, Blocked)
+    assert "was prepared by another failoverd" in daemon.state.why
+    assert daemon.asked(Fence) == []
+
+
+def test_the_old_primary_is_not_started_again_while_another_daemon_may_be_promoting():
+    daemon = crashed(TRIO).fenced()
+    for ask in daemon.asks:
+        failed = EffectFailed(FROZEN_ALREADY, WORDS)
+        daemon.happens(Replied(daemon.machine.visit, ask, failed))
+    assert isinstance(daemon.state, (Reverting, Blocked))
+    for _ in range(5):
+        assert daemon.asked(Unfence) + daemon.asked(Unguard) == []
+        daemon.sees(dead(), cut_off(), cut_off())
+    assert isinstance(daemon.state, Blocked)
+    assert "may be taking over" in daemon.state.why
+
+
+def test_who_is_refused_for_another_daemon_lets_go_of_the_standbys():
+    stale = EffectFailed(STALE_EPOCH, WORDS)
+    daemon = crashed(TRIO)
+    for ask in daemon.asked(ReadSettings):
+        daemon.happens(Replied(daemon.machine.visit, ask, SettingsRead(OWN, WORDS)))
+    assert len(daemon.asked(Freeze)) == 2
+    daemon.answered(Fence, stale)
+    assert len(daemon.asked(Thaw)) == 2
+    daemon.sees(dead(), cut_off(), cut_off(), after=2)
+    assert isinstance(daemon.state, Fencing)
+    assert daemon.asked(Freeze) == []
+
+
+def test_an_order_that_another_daemon_was_quicker_than_takes_a_later_number():
+    stale = EffectFailed(STALE_EPOCH, WORDS)
+    by_itself = crashed().answered(Fence, stale)
+    assert isinstance(by_itself.state, Blocked)
+    assert isinstance(by_itself.state.returns_to, Fencing)
+    assert by_itself.state.returns_to.incident.epoch == by_itself.machine.epoch
+    daemon = watching().sees(dead(), cut_off()).told(OperatorFailover(Trigger.COMMAND, "me"))
+    first = daemon.machine.epoch
+    daemon.answered(Fence, stale).sees(dead(), cut_off(), after=2)
+    assert daemon.machine.epoch == first + 1
+    assert [effect.epoch for effect in daemon.asked(Fence)] == [first + 1]
+
+
+# Of two daemons without a lease, the one whose later number bars the other's fence.
+
+
+OVERTAKEN = EffectFailed(STALE_EPOCH, WORDS)
+
+
+def barred() -> Daemon:
+    """It has asked pg2, does not hear what came of it, and may not fence pg1 any more."""
+    daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
+    daemon.sees(dead(), gone(), after=2).answered(Fence, OVERTAKEN)
+    assert isinstance(daemon.state, Blocked)
+    assert isinstance(daemon.state.returns_to, Fencing)
+    return daemon
+
+
+def test_whoever_it_had_asked_and_is_the_only_primary_now_is_watched():
+    daemon = barred().sees(dead(), NEW_PRIMARY).sees(dead(), NEW_PRIMARY)
+    assert daemon.machine.memory.primary == PG2
+    assert daemon.machine.incident is None
+
+
+def test_while_nobody_takes_writes_it_waits_on():
+    daemon = barred().sees(dead(), gone()).sees(dead(), cut_off())
+    assert isinstance(daemon.state, (Blocked, Fencing))
+    assert daemon.machine.memory.primary == PG1
+
+
+def test_beside_the_old_primary_nobody_is_believed():
+    daemon = barred().sees(healthy(), NEW_PRIMARY).sees(healthy(), NEW_PRIMARY)
+    assert isinstance(daemon.state, (Blocked, Fencing))
+    assert daemon.machine.memory.primary == PG1
+
+
+def test_a_look_from_before_it_was_barred_does_not_count():
+    daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
+    seen = NEW_PRIMARY(PG2, daemon.at)
+    daemon.sees(dead(), NEW_PRIMARY, after=2).answered(Fence, OVERTAKEN)
+    daemon.sees(dead(), lambda name, at: seen)
+    assert isinstance(daemon.state, Blocked)
+    assert Instant(daemon.state.since) > seen.began_at
+
+
+def test_a_fence_that_fails_for_another_reason_is_proved_as_before():
+    """Nobody else acts: what it has asked for is confirmed beside a proof, and not merely seen."""
+    daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
+    daemon.sees(dead(), gone(), after=2).answered(Fence, EffectFailed("no answer", WORDS))
+    daemon.sees(dead(), NEW_PRIMARY)
+    assert daemon.machine.memory.primary == PG1
+    daemon.sees(dead(), NEW_PRIMARY, after=40)
+    assert isinstance(daemon.state, Fencing)

@@ -1,0 +1,107 @@
+"""A reload does not wait for what is being done for the configuration before."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from failoverd import clock
+from failoverd.config.load import load
+from failoverd.core.facts.cluster import CommandRun, Epoch, Outcome
+from failoverd.core.facts.dead_man import Arming, Phase
+from failoverd.core.policy import NodePolicy, Policy
+from failoverd.core.readiness.survey import DaemonHostReadiness
+from failoverd.core.state.machine import Machine
+from failoverd.daemon.clusters import ConfigurationFile
+from failoverd.daemon.leadership import Leadership
+from failoverd.daemon.poll_schedule import LoopLag, PollBudget, SharedResources
+from failoverd.daemon.supervisor import Reload, Supervisor
+from failoverd.effects.context import Node
+from failoverd.journal.store import Journal
+from failoverd.transport.host import HostAnswer
+from failoverd.transport.postgres import SqlAddress
+from failoverd.transport.ssh import SshConnectionPool
+from tests.support.builders import PG1
+from tests.support.config_files import SHORT
+from tests.support.waiting import until
+
+ADDRESS = SqlAddress("127.0.0.1", 1, "failoverd", "postgres", lambda: None, "disable")
+POLICY = Policy(nodes={PG1: NodePolicy("127.0.0.1", 1)}, interval_s=0.1)
+
+
+class Host:
+    """`hangs`: an act on it takes as long as it may; a look does not."""
+
+    node = PG1
+
+    def __init__(self, *, hangs):
+        self.hangs = hangs
+        self.looks = 0
+        self.acts = 0
+
+    async def call(self, verb, arguments, *, timeout_s, data=None):
+        assert timeout_s
+        if verb == "dead_man_status":
+            self.acts += 1
+            if self.hangs:
+                await asyncio.sleep(3600)
+        self.looks += 1
+        return HostAnswer(Outcome.LOST, None, {}, CommandRun(PG1, verb, "", 0.0))
+
+    async def close(self):
+        pass
+
+
+class Nobody:
+    """Whom nothing is told to."""
+
+    def __getattr__(self, name):
+        return lambda *_, **__: None
+
+
+def owing():
+    """A dead-man is to be disarmed, whatever else is known."""
+    armed = Arming(PG1, frozenset(), 5.0, Epoch(1), Phase.DISARMING, 1)
+    return replace(Machine(epoch=Epoch(1)), dead_man=armed)
+
+
+@pytest.mark.timeout(60)
+async def test_an_act_on_a_host_that_hangs_keeps_nobody_from_watching_on(tmp_path):
+    journal = Journal(tmp_path)
+    shared = SharedResources(LoopLag(), PollBudget(), SshConnectionPool(clock.monotonic))
+    before, after = Host(hangs=True), Host(hangs=False)
+    nodes = {PG1: Node(PG1, before, ADDRESS, {})}
+    begin, alone = Reload(POLICY, nodes, {}), Leadership(journal, "main")
+    one = Supervisor("main", begin, owing(), alone, Nobody(), shared)
+    running = asyncio.create_task(one.run())
+    async with asyncio.timeout(25):
+        await until(lambda: before.acts and before.looks, "the first one is acted on and looked at")
+        one.reload(Reload(POLICY, {PG1: Node(PG1, after, ADDRESS, {})}, {}))
+        await until(lambda: after.looks and after.acts, "so is the second one")
+        one.request_stop()
+        await running
+    assert before.acts == 1
+    journal.close()
+
+
+async def test_what_the_file_says_by_now_is_compared_with_what_is_in_force(tmp_path):
+    path, key = tmp_path / "config.yaml", tmp_path / "key"
+    key.touch(0o600)
+    key.write_text("a key")
+    short = SHORT.replace("/key", str(key)).replace("/known", str(key))
+    path.write_text(short)
+    file, ours = ConfigurationFile(path, load(path)), DaemonHostReadiness()
+    assert await file.compare("main", ours) == ours
+    for text, said, command in (
+        (f"{short}    failover: {{cooldown: 7m}}\n", "was changed", "failoverd reload"),
+        (f"{short}daemon: {{listen: '127.0.0.1:9'}}\n", "was changed", "systemctl restart"),
+        (f"{short}nonsense: 1\n", "has a mistake now", "check"),
+    ):
+        path.write_text(text)
+        found = await file.compare("main", ours)
+        assert said in found.not_in_force
+        assert command in found.reload
+    path.write_text(f"{short}# a remark\n")
+    assert await file.compare("main", ours) == ours

@@ -1,0 +1,114 @@
+"""What a failover asks first was begun before it began."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from failoverd import clock
+from failoverd.core.facts.cluster import CommandRun, Epoch, Instant, Outcome, SavedSettings
+from failoverd.core.facts.dead_man import HostClockReading
+from failoverd.core.state.effects import Freeze, ReadSettings
+from failoverd.core.state.results import FrozenAt, SettingsRead
+from failoverd.daemon.effect_runner import EffectRunner
+from failoverd.daemon.journaled_machine import EffectsToStart
+from failoverd.effects.context import JUST_NOW_S
+from failoverd.effects.freeze import SETTINGS, freeze
+from failoverd.transport.host import HostAnswer
+from tests.support.builders import PG2
+from tests.support.fake_targets import world
+from tests.support.waiting import until
+
+READ = ReadSettings(PG2, Epoch(1))
+
+
+class Standby:
+    """It has no settings of its own."""
+
+    node = PG2
+
+    def __init__(self, *, hangs=False):
+        self.asked, self.hangs = 0, hangs
+
+    def open_ahead(self, timeout_s):
+        """Nothing takes long there."""
+
+    async def call(self, verb, arguments, *, timeout_s, data=None):
+        assert timeout_s > 0
+        self.asked += 1
+        if self.hangs:
+            await asyncio.Event().wait()
+        if verb == "freeze":
+            assert arguments["boot_id"] == "b"
+            told = {"position": "0/1", "timeline": "1", "boot_id": "b", "uptime": "9.0"}
+            fields = {name: (value,) for name, value in told.items()}
+            return HostAnswer(Outcome.OK, 0, fields, CommandRun(PG2, verb, "", 0.0, 0))
+        none = {f"saved_{name}_unset": ("yes",) for name in SETTINGS}
+        return HostAnswer(Outcome.OK, 0, none, CommandRun(PG2, verb, "", 0.0, 0))
+
+
+def runner_of(standby, told):
+    context = world(None)
+    nodes = {PG2: replace(context.nodes[PG2], host=standby)}
+    return EffectRunner(lambda: replace(context, nodes=nodes), told.append)
+
+
+@pytest.mark.parametrize(("later_s", "asked"), [(0.0, 1), (JUST_NOW_S + 0.1, 2)])
+async def test_what_was_read_ahead_is_told_when_it_is_wanted_unless_it_is_old(
+    monkeypatch, later_s, asked
+):
+    standby, told = Standby(), []
+    runner = runner_of(standby, told)
+    async with asyncio.TaskGroup() as group:
+        for _ in range(3):
+            runner.begin_ahead(group, [READ])
+        await asyncio.sleep(0)
+        now = clock.monotonic()
+        monkeypatch.setattr(clock, "monotonic", lambda: Instant(now + later_s))
+        assert not told
+        runner.begin(group, EffectsToStart(7, (READ,)))
+    (reply,) = told
+    assert (reply.visit, reply.effect) == (7, READ)
+    assert isinstance(reply.result, SettingsRead)
+    assert standby.asked == asked
+
+
+async def test_what_was_read_ahead_is_known_once_it_is_answered_and_told_once():
+    runner = runner_of(Standby(), [])
+    async with asyncio.TaskGroup() as group:
+        runner.begin_ahead(group, [READ])
+        assert runner.known(READ) is None
+        await until(runner._ahead[READ][1].done, "it has answered")
+        assert isinstance(runner.known(READ), SettingsRead)
+        assert runner.known(READ) is None
+
+
+@pytest.mark.timeout(20)
+@pytest.mark.parametrize("over", ["the primary answers again", "the daemon stops or is reloaded"])
+async def test_nobody_waits_for_what_a_standby_that_hangs_was_asked_ahead(over):
+    standby, told = Standby(hangs=True), []
+    runner = runner_of(standby, told)
+    async with asyncio.TaskGroup() as group:
+        runner.begin_ahead(group, [READ])
+        await until(lambda: standby.asked, "it is asked")
+        if over == "the primary answers again":
+            runner.begin_ahead(group, [])
+        else:
+            runner.end()
+    assert not told
+
+
+async def test_a_standby_that_was_just_detached_need_not_be_asked_for_the_time():
+    """What is brought to it, or put back there, expires by its clock."""
+    standby, context = Standby(), world(None)
+    at = context.monotonic()
+    context.clocks[PG2] = HostClockReading("b", 8.0, at, at)
+    nodes = {PG2: replace(context.nodes[PG2], host=standby)}
+    saved = SavedSettings(())
+    assert isinstance(
+        await freeze(Freeze(PG2, Epoch(1), saved), replace(context, nodes=nodes)), FrozenAt
+    )
+    assert standby.asked == 1
+    assert (context.clocks[PG2].uptime_s, context.clocks[PG2].asked_at >= at) == (9.0, True)

@@ -1,0 +1,338 @@
+"""What is served is what happened, from the first event on, and is documented."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from dataclasses import replace
+from pathlib import Path
+
+import prometheus_client
+import pytest
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+)
+from prometheus_client.parser import text_string_to_metric_families
+from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
+
+from failoverd.core.facts.cluster import NodeName, Outcome, TargetName, WallTime
+from failoverd.core.policy import NodePolicy, TargetPolicy
+from failoverd.core.state.events import OperatorMaintains, OperatorPause
+from failoverd.core.state.results import StillAlive
+from failoverd.core.state.states import name_of
+from failoverd.core.transitions import transitions
+from failoverd.observability.metrics import BUCKETS, METRICS, Durations, Metrics, exposition
+from tests.support.metrics import served, told
+from tests.support.scripted_failover import PG1, PG2, POLICY, Story, dead, failover, look, well
+
+DOCUMENT = Path(__file__).parents[3] / "docs" / "metrics.md"
+
+
+def value(metrics, name, **labels):
+    return served(metrics)[name, frozenset({"cluster": "main", **labels}.items())]
+
+
+def chosen(metrics, name, label):
+    """The members whose series are 1."""
+    return [
+        dict(labels)[label]
+        for (served_name, labels), amount in served(metrics).items()
+        if served_name == name and amount == 1
+    ]
+
+
+def test_every_family_that_is_served_is_documented():
+    document = DOCUMENT.read_text()
+    text = b"".join(exposition(told(failover()))).decode()
+    for family in text_string_to_metric_families(text):
+        if family.name.startswith("failoverd_"):
+            name = family.name + ("_total" if family.type == "counter" else "")
+            assert f"`{name}`" in document
+
+
+def test_every_documented_series_exists_before_anything_happened():
+    metrics = Metrics()
+    metrics.add("main", replace(POLICY, targets={TargetName("haproxy"): TargetPolicy()}))
+    metrics.notifying("webhook")
+    names = {name for name, _ in served(metrics)}
+    absent_where_unknown = {
+        "failoverd_replication_lag_bytes",
+        "failoverd_replication_lag_seconds",
+        "failoverd_wal_at_risk_bytes",
+        "failoverd_diverged_commits",
+        "failoverd_diverged_wal_bytes",
+        "failoverd_last_incident_info",
+        "failoverd_maintenance_end_timestamp_seconds",
+    }
+    for line in DOCUMENT.read_text().splitlines():
+        if line.startswith("| `failoverd_"):
+            name = line.split("`")[1]
+            found = {name, f"{name}_count"} & names
+            assert found or name in absent_where_unknown, name
+
+
+def test_every_declared_transition_exists_at_zero():
+    metrics = Metrics()
+    metrics.add("main", POLICY)
+    zero = {
+        (dict(labels)["from_state"], dict(labels)["to_state"])
+        for (name, labels), amount in served(metrics).items()
+        if name == "failoverd_state_transitions_total" and amount == 0
+    }
+    assert {(name_of(before), name_of(after)) for before, after in transitions()} <= zero
+
+
+def test_a_story_creates_no_transition_that_was_not_there_before():
+    metrics = Metrics()
+    metrics.add("main", POLICY)
+    before = {key for key in served(metrics) if "transitions" in key[0]}
+    told(failover(), metrics)
+    paused = Story().all_well()
+    paused.happens(OperatorPause("alice"))
+    told(paused, metrics)
+    assert {key for key in served(metrics) if "transitions" in key[0]} == before
+
+
+def test_counters_go_on_from_the_journal():
+    metrics = Metrics()
+    metrics.add(
+        "main",
+        POLICY,
+        {("watching", "suspect", "automatic"): 7},
+        {("automatic", "succeeded"): 3},
+    )
+    told(failover(), metrics)
+    labels = {"from_state": "watching", "to_state": "suspect", "trigger": "automatic"}
+    assert value(metrics, "failoverd_state_transitions_total", **labels) == 8
+    ended = {"trigger": "automatic", "outcome": "succeeded"}
+    assert value(metrics, "failoverd_failovers_total", **ended) == 4
+
+
+def test_exactly_one_state_is_one():
+    story = failover()
+    for steps in range(1, len(story.steps) + 1, 3):
+        part = replace(story, steps=story.steps[:steps])
+        assert chosen(told(part), "failoverd_state", "state") == [
+            name_of(story.steps[steps - 1][2].state)
+        ]
+
+
+def test_after_a_failover_the_other_node_is_the_primary():
+    metrics = told(failover())
+    assert chosen(metrics, "failoverd_primary", "node") == ["pg2"]
+    assert value(metrics, "failoverd_timeline") == 2
+    assert value(metrics, "failoverd_node_job", node="pg1", job="quarantined") == 1
+    assert value(metrics, "failoverd_node_job", node="pg1", job="ok") == 0
+    assert value(metrics, "failoverd_wal_lost_bytes") == 0
+
+
+def test_a_failover_is_timed_from_the_first_failed_look():
+    story = failover()
+    metrics = told(story)
+    first = next(
+        at.monotonic for *_, entry, at in story.steps if entry and entry.to_state == "suspect"
+    )
+    last = next(at.monotonic for *_, entry, at in story.steps if entry and entry.outcome)
+    took = value(metrics, "failoverd_failover_duration_seconds_sum")
+    assert took == pytest.approx(last - first, abs=0.03)
+    assert value(metrics, "failoverd_failover_duration_seconds_count") == 1
+
+
+@pytest.mark.parametrize(
+    "step", ["detect", "fence", "elect", "salvage", "promote", "confirm", "redirect"]
+)
+def test_each_step_of_a_failover_is_timed(step):
+    metrics = told(failover())
+    assert value(metrics, "failoverd_step_duration_seconds_count", step=step) == 1
+
+
+def test_each_fence_counts_by_its_result():
+    metrics = told(failover())
+    told(Story().all_well().primary_dies().answers(StillAlive), metrics)
+    name = "failoverd_fence_attempts_total"
+    assert value(metrics, name, node="pg1", rung="stop", outcome="fenced") == 1
+    assert value(metrics, name, node="pg1", rung="stop", outcome="still_alive") == 1
+    ended = {"trigger": "automatic", "outcome": "cancelled"}
+    assert value(metrics, "failoverd_failovers_total", **ended) == 1
+
+
+def test_a_look_that_is_reported_again_counts_once():
+    metrics = told(Story().all_well(1))
+    story = Story().all_well(1)
+    report = dead(NodeName("pg1"), 2, 200.0)
+    for _ in range(3):
+        metrics.clusters["main"].probed(report, story.machine)
+    labels = {"node": "pg1", "kind": "fresh", "outcome": "refused"}
+    assert value(metrics, "failoverd_probe_failures_total", **labels) == 1
+    assert value(metrics, "failoverd_node_up", node="pg1") == 0
+
+
+def test_the_lag_of_a_standby_that_does_not_answer_is_absent_and_not_zero():
+    story = Story().all_well()
+    metrics = told(story)
+    behind = well(NodeName("pg2"), 9, story.at, lsn=0x3000000)
+    metrics.clusters["main"].probed(behind, story.machine)
+    assert value(metrics, "failoverd_replication_lag_bytes", node="pg2") == 0x148
+    assert value(metrics, "failoverd_wal_at_risk_bytes", node="pg2") == 0x148
+    assert value(metrics, "failoverd_replication_lag_seconds", node="pg2") == 0.25
+    metrics.clusters["main"].probed(dead(NodeName("pg2"), 10, story.at), story.machine)
+    assert not [key for key in served(metrics) if key[0] == "failoverd_replication_lag_bytes"]
+
+
+def test_a_node_that_was_removed_is_forgotten():
+    story = Story().all_well()
+    metrics = told(story)
+    policy = replace(POLICY, nodes={"pg1": NodePolicy("192.0.2.11")})
+    before, event, after, _, now = story.steps[-1]
+    metrics.clusters["main"].stepped(before, event, after, now, policy)
+    assert not [key for key in served(metrics) if ("node", "pg2") in key[1]]
+
+
+def test_a_refused_reload_counts_and_does_not_move_the_time():
+    metrics = Metrics()
+    metrics.reloaded(ok=True, at=1234.0)
+    metrics.reloaded(ok=False, at=9999.0)
+    found = served(metrics)
+    at = "failoverd_last_config_reload_success_timestamp_seconds"
+    assert found[at, frozenset()] == 1234.0
+    refused = frozenset({("outcome", "refused")})
+    assert found["failoverd_config_reloads_total", refused] == 1
+
+
+def test_readiness_is_one_only_where_nothing_is_in_the_way():
+    story = Story().all_well()
+    assert value(told(story), "failoverd_ready") == 1
+    story.happens(OperatorPause("alice"))
+    metrics = told(story)
+    assert value(metrics, "failoverd_ready") == 0
+    assert value(metrics, "failoverd_paused") == 1
+
+
+def a_round_without_the_standby(story):
+    late = replace(well(PG2, 9, story.at), server=None, fresh=look(Outcome.TIMED_OUT, story.at))
+    story.sees(well(PG1, 9, story.at), late)
+
+
+def test_readiness_does_not_flap_with_one_late_look_and_falls_with_a_silence_that_lasts():
+    story = Story().all_well()
+    a_round_without_the_standby(story)
+    assert value(told(story), "failoverd_ready") == 1
+    story.sees(well(PG1, 9, story.at), well(PG2, 9, story.at))
+    a_round_without_the_standby(story)
+    assert value(told(story), "failoverd_ready") == 1
+    for _ in range(2 * POLICY.failures):
+        story.at += POLICY.interval_s
+        a_round_without_the_standby(story)
+    assert value(told(story), "failoverd_ready") == 0
+    story.sees(well(PG1, 9, story.at), well(PG2, 9, story.at))
+    assert value(told(story), "failoverd_ready") == 1
+
+
+def test_a_rule_in_the_way_counts_at_once_beside_a_late_look():
+    story = Story().all_well()
+    a_round_without_the_standby(story)
+    story.happens(OperatorPause("alice"))
+    assert value(told(story), "failoverd_ready") == 0
+
+
+def test_maintenance_excuses_only_what_it_explains():
+    def excused():
+        return value(told(story), "failoverd_ready_but_for_maintenance")
+
+    story = Story().all_well()
+    assert excused() == 1
+    story.happens(OperatorMaintains("ann", PG2, WallTime(story.now.wall + 3600)))
+    for _ in range(2 * POLICY.failures):
+        story.at += POLICY.interval_s
+        a_round_without_the_standby(story)
+    assert value(told(story), "failoverd_ready") == 0
+    assert excused() == 1
+    story.happens(OperatorPause("alice"))
+    assert excused() == 0
+    story = failover()
+    story.happens(OperatorMaintains("ann", PG1, WallTime(story.now.wall + 3600)))
+    assert excused() == 0
+
+
+def incidents(metrics):
+    return [
+        dict(labels)
+        for (name, labels), amount in served(metrics).items()
+        if name == "failoverd_last_incident_info" and amount == 1
+    ]
+
+
+def test_the_latest_incident_is_named_and_no_other():
+    metrics = told(Story().all_well().primary_dies())
+    assert [(one["incident"], one["outcome"]) for one in incidents(metrics)] == [("1", "under_way")]
+    metrics = told(failover())
+    assert [(one["incident"], one["outcome"]) for one in incidents(metrics)] == [("1", "succeeded")]
+
+
+class _ByTheLibrary(Collector):
+    """The same series as families of prometheus_client, for it to write."""
+
+    def __init__(self, metrics):
+        self._metrics = metrics
+
+    def collect(self):
+        kinds = {
+            "gauge": GaugeMetricFamily,
+            "counter": CounterMetricFamily,
+            "histogram": HistogramMetricFamily,
+        }
+        for metric in METRICS:
+            family = kinds[metric.kind](
+                metric.name.removesuffix("_total"),
+                metric.meaning,
+                labels=("cluster", *metric.labels),
+            )
+            for name, cluster in self._metrics.clusters.items():
+                for labels, value in metric.samples(cluster):
+                    if isinstance(value, Durations):
+                        bounds = [floatToGoString(one) for one in (*BUCKETS, math.inf)]
+                        buckets = list(zip(bounds, itertools.accumulate(value.counts), strict=True))
+                        family.add_metric((name, *labels), buckets, value.total_s)
+                    else:
+                        family.add_metric((name, *labels), value)
+            yield family
+
+
+def test_what_is_written_here_is_what_prometheus_client_would_write():
+    metrics = told(failover())
+    metrics.add('odd "name"\\\n%s', POLICY)
+    theirs = CollectorRegistry()
+    theirs.register(_ByTheLibrary(metrics))
+
+    def read(text):
+        """Every line; labels in whatever order."""
+        return [
+            (family.name, family.type, family.documentation, one.name, one.labels, one.value)
+            for family in text_string_to_metric_families(text.decode())
+            for one in family.samples
+        ]
+
+    ours, expected = read(b"".join(exposition(metrics))), read(generate_latest(theirs))
+    assert ours[: len(expected)] == expected
+    assert len(expected) > 1000
+
+
+@pytest.mark.parametrize("late_s", [0.0, 0.005, 0.0051, 0.3, 300.0, 301.0])
+def test_an_observation_counts_where_prometheus_client_counts_it(late_s):
+    ours, theirs = Durations(), prometheus_client.Histogram("a", "", buckets=BUCKETS, registry=None)
+    ours.observe(late_s)
+    theirs.observe(late_s)
+    (family,) = theirs.collect()
+    counted = [one.value for one in family.samples if one.name == "a_bucket"]
+    assert list(itertools.accumulate(ours.counts)) == counted
+
+
+def test_a_cluster_that_is_watched_no_more_is_told_no_more():
+    metrics = told(failover())
+    metrics.add("other", POLICY)
+    del metrics.clusters["main"]
+    assert {dict(labels).get("cluster") for _, labels in served(metrics)} == {"other", None}

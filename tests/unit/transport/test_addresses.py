@@ -1,0 +1,73 @@
+"""An address is the same one however a program writes it."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+import pytest
+
+from failoverd.core.facts.addresses import same_address
+from failoverd.transport.addresses import NodeAddresses, resolve
+from tests.support.waiting import until
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        ("192.0.2.12/32", "192.0.2.12"),
+        ("2001:DB8::12", "2001:db8:0:0::12"),
+        ("[2001:db8::12]", "2001:db8::12/128"),
+        ("::ffff:192.0.2.12", "192.0.2.12"),
+        ("DB1.example.", "db1.example"),
+        ("/run/postgresql", "/run/postgresql"),
+    ],
+)
+def test_two_spellings_are_one_address(one, other):
+    assert same_address(one, other)
+
+
+@pytest.mark.parametrize("other", ["192.0.2.1", "192.0.2.120", "2001:db8::12", "pg1", ""])
+def test_another_address_is_another_one(other):
+    assert not same_address("192.0.2.12", other)
+
+
+def names(monkeypatch, **known):
+    """A name server that knows these."""
+
+    async def getaddrinfo(host, port, **_):
+        if host not in known:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (known[host], port or 0))]
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
+
+
+async def test_a_node_is_known_by_each_of_its_addresses():
+    nodes = NodeAddresses([("2001:DB8::11", "198.51.100.11"), ("192.0.2.12", "192.0.2.12")])
+    assert nodes.host_of("2001:db8::11") == "2001:DB8::11"
+    assert nodes.host_of("198.51.100.11") == "2001:DB8::11"
+    assert nodes.host_of("::ffff:192.0.2.12") == "192.0.2.12"
+    assert nodes.host_of("203.0.113.9") == "203.0.113.9"
+    assert nodes.host_of("") == ""
+
+
+async def test_a_node_with_a_name_is_known_by_its_address_as_soon_as_that_is_found(monkeypatch):
+    names(monkeypatch, db1="192.0.2.11", db2="192.0.2.12", **{"pg2.internal": "192.0.2.12"})
+    nodes = NodeAddresses([("db1", "db1"), ("db2", "db2")])
+    assert nodes.host_of("192.0.2.12") == "192.0.2.12"
+    await until(lambda: nodes.host_of("192.0.2.12") == "db2", "the address is looked up")
+    await until(lambda: nodes.host_of("192.0.2.11") == "db1", "with all others")
+
+
+async def test_a_node_is_known_by_another_name(monkeypatch):
+    names(monkeypatch, **{"pg2.internal": "192.0.2.12"})
+    nodes = NodeAddresses([("192.0.2.12", "192.0.2.12")])
+    await until(lambda: nodes.host_of("PG2.internal") == "192.0.2.12", "the name is looked up")
+    assert nodes.host_of("nobody.internal") == "nobody.internal"
+
+
+@pytest.mark.parametrize("name", ["hooks..example", "a" * 64 + ".example", "no\udce4"])
+async def test_a_name_that_there_cannot_be_is_an_oserror(name):
+    with pytest.raises(OSError, match=r"."):
+        await resolve(name, 1)
