@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import (
-    Evidence,
     NodeName,
     Outcome,
     ProofKind,
