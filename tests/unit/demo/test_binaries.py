@@ -14,7 +14,7 @@ from failoverd.demo import binaries
 from failoverd.demo.postgres import Binaries, PostgresFailed
 
 FILE = "postgresql-18.6-0.tar.bz2"
-NEEDED = binaries._NEEDED
+NEEDED = binaries._REQUIRED_PROGRAMS
 
 
 def package():
