@@ -1,7 +1,7 @@
-"""The HTTP routes that act (`POST /api/v1/...`). Who asked is known and journaled.
+"""The HTTP routes for commands (`POST /api/v1/...`). The caller is identified and journaled.
 
-The Unix socket admits by its permissions, TCP only with the token. What is wrong with a token is
-logged, never answered.
+File permissions control access to the Unix socket; TCP requires the token. Details of a token
+problem are logged but never sent to the client.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from failoverd.observability import log
 from failoverd.text import on_one_line
 
 ASKED_BY = web.RequestKey("asked_by", str)
-"""Who acts, where that is not to be told from the socket."""
+"""The caller's name, for requests that did not come through the Unix socket."""
 
 READING = frozenset({hdrs.METH_GET, hdrs.METH_HEAD})
 SCHEME = "Bearer "
 
 
 def require_token(file: Path) -> Any:
-    """Middleware. The token is read at each use, so that a new one needs no restart."""
+    """Return middleware that requires the token. It is reread on each use, so it can rotate."""
 
     @web.middleware
     async def admit(request: web.Request, handler: Any) -> web.StreamResponse:
@@ -49,7 +49,10 @@ def require_token(file: Path) -> Any:
 
 
 async def _check_token(request: web.Request, file: Path) -> None:
-    """Refusals aren't in the audit log, where a flood of them would push out what was done."""
+    """Raise an HTTP error unless the request has the token.
+
+    Refusals stay out of the audit log, where a flood of them would rotate out real commands.
+    """
     try:
         token = await asyncio.to_thread(read_token, file)
     except ValueError as error:
@@ -69,7 +72,7 @@ async def _check_token(request: web.Request, file: Path) -> None:
 
 
 class Target(Source, Protocol):
-    """What the routes ask of the daemon."""
+    """The operations that the command routes need from the daemon."""
 
     async def submit(self, cluster: str, command: Command) -> str | None: ...
     async def check(self, cluster: str) -> Mapping[str, Any]: ...
@@ -84,7 +87,7 @@ Asked = Callable[[str, dict[str, Any]], Command]
 
 
 def control_application(target: Target, *middlewares: Any) -> web.Application:
-    """All routes, for the Unix socket."""
+    """Build the application with all routes, as served on the Unix socket."""
     app = application(target, *middlewares)
     app[TARGET] = target
     app.add_routes(
@@ -102,14 +105,14 @@ def control_application(target: Target, *middlewares: Any) -> web.Application:
 
 
 def tcp_application(target: Target, settings: Daemon, *limits: Any) -> web.Application:
-    """The routes that read; those that act only over TLS and with the token."""
+    """Build the TCP application. It accepts commands only if TLS and a token are configured."""
     if settings.tls is None or settings.token_file is None:
         return application(target, *limits)
     return control_application(target, *limits, require_token(settings.token_file))
 
 
 async def _dry_run(request: web.Request) -> web.Response:
-    """What the command would do. Nothing is done."""
+    """Return what the command would do, without doing it."""
     cluster = cluster_of(request)
     try:
         body = await _body(request)
@@ -121,14 +124,14 @@ async def _dry_run(request: web.Request) -> web.Response:
 
 
 async def _check(request: web.Request) -> web.Response:
-    """Look at everything now; changes nothing."""
+    """Run the readiness checks now. Changes nothing."""
     return web.json_response(await request.app[TARGET].check(cluster_of(request)))
 
 
 async def _body(request: web.Request) -> dict[str, Any]:
-    """The JSON object in the request, whatever its content type. Raises ValueError.
+    """Parse the request body as a JSON object, whatever its content type. Raises ValueError.
 
-    Texts are journaled and shown everywhere, so control characters are made visible here.
+    Strings are journaled and displayed in many places, so control characters are escaped here.
     """
     sent = await request.read()
     if not sent:
@@ -149,7 +152,10 @@ def _no_number(word: str) -> float:
 def _number(
     body: dict[str, Any], key: str, least: float, most: float, expected: str
 ) -> float | None:
-    """None where it isn't given. Raises ValueError unless it is a number within these limits."""
+    """Return the number at `key`, or None if absent.
+
+    Raises ValueError if invalid or out of range.
+    """
     value = body.get(key)
     if value is None:
         return None
@@ -159,7 +165,7 @@ def _number(
 
 
 def _seconds(body: dict[str, Any]) -> float | None:
-    """For how long something is to hold."""
+    """Return the duration in `for_s`, or None."""
     return _number(body, "for_s", 0, LONGEST_S, "a number of seconds, at most a hundred years")
 
 
@@ -168,7 +174,7 @@ def _failover(by: str, body: dict[str, Any]) -> events.OperatorFailover:
 
 
 def _target(body: dict[str, Any]) -> NodeName | None:
-    """Who is to take over; None: the best standby."""
+    """Return the node to promote, or None to choose the best standby."""
     to = body.get("to")
     if to is not None and not isinstance(to, str):
         raise ValueError("to: the name of a node")
@@ -188,11 +194,11 @@ def _pause(by: str, body: dict[str, Any]) -> Command:
 
 
 MAINTENANCE_S = 3600.0
-"""Of one that is given no end."""
+"""Default duration of maintenance."""
 
 
 def _maintenance(by: str, body: dict[str, Any]) -> Command:
-    """Without a node of the whole cluster, which is then paused."""
+    """Parse a maintenance command. Without a node, it pauses or resumes the whole cluster."""
     on, reason, seconds = body.get("on"), body.get("reason", ""), _seconds(body) or MAINTENANCE_S
     if not isinstance(on, bool):
         raise ValueError("on: true or false")  # noqa: TRY004
@@ -254,7 +260,7 @@ def _acting(asked: Asked) -> Callable[[web.Request], Awaitable[web.Response]]:
             command = asked(_peer(request), await _body(request))
         except ValueError as error:
             return _answer(f"bad request: {error}", 400)
-        # Shielded: whoever waits no longer for the answer has asked for it all the same.
+        # Shielded, so that the command still runs if the client stops waiting.
         return _answer(await asyncio.shield(request.app[TARGET].submit(cluster, command)))
 
     return act
@@ -271,7 +277,7 @@ def _answer(refused: str | None, status: int = 409) -> web.Response:
 
 
 def _peer(request: web.Request) -> str:
-    """The name given with the token, or the user at the other end."""
+    """Return the caller's name: the token file and address, or the Unix socket's peer user."""
     if ASKED_BY in request:
         return request[ASKED_BY]
     connection = request.transport.get_extra_info("socket") if request.transport else None
@@ -285,7 +291,7 @@ def _peer(request: web.Request) -> str:
 
 
 async def serve_control(target: Target, path: Path) -> web.AppRunner:
-    """Listen on the socket, mode 0660. One that a dead daemon has left is removed."""
+    """Listen on the control socket with mode 0660, replacing any stale socket file."""
     _make_room(path)
     runner = web.AppRunner(control_application(target), access_log=None, shutdown_timeout=0.5)
     await runner.setup()

@@ -1,4 +1,4 @@
-"""`/api/v1/events`: the last events as JSON, or each as it happens (server-sent events)."""
+"""Serves `/api/v1/events`: recent events as JSON, or a live stream of server-sent events."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ from failoverd.text import on_one_line
 REMEMBERED = 200
 LISTENERS = 64
 BEHIND = 256
-"""A listener that is so many events behind is let go: it comes again, and says where it was."""
+"""A listener this many events behind is disconnected. It reconnects with its last event ID."""
 
 
 @dataclass(frozen=True, slots=True)
 class LiveEvent:
-    """An event with its number, which grows across restarts, too."""
+    """An event with its sequence number, which keeps growing across restarts."""
 
     number: int
     told: dict[str, Any]
 
 
 class EventStream:
-    """The latest events, and a queue for each listener. For one event loop."""
+    """Holds recent events and a queue per listener. Use it from one event loop only."""
 
     def __init__(self, started: WallTime) -> None:
         self._next = int(started * 1000)
@@ -43,12 +43,12 @@ class EventStream:
     def stepped(
         self, cluster: str, entry: JournalEntry, incident: Epoch | None, at: WallTime
     ) -> None:
-        """A journaled step, of that incident."""
+        """Publish a journaled step."""
         told = {"at": iso_time(at), "sentence": on_one_line(entry.sentence)}
         self.publish({**entry_fields(cluster, entry, incident), **told})
 
     def publish(self, told: dict[str, Any]) -> None:
-        """Never waits."""
+        """Send an event to all listeners, without blocking."""
         happened = LiveEvent(self._next, told)
         self._next += 1
         self._ring.append(happened)
@@ -59,12 +59,12 @@ class EventStream:
                 queue.put_nowait(happened)
 
     def recent(self, after: int = 0) -> list[LiveEvent]:
-        """Oldest first."""
+        """Return the remembered events numbered above `after`, oldest first."""
         return [one for one in self._ring if one.number > after]
 
     @contextlib.contextmanager
     def listening(self) -> Iterator[asyncio.Queue[LiveEvent | None]]:
-        """The events from now on; None at the end. Raises HTTPServiceUnavailable."""
+        """Yield a queue of future events, ended by None. Raises HTTPServiceUnavailable if full."""
         if len(self._listeners) >= LISTENERS:
             raise web.HTTPServiceUnavailable(reason="too many listen already")
         queue: asyncio.Queue[LiveEvent | None] = asyncio.Queue(BEHIND)
@@ -93,7 +93,7 @@ LONGEST_NUMBER = 20
 
 
 async def event_stream_response(request: web.Request) -> web.StreamResponse:
-    """A browser that reconnects says which event it had last, and gets those after it."""
+    """Serve the events. A client that sends Last-Event-ID first gets those it missed."""
     live = request.app[LIVE]
     if "application/json" in request.headers.get("Accept", ""):
         told = [{"id": one.number, **one.told} for one in live.recent()]

@@ -1,8 +1,8 @@
-"""Answers HAProxy's agent checks: one word on a port for each node, and nothing if it isn't known.
+"""Answers HAProxy's agent checks on one port per node, with one word or, if unknown, nothing.
 
-HAProxy acts only on the words `down`, `fail` and `stopped`, never on a missing answer. So a daemon
-that is gone, or doesn't know, leaves every server as it is. Source: HAProxy, "Configuration
-Manual", agent-check.
+HAProxy marks a server down only on the words `down`, `fail` and `stopped`, never on a missing
+answer. A daemon that is down or unsure therefore leaves every server as it is. Source: HAProxy,
+"Configuration Manual", agent-check.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ ANSWER_S = 2.0
 
 
 Port = tuple[str, int, NodeName]
-"""An address to listen on, and the node that is asked about there."""
+"""The address and port to listen on, and the node whose state is reported there."""
 
 
 def ports_of(cluster: Cluster) -> tuple[Port, ...]:
@@ -36,7 +36,7 @@ def ports_of(cluster: Cluster) -> tuple[Port, ...]:
 
 
 async def serve_agent_checks(ports: Iterable[Port], machine: Callable[[], Machine]) -> None:
-    """Until cancelled. A port that is taken is logged and tried again; it never stops the watch."""
+    """Serve until cancelled. A port in use is logged and retried; monitoring continues."""
     async with asyncio.TaskGroup() as group:
         for port in ports:
             group.create_task(_serve(port, machine))

@@ -1,4 +1,4 @@
-"""The HTTP routes that only read: status page, metrics, health, API, checks for load balancers."""
+"""The read-only HTTP routes: status page, metrics, health, API and load balancer checks."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from failoverd.text import visible
 
 DIGITS = 18
 TOLD = ("Allow", "WWW-Authenticate")
-"""Headers that belong to an error. Source: RFC 9110, 15.5."""
+"""Headers that an error response must keep. Source: RFC 9110, 15.5."""
 
 T = TypeVar("T")
 
 
 class Source(Protocol):
-    """What the routes read of the daemon."""
+    """The data that the read-only routes need from the daemon."""
 
     def clusters(self) -> Sequence[str]: ...
     def status(self, cluster: str) -> Mapping[str, Any]: ...
     def ready(self, cluster: str) -> bool: ...
     def metrics(self, wanted: Collection[str]) -> Iterator[bytes]:
-        """These, or all; in parts, between which the event loop may do something else."""
+        """Yield the wanted metrics, or all, in chunks so that other tasks can run in between."""
         ...
 
     @property
@@ -41,16 +41,16 @@ class Source(Protocol):
 
 
 TAKEN_WITHIN_S = 60.0
-"""Whoever asks for the metrics and takes them more slowly is let go."""
+"""A client that takes longer than this to download the metrics is disconnected."""
 
 TURN_S = 0.002
-"""So long a large answer is worked at before whatever else is due has its turn."""
+"""How long building a large response may hold the event loop before yielding."""
 
 SOURCE = web.AppKey("source", Source)
 
 
 def application(source: Source, *middlewares: Any) -> web.Application:
-    """All routes that read; `middlewares` limit the requests."""
+    """Build the application with all read-only routes. `middlewares` limit the requests."""
     app = web.Application(middlewares=[_errors, *middlewares], client_max_size=LARGEST_BYTES)
     app[SOURCE] = source
     app[LIVE] = source.live
@@ -76,7 +76,7 @@ def application(source: Source, *middlewares: Any) -> web.Application:
 
 @web.middleware
 async def _errors(request: web.Request, handler: Any) -> web.StreamResponse:
-    """Errors are JSON, too."""
+    """Convert HTTP errors to JSON responses."""
     try:
         response: web.StreamResponse = await handler(request)
     except web.HTTPException as error:
@@ -89,7 +89,7 @@ async def _errors(request: web.Request, handler: Any) -> web.StreamResponse:
 
 
 def cluster_of(request: web.Request) -> str:
-    """The cluster in the path, or the only one. 404 if there is no such cluster."""
+    """Return the cluster named in the path, or the only cluster. Raises 404 if it is unknown."""
     known = list(request.app[SOURCE].clusters())
     name = request.match_info.get("cluster")
     if name is None and len(known) == 1:
@@ -104,7 +104,7 @@ async def _let_listeners_go(app: web.Application) -> None:
 
 
 async def _index(request: web.Request) -> web.Response:
-    """The status page: of all clusters, of the one that is named, or of one of its incidents."""
+    """Serve the status page for all clusters, one cluster, or one incident."""
     source, wanted = request.app[SOURCE], request.query.get("cluster")
     names = [name for name in source.clusters() if wanted in (None, name)]
     if not names:
@@ -137,7 +137,7 @@ def _as_page(text: str) -> web.Response:
 
 
 async def _metrics(request: web.Request) -> web.StreamResponse:
-    """All, or those in `name[]`, as Prometheus' own libraries do it."""
+    """Serve all metrics, or those in `name[]`, as the Prometheus client libraries do."""
     wanted = frozenset(request.query.getall("name[]", ()))
     answer = web.StreamResponse(headers={"Content-Type": "text/plain; version=0.0.4"})
     await answer.prepare(request)
@@ -153,7 +153,7 @@ async def _metrics(request: web.Request) -> web.StreamResponse:
 
 
 async def _in_turns(parts: Iterable[T]) -> AsyncIterator[list[T]]:
-    """As many parts at a time as the event loop can spare."""
+    """Yield the parts in batches, letting other tasks run between batches."""
     clock = asyncio.get_running_loop().time
     turn, ends_at = list[T](), clock() + TURN_S
     for part in parts:
@@ -185,7 +185,7 @@ async def _clusters(request: web.Request) -> web.Response:
 
 
 def _statuses(source: Source) -> Iterator[str]:
-    """Of all clusters, each as JSON; a reload may happen in between."""
+    """Yield each cluster's status as JSON, skipping any that a reload removes meanwhile."""
     for name in list(source.clusters()):
         if name in source.clusters():
             yield json.dumps(source.status(name))
@@ -217,7 +217,7 @@ async def _incident(request: web.Request) -> web.Response:
 
 
 async def _explanation(request: web.Request) -> web.Response:
-    """In a thread, since every decision of the incident is computed again."""
+    """Serve an incident's explanation. It replays every decision, so it runs in a thread."""
     incidents, cluster = request.app[SOURCE].incidents, cluster_of(request)
     number = _number(request.match_info["number"])
     if request.query.get("format") == "text":
@@ -242,7 +242,7 @@ def _number(text: str) -> Number:
 
 
 async def _role(request: web.Request) -> web.Response:
-    """200 or 503, for load balancers: see docs/http-api.md before using it for a primary."""
+    """Return 200 or 503 for a load balancer. Read docs/http-api.md before using it for writes."""
     status = request.app[SOURCE].status(cluster_of(request))
     node = status["nodes"].get(request.match_info["node"])
     if node is None:

@@ -1,8 +1,8 @@
-"""The HTTP servers, and their limits: connections, requests a second, sizes and times.
+"""The HTTP servers and their limits on connections, request rate, size and time.
 
-Each connection costs a file descriptor, and without descriptors nothing could be watched. So a
-connection beyond the limit is closed at once, even during a TLS handshake. Clients of the Unix
-socket aren't limited.
+Each connection uses a file descriptor, and monitoring fails if they run out. A connection beyond
+the limit is therefore closed immediately, and TLS handshakes count toward the limit. Clients of the
+Unix socket are not limited.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ A_SECOND = 200.0
 AT_ONCE = 400.0
 ANSWERED_WITHIN_S = 10.0
 CHECKED_WITHIN_S = 120.0
-"""Every node is looked at anew, and every fence agent asked."""
+"""Timeout for a readiness check, which probes every node and queries every fence agent."""
 
 ADDRESSES = 1024
 STREAMS = frozenset({"/api/v1/events", "/metrics"})
-"""They end by themselves: an answer that has begun cannot become another one."""
+"""Streaming routes, exempt from the timeout: a response that has started cannot become an error."""
 
 
 class Rate:
-    """The requests of each address; addresses that were quiet longest are forgotten."""
+    """A token bucket per client address. The least recently seen addresses are forgotten."""
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
@@ -52,7 +52,7 @@ class Rate:
 
 
 def limited(monotonic: Callable[[], float]) -> Any:
-    """The middleware."""
+    """Return middleware that limits the request rate and the response time."""
     rate = Rate(monotonic)
 
     @web.middleware
@@ -74,7 +74,7 @@ def limited(monotonic: Callable[[], float]) -> Any:
 
 
 def peer_of(connection: socket.socket) -> tuple[int, int]:
-    """Process and user at the other end of a Unix socket. Source: unix(7), SO_PEERCRED."""
+    """Return the process ID and user ID of a Unix socket's peer. Source: unix(7), SO_PEERCRED."""
     told = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
     process, user, _ = struct.unpack("3i", told)
     return process, user
@@ -82,15 +82,15 @@ def peer_of(connection: socket.socket) -> tuple[int, int]:
 
 CONNECTIONS = 256
 SILENT_S = 30.0
-"""Between requests, and for the whole head of one. Longer than the pause between two scrapes."""
+"""Timeout between requests and for reading a request's headers. Longer than a scrape interval."""
 
 HANDSHAKE_S = 10.0
 
 
 class _NewConnection(asyncio.Protocol):
-    """A new connection: closed, served, or asked for a TLS handshake.
+    """Closes a new connection, serves it, or starts its TLS handshake.
 
-    This is decided here, since asyncio accepts many connections at once before it reports one.
+    The limit is enforced here because asyncio accepts many connections before it reports the first.
     """
 
     def __init__(
@@ -112,14 +112,14 @@ class _NewConnection(asyncio.Protocol):
             self._take_over(transport, self._tls.now())
 
     def _take_over(self, transport: asyncio.Transport, tls: ssl.SSLContext) -> None:
-        """The handshake is done here, since asyncio wouldn't report one that fails."""
+        """Run the handshake in our own task, because asyncio does not report one that fails."""
         accepted = transport.get_extra_info("socket")
         with contextlib.suppress(OSError):
             ours = socket.socket(fileno=os.dup(accepted.fileno()))
             shaking = asyncio.get_running_loop().create_task(self._shake_hands(ours, tls))
             self._under_way.add(shaking)
             shaking.add_done_callback(self._under_way.discard)
-        # Nothing was read of it yet: asyncio begins to read after `connection_made`.
+        # No data is lost: asyncio only starts reading after `connection_made`.
         transport.abort()
 
     async def _shake_hands(self, accepted: socket.socket, tls: ssl.SSLContext) -> None:
@@ -130,14 +130,14 @@ class _NewConnection(asyncio.Protocol):
 
 
 def runner_of(app: web.Application) -> web.AppRunner:
-    """Serves the application, and closes silent connections."""
+    """Return a runner for the application that closes idle connections."""
     return web.AppRunner(app, access_log=None, shutdown_timeout=0.5, keepalive_timeout=SILENT_S)
 
 
 async def listen(
     runner: web.AppRunner, host: str, port: int, tls: RenewedContext | None = None
 ) -> asyncio.Server:
-    """Raises OSError if the port can't be had."""
+    """Start listening. Raises OSError if the port cannot be bound."""
     server = runner.server
     assert server is not None
     under_way: set[object] = set()

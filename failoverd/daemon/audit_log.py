@@ -1,4 +1,4 @@
-"""Who asked for what, and whether it was done: a line in the log and in a file of its own."""
+"""Records who ran which command and whether it was granted, in the log and in `audit.log`."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ ACTS: Mapping[type[Command], str] = {
 
 
 class Audit:
-    """Lines of JSON in `state_dir/audit.log`, for its owner alone; the older half is kept once."""
+    """Writes JSON lines to `state_dir/audit.log` (mode 0600) and keeps one rotated file."""
 
     def __init__(self, directory: Path) -> None:
         self._file = directory / "audit.log"
         self._thread = ThreadPoolExecutor(1, "audit")
 
     def command(self, cluster: str, command: Command, refused: str | None, at: WallTime) -> None:
-        """`refused` is None where it was accepted."""
+        """Record an operator command. `refused` is the refusal reason, or None if granted."""
         fields = {k: v for k, v in encode(command, secrets=False).items() if v is not None}
         by = fields.pop("by")
         del fields[TAG]
@@ -60,7 +60,7 @@ class Audit:
         cluster: str | None = None,
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
-        """Never waits for the disk."""
+        """Log the action and queue its audit line, without waiting for the disk."""
         came = "granted" if refused is None else f"refused: {refused}"
         said: dict[str, Any] = {"by": by, "act": act, "cluster": cluster}
         log.logger().info(f"{by} asked for {act}: {came}", **said)
@@ -83,5 +83,5 @@ class Audit:
             log.logger().error(f"the audit log cannot be written: {error}")
 
     def close(self) -> None:
-        """Wait until everything noted is on disk."""
+        """Wait until all queued lines are on disk."""
         self._thread.shutdown()

@@ -1,4 +1,4 @@
-"""The tasks of each cluster (watch, readiness, agent checks), begun and ended one by one."""
+"""Starts and stops each cluster's tasks: monitoring, readiness checks and agent checks."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ def is_out_of_memory(error: BaseException) -> bool:
 
 
 async def end_when_out_of_memory(life: Coroutine[None, None, None]) -> None:
-    """Run it, and end the process at once if memory runs out.
+    """Run the coroutine, and exit the process immediately if memory runs out.
 
-    An orderly end needs memory, too: asyncio ends its executor from a new thread, and starting a
-    thread waits for ever if there is no memory. systemd starts the daemon again, and what counts
-    is in the journal. Source: CPython, Lib/asyncio/base_events.py (shutdown_default_executor),
-    Lib/threading.py (Thread.start).
+    A clean shutdown needs memory too: asyncio shuts down its executor from a new thread, and
+    starting a thread hangs forever without memory. systemd restarts the daemon, and all essential
+    state is in the journal. Source: CPython, Lib/asyncio/base_events.py
+    (shutdown_default_executor), Lib/threading.py (Thread.start).
     """
     try:
         await life
@@ -39,19 +39,24 @@ async def end_when_out_of_memory(life: Coroutine[None, None, None]) -> None:
 
 
 APART_S = 0.061803
-"""Between the beginnings of two clusters: no even part of a second, so that their beats, which are
-mostly a second long, fall all over it."""
+"""Delay between the starts of two clusters.
+
+It does not divide a second evenly, so the clusters' polls, usually one second apart, are spread
+over the whole second.
+"""
 
 ALL_WITHIN_S = 120.0
-"""The last one begins by then, however many there are."""
+"""All clusters start within this time, however many there are."""
 
 ARRIVING = 16
-"""So many clusters at a time have begun and are not watched yet. Until every node has answered,
-each round makes fresh connections and logins: where those do not come through, and more clusters
-began all the same, they would take from each other what would let them in."""
+"""Maximum number of clusters in the `starting` state at once.
+
+Until every node has answered, each poll opens new connections and logs in. If those are slow,
+starting more clusters would make them compete for the resources they need to connect.
+"""
 
 ARRIVES_WITHIN_S = 5.0
-"""One that cannot be reached holds up the next for no longer."""
+"""Maximum time for which an unreachable cluster delays the start of the next one."""
 
 Work = Callable[[], Coroutine[None, None, None]]
 
@@ -62,15 +67,15 @@ class _Tasks:
     survey: asyncio.Task[None]
     answering: asyncio.Task[None]
     now: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set: it has begun, or begins now."""
+    """Set when the cluster has started or should start now."""
 
 
 def start_times(
     names: Sequence[str], at_once: frozenset[str] = frozenset()
 ) -> Iterator[tuple[str, float]]:
-    """When each cluster's watch begins, in seconds from now.
+    """Yield each cluster with the delay in seconds before its monitoring starts.
 
-    One with an open incident begins at once.
+    Clusters in `at_once`, such as those with an open incident, start immediately.
     """
     apart_s = min(APART_S, ALL_WITHIN_S / max(1, len(names)))
     paced = 0
@@ -83,27 +88,27 @@ def start_times(
 
 
 async def _wait_for(seconds: float, event: asyncio.Event) -> None:
-    """Until the event is set, or that much time has passed."""
+    """Wait until the event is set or the timeout expires."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(max(0.0, seconds)):
             await event.wait()
 
 
 class ClusterTasks:
-    """All tasks of the daemon; an unexpected error in any of them ends them all."""
+    """Owns the tasks of all clusters. An unexpected error in any task cancels them all."""
 
     def __init__(self, ended: Callable[[str], None]) -> None:
         self.group: asyncio.TaskGroup | None = None
-        """Once the daemon runs."""
+        """None until the daemon is running."""
         self._ended = ended
         self._tasks: dict[str, _Tasks] = {}
         self._arriving: set[str] = set()
         self._in_line: deque[asyncio.Event] = deque()
 
     def begin(self, name: str, watch: Work, survey: Work, answering: Work, after_s: float) -> None:
-        """Begin the watch after `after_s` seconds, or as soon as `hurry` is called.
+        """Start monitoring after `after_s` seconds, or as soon as `hurry` is called.
 
-        The survey and the agent checks run beside it, and are cancelled when it ends.
+        Readiness checks and agent checks run alongside, and are cancelled when monitoring ends.
         """
         assert self.group is not None
         now, create = asyncio.Event(), self.group.create_task
@@ -127,7 +132,7 @@ class ClusterTasks:
         await watch()
 
     def arrived(self, name: str) -> None:
-        """This cluster is being watched; the next one in line begins."""
+        """Mark this cluster as started, and let the next queued cluster start."""
         if name not in self._arriving:
             return
         self._arriving.discard(name)
@@ -148,7 +153,7 @@ class ClusterTasks:
         return name in self._tasks and self._tasks[name].now.is_set()
 
     def hurry(self, name: str) -> None:
-        """Begin without waiting in line."""
+        """Start this cluster now, ahead of the queue."""
         if name in self._tasks:
             self._tasks[name].now.set()
 
@@ -157,7 +162,7 @@ class ClusterTasks:
             tasks.survey.cancel()
 
     async def answer(self, name: str, answering: Work) -> None:
-        """Answer agent checks so from now on."""
+        """Replace the task that serves this cluster's HAProxy agent checks."""
         before = self._tasks[name].answering
         before.cancel()
         await asyncio.wait([before])
@@ -165,7 +170,7 @@ class ClusterTasks:
             self._tasks[name].answering = self.group.create_task(answering())
 
     async def until_gone(self, names: Sequence[str], timeout_s: float) -> None:
-        """Wait until these clusters' tasks have ended, or that much time has passed."""
+        """Wait until these clusters' tasks have ended or the timeout expires."""
         watches = [self._tasks[name].watch for name in names if name in self._tasks]
         if watches:
             await asyncio.wait(watches, timeout=timeout_s)

@@ -1,7 +1,7 @@
-"""All clusters of the daemon, as the configuration has them.
+"""Manages all configured clusters.
 
-A reload adds, removes and changes clusters, all or nothing; those that are written as before go on
-untouched.
+A reload adds, removes and changes clusters atomically. Clusters whose configuration is unchanged
+keep running undisturbed.
 """
 
 from __future__ import annotations
@@ -65,20 +65,20 @@ from failoverd.observability.status_document import readiness_document, status_d
 from failoverd.probe.readiness import daemon_host_readiness
 
 NewCluster = tuple[Supervisor, Mapping[tuple[str, str, str], int], Mapping[tuple[str, str], int]]
-"""Its supervisor, not begun yet, with the transitions and failovers counted until now."""
+"""A supervisor that has not started yet, with the journal's transition and failover counts."""
 
 LAG_EVERY_S = 1.0
 
 JOURNAL_STEP_S, JOURNAL_PAUSE_S = 0.05, 10.0
-"""Between two small steps that keep the journal in order; and where there was nothing to do."""
+"""Delay between journal maintenance steps, and the delay after a step that found no work."""
 
 STALLED_S = 30.0
 READINESS = "readiness"
-"""The `kind` of log lines about the next failover; the others are of the journal's entries."""
+"""The `kind` of log lines about readiness. All other kinds come from journal entries."""
 
 
 class Clusters:
-    """The supervisors of all clusters, and everything that API and signals ask of them."""
+    """Owns the supervisors of all clusters and handles requests from the API and from signals."""
 
     def __init__(
         self, configuration: Configuration, path: Path, journal: Journal, metrics: Metrics
@@ -108,7 +108,7 @@ class Clusters:
         self._reloading = asyncio.Lock()
 
     def _take_up(self, taken: NewCluster) -> None:
-        """From now on the cluster is known, with all its series."""
+        """Register a cluster and create its metrics."""
         one, transitions, failovers = taken
         metrics = self._metrics.add(one.name, one.policy, transitions, failovers)
         last = self.incidents.latest_known(one.name)
@@ -119,7 +119,7 @@ class Clusters:
         self._recent[one.name] = RecentHours(clock.monotonic())
 
     def _supervise(self, name: str, section: Cluster) -> NewCluster:
-        """As the journal has it. Raises JournalError."""
+        """Create a supervisor from the cluster's journaled state. Raises JournalError."""
         journal, now = self._journal, clock.monotonic()
         latest, ago_s = journal.latest(name), journal.age_of_latest_s(name, clock.wall())
         machine = Machine(entered_at=now) if latest is None else restore_machine(latest, now, ago_s)
@@ -149,11 +149,11 @@ class Clusters:
         return await self._file.compare(name, found)
 
     def _section_of(self, name: str) -> Cluster:
-        """The section of a cluster, also of one that is being removed."""
+        """Return a cluster's configuration, even if the cluster is being removed."""
         return self._configuration.clusters.get(name) or self._leaving[name]
 
     async def run(self) -> None:
-        """Until every supervisor has stopped."""
+        """Run until every supervisor has stopped."""
         async with asyncio.TaskGroup() as group:
             beside = [
                 group.create_task(one)
@@ -175,19 +175,19 @@ class Clusters:
         self._audit.close()
 
     def _begin(self, names: tuple[str, ...]) -> None:
-        """One after the other; a cluster with an open incident, or one that is to stop, at once."""
+        """Stagger the clusters' starts, except during a failover or at shutdown."""
         at_once = {n for n in names if self._stopping or self.supervisors[n].in_procedure}
         for name, after_s in start_times(names, frozenset(at_once)):
             watch, survey = self.supervisors[name].run, self.preflights[name].run
             self._running.begin(name, watch, survey, self._answering(name), after_s)
 
     def _answering(self, name: str) -> Work:
-        """Answers HAProxy on the ports on which it may ask."""
+        """Return the task function that serves this cluster's HAProxy agent checks."""
         machine = functools.partial(self.machine_of, name)
         return functools.partial(serve_agent_checks, ports_of(self._section_of(name)), machine)
 
     def _ended(self, name: str) -> None:
-        """Forget a cluster that left the configuration. Its journal stays."""
+        """Forget a cluster that was removed from the configuration. Its journal is kept."""
         if name not in self._leaving:
             return
         machine = self.supervisors.pop(name).machine
@@ -219,7 +219,7 @@ class Clusters:
                 self._coordination.say(name, one.leadership.standing)
 
     async def _keep_up_journal(self) -> None:
-        """Remove old records, between writes and never during a failover."""
+        """Prune old records between journal writes, but never during a failover."""
         while True:
             more = not self._is_hurried and await self._journal.keep_up()
             await asyncio.sleep(JOURNAL_STEP_S if more else JOURNAL_PAUSE_S)
@@ -246,7 +246,7 @@ class Clusters:
         return any(one.in_procedure for one in self.supervisors.values())
 
     def alive(self) -> bool:
-        """Whether every supervisor has taken a step lately; systemd's watchdog is told."""
+        """Return whether every supervisor has taken a step recently, for systemd's watchdog."""
         oldest = clock.monotonic() - STALLED_S
         return all(
             one.stepped_at > oldest
@@ -257,10 +257,10 @@ class Clusters:
     def machine_of(self, cluster: str) -> Machine:
         return self.supervisors[cluster].machine
 
-    # Target: what operators may ask.
+    # DaemonControl: operator commands.
 
     async def submit(self, cluster: str, command: Command) -> str | None:
-        """None once the command is in force; else why it was refused."""
+        """Submit a command. Return None once it is applied, or the refusal reason."""
         supervisor = self.supervisors.get(cluster)
         if supervisor is None:
             known = ", ".join(sorted(self.supervisors))
@@ -271,7 +271,7 @@ class Clusters:
         return refused
 
     async def reload(self, by: str) -> str | None:
-        """Take up the whole configuration; or nothing of it, and say why."""
+        """Reload the configuration atomically. Return None, or the reason for rejecting it."""
         async with self._reloading:
             refused = await self._reload()
         self._metrics.reloaded(ok=refused is None, at=clock.wall())
@@ -279,7 +279,7 @@ class Clusters:
         return refused
 
     async def _reload(self) -> str | None:
-        """Clusters that are written as before aren't touched."""
+        """Apply the configuration file, leaving unchanged clusters alone."""
         try:
             configuration = await asyncio.to_thread(load, self._path)
             sections, found = configuration.clusters, changes(self._configuration, configuration)
@@ -325,16 +325,16 @@ class Clusters:
                 await self._running.answer(name, self._answering(name))
 
     async def _leave(self, names: tuple[str, ...]) -> None:
-        """Stop watching these.
+        """Stop monitoring these clusters.
 
-        A failover that begins just then is finished first, in the background.
+        A failover that has just begun is finished first, in the background.
         """
         for name in names:
             self._let_go(name)
         await self._running.until_gone(names, LET_GO_WITHIN_S + 1.0)
         await asyncio.sleep(0)
 
-    # Source: what the outside may see.
+    # Source: read-only views for the API.
 
     def clusters(self) -> tuple[str, ...]:
         return tuple(sorted(self.supervisors))
@@ -351,7 +351,7 @@ class Clusters:
         return {**document, "leadership": leadership_document(standing)}
 
     def told(self) -> list[str]:
-        """A sentence each; of many, only of those that are not simply watched."""
+        """Return one status line per cluster. With many clusters, omit those in `watching`."""
         few = len(self.supervisors) <= MANY_CLUSTERS
         told = [
             f"{name}: {state_sentence(one.machine)}"
@@ -361,18 +361,18 @@ class Clusters:
         return told if few else [f"{len(self.supervisors)} clusters", *told[:MANY_CLUSTERS]]
 
     async def check(self, cluster: str) -> Mapping[str, Any]:
-        """As it is now: everything is looked at anew. Changes nothing."""
+        """Run the readiness checks now and return their results. Changes nothing."""
         known = self.preflights[cluster]
         await known.look_now()
         return _readiness(known)
 
     def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]:
-        """What that order would do now; nothing is done."""
+        """Return what the command would do now, without doing it."""
         one = self.supervisors[cluster]
         return dry_run_document(one.machine, clock.now(), one.policy, one.nodes, order)
 
     def ready(self, cluster: str) -> bool:
-        """Watching, and not blind."""
+        """Return whether the cluster is in `watching` with a diagnosis other than `blind`."""
         machine = self.supervisors[cluster].machine
         watching = name_of(machine.state) is StateName.WATCHING
         return watching and machine.diagnosis not in (None, Diagnosis.BLIND)
@@ -383,10 +383,10 @@ class Clusters:
         return exposition(self._metrics, wanted)
 
     def recent(self, cluster: str) -> dict[str, Any]:
-        """Its last hours, for the curves of the page."""
+        """Return the last hours of the cluster's history, for the status page's charts."""
         return self._recent[cluster].document(clock.now())
 
-    # Observer: what every step is turned into.
+    # Observer: turns steps into metrics, log lines and notifications.
 
     def stepped(self, cluster: str, step: StepDone) -> None:
         before, event, after, entry = step.before, step.event, step.after, step.entry
@@ -411,7 +411,10 @@ class Clusters:
             self.incidents.stepped(cluster, before, after, entry, number)
 
     def probed(self, cluster: str, report: NodeReport) -> None:
-        """Raises WatchedAlready where nothing else is watched by this daemon."""
+        """Record a probe result.
+
+        Raises WatchedAlready if another daemon on this host manages our only cluster.
+        """
         alone = self._configuration.daemon.leadership.kind == "none"
         acts = self.supervisors[cluster].policy.mode is not Mode.OBSERVE
         if alone and acts and report.server is not None:
@@ -461,14 +464,14 @@ class Clusters:
 
 
 def _readiness(known: ReadinessMonitor) -> dict[str, Any]:
-    """As it was last judged."""
+    """Return the most recent readiness results as a JSON document."""
     ago = None if known.judged_at is None else round(clock.monotonic() - known.judged_at, 1)
     return readiness_document(known.checks, known.objectives, ago)
 
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """Names, sorted."""
+    """The sorted names of the clusters that a reload adds, removes and changes."""
 
     added: tuple[str, ...]
     removed: tuple[str, ...]
@@ -480,7 +483,7 @@ class Changes:
 
 
 def changes(before: Configuration, after: Configuration) -> Changes:
-    """By what is written; files that it names are read when they are needed."""
+    """Compare two configurations. Files that they refer to are read on use and not compared."""
     old, new = before.clusters, after.clusters
     return Changes(
         added=tuple(sorted(new.keys() - old.keys())),
@@ -490,7 +493,7 @@ def changes(before: Configuration, after: Configuration) -> Changes:
 
 
 class ConfigurationFile:
-    """The file as it is now, beside what of it is in force."""
+    """Compares the configuration file on disk with the configuration in effect."""
 
     def __init__(self, path: Path, in_force: Configuration) -> None:
         self._path = path
@@ -506,7 +509,10 @@ class ConfigurationFile:
         return found.st_ino, found.st_size, found.st_mtime_ns
 
     async def compare(self, cluster: str, own: DaemonHostReadiness) -> DaemonHostReadiness:
-        """With what is not in force of that cluster's section; reads a changed file once."""
+        """Add to `own` any change on disk that affects this cluster but is not in effect yet.
+
+        The file is parsed only once after each change.
+        """
         async with self._reading:
             stamp = self._stamp()
             if stamp != self._read[0]:
@@ -529,7 +535,7 @@ class ConfigurationFile:
 
 
 def why_not_removed(removed: tuple[str, ...], machines: Mapping[str, Machine]) -> str | None:
-    """A cluster isn't removed in the middle of a failover."""
+    """Return why the removal is refused if one of the clusters is in a failover, or None."""
     for name in removed:
         machine = machines[name]
         under_way = machine.incident is not None or machine.in_procedure
@@ -542,7 +548,7 @@ def why_not_removed(removed: tuple[str, ...], machines: Mapping[str, Machine]) -
 
 
 def unfinished_jobs(machine: Machine) -> Iterator[str]:
-    """What will remain undone if the cluster isn't watched any more."""
+    """Yield the pending actions that are abandoned if monitoring stops."""
     for node, job in sorted(machine.jobs.items()):
         if job.job is not Job.SUPERSEDED:
             yield f"{node} ({node_state({'job': job.job})})"
@@ -555,7 +561,7 @@ def unfinished_jobs(machine: Machine) -> Iterator[str]:
 
 
 def reload_of(name: str, section: Cluster, shared: SharedResources, memory: Memory) -> Reload:
-    """What a watched cluster goes on with; what is not written is as it was found."""
+    """Build a cluster's setup. Settings that are not configured take their detected values."""
     whole = with_installations(section, memory)
     nodes = {
         node: replace(one, is_left_out=is_left_out(section, node))

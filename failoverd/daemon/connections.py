@@ -1,4 +1,4 @@
-"""From the configuration to connections: how each node and each redirect target is reached."""
+"""Builds the connections to nodes and redirect targets from the configuration."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from failoverd.transport.ssh import SshAddress, SshConnectionPool, SshHost, logi
 def nodes_of(
     name: str, cluster: Cluster, lines: SshConnectionPool | None = None
 ) -> Mapping[NodeName, Node]:
-    """Nothing is connected yet."""
+    """Build the cluster's nodes, without connecting to them."""
     addresses = NodeAddresses(
         [(one.host, one.replication_host or one.host) for one in cluster.nodes.values()]
     )
@@ -45,7 +45,7 @@ def nodes_of(
 
 
 _NAMED = {Mode.AUTOMATIC: "failoverd", Mode.MANUAL: "failoverd", Mode.OBSERVE: "failoverd observes"}
-"""Its sessions tell other daemons whether it acts: probe/readiness.py looks for that."""
+"""The application_name prefix per mode. probe/readiness.py finds other active daemons by it."""
 
 
 def _node(
@@ -83,9 +83,10 @@ def _node(
 
 def _arguments(settings: NodeSettings, limits: Limits) -> dict[str, str]:
     postgres = settings.postgres
-    # Unless it is used: a program that was installed by an earlier version refuses the name.
+    # Sent only if set: a host program installed by an earlier version rejects this argument.
     unrelated = {"unrelated_managers": " ".join(postgres.unrelated_managers)}
-    # Until a host has told where its server lies, a default would contradict what it knows.
+    # Until the host has reported its installation, send only explicit settings. A default could
+    # contradict what the host detects.
     is_found = postgres.data_dir is not None and postgres.bin_dir is not None
     told = {"port", "socket_dir"} if is_found else postgres.model_fields_set
     return {
@@ -110,7 +111,7 @@ def _arguments(settings: NodeSettings, limits: Limits) -> dict[str, str]:
 
 
 def installed_program(cluster: Cluster, node: str) -> str:
-    """The program for that node's host, the only one that the daemon's key may run there."""
+    """Return the program to install on a node's host: all that the daemon's key may run there."""
     settings = node_settings(cluster, node)
     addresses = [one.virtual_ip for one in cluster.redirect if one.virtual_ip is not None]
     pinned = _arguments(settings, cluster.limits)
@@ -124,12 +125,12 @@ def installed_program(cluster: Cluster, node: str) -> str:
 
 
 def _seconds(duration: float) -> str:
-    """Whole seconds, since not every host's timeout(1) takes fractions."""
+    """Round up to whole seconds, because some hosts' timeout(1) does not accept fractions."""
     return str(math.ceil(duration))
 
 
 def _is_root(settings: NodeSettings) -> bool:
-    """Root acts as itself; any other user must become the owner of the data directory."""
+    """Return whether we log in as root. Other users must become the data directory's owner."""
     return os.geteuid() == 0 if settings.transport == "local" else settings.ssh.user == "root"
 
 
@@ -147,7 +148,7 @@ def _host(name: NodeName, settings: NodeSettings, lines: SshConnectionPool | Non
 
 
 def redirect_targets(cluster: Cluster) -> Mapping[TargetName, RedirectTarget]:
-    """Nothing is connected yet."""
+    """Build the cluster's redirect targets, without connecting to them."""
     return {TargetName(one.called): _redirect_target(one, cluster) for one in cluster.redirect}
 
 

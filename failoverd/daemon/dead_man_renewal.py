@@ -1,8 +1,8 @@
-"""Renews the dead-man on the primary's host once a second, in a task of its own.
+"""Renews the dead-man switch on the primary's host once a second, in a separate task.
 
-A renewal decides nothing, so it waits for no look and isn't journaled. It claims to be as old as
-the last answer of that host: renewals sent to a host that has stopped answering prolong nothing,
-however late they arrive.
+A renewal makes no decision, so it does not wait for a poll and is not journaled. Each renewal is
+dated at the host's last reply. Renewals sent to a host that has stopped replying therefore do not
+extend the deadline, however late they arrive.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ EXIT_NOT_DONE = 11
 
 
 class RenewalResult(enum.StrEnum):
-    """What came of one renewal."""
+    """The outcome of one renewal."""
 
     ACKNOWLEDGED = "acknowledged"
     UNANSWERED = "unanswered"
@@ -51,7 +51,7 @@ class RenewalResult(enum.StrEnum):
 
 
 class DeadManRenewal:
-    """The renewals of one cluster."""
+    """Renews the dead-man switch of one cluster."""
 
     def __init__(
         self,
@@ -66,12 +66,12 @@ class DeadManRenewal:
 
     @property
     def dead_man(self) -> DeadMan | None:
-        """The dead-man that counts: armed by this process, not disarmed or lost since."""
+        """Return the switch if this process armed it and it was not disarmed or lost since."""
         arming = self._watched.machine.dead_man
         return provable_dead_man(self._kept_of(arming), arming)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Renew until cancelled."""
         while True:
             watched = self._watched
             if watched.machine.dead_man is None:
@@ -102,7 +102,7 @@ class DeadManRenewal:
             self._after(self._kept, claimed, answer, latest)
 
     def _arguments(self, kept: DeadMan, node: Node, now: Instant) -> dict[str, str]:
-        """With an expiry by the host's own clock, as far as it is known, and never too late."""
+        """Build the renewal's arguments, with a conservative expiry on the host's own clock."""
         claimed, epoch = kept.latest, str(kept.arming.epoch)
         expires_at = Instant(now + ACT_LIFETIME_S)
         expires = sent_by_host_clock(claimed.uptime_s, claimed.answered_at, expires_at)
@@ -135,4 +135,4 @@ class DeadManRenewal:
 
 
 _ENDED = (EXIT_NOT_DONE, EXIT_STALE_EPOCH)
-"""What was armed does not watch any more, or belongs to another daemon."""
+"""Exit statuses meaning that the switch is no longer running or belongs to another daemon."""

@@ -1,6 +1,6 @@
-"""What a failover would do now, step by step, with its exact commands. Nothing is done.
+"""Lists the steps and exact commands that a failover would run now, without running them.
 
-The commands are those of the effects themselves. Positions and the epoch are those of this moment.
+The commands come from the effects themselves. WAL positions and the epoch are the current ones.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def _step(step: str, node: NodeName, does: str, *commands: str) -> Step:
 def dry_run_document(
     machine: Machine, now: Now, policy: Policy, nodes: Mapping[NodeName, Node], order: Order
 ) -> dict[str, Any]:
-    """As JSON. `refused` says why the command would be refused; None: it wouldn't be."""
+    """Return the dry run as JSON. `refused` is why the command would be refused, or None."""
     refused = command_refusal(machine, order, policy)
     if machine.memory.primary is None:
         return {"refused": refused, "election": None, "steps": [], "obstacles": []}

@@ -1,4 +1,4 @@
-"""Carries out effects: each answers exactly once, or is ended."""
+"""Runs effects. Each effect replies exactly once unless it is cancelled."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ EFFECT_GRACE_S = 15.0
 
 
 class EffectRunner:
-    """The effects of one cluster.
+    """Runs the effects of one cluster.
 
-    Those that change a standby's settings run one after the other.
+    Effects that share a queue, such as changes to one standby's settings, run one at a time.
     """
 
     def __init__(
@@ -33,10 +33,10 @@ class EffectRunner:
         self._lines: dict[str, asyncio.Lock] = {}
         self._tasks: dict[asyncio.Task[None], tuple[int, Effect]] = {}
         self._ahead: dict[Effect, tuple[Instant, asyncio.Task[Result]]] = {}
-        """What was begun before it was wanted, and when."""
+        """Effects that were started speculatively, with their start times."""
 
     def begin_ahead(self, group: asyncio.TaskGroup, likely: Collection[Effect]) -> None:
-        """Carry out what is likely to be wanted in a moment, and tell it only then."""
+        """Start effects that will probably be wanted soon. Their results are held until then."""
         self._forget_ahead(but=likely)
         new = [effect for effect in likely if effect not in self._ahead]
         for effect in new:
@@ -46,14 +46,14 @@ class EffectRunner:
             self._open_shells()
 
     def _open_shells(self) -> None:
-        """For what follows: the fence of the primary, and the freeze of each standby."""
+        """Open shells in advance for fencing the primary and freezing each standby."""
         world = self._world()
         for name, node in world.nodes.items():
             is_primary = name == world.memory.primary
             node.host.open_ahead(world.limits.fence_s if is_primary else world.limits.freeze_s)
 
     def _forget_ahead(self, but: Collection[Effect] = ()) -> None:
-        """Nobody waits for it any more, neither for a failover nor for a reload."""
+        """Cancel speculative effects, so that neither a failover nor a reload waits for them."""
         for effect in self._ahead.keys() - set(but):
             _, task = self._ahead.pop(effect)
             task.cancel()
@@ -68,7 +68,10 @@ class EffectRunner:
         return None
 
     def known(self, effect: Effect) -> Result | None:
-        """What was found ahead, or follows from what is known; told once."""
+        """Return an effect's result if it is already available, or None.
+
+        The result of a speculative effect is returned only once.
+        """
         if isinstance(effect, Salvage):
             return nothing_missing(effect)
         if effect not in self._ahead or not self._ahead[effect][1].done():
@@ -84,13 +87,13 @@ class EffectRunner:
             task.add_done_callback(self._tasks.pop)
 
     def end_salvage(self) -> None:
-        """Stop bringing WAL over for an incident that has gone on without it."""
+        """Cancel the WAL salvage of an incident that has continued without it."""
         for task, (_, effect) in self._tasks.items():
             if isinstance(effect, Salvage):
                 task.cancel()
 
     def end(self) -> list[tuple[int, Effect]]:
-        """Stop all effects, and return those that will never answer."""
+        """Cancel all effects, and return those that will never reply."""
         self._forget_ahead()
         cut_off = [asked for task, asked in self._tasks.items() if not task.done()]
         for task in self._tasks:

@@ -1,7 +1,7 @@
-"""What the daemons of one cluster write to etcd for each other: machine, reports, incident.
+"""The records that a cluster's daemons share in etcd: state machine, reports and incident log.
 
-Records may come from another version, so everything read is checked. There is no I/O here: etcd
-(etcd.py) and the simulator's store (tests/sim) both use it.
+A record may come from another version, so everything read is validated. This module does no I/O, so
+that both the etcd client and the simulator's store (tests/sim) can use it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from failoverd.transport.etcd import ExtraWrites, KeyValue
 
 LONGEST_NAME = 200
 HIGHEST = 2**53
-"""No epoch, visit or term comes near it; what does was not written by a daemon."""
+"""Upper bound for epochs, visits and terms. No daemon writes a value this large."""
 
 Count = Annotated[int, Field(strict=True, ge=0, lt=HIGHEST)]
 Number = Annotated[float, Field(strict=True, ge=0, allow_inf_nan=False)]
@@ -40,7 +40,7 @@ DisplayName = Annotated[
     StrictStr,
     AfterValidator(lambda told: "".join(one for one in told[:LONGEST_NAME] if one.isprintable())),
 ]
-"""What another daemon calls itself, safe to show."""
+"""Another daemon's name, truncated and filtered so that it is safe to display."""
 
 
 class _Versioned(BaseModel):
@@ -68,7 +68,7 @@ class _PeerReport(BaseModel):
 
 class _Entry(_Versioned):
     at: Annotated[Number, Field(lt=253_402_300_800.0)]
-    """Seconds since 1970, before the year 10000, which nobody can show."""
+    """Unix time. It must be before the year 10000, which cannot be formatted."""
     epoch: Count
     entry: Any
 
@@ -81,20 +81,20 @@ class TermRecord:
 
 @dataclass(frozen=True, slots=True)
 class SharedMachine:
-    """The journaled machine that the daemons share, and the terms that count for it."""
+    """The state machine that the daemons share in etcd, with its group and base term."""
 
     changed: int = 0
-    """The revision at which it was written last; 0: never."""
+    """The etcd revision of the last write, or 0 if it was never written."""
     held: TermRecord | None = None
-    """The group, and what its terms begin from."""
+    """The daemon group, and the base from which its terms are counted."""
     machine: Machine | None = None
     text: str = ""
 
 
 def read_shared(there: KeyValue | None) -> SharedMachine:
-    """Raises RecordError for a record of a newer version or of another program.
+    """Parse the shared machine. Raises RecordError if a newer version or other program wrote it.
 
-    Records aren't signed: whoever could forge one has the daemons' own password.
+    Records are not signed: anyone who could forge one already has the daemons' etcd password.
     """
     if there is None:
         return SharedMachine()
@@ -121,7 +121,7 @@ def read_shared(there: KeyValue | None) -> SharedMachine:
 
 
 def read_leader(leader: KeyValue | None) -> tuple[str, str]:
-    """Name and address of the leader; empty where they aren't given."""
+    """Return the leader's name and address, or empty strings if they are unavailable."""
     try:
         said = _Leader() if leader is None else _Leader.model_validate_json(leader.value)
     except ValidationError:
@@ -130,7 +130,10 @@ def read_leader(leader: KeyValue | None) -> tuple[str, str]:
 
 
 def read_peer_report(value: str, after: Instant) -> DaemonReport | None:
-    """What another daemon sees of the primary, from a look before `after`; None: no report."""
+    """Parse another daemon's report on the primary, or return None if it is invalid.
+
+    `after` is the earliest time, on our clock, at which the report can have been written.
+    """
     try:
         said = _PeerReport.model_validate_json(value)
     except ValidationError:
@@ -140,7 +143,10 @@ def read_peer_report(value: str, after: Instant) -> DaemonReport | None:
 
 
 SAY_EVERY_S = 10.0
-"""What nobody doubts is told again so often; a doubt of anybody's, after each look."""
+"""Interval for repeating an unchanged report.
+
+If any daemon is in doubt, every probe is reported.
+"""
 
 
 class PeerReports:
@@ -158,7 +164,10 @@ class PeerReports:
         return any(one.blind or not one.heard for one in self.reports.values())
 
     def note(self, found: Mapping[str, KeyValue], asked_at: Instant) -> None:
-        """A report that is new since the last reading was written after that, by our clock."""
+        """Update the reports from an etcd read.
+
+        A changed report was written after our previous read, which dates it on our own clock.
+        """
         reports: dict[str, DaemonReport] = {}
         for key, kept in found.items():
             identity = key.removeprefix(self._below)
@@ -177,19 +186,19 @@ class PeerReports:
 
 
 def peer_report(name: str, look: NodeReport, *, blind: bool) -> DaemonReport:
-    """Of our own latest look at the primary."""
+    """Build this daemon's report from its latest probe of the primary."""
     fresh = look.fresh
     return DaemonReport(name, look.name, fresh.outcome in SPOKE, fresh.began_at, blind)
 
 
 def peer_report_text(own: DaemonReport, now: Instant) -> str:
-    """With its age instead of a time: clocks of two hosts aren't compared."""
+    """Serialize a report with an age, not a time, so that hosts' clocks are never compared."""
     said = {"name": own.name, "primary": own.primary, "heard": own.heard, "blind": own.blind}
     return json.dumps({**said, "age_s": round(max(0.0, now - own.looked_at), 3)})
 
 
 class ReportSchedule:
-    """When to report again, so that a calm cluster isn't reported each second."""
+    """Decides when to publish a report, so that a healthy cluster is not reported every second."""
 
     def __init__(self) -> None:
         self._said: tuple[str, bool, bool, int] | None = None
@@ -205,15 +214,15 @@ class ReportSchedule:
 
 
 LONGEST = 200_000
-"""Of one step: longer, and it is told without what its commands have said."""
+"""Maximum length of one step's record. A longer one is stored without command output and logs."""
 
 MOST = 1000
-"""As a report has them."""
+"""Maximum number of records in one series of the incident log."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecordPosition:
-    """The place in the incident log of the last step written."""
+    """The position in the incident log of the last step written."""
 
     series: str
     number: int
@@ -221,7 +230,7 @@ class RecordPosition:
 
 
 class SharedIncidentLog:
-    """The incident as the leader writes it to etcd."""
+    """The log of the current incident, which the leader writes to etcd for its successor."""
 
     def __init__(self, below: str) -> None:
         self.below = f"{below}told/"
@@ -230,7 +239,7 @@ class SharedIncidentLog:
         self._series = 0
 
     def beside(self, record: Record, term: Term) -> ExtraWrites:
-        """What is written together with that record."""
+        """Return the incident log writes that belong in the same transaction as this record."""
         self._next = None
         suspected = record.entry.to_state is StateName.SUSPECT
         if not (record.epoch or suspected):
@@ -246,7 +255,10 @@ class SharedIncidentLog:
         return ExtraWrites(((key, _record_text(record)),), gone)
 
     def _continued(self, record: Record) -> RecordPosition | None:
-        """A suspicion stays one entry as long as it lasts, and an incident begins with it."""
+        """Return the record's position in the current series, or None if it starts a new one.
+
+        A series covers one suspicion and the incident that follows from it.
+        """
         last = self._last
         if last is None or last.number >= MOST:
             return None
@@ -256,11 +268,11 @@ class SharedIncidentLog:
         return RecordPosition(last.series, last.number + 1, record.epoch)
 
     def written(self) -> None:
-        """The last `beside` is in etcd."""
+        """Note that the writes last returned by `beside` were committed to etcd."""
         self._last = self._next or self._last
 
     def take_up(self, found: Mapping[str, KeyValue]) -> Sequence[ForeignEntry]:
-        """Go on after the former leader; returns its entries, oldest first."""
+        """Continue the former leader's log, and return its entries, oldest first."""
         self._last = None
         places = sorted(key.removeprefix(self.below) for key in found)
         series = places[-1].rpartition("/")[0] if places else ""
@@ -290,7 +302,7 @@ def _document(at: WallTime, epoch: Epoch, entry: JournalEntry) -> str:
 
 
 def _read(text: str) -> ForeignEntry | None:
-    """None for an entry of a newer version."""
+    """Parse an entry, or return None if it is invalid or from a newer version."""
     try:
         said = _Entry.model_validate_json(text)
         if said.version > VERSION:

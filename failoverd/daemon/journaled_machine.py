@@ -1,10 +1,10 @@
-"""Decide, journal, then act: the order that every step keeps.
+"""Enforces the order of every step: decide, journal, then act.
 
-A turn is a generator, so its caller can't change the order: it yields the records to write, is
-told whether they are on disk, and then yields the effects to start. The supervisor drives it on the
-event loop, the simulator (tests/sim) in virtual time.
+A turn is a generator, so its caller cannot change the order. It yields the records to write, is
+sent the result of the write, and only then yields the effects to start. The supervisor drives it on
+the event loop; the simulator (tests/sim) drives it in virtual time.
 
-What needs nobody's answer is decided in the same turn, so that its records share one write.
+Steps that need no outside reply are decided in the same turn, so their records share one write.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ from failoverd.journal.records import Basis, Record
 JOURNAL_RETRY_S = 1.0
 
 CLOCK_WAS_SET_S = 1.0
-"""By so much between two turns, at least; less is how a clock is kept right."""
+"""Smallest wall clock jump between turns that counts as a clock change, rather than slewing."""
 
 
 def effect_queue(effect: Effect) -> str | None:
-    """The queue in which an effect waits for others; None: it starts at once.
+    """Return the name of the queue that serializes this effect, or None if it starts at once.
 
-    A thaw never overtakes the freeze that it undoes, a target is never opened before it is closed,
-    and of two settings the one decided last remains.
+    The queues ensure that a thaw never overtakes the freeze it undoes, that a redirect target is
+    never reopened before it is closed, and that the last of two setting changes wins.
     """
     match effect:
         case ReadSettings(node=node) | Freeze(node=node) | Thaw(node=node) | Repoint(node=node):
@@ -62,17 +62,17 @@ def effect_queue(effect: Effect) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class JournalWritten:
-    """The result; an empty error means that it is on disk."""
+    """The result of a journal write. An empty `error` means success, unless `held_back` is set."""
 
     error: str
     at: Instant
     held_back: bool = False
-    """Another daemon may act: it is on disk for nobody."""
+    """True if the write does not count because another daemon may be the leader."""
 
 
 @dataclass(frozen=True, slots=True)
 class StepDone:
-    """What the step changed, for metrics, log and reports."""
+    """What a step changed, for metrics, the log and reports."""
 
     before: Machine
     event: Event
@@ -82,25 +82,25 @@ class StepDone:
 
 @dataclass(frozen=True, slots=True)
 class EffectsToStart:
-    """Effects to start now; none of them is running yet."""
+    """Effects to start now. None of them is running yet."""
 
     visit: int
     effects: tuple[Effect, ...]
 
 
 Turn = Generator[tuple[Record, ...] | StepDone | EffectsToStart, JournalWritten | None, bool]
-"""Records must be durable before the turn goes on.
+"""The generator of one turn. Yielded records must be durable before it is resumed.
 
-Returns False where the journal failed, so that nothing was done.
+It returns False if nothing was done because the journal failed or this daemon is not the leader.
 """
 
 
 MOST_STEPS = 20
-"""In one turn: nobody else's turn comes meanwhile."""
+"""Maximum steps in one turn. A turn blocks the other clusters while it decides."""
 
 
 class JournaledMachine:
-    """The machine of one cluster, with what was journaled of it and which effects were started."""
+    """Holds one cluster's state machine, journals its steps and tracks the started effects."""
 
     def __init__(
         self,
@@ -108,18 +108,21 @@ class JournaledMachine:
         machine: Machine,
         known: Callable[[Effect], Result | None] = lambda _: None,
     ) -> None:
-        """`known`: the result of an effect that needs nothing more to be done; told once."""
+        """Wrap `machine`. `known` hands over an effect's result if it is already available."""
         self.cluster = cluster
         self.machine = machine
         self._known = known
         self.wake_at: Instant | None = None
         self.journal_failing = ""
-        """Why the journal cannot be written; empty: it can."""
+        """Why the journal cannot be written. Empty while it is writable."""
         self.leads = True
-        """Else another daemon may act, or none: nothing is decided, and what is seen is shown."""
+        """Whether this daemon is the leader.
+
+        A follower reports what it sees but decides nothing.
+        """
         self._journal_again_at = Instant(0.0)
         self._wall_ahead_s: float | None = None
-        """Of the monotonic clock, in the last turn."""
+        """Offset of the wall clock from the monotonic clock in the last turn."""
         self._asked: set[tuple[int, Effect]] = set()
         self._unanswered: set[tuple[int, Effect]] = set()
         self._in_line: set[Effect] = set()
@@ -134,28 +137,29 @@ class JournaledMachine:
 
     @property
     def may_reload(self) -> bool:
-        """Not before applications are led to a new primary."""
+        """Return whether a reload is safe: not until clients are redirected to a new primary."""
         return self.may_stop and not (self.leads and self.machine.is_redirecting)
 
     def resume(self, policy: Policy) -> EffectsToStart:
-        """The effects that the machine wants as it is."""
+        """Return the effects to start for the machine's current state."""
         return self._ask(wanted_effects(self.machine, policy) if self.leads else ())
 
     def lead(self, machine: Machine) -> None:
-        """Go on from this machine. Effects of the former leader are started again."""
+        """Become the leader and resume from `machine`. The former leader's effects start again."""
         self.leads, self.machine, self.journal_failing = True, machine, ""
         self._asked.clear()
         self._unanswered.clear()
         self._in_line.clear()
 
     def follow(self, machine: Machine) -> None:
-        """Decide nothing from now on; `machine` is only shown."""
+        """Become a follower. From now on `machine` is only used for reporting."""
         self.leads, self.machine, self.journal_failing = False, machine, ""
 
     def turn(self, event: Event, now: Now, policy: Policy) -> Turn:
-        """One step: decide, journal, then act. One more before it where the clock was set."""
+        """Decide, journal, then act on an event. A clock change is processed first."""
         if isinstance(event, Replied):
-            # Not before: until the answer counts, the effect is wanted, and would be done again.
+            # Remove it only now. Until its reply is processed the effect is still wanted, and would
+            # be started a second time.
             self._in_line.discard(event.effect)
         was_s, ahead_s = self._wall_ahead_s, now.wall - now.monotonic
         set_by_s = 0.0 if was_s is None else ahead_s - was_s
@@ -198,7 +202,7 @@ class JournaledMachine:
         return True
 
     def _decide(self, event: Event, now: Now, policy: Policy) -> tuple[list[StepDone], Step]:
-        """The steps up to where somebody has to be asked, and the last one's wishes."""
+        """Step until an outside reply is needed. Return all steps and the last decision."""
         steps: list[StepDone] = []
         machine, next_event = self.machine, event
         while True:
@@ -212,7 +216,7 @@ class JournaledMachine:
             machine, next_event = decided.machine, follows
 
     def _known_event(self, decided: Step, now: Now) -> Event | None:
-        """What would come next without anything being done for it."""
+        """Return the next event if it is already known without running an effect."""
         for effect in decided.effects:
             result = self._known(effect)
             if result is not None:
@@ -228,18 +232,22 @@ class JournaledMachine:
                 yield Record(self.cluster, now.wall, number, done.entry, done.after, basis)
 
     def cut_off(self, asked: Collection[tuple[int, Effect]]) -> None:
-        """These effects will never answer; they are started again if still wanted."""
+        """Forget effects that will never reply, so that they start again if still wanted."""
         self._asked.difference_update(asked)
         self._unanswered.difference_update(asked)
         self._in_line.difference_update(effect for _, effect in asked)
 
     def _may_write(self, event: Event, now: Now) -> bool:
-        """While the journal fails, looks try it once a second; commands and answers at once."""
+        """Return whether to attempt a journal write for this event.
+
+        While the journal is failing, polls and deadlines retry once a second. Commands and replies
+        always try.
+        """
         seen = isinstance(event, (Observed, DeadlinePassed))
         return not (self.journal_failing and seen and now.monotonic < self._journal_again_at)
 
     def _only_see(self, event: Event, at: Instant, policy: Policy) -> Generator[StepDone]:
-        """Without a journal nothing is decided, but what is seen is shown."""
+        """Update the reported view without deciding, for when steps cannot be journaled."""
         self.wake_at = Instant(at + JOURNAL_RETRY_S) if self.leads else None
         if isinstance(event, Observed):
             view = replace(event.view, journal_failing=self.journal_failing)
@@ -248,9 +256,10 @@ class JournaledMachine:
             yield StepDone(before, event, self.machine, None)
 
     def _ask(self, wanted: tuple[Effect, ...]) -> EffectsToStart:
-        """Start each wanted effect once, for as long as the state wants it.
+        """Select the effects to start: each runs once for as long as the state wants it.
 
-        A state may last for months: what was done and is wanted again later is started again.
+        A state can last for months, so an effect that finished and is later wanted again starts
+        again.
         """
         visit, now_wanted = self.machine.visit, {(self.machine.visit, effect) for effect in wanted}
         self._unanswered = {key for key in self._unanswered if key[0] == visit}

@@ -1,10 +1,11 @@
-"""Which daemon acts on a cluster: this one alone, or the one that holds the lease in etcd.
+"""Decides which daemon acts on a cluster: the only one, or the holder of the lease in etcd.
 
-With etcd, one transaction checks the holder and writes the machine, and that *is* the journal
-write: it fails for a daemon that has lost the lease, and shows the next holder where the last one
-stopped. No daemon compares its clock with another's, and without an answer of etcd nobody acts.
-The latest term is also kept on disk, so that none is used twice after etcd was set up anew: its
-revisions begin anew then.
+With etcd, one transaction checks the holder and writes the state machine, and that transaction *is*
+the journal write. It fails for a daemon that has lost the lease, and it shows the next holder where
+the last one stopped. Daemons never compare clocks, and no daemon acts without a reply from etcd.
+
+The latest term is also kept on disk. A rebuilt etcd restarts its revisions, and a term must never
+be used twice.
 """
 
 from __future__ import annotations
@@ -61,18 +62,18 @@ from failoverd.transport.etcd import (
 
 
 class Terms:
-    """`terms.json` in the state directory."""
+    """Stores each cluster's latest term in `terms.json` in the state directory."""
 
     def __init__(self, directory: Path) -> None:
         self._file = directory / "terms.json"
 
     def of(self, cluster: str) -> TermRecord | None:
-        """None if it never had any. Raises JournalFailed if it can't be read."""
+        """Return the cluster's latest term, or None. Raises JournalFailed if unreadable."""
         known = self._read().get(cluster)
         return None if known is None else TermRecord(known[0], Term(known[1]))
 
     def keep(self, cluster: str, held: TermRecord) -> None:
-        """It is on disk on return. Raises JournalFailed."""
+        """Write the term durably. Raises JournalFailed."""
         known = self._read()
         if known.get(cluster) == (held.group, held.term):
             return
@@ -93,30 +94,30 @@ class Terms:
 
 
 class NotLeading(Exception):  # noqa: N818 - what happened
-    """Another daemon may lead: nothing was journaled."""
+    """Another daemon may be the leader, so this daemon must not act on the records."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeadershipGained:
-    """This daemon may act from now on, and goes on from this machine."""
+    """This daemon is now the leader and resumes from the given machine."""
 
     machine: Machine | None
-    """What the holder before it has journaled last; None: nobody has."""
+    """The machine that the previous leader journaled last, or None if there is none."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeadershipLost:
-    """Another daemon leads, or none."""
+    """This daemon is not the leader."""
 
     machine: Machine | None
-    """As whoever leads has journaled it; None: nothing new."""
+    """The machine that the current leader journaled, or None if it has not changed."""
 
 
 LeadershipChange = LeadershipGained | LeadershipLost
 
 
 def leadership_document(standing: LeadershipStatus) -> dict[str, Any]:
-    """As the API has it."""
+    """Return the leadership status as the API's JSON document."""
     return {
         "kind": standing.kind,
         "leads": standing.leads,
@@ -130,24 +131,24 @@ def leadership_document(standing: LeadershipStatus) -> dict[str, Any]:
 
 
 class Leadership:
-    """Of a daemon by itself, which may always act. EtcdLeadership is that of several.
+    """Leadership for a single daemon, which may always act. See EtcdLeadership for several.
 
-    A store other than etcd must offer a lease that its holder can lose, a number that grows with
-    each holder, and a write that succeeds only for the holder and only over what it has read. A
-    Kubernetes Lease is advisory: there the machine would have to be in the object that is the
-    lock.
+    A store other than etcd would have to offer a lease that its holder can lose, a number that
+    grows with each holder, and a write that succeeds only for the holder and only if the value is
+    unchanged since it was read. A Kubernetes Lease is advisory, so there the machine would have to
+    be stored in the lock object itself.
     """
 
     def __init__(self, journal: Journal, cluster: str) -> None:
         self._journal = journal
         held = Terms(journal.directory).of(cluster)
-        # A later term than any it had with others: what they shared is its own again.
+        # Use a later term than any from a former group, to take over what the group owned.
         last = TermRecord(journal.identity, Term(0)) if held is None else held
         self._owner = owner(last.group, Term(last.term + 1) if last.term else Term(0))
 
     @property
     def owner(self) -> str:
-        """What this daemon calls itself on the hosts."""
+        """Return the identifier that this daemon uses on the hosts."""
         return self._owner
 
     @property
@@ -156,55 +157,58 @@ class Leadership:
 
     @property
     def others(self) -> Mapping[str, DaemonReport]:
-        """What other daemons say of the primary."""
+        """Return the other daemons' reports on the primary."""
         return {}
 
     def may_act(self) -> bool:
         return True
 
     def accept(self) -> bool:
-        """Take up the machine offered by `LeadershipGained`; False: the lead is lost again."""
+        """Accept a `LeadershipGained` offer. Return False if leadership was lost since."""
         return True
 
     async def append(self, *records: Record) -> None:
-        """On return the records are durable, and this daemon may act on them.
+        """Journal the records. On return they are durable, and this daemon may act on them.
 
         Raises JournalFailed or NotLeading.
         """
         await self._journal.append(*records)
 
     def looked(self, primary: NodeReport, *, blind: bool) -> None:
-        """Report to the others. `blind`: this daemon reaches nothing, or can't journal."""
+        """Share a probe of the primary with the other daemons.
+
+        `blind` means that this daemon reaches no node or cannot write its journal.
+        """
 
     async def run(self, tell: Callable[[LeadershipChange], None]) -> None:
-        """Until cancelled; may be run again. `tell` is called with each change."""
+        """Run until cancelled, calling `on_change` with each change. May be run again."""
 
     async def leave(self) -> None:
-        """Let another daemon lead this cluster at once."""
+        """Give up leadership, so that another daemon can take over immediately."""
 
 
-# Over etcd: a lease for each daemon, renewed each second, and a record for each cluster.
+# Leadership through etcd: one lease per daemon, renewed every second, and one record per cluster.
 
 RENEW_LIMIT_S = 2.0
 GIVE_BACK_LIMIT_S = 1.0
 
 
 class EtcdLease:
-    """The lease of this process. All its keys in etcd end with it."""
+    """This process's etcd lease. Keys attached to it are deleted when it expires."""
 
     def __init__(self, client: EtcdClient, ttl_s: float) -> None:
         self.client = client
         self._asked_s = ttl_s
         self.id = 0
-        """0: none is held."""
+        """The lease ID, or 0 if no lease is held."""
         self.renewed_at = Instant(0.0)
-        """When the last renewal that was granted was sent, by `clock.boottime`."""
+        """When the last successful renewal was sent, by `clock.boottime`."""
         self.ttl_s = ttl_s
         self.failing = "etcd was not asked yet"
-        """Why it is not renewed; empty: it is."""
+        """Why the lease cannot be renewed. Empty while renewals succeed."""
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Renew the lease until cancelled."""
         while True:
             beat = clock.monotonic() + BEAT_S
             await self._renew()
@@ -226,11 +230,11 @@ class EtcdLease:
             if isinstance(failed, LeaseNotFound):
                 self.id = 0
             return
-        # A store that gives more than was asked for is not made use of: it may restart.
+        # Never rely on a longer TTL than we requested, because etcd may restart.
         self.renewed_at, self.ttl_s, self.failing = sent_at, min(left_s, self._asked_s), ""
 
     async def give_back(self) -> None:
-        """So that another daemon needn't wait for its end. If that fails, it ends by itself."""
+        """Revoke the lease so that no daemon has to wait for it. On failure it just expires."""
         lease, self.id = self.id, 0
         if lease:
             with contextlib.suppress(EtcdFailed):
@@ -241,19 +245,19 @@ LOOK_LIMIT_S = 1.0
 APPEND_LIMIT_S = 2.0
 STANDS_BACK_S = 10.0
 IN_DOUBT_S = 0.25
-"""Between two looks at what the others see, while the primary does not answer here."""
+"""Interval for reading the other daemons' reports while the primary does not answer us."""
 
 
 @dataclass(frozen=True, slots=True)
 class DaemonIdentity:
-    """The name of this daemon, and where people find it."""
+    """This daemon's name, and the URL at which operators can reach it."""
 
     name: str
     address: str
 
 
 class EtcdLeadership(Leadership):
-    """The leadership of one cluster, as this daemon has it."""
+    """This daemon's part in the leader election of one cluster."""
 
     def __init__(
         self,
@@ -276,14 +280,14 @@ class EtcdLeadership(Leadership):
         self._shared = SharedMachine()
         self._told = SharedIncidentLog(self._below)
         self._made_at = 0
-        """The revision at which the leader's key was made by this daemon; 0: it was not."""
+        """The etcd revision at which this daemon created the leader key, or 0 if it has not."""
         self._made_by = 0
-        """The lease on which it hangs."""
+        """The lease to which that key is attached."""
         self._group: TermRecord | None = None
         self._offered = False
-        """The supervisor was told that it leads."""
+        """Whether the supervisor was offered leadership."""
         self._active = False
-        """And has taken it up: only then anything is journaled for it, and done."""
+        """Whether the supervisor accepted it. Only then does this daemon journal and act."""
         self._tell: Callable[[LeadershipChange], None] = lambda _: None
         self._leader = ("", "")
         self._failing = "etcd was not asked yet"
@@ -295,7 +299,7 @@ class EtcdLeadership(Leadership):
         self._blind_since: Instant | None = None
         self._left_at: Instant | None = None
 
-    # As a supervisor asks for it.
+    # Interface for the supervisor.
 
     @property
     def term(self) -> Term:
@@ -335,7 +339,7 @@ class EtcdLeadership(Leadership):
             self._hurry.set()
 
     async def append(self, *records: Record) -> None:
-        """Write to etcd first, which decides; then to the journal here, for reports."""
+        """Write to etcd, which is authoritative, then to the local journal for reports."""
         for record in records:
             await self._append(record)
 
@@ -351,7 +355,7 @@ class EtcdLeadership(Leadership):
                     text, self._told.beside(record, self.term), min(APPEND_LIMIT_S, left_s)
                 )
         except (TimeoutError, EtcdFailed) as failed:
-            # It may have arrived: what is there is seen before the next one.
+            # The write may have succeeded, so read etcd again before the next one.
             self._hurry.set()
             why = str(failed) or f"no answer in {left_s:.1f} s"
             raise JournalFailed(f"etcd: {why}") from None
@@ -377,7 +381,7 @@ class EtcdLeadership(Leadership):
             changed = 0 if there is None else there.changed
             if changed == known:
                 raise EtcdFailed("it refuses what it should take")
-            # Only this daemon may have written: an earlier attempt of it has arrived after all.
+            # Only this daemon can have written it: an earlier attempt succeeded after all.
             self._shared = replace(self._shared, changed=changed)
             if there is not None and there.value == text:
                 return
@@ -393,13 +397,10 @@ class EtcdLeadership(Leadership):
         document = {"version": VERSION, "group": group.group, "terms_from": group.term}
         return json.dumps({**document, "machine": dumps(bare)})
 
-    # Its life.
+    # Background tasks.
 
     async def run(self, tell: Callable[[LeadershipChange], None]) -> None:
-        """Until cancelled.
-
-        `tell` is called with each change of the leader, and with the leader's machine.
-        """
+        """Run until cancelled, calling `on_change` when the leader or its machine changes."""
         self._tell = tell
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch())
@@ -420,7 +421,7 @@ class EtcdLeadership(Leadership):
                 await self._beat()
                 self._failing = ""
             except (EtcdFailed, JournalFailed, RecordError) as failed:
-                # What the others said last stands: unheard, they hold back whoever acts.
+                # Keep the other daemons' last reports, which can still hold back a failover.
                 self._failing = str(failed)
             doubted = self._look is not None and not self._look.heard
             try:
@@ -431,7 +432,7 @@ class EtcdLeadership(Leadership):
                 pass
 
     async def _beat(self) -> None:
-        """Read the cluster's keys, and take the lead if nobody has it."""
+        """Read the cluster's keys, and claim leadership if there is no leader."""
         asked_at = clock.monotonic()
         found = await self._read()
         leader = found.get(self._leader_key)
@@ -446,7 +447,7 @@ class EtcdLeadership(Leadership):
             read_shared(found.get(self._machine_key))  # who cannot read it stands back
             value = json.dumps({"name": self._named.name, "address": self._named.address})
             await self._client.claim(self._leader_key, value, self._lease.id, LOOK_LIMIT_S)
-            # Nobody else writes from here on: what is read now is what the last holder left.
+            # No other daemon can write now, so this read shows the last leader's final state.
             found = await self._read()
             leader = found.get(self._leader_key)
         self._leader = read_leader(leader)
@@ -458,11 +459,11 @@ class EtcdLeadership(Leadership):
             self._follow(found.get(self._machine_key))
 
     async def _read(self) -> Mapping[str, KeyValue]:
-        """The keys that are needed each second; not the long incident log."""
+        """Read the keys that are needed every second, which excludes the long incident log."""
         return await self._client.read(self._below, LOOK_LIMIT_S, before=self._told.below)
 
     def _leaves_it_to_others(self) -> bool:
-        """Whether to let another daemon lead, and not to stand for a while."""
+        """Return whether to step down, or stay out of the election, in favor of another daemon."""
         others, now = self.others.values(), clock.monotonic()
         if should_step_down(self._blind_since, others, now):
             self._left_at = now
@@ -476,7 +477,7 @@ class EtcdLeadership(Leadership):
         try:
             await self._take_over(leader, there)
         except (RecordError, JournalFailed):
-            # Whoever cannot is in nobody's way.
+            # Release the key so that another daemon can take over.
             self._made_at, self._left_at = 0, clock.monotonic()
             await self._client.give_up(self._leader_key, leader.created, LOOK_LIMIT_S)
             raise
@@ -485,7 +486,7 @@ class EtcdLeadership(Leadership):
             self._tell(LeadershipGained(self._shared.machine))
 
     async def _take_over(self, leader: KeyValue, there: KeyValue | None) -> None:
-        """The new term is on disk before anything is done in it."""
+        """Load the shared state, and store the new term on disk before acting in it."""
         self._shared = read_shared(there)
         known = self._terms.of(self._cluster)
         self._group = self._shared.held or known or TermRecord(self._journal.identity, Term(0))
@@ -507,7 +508,7 @@ class EtcdLeadership(Leadership):
             self._tell(LeadershipLost(self._shared.machine))
 
     def _lost(self) -> NotLeading:
-        """The machine is offered again by whoever leads next."""
+        """Stop acting, and return the exception to raise. A new term offers the machine again."""
         if self._active:
             self._stop()
         return NotLeading()
@@ -518,7 +519,7 @@ class EtcdLeadership(Leadership):
             self._tell(LeadershipLost(None))
 
     async def _stop_in_time(self) -> None:
-        """A daemon that can't renew its lease stops acting before the lease ends."""
+        """Stop acting before the lease expires if it cannot be renewed."""
         while True:
             held = self._held()
             now = clock.boottime()
@@ -527,7 +528,7 @@ class EtcdLeadership(Leadership):
             wait_s = BEAT_S if held is None else min(BEAT_S, held.acts_until - now)
             await asyncio.sleep(max(0.01, wait_s))
 
-    # What the daemons tell each other.
+    # Reports between daemons.
 
     async def _say_what_is_seen(self) -> None:
         while True:
@@ -550,7 +551,7 @@ SEEN_WITHIN_S = 3.0
 
 
 class LeadershipSetup:
-    """Of one daemon."""
+    """Creates each cluster's Leadership and owns the etcd lease that they share."""
 
     def __init__(self, settings: Daemon, journal: Journal) -> None:
         self._settings = settings
@@ -559,7 +560,7 @@ class LeadershipSetup:
         self._said: dict[str, tuple[object, ...]] = {}
 
     def leadership_of(self, cluster: str) -> Leadership:
-        """Raises JournalFailed if earlier terms can't be read."""
+        """Create a cluster's Leadership. Raises JournalFailed if stored terms are unreadable."""
         section = self._settings.leadership
         if section.kind == "none":
             return Leadership(self._journal, cluster)
@@ -569,12 +570,12 @@ class LeadershipSetup:
         return EtcdLeadership(cluster, section.prefix, named, self._lease, self._journal)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Renew the lease, if there is one, until cancelled."""
         if self._lease is not None:
             await self._lease.run()
 
     async def close(self) -> None:
-        """Let another daemon lead at once."""
+        """Revoke the lease, so that another daemon can take over immediately."""
         if self._lease is not None:
             await self._lease.give_back()
             await self._lease.client.close()
@@ -583,7 +584,7 @@ class LeadershipSetup:
         self._said.pop(cluster, None)
 
     def say(self, cluster: str, standing: LeadershipStatus) -> None:
-        """Log a change once, not each failed attempt."""
+        """Log the leadership status when it changes, rather than on every failed attempt."""
         if standing.kind == "none":
             return
         key = (standing.leads, standing.leader, bool(standing.failing))
@@ -595,7 +596,7 @@ class LeadershipSetup:
 
 
 async def seen_in_etcd(settings: Daemon, cluster: str) -> LeadershipStatus | None:
-    """Who leads and which daemons are there, for a program that is no daemon."""
+    """Read the leader and the running daemons from etcd, without joining the election."""
     section = settings.leadership
     if section.kind == "none":
         return None

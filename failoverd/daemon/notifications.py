@@ -1,8 +1,8 @@
-"""Notices to webhooks and programs: what a failover does, and what blocks one.
+"""Sends notifications about failovers, and what blocks them, to webhooks and commands.
 
-A notice is a signed JSON document. It is kept on disk until it is delivered, so that a restart
-loses none. Each receiver has a queue and a task of its own, so that one that doesn't answer delays
-nobody else.
+A notification is a JSON document, signed if the webhook has a secret. It stays on disk until it is
+delivered, so a restart loses none. Each receiver has its own queue and task, so an unresponsive
+receiver does not delay the others.
 """
 
 from __future__ import annotations
@@ -39,27 +39,27 @@ from failoverd.text import as_sentence, capital, on_one_line, visible
 from failoverd.transport.local import run_program
 
 LONGEST = 1000
-"""For each who is told; beyond that the oldest goes."""
+"""Maximum queued notifications per receiver. Beyond that, the oldest is dropped."""
 
 
 @dataclass(frozen=True, slots=True)
 class QueuedNotice:
-    """One notice for one receiver."""
+    """One queued notification for one receiver."""
 
     file: Path
     document: dict[str, Any]
     noted_at: float
-    """Unix time."""
+    """When it was queued, in Unix time."""
 
 
 class Spool:
-    """A directory for each receiver. Its methods wait for the disk."""
+    """The on-disk queues, one directory per receiver. All methods block on the disk."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     def add(self, target: str, number: int, noted_at: float, document: dict[str, Any]) -> int:
-        """It is on disk on return. Returns how many old notices were dropped for it."""
+        """Queue a notification durably, and return how many old ones were dropped for it."""
         directory = self._directory / target
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         text = json.dumps({"noted_at": noted_at, "document": document})
@@ -70,7 +70,7 @@ class Spool:
         return max(0, len(waiting) - LONGEST)
 
     def first(self, target: str, but: Collection[Path] = ()) -> QueuedNotice | None:
-        """The oldest but for those. One that can't be read is removed."""
+        """Return the oldest notification that is not in `but`. Invalid files are removed."""
         for file in self._files(target):
             if file in but:
                 continue
@@ -97,7 +97,7 @@ class NoticeKind(enum.StrEnum):
     REFUSED = "refused"
     OBSERVED = "observed"
     BLOCKED = "blocked"
-    """It stopped, and waits for a proof or a person."""
+    """The failover has stopped and is waiting for proof of fencing or for an operator."""
     SPLIT_BRAIN = "split_brain"
 
 
@@ -110,15 +110,15 @@ def notice(
     at: WallTime,
     policy: Policy,
 ) -> dict[str, Any] | None:
-    """The notice of a step, as JSON; None: nobody need be told at once.
+    """Return the notification for a step as JSON, or None if the step needs none.
 
-    It is whole: whoever gets it needs to ask nobody.
+    The document is self-contained: the receiver does not need to query the daemon.
     """
     kind = _kind(before, after, entry)
     if kind is None:
         return None
     advice = advice_to_unblock(after, policy)
-    # By whoever was promoted: the entry tells of that step alone.
+    # Take the loss from the promotion, because the entry describes only this step.
     loss = before.state.loss.sentence if isinstance(before.state, Confirming) else ""
     return {
         "kind": str(kind),
@@ -150,12 +150,12 @@ OK = range(200, 300)
 
 
 def signature(body: bytes, secret: str) -> str:
-    """Of the body, for the header `X-Failoverd-Signature`."""
+    """Return the body's signature for the `X-Failoverd-Signature` header."""
     return "sha256=" + hmac.new(secret.encode(), body, hashlib.sha256).hexdigest()
 
 
 class NotTold(Exception):  # noqa: N818 - what happened
-    """One attempt failed. `reached`: somebody was there, be it to refuse it."""
+    """A delivery attempt failed. `reached` is True if the receiver answered and rejected it."""
 
     def __init__(self, why: str, *, reached: bool = False) -> None:
         super().__init__(why)
@@ -163,9 +163,9 @@ class NotTold(Exception):  # noqa: N818 - what happened
 
 
 async def post_webhook(webhook: Webhook, body: bytes) -> None:
-    """Raises NotTold, whose message never contains the address, which may be a secret.
+    """Post the body to a webhook, using the proxies set in the environment.
 
-    Proxies are those of the environment.
+    Raises NotTold. Its message never contains the URL, which may be a secret.
     """
     headers = {"Content-Type": "application/json", "User-Agent": "failoverd"}
     try:
@@ -177,7 +177,7 @@ async def post_webhook(webhook: Webhook, body: bytes) -> None:
             aiohttp.ClientSession(headers=headers, trust_env=True) as session,
         ):
             over_tls = url.lower().startswith("https:")
-            # Each time anew: the system's authorities change, and aiohttp's own context has none.
+            # Build a context each time: the system's CAs can change, and aiohttp's own has none.
             tls = await asyncio.to_thread(verifying_context, None) if over_tls else True
             answered = await session.post(url, data=body, ssl=tls, allow_redirects=False)
     except SecretMissing as error:
@@ -199,7 +199,7 @@ SAID = 200
 
 
 class Notifications:
-    """All receivers of the daemon."""
+    """Queues and delivers notifications for all receivers."""
 
     def __init__(self, told: Sequence[Notify], directory: Path, metrics: Metrics) -> None:
         self._told = {one.called: one for one in told}
@@ -212,7 +212,7 @@ class Notifications:
             metrics.notifying(name)
 
     def note(self, notice: dict[str, Any]) -> None:
-        """Never waits: a thread writes it to disk, and it is delivered from there."""
+        """Queue a notification without blocking. A thread writes it to disk for delivery."""
         loop = asyncio.get_running_loop()
         for name in self._told:
             self._number += 1
@@ -233,17 +233,17 @@ class Notifications:
         self._new[name].set()
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Deliver notifications until cancelled."""
         async with asyncio.TaskGroup() as group:
             for name, one in self._told.items():
                 group.create_task(self._tell(name, one))
 
     def close(self) -> None:
-        """Wait until everything noted is on disk, for the next start."""
+        """Wait until all queued notifications are on disk for the next start."""
         self._thread.shutdown()
 
     async def _tell(self, name: str, one: Notify) -> None:
-        """In order; a notice that is refused again and again doesn't hold up later ones."""
+        """Deliver in order, except that a repeatedly rejected notification is overtaken."""
         refused: dict[Path, _Refusals] = {}
         again_s = FIRST_AGAIN_S
         while True:
@@ -263,7 +263,7 @@ class Notifications:
     async def _tell_next(
         self, name: str, one: Notify, refused: dict[Path, _Refusals], *, first_try: bool
     ) -> bool:
-        """Wait for a notice and deliver it. False: the receiver is left alone for a while."""
+        """Wait for a notification and deliver it. Return False to back off before retrying."""
         self._new[name].clear()
         now = clock.monotonic()
         later = {file: it.again_at for file, it in refused.items() if it.again_at > now}
@@ -296,18 +296,18 @@ class Notifications:
 
 
 HOLDS_UP = 3
-"""Attempts at a notice that is refused, before the later ones are told first."""
+"""Number of rejections after which later notifications are delivered first."""
 
 
 @dataclass(slots=True)
 class _Refusals:
-    """How often a receiver that answers has refused one notice."""
+    """How often a reachable receiver has rejected one notification, and when to retry."""
 
     count: int = 0
     again_at: float = 0.0
 
     def count_one_more(self) -> bool:
-        """Whether later notices are delivered meanwhile."""
+        """Count a rejection, and return whether later notifications may now go first."""
         self.count += 1
         if self.count < HOLDS_UP:
             return False
@@ -317,9 +317,9 @@ class _Refusals:
 
 
 async def _send(one: Notify, document: dict[str, object]) -> None:
-    """Raises NotTold."""
+    """Make one delivery attempt. Raises NotTold."""
     if one.webhook is not None:
-        # What chats show, and refuse to go without.
+        # Chat services display the `text` field and reject a message without it.
         text = f"{document.get('cluster', 'failoverd')}: {document.get('sentence', '')}"
         await post_webhook(one.webhook, json.dumps({"text": text, **document}).encode())
         return

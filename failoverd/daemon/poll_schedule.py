@@ -1,9 +1,8 @@
-"""How often and how closely each node is looked at, and what all clusters share.
+"""Decides how often and how thoroughly each node is probed, within limits shared by all clusters.
 
-SQL costs a fraction of a millisecond and is asked in every round. A look at a host, or one for
-readiness, costs a login each. So the more nodes there are, the less often each host is looked at,
-and together they never take more than a fixed number a second. In doubt a node is looked at
-closely at once.
+An SQL probe costs a fraction of a millisecond and runs in every poll. A host probe or a readiness
+probe costs a login. Their total rate is therefore capped: the more nodes there are, the less often
+each host is probed. A node in doubt gets a full probe immediately.
 """
 
 from __future__ import annotations
@@ -31,25 +30,31 @@ from failoverd.transport.ssh import SshConnectionPool
 HOST_LOOK_EVERY_S = 10.0
 
 SURVEY_EVERY_S, SURVEY_AGAIN_S = 300.0, 45.0
-"""For readiness, which costs as much as ten other looks; the latter while something fails."""
+"""Interval between readiness probes, which are expensive: normally, and while a check fails."""
 
 HOST_LOOKS_A_SECOND = 10.0
 SURVEYS_A_SECOND = 5.0
 BURST = 20.0
-"""Looks at hosts that may begin at once after a quiet time."""
+"""Number of host probes that may start at once after an idle period."""
 
 CLUSTERS_A_BEAT, BEATS_APART_S = 10, 0.05
-"""Calm clusters are looked at in groups. A process that has slept finds the processor's caches
-cold: ten rounds in one go cost about half as much as ten that each wake it."""
+"""Healthy clusters are polled in groups of this size, this many seconds apart.
+
+A process wakes up with cold CPU caches, so ten polls in one wakeup cost about half as much as ten
+separate wakeups.
+"""
 
 
 def next_beat(now: Instant, interval_s: float, phase_s: float = 0.0) -> Instant:
-    """The first moment after now that is a whole number of intervals from `phase_s`."""
+    """Return the first time after `now` that is a whole number of intervals from `phase_s`."""
     return Instant(phase_s + (math.floor((now - phase_s) / interval_s + 1e-6) + 1) * interval_s)
 
 
 async def sleep_until_beat(interval_s: float) -> Instant:
-    """For what is done each second, say: the daemon wakes once for all of it. Returns the beat."""
+    """Sleep until the next multiple of the interval, and return that time.
+
+    Periodic tasks that use this share one wakeup.
+    """
     now = clock.monotonic()
     beat = next_beat(now, interval_s)
     await asyncio.sleep(beat - now)
@@ -57,7 +62,7 @@ async def sleep_until_beat(interval_s: float) -> Instant:
 
 
 class PollBudget:
-    """Logins that all clusters together may make."""
+    """Limits the rate of logins across all clusters."""
 
     def __init__(self, nodes: int = 0) -> None:
         self.nodes = nodes
@@ -67,20 +72,20 @@ class PollBudget:
         self._clusters = itertools.count()
 
     def next_phase_s(self) -> float:
-        """For the beat of one more cluster."""
+        """Return the polling offset for the next cluster."""
         return next(self._clusters) // CLUSTERS_A_BEAT * BEATS_APART_S
 
     @property
     def host_look_every_s(self) -> float:
-        """Seconds between two looks at a host of a calm cluster."""
+        """Return the interval between probes of one host in a healthy cluster."""
         return max(HOST_LOOK_EVERY_S, self.nodes / HOST_LOOKS_A_SECOND)
 
     def survey_every_s(self, *, ready: bool) -> float:
-        """Seconds between two looks at a node for readiness."""
+        """Return the interval between readiness probes of one node."""
         return max(SURVEY_EVERY_S if ready else SURVEY_AGAIN_S, self.nodes / SURVEYS_A_SECOND)
 
     def may_look(self, now: Instant) -> bool:
-        """Whether a host of a calm cluster may be looked at now; never waits."""
+        """Take a token for a routine host probe, or return False. Never waits."""
         regained = (now - self._counted_at) * HOST_LOOKS_A_SECOND
         self._looks, self._counted_at = min(BURST, self._looks + regained), now
         if self._looks < 1.0:
@@ -89,7 +94,7 @@ class PollBudget:
         return True
 
     async def survey_turn(self, nodes: int) -> None:
-        """Wait until so many nodes may be looked at for readiness."""
+        """Wait until the budget allows readiness probes of this many nodes."""
         now = clock.monotonic()
         turn = max(now, self._survey_at)
         self._survey_at = Instant(turn + nodes / SURVEYS_A_SECOND)
@@ -98,7 +103,7 @@ class PollBudget:
 
 
 class PollSchedule:
-    """What is due in a node's next round."""
+    """Tracks which probes are due in one node's next poll."""
 
     def __init__(self, budget: PollBudget) -> None:
         self._budget = budget
@@ -114,7 +119,7 @@ class PollSchedule:
         doubt: bool,
         primary_address: tuple[str, int] | None,
     ) -> Attention:
-        """What the round that begins now looks at."""
+        """Return the probes to run in the poll that starts now."""
         primary = machine.memory.primary
         calm = is_calm(machine.state)
         soon = now + BEATS_APART_S  # the last round may have begun later on its beat than this one
@@ -132,7 +137,7 @@ class PollSchedule:
             fresh_every_s = max(fresh_every_s, self._budget.host_look_every_s)
         elif not all(one.heard for one in machine.view.daemons.values()):
             fresh_every_s = 0.0  # another daemon doubts it, and waits for our word
-        # A round that begins a little early on its beat is not one too few.
+        # A poll that starts slightly early must not skip the probe.
         fresh = now - self._fresh_at >= fresh_every_s - policy.interval_s / 2
         self._host_at = now if host else self._host_at
         self._wrote_at = now if write else self._wrote_at
@@ -149,25 +154,25 @@ class PollSchedule:
 
 
 def is_calm(state: State) -> bool:
-    """Nothing is wrong: a switchover that is being prepared doesn't hurry, either."""
+    """Return whether routine polling is enough, as it is while a switchover is being prepared."""
     if isinstance(state, Fencing):
         return state.preparation is not Preparation.DONE
     return isinstance(state, (Watching, Paused))
 
 
 def _is_back(machine: Machine, name: NodeName) -> bool:
-    """It streams though it counts as fenced; a look at its host tells whether our guard is gone."""
+    """Return whether a fenced node is streaming, so its host must be checked for our guard."""
     server, job = machine.view.server(name), machine.jobs.get(name)
     streams = server is not None and server.receiver is not None and server.receiver.streams
     return streams and job is not None and job.job in RECORDED
 
 
 ENDS_WITHIN_S = 0.1
-"""So long the processes of a server that has just crashed may take to notice it."""
+"""How long the processes of a crashed server may take to notice the crash and exit."""
 
 
 def next_look_at(machine: Machine, policy: Policy) -> Instant | None:
-    """When to look at the primary again before its turn: once for each moment that is told."""
+    """Return when to probe the primary ahead of schedule, or None. Each time is used once."""
     state = machine.state
     if not isinstance(state, Suspect) or machine.memory.primary is None or not policy.fast_path:
         return None
@@ -176,16 +181,17 @@ def next_look_at(machine: Machine, policy: Policy) -> Instant | None:
     seen = machine.primary_report
     if state.diagnosis is Diagnosis.UNCLEAR and seen.began_at < state.since + policy.interval_s:
         is_gone = seen.host.facts is not None and not seen.host.facts.processes
-        # Then only a standby hasn't noticed it yet, and this look may be the second.
+        # If the processes are gone, only a standby has yet to notice. The next probe may then count
+        # as the second one.
         return Instant(seen.began_at + (TWO_LOOKS_APART_S if is_gone else ENDS_WITHIN_S))
     return None
 
 
 def keeps_beat(cause: Cause, *, is_primary: bool) -> bool:
-    """Whether the next round comes at its time, although there was this one in between.
+    """Return whether the next scheduled poll keeps its time after this extra poll.
 
-    By its beat the primary's silence is counted. But a failover, which may begin after the second
-    look, needs the hosts to itself.
+    The primary's silence is measured on the regular schedule. The exception is the second probe: a
+    failover may start after it, and must not compete with a poll for the hosts.
     """
     return is_primary and cause is not Cause.SECOND_LOOK
 
@@ -195,10 +201,10 @@ REMEMBERED_S = 120.0
 
 
 class LoopLag:
-    """How late the event loop is: whatever a timer is late by, everything else was late by, too.
+    """Measures event loop lag with a timer: if the timer is late, so was everything else.
 
-    Measured only within `with`, while a node is looked at: to wake up twenty times a second costs
-    as much as all looks at a calm pair.
+    It measures only inside `with`, while a node is being probed. Waking twenty times a second would
+    cost as much as all probes of a healthy two-node cluster.
     """
 
     def __init__(self) -> None:
@@ -219,7 +225,7 @@ class LoopLag:
             self._timer, self._expected = None, Instant(math.inf)
 
     def worst_since(self, began: Instant) -> float:
-        """In seconds; counts a delay that is just ending, too."""
+        """Return the worst lag in seconds since `began`, including a delay that is just ending."""
         worst = max(0.0, monotonic() - self._expected)
         for at, lag in reversed(self._late):
             if at < began:
@@ -241,10 +247,10 @@ class LoopLag:
 
 
 DESCRIPTORS = 512
-"""For the daemon itself, its ports, its journal and whoever asks."""
+"""File descriptors for the daemon itself: its ports, its journal and API clients."""
 
 DESCRIPTORS_A_NODE = 4
-"""A held session, a fresh one, a login, and one more."""
+"""File descriptors per node: the open session, a new session, a login and a spare."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,13 +269,13 @@ class SharedResources:
         return shared
 
     def watch(self, configuration: Configuration) -> None:
-        """From now on these clusters, and no others."""
+        """Size the poll budget and the open file limit for this configuration."""
         self.pace.nodes = sum(len(one.nodes) for one in configuration.clusters.values())
         raise_file_limit(self.pace.nodes)
 
 
 def raise_file_limit(nodes: int) -> None:
-    """Raise the limit of open files to what so many nodes may need. See setrlimit(2)."""
+    """Raise the open file limit to what this many nodes may need. See setrlimit(2)."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = DESCRIPTORS + DESCRIPTORS_A_NODE * nodes
     if hard != resource.RLIM_INFINITY:

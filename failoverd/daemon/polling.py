@@ -1,4 +1,4 @@
-"""Looks at every node at its interval, and at once when there is a reason."""
+"""Polls every node at its interval, and immediately when there is a reason to."""
 
 from __future__ import annotations
 
@@ -38,12 +38,11 @@ from failoverd.transport.postgres import SqlSession
 LOOK_EVERY_S = 30.0
 
 TOGETHER_S = 0.02
-"""In a calm cluster a good report waits so long for those of the other nodes: one step decides on
-all of them."""
+"""How long a healthy cluster's reports are batched, so that one step handles them all."""
 
 
 class WatchedCluster(Protocol):
-    """The cluster as it is now, also after a reload."""
+    """A live view of a cluster, which reflects reloads."""
 
     @property
     def machine(self) -> Machine: ...
@@ -56,7 +55,7 @@ class WatchedCluster(Protocol):
 
 
 class TargetLooks:
-    """Looks at every redirect target, each in a task of its own."""
+    """Polls every redirect target, each in its own task."""
 
     def __init__(self, world: Callable[[], EffectContext]) -> None:
         self._world = world
@@ -64,14 +63,14 @@ class TargetLooks:
         self.seen: Mapping[TargetName, TargetReport] = {}
 
     def begin(self, group: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
-        """A task for each target, to be cancelled in the end."""
+        """Start a task for each target. The caller must cancel them."""
         names = self._world().targets
         self.seen = {name: report for name, report in self.seen.items() if name in names}
         self._hurry = {name: asyncio.Event() for name in names}
         return [group.create_task(self._watch(name)) for name in names]
 
     def hasten(self) -> None:
-        """Look again at once: there is a new primary, or a node is back."""
+        """Poll all targets now, because there is a new primary or a node is back."""
         for event in self._hurry.values():
             event.set()
 
@@ -89,19 +88,19 @@ class TargetLooks:
 
 @dataclass(slots=True)
 class _Watch:
-    """The rounds of one node."""
+    """The polling state of one node."""
 
     probe: NodeProbe
     looked: PollSchedule
     hurry: asyncio.Event = field(default_factory=asyncio.Event)
     cause: Cause = Cause.BEAT
-    """Of the next round."""
+    """The reason for the next poll."""
     died_at: Instant | None = None
-    """When the death of its held session was last a reason to look."""
+    """When the loss of its open session last triggered a poll."""
 
 
 class Polling:
-    """Looks at every node, each in a task of its own, so that one that hangs delays no other."""
+    """Polls every node, each in its own task, so that a hung node delays no other."""
 
     def __init__(
         self,
@@ -111,7 +110,7 @@ class Polling:
         observed: Callable[[Mapping[NodeName, NodeReport]], None],
         late: Callable[[float], None],
     ) -> None:
-        """`looked` is told each report; `observed` the latest of all nodes, to decide on."""
+        """Set up polling. `on_report` gets each report, `on_poll` the latest of all nodes."""
         self._watched = watched
         self._late = late
         self._shared = shared
@@ -127,7 +126,7 @@ class Polling:
         self._hastened: Instant | None = None
 
     def begin(self, group: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
-        """A task for each node, to be cancelled before `close`."""
+        """Start a task for each node. The caller must cancel them before `close`."""
         self._reports = {n: r for n, r in self._reports.items() if n in self._watched.nodes}
         for name, node in self._watched.nodes.items():
             probe = NodeProbe(
@@ -151,7 +150,7 @@ class Polling:
         await asyncio.gather(*(watch.probe.close() for watch in watches.values()))
 
     def held(self, name: NodeName) -> SqlSession | None:
-        """The open session with a node, if there is one."""
+        """Return the open session to a node, or None."""
         watch = self._watches.get(name)
         return None if watch is None else watch.probe.held
 
@@ -160,7 +159,7 @@ class Polling:
             self._hurry(name, Cause.NEW_PRIMARY)
 
     def hasten(self) -> None:
-        """Make the second of two conclusive looks at once, and see a crash to its end."""
+        """Schedule an early probe, to confirm a conclusive failure or see a crash finish."""
         machine, policy = self._watched.machine, self._watched.policy
         due = next_look_at(machine, policy)
         if due is None or self._hastened == due:
@@ -180,7 +179,7 @@ class Polling:
             self._hurry(machine.memory.primary, Cause.SECOND_LOOK)
 
     async def _watch(self, name: NodeName) -> None:
-        """At its interval, and whenever it is hurried."""
+        """Poll one node at its interval, and whenever an early poll is requested."""
         watch, lag, loop = self._watches[name], self._shared.lag, asyncio.get_running_loop()
         now = beat = clock.monotonic()
         while True:
@@ -219,7 +218,7 @@ class Polling:
         return not self._doubt and is_calm(self._watched.machine.state)
 
     def _take(self, report: NodeReport) -> None:
-        """Every report is decided on, and a bad one at once."""
+        """Pass on every report. Good reports are batched; a bad one goes immediately."""
         if report.name in self._untold:
             self._tell()
         self._reports[report.name] = report
@@ -241,7 +240,7 @@ class Polling:
         self._observed(dict(self._reports))
 
     def _raise_doubt(self) -> None:
-        """The primary doesn't answer at once: ask the standbys and their hosts."""
+        """Probe the standbys and their hosts now, because the primary is slow to answer."""
         if self._doubt:
             return
         self._doubt = True
@@ -250,7 +249,7 @@ class Polling:
                 self._hurry(name, Cause.DOUBT)
 
     def _session_died(self, name: NodeName) -> None:
-        """Look at once, but at most once each interval."""
+        """Poll the node now, but at most once per interval."""
         watch, moment = self._watches.get(name), clock.monotonic()
         if watch is None:
             return
@@ -260,7 +259,7 @@ class Polling:
             self._hurry(name, Cause.SESSION_DIED)
 
     def _hurry(self, name: NodeName, cause: Cause) -> None:
-        """Begin the node's next round now, or as soon as the present one is over."""
+        """Start the node's next poll now, or as soon as the current one finishes."""
         watch = self._watches.get(name)
         if watch is not None:
             watch.cause = cause

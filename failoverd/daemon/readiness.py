@@ -1,6 +1,6 @@
-"""Checks beside the watch whether a failover would work, one node after the other.
+"""Checks in the background, one node at a time, whether a failover would work.
 
-It never changes the machine, and makes no look while an incident is open.
+The checks never change the state machine, and background probes pause while an incident is open.
 """
 
 from __future__ import annotations
@@ -49,20 +49,20 @@ from failoverd.transport.fence_agent import PowerState, power
 SQL_S, HOST_S = 3.0, 8.0
 LOOK_AGAIN_S = 2.0
 ASKED_S, BY_ITSELF_S = 7.0, 60.0
-"""All looks at a node end within it: somebody may wait for them."""
+"""Deadline for all probes of one node, when requested by an operator and in the background."""
 
 TRIES, TRIES_IN_SILENCE = 2, 3
-"""A look that failed is made again, so that one stumble, perhaps of our own, is no failure."""
+"""Attempts per probe, and attempts if there is no answer. One glitch must not fail a check."""
 
 SILENCE = frozenset({Outcome.TIMED_OUT, Outcome.OUR_FAULT, Outcome.LOST, Outcome.UNKNOWN})
 AnyStanding = TypeVar("AnyStanding", ServerReadiness, HostReadiness)
 
 
 class ReadinessFindings(Findings):
-    """As they are looked for."""
+    """Findings, with the methods that collect them."""
 
     async def look(self, node: Node, within_s: float = ASKED_S) -> None:
-        """At server and host, side by side."""
+        """Probe the node's server and host concurrently."""
         self.run_by[node.name] = node.arguments
         until = Instant(clock.monotonic() + within_s)
         async with asyncio.TaskGroup() as group:
@@ -88,7 +88,7 @@ class ReadinessFindings(Findings):
 
         look, found = await _look_a_few_times(ask, until)
         if found is not None and found.login_s > SLOW_LOGIN_S:
-            # The first look makes the connection, too; and any look may have met a busy moment.
+            # Measure again: the first probe includes connecting, or the host was briefly busy.
             _, again = await _ended(ask, until)
             found = found if again is None or again.login_s > found.login_s else again
         self.host_looks[node.name] = look
@@ -100,14 +100,14 @@ class ReadinessFindings(Findings):
             self.hosts[node.name] = found
 
     async def try_rungs(self, node: Node, within_s: float = ASKED_S) -> None:
-        """Try each step of the fencing ladder without doing anything."""
+        """Test each rung of the fencing ladder without fencing anything."""
         rungs = [rung for rung in node.rungs if not isinstance(rung, Stop)]
         trials = await asyncio.gather(*(_trial(node, rung, within_s) for rung in rungs))
         self.rungs[node.name] = tuple(trials)
 
 
 async def _ipv4(host: str) -> str:
-    """The address, if it is one that the host program can look for on its interfaces."""
+    """Return the host's IPv4 address for the host program to find on its interfaces, or ""."""
     try:
         found = await resolve(host, SQL_S)
     except OSError:
@@ -118,7 +118,7 @@ async def _ipv4(host: str) -> str:
 async def _ended(
     look_at: Callable[[], Awaitable[tuple[Look, AnyStanding | None]]], until: Instant
 ) -> tuple[Look, AnyStanding | None]:
-    """By then, whatever it waits for."""
+    """Run a probe, and report a timeout if it has not finished by `until`."""
     began = clock.monotonic()
     try:
         async with asyncio.timeout(max(0.0, until - began)):
@@ -130,7 +130,7 @@ async def _ended(
 async def _look_a_few_times(
     look_at: Callable[[], Awaitable[tuple[Look, AnyStanding | None]]], until: Instant
 ) -> tuple[Look, AnyStanding | None]:
-    """The first look that finds anything, else the last one."""
+    """Return the first probe that yields a result, or else the last one."""
     tries = 1
     while True:
         look, found = await _ended(look_at, until)
@@ -158,7 +158,7 @@ _UNTRIED = {"command": "your own, not tried", "dead_man": "see dead_man", "stop"
 def survey_of(
     found: ReadinessFindings, machine: Machine, now: Now, policy: Policy, means: FailoverTiming
 ) -> Survey:
-    """What readiness is judged by: what was found here, with what the watch sees now."""
+    """Combine the findings with the current cluster state into the input of the checks."""
     if policy.dead_man is not None and found.own.in_daemon:
         means = replace(means, dead_man_off=why_not_to_count_on(machine, now, policy))
     preview = preview_failover(machine, now, policy)
@@ -182,7 +182,7 @@ def survey_of(
 
 
 def _is_held_down(machine: Machine, node: NodeName) -> bool:
-    """Also a primary from which a failover is under way, as far as its host can be reached."""
+    """Return whether a node is fenced, or is a primary being replaced whose host is reachable."""
     report = machine.view.report(node)
     begun = machine.in_procedure and node == machine.memory.primary and report.host.look.ok
     return machine.kept_out(node) or report.has_our_guard or begun
@@ -191,7 +191,7 @@ def _is_held_down(machine: Machine, node: NodeName) -> bool:
 def objectives_now(
     machine: Machine, policy: Policy, means: FailoverTiming
 ) -> tuple[Objective, ...]:
-    """For the standby that has the least to catch up with."""
+    """Return the recovery objectives for the standby that is missing the least WAL."""
     backlogs = [
         Backlog(
             max(0, machine.memory.primary_lsn - server.received_lsn), backlog_bytes(server) or 0
@@ -214,15 +214,18 @@ def objectives_now(
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """What the findings of a check belong to: in another one they may be wrong."""
+    """The circumstances in which findings were collected. If they change, findings may be stale."""
 
     roles: tuple[object, ...] = ()
-    """Who the primary is, what is under way, and what people have asked for."""
+    """The primary, the work in progress and what operators have requested."""
     there: frozenset[NodeName] = frozenset()
-    """Nodes that answer, and whose hosts show it."""
+    """The nodes whose server answers and has been matched with its host."""
 
     def is_still(self, now: Situation) -> bool:
-        """A node that is gone since makes no finding wrong; one that is back does."""
+        """Return whether findings still hold.
+
+        A returning node outdates them; a lost one does not.
+        """
         return self.roles == now.roles and now.there <= self.there
 
 
@@ -245,13 +248,13 @@ AGAIN_AFTER_FAULT_S = 45.0
 RUNGS_EVERY_S = 300.0
 JUDGE_EVERY_S = 60.0
 AGAIN_AFTER_CHANGE_S = 3.0
-"""Where one thing happens after the other, they aren't each a reason to log in everywhere."""
+"""Minimum delay before probing after a change, so that a burst of changes causes one round."""
 PAUSED_S = 1.0
 AGAIN_S = 0.2
 
 
 def _may_be_well_soon(machine: Machine) -> Iterator[NodeName]:
-    """Whose latest look alone is the reason of a finding: it was just started, or wrote late."""
+    """Yield nodes that fail a check only by their latest probe: just started, or a slow write."""
     for one in machine.view.nodes.values():
         found = one.name in machine.memory.calibrations or not one.host.look.ok
         wrote = one.write.ok or one.write.outcome is Outcome.NOT_TRIED
@@ -260,7 +263,7 @@ def _may_be_well_soon(machine: Machine) -> Iterator[NodeName]:
 
 
 class ReadinessMonitor:
-    """The readiness of one cluster."""
+    """Keeps the readiness results of one cluster up to date."""
 
     def __init__(
         self,
@@ -282,7 +285,7 @@ class ReadinessMonitor:
         self._rungs_at = Instant(-math.inf)
         self._asked: asyncio.Task[None] | None = None
         self.checks: tuple[Check, ...] = ()
-        """As they were last judged; empty: nothing was looked at yet."""
+        """The most recent results. Empty until the first probes have finished."""
         self.objectives: tuple[Objective, ...] = ()
         self.judged_at: Instant | None = None
         self._judged = Situation()
@@ -290,7 +293,7 @@ class ReadinessMonitor:
 
     @property
     def is_of_now(self) -> bool:
-        """Whether nothing has happened since that may make the last findings wrong."""
+        """Return whether the last findings are still current."""
         as_configured = self._watched.nodes is self._of
         return as_configured and self._judged.is_still(self._situation())
 
@@ -298,9 +301,9 @@ class ReadinessMonitor:
         return situation_of(self._watched.machine, clock.now(), self._watched.policy)
 
     async def run(self) -> None:
-        """Until cancelled. A check that breaks must not end the watch.
+        """Run until cancelled. An error in a check must not stop monitoring.
 
-        Raises MemoryError: without memory nothing is watched, and a new start has some again.
+        MemoryError is the exception: monitoring cannot work without memory, and a restart frees it.
         """
         while True:
             try:
@@ -312,7 +315,7 @@ class ReadinessMonitor:
                 await asyncio.sleep(AGAIN_AFTER_FAULT_S)
 
     async def _round(self) -> None:
-        """All nodes at once first, and whenever something has happened; else one by one."""
+        """Probe the nodes one by one, but all at once at the start and after a change."""
         nodes = self._watched.nodes
         if self._must_wait():
             await asyncio.sleep(PAUSED_S)
@@ -334,12 +337,12 @@ class ReadinessMonitor:
             if self._must_wait() or nodes is not self._watched.nodes or not self.is_of_now:
                 return
             await self._look([node], BY_ITSELF_S)
-            # Controllers of hosts are slow, and aren't asked every minute.
+            # Management controllers are slow, so query them less often.
             if clock.monotonic() - self._rungs_at >= RUNGS_EVERY_S:
                 await self._try_rungs(BY_ITSELF_S)
 
     async def _rest(self, seconds: float) -> None:
-        """Until something has happened. What needs no login is judged anew meanwhile."""
+        """Sleep until the timeout or a change, rerunning the checks that need no login."""
         rests = math.ceil(seconds / JUDGE_EVERY_S)
         for left in reversed(range(rests)):
             self._outdated.clear()
@@ -352,12 +355,12 @@ class ReadinessMonitor:
             await self._look((), BY_ITSELF_S)
 
     def stepped(self) -> None:
-        """The watch has taken a step, which may have made the last findings wrong."""
+        """Wake the monitor if the supervisor's last step has outdated the findings."""
         if not self.is_of_now:
             self._outdated.set()
 
     async def look_now(self) -> tuple[Check, ...]:
-        """At everything; whoever asks meanwhile gets the same answer."""
+        """Probe everything now and return the checks. Concurrent callers share one run."""
         if self._asked is None or self._asked.done():
             self._asked = asyncio.create_task(self._look_at_everything())
         await asyncio.shield(self._asked)
@@ -370,7 +373,7 @@ class ReadinessMonitor:
             group.create_task(self._try_rungs(ASKED_S))
 
     def _begin_anew(self) -> None:
-        """Where the nodes are others than before."""
+        """Discard the findings if the configured nodes have changed."""
         if self._watched.nodes is not self._of:
             self._of, self._found = self._watched.nodes, ReadinessFindings()
 
@@ -388,7 +391,7 @@ class ReadinessMonitor:
         self.judge()
 
     async def _until_it_lasts(self, looked: asyncio.Event) -> None:
-        """An obstacle that one late look has caused is gone with the next look."""
+        """Wait until obstacles clear or persist, since one late probe can cause a transient one."""
         since: Instant | None = None
         while not self._must_wait():
             watched, now = self._watched, clock.now()
@@ -409,7 +412,7 @@ class ReadinessMonitor:
         self.judge()
 
     def judge(self) -> None:
-        """Judge what is known; quick, and without I/O."""
+        """Evaluate the checks on the current findings. This is fast and does no I/O."""
         if self._watched.nodes is not self._of:
             return
         watched, means = self._watched, self._means()
@@ -424,7 +427,7 @@ class ReadinessMonitor:
         self.judged_at = clock.monotonic()
 
     def _must_wait(self) -> bool:
-        """An incident is open, or the watch hasn't looked at every node yet."""
+        """Return whether an incident is open or some node has not been polled yet."""
         machine = self._watched.machine
         if machine.incident is not None or machine.in_procedure:
             return True

@@ -1,4 +1,4 @@
-"""The daemon's process: signals, systemd, the HTTP servers, and an orderly end."""
+"""The daemon process: signals, systemd integration, the HTTP servers and clean shutdown."""
 
 from __future__ import annotations
 
@@ -37,12 +37,15 @@ LISTEN_AGAIN_S = 5.0
 STATUS_EVERY_S = 1.0
 
 COLLECT_AFTER = 20_000
-"""New objects. At Python's 700 the reports of each second count as old, and all memory is searched
-for garbage every few seconds: a tenth of the work for 200 clusters, in pauses of 0.1 s."""
+"""Allocations between garbage collections.
+
+With Python's default of 700, each second's reports reach the oldest generation and trigger a full
+collection every few seconds. With 200 clusters that is a tenth of the CPU time, in pauses of 0.1 s.
+"""
 
 
 def notify(message: str) -> None:
-    """Tell systemd. Source: sd_notify(3): one datagram to $NOTIFY_SOCKET."""
+    """Send systemd a notification as one datagram to $NOTIFY_SOCKET. Source: sd_notify(3)."""
     address = os.environ.get("NOTIFY_SOCKET")
     if not address:
         return
@@ -54,7 +57,7 @@ def notify(message: str) -> None:
 
 
 def run(path: Path) -> int:
-    """The daemon, until it is told to stop. Exit status 78: the configuration is at fault."""
+    """Run the daemon until it is stopped. Return the exit status: 78 for a configuration error."""
     try:
         configuration = load(path)
     except ConfigurationErrors as errors:
@@ -96,7 +99,7 @@ def run(path: Path) -> int:
 
 
 def leaf_of(errors: BaseExceptionGroup, kind: type[Exception]) -> BaseException | None:
-    """The first of that kind, however deep it lies."""
+    """Return the first exception of that type in the group, at any depth, or None."""
     found: BaseException | None = errors.subgroup(kind)
     while isinstance(found, BaseExceptionGroup):
         found = found.exceptions[0]
@@ -104,7 +107,7 @@ def leaf_of(errors: BaseExceptionGroup, kind: type[Exception]) -> BaseException 
 
 
 def leave_to_owner(directory: Path) -> None:
-    """Give root's files there to the directory's owner, as whom the service runs later."""
+    """When running as root, give the directory's files to its owner, who runs the service."""
     owner = directory.stat()
     if os.geteuid() == 0 != owner.st_uid:
         for made in directory.rglob("*"):
@@ -112,11 +115,11 @@ def leave_to_owner(directory: Path) -> None:
 
 
 class ControlSocketFailed(Exception):  # noqa: N818 - what happened
-    """Without it no command could reach this daemon."""
+    """The control socket could not be created, so no command could reach this daemon."""
 
 
 class Service:
-    """What surrounds the fleet."""
+    """Runs the clusters together with the signal handlers, HTTP servers and systemd updates."""
 
     def __init__(self, fleet: Clusters, settings: Daemon) -> None:
         self._fleet = fleet
@@ -180,7 +183,7 @@ class Service:
             ) from error
 
     async def _serve(self, runners: list[web.AppRunner]) -> None:
-        """A port that is taken is logged and tried again; it never stops the watch."""
+        """Listen on the TCP port. If that fails, log it and retry; monitoring continues."""
         where, tls = self._settings.listen, self._settings.tls
         host, _, port = where.rpartition(":")
         limit = limited(clock.monotonic)
@@ -200,7 +203,7 @@ class Service:
                 return
 
     async def _tell_systemd(self) -> None:
-        """STATUS for people; WATCHDOG only while every supervisor takes its steps."""
+        """Send STATUS regularly, and WATCHDOG only while every supervisor is making progress."""
         microseconds = int(os.environ.get("WATCHDOG_USEC", "0") or "0")
         pause = min(STATUS_EVERY_S, microseconds / 2e6) if microseconds else STATUS_EVERY_S
         while True:

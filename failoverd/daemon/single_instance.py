@@ -1,7 +1,8 @@
-"""One daemon a cluster on this machine: a second one would take its dead-man and its epochs.
+"""Allows only one daemon per cluster on this host.
 
-Whoever watches a cluster holds an abstract socket that is named after it, which ends with the
-process. Source: unix(7).
+A second daemon would take over the first one's dead-man switch and epochs. As a lock, a daemon
+binds an abstract socket named after the cluster, which is released when the process exits. Source:
+unix(7).
 """
 
 from __future__ import annotations
@@ -14,23 +15,24 @@ import socket
 from failoverd.api.server import peer_of
 
 LAST_SYSTEM_USER = 999
-"""On any distribution. What an ordinary user holds must not keep a service from its work."""
+"""Highest system user ID on any distribution. An ordinary user must not block a service."""
 
 
 class WatchedAlready(Exception):  # noqa: N818 - what happened
-    """By another daemon on this machine."""
+    """Another daemon on this host already manages the cluster."""
 
 
 class WatchedClusters:
-    """Those that this daemon holds."""
+    """The cluster locks that this daemon holds."""
 
     def __init__(self) -> None:
         self._held: dict[str, socket.socket] = {}
 
     def hold(self, cluster: str, system_identifier: str, address: str) -> None:
-        """Raises WatchedAlready.
+        """Lock the cluster, or raise WatchedAlready.
 
-        `address`: of one of its nodes, since a copied cluster has the same identifier.
+        `address` is that of one of its nodes. It distinguishes a cloned cluster, which has the same
+        system identifier.
         """
         if cluster in self._held:
             return

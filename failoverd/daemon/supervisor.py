@@ -1,8 +1,8 @@
-"""Watches one cluster: one queue of events, one consumer; journal with fsync, then effects.
+"""Supervises one cluster: handles its events in order and journals each step before acting.
 
-Looks, answers, signals, commands and deadlines are all events. Each effect answers exactly once,
-within its deadline. An error that nobody expected ends the daemon, and the next start goes on from
-the journal.
+Probe results, effect replies, signals, commands and deadlines are all events on one queue with one
+consumer. Each effect replies exactly once, within its deadline. An unexpected error terminates the
+daemon, and the next start resumes from the journal.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ from failoverd.journal.schema import JournalFailed
 from failoverd.observability import log
 
 LET_GO_WITHIN_S = 5.0
-"""A daemon that stops waits so long for its dead-man to be disarmed; it disarms itself later."""
+"""How long shutdown waits for the dead-man switch to be disarmed. It disarms itself later."""
 
 WATCHED_NO_MORE = "the cluster is watched no more: nothing was done"
 
@@ -82,7 +82,7 @@ class Observer(Protocol):
 
 @dataclass(slots=True)
 class _SubmittedCommand:
-    """A command, and where its answer goes."""
+    """A queued command and the future that receives its result."""
 
     command: Command
     answer: asyncio.Future[str | None]
@@ -90,7 +90,7 @@ class _SubmittedCommand:
 
 @dataclass(frozen=True, slots=True)
 class Reload:
-    """A policy and nodes to go on with, once no failover is under way."""
+    """The policy, nodes and redirect targets of a cluster. A reload replaces them together."""
 
     policy: Policy
     nodes: Mapping[NodeName, Node]
@@ -98,7 +98,7 @@ class Reload:
 
 
 class Supervisor:
-    """Watches one cluster and acts on it."""
+    """Monitors one cluster and runs its failovers."""
 
     def __init__(
         self,
@@ -138,10 +138,10 @@ class Supervisor:
     def machine(self) -> Machine:
         return self._course.machine
 
-    # What others may ask of it.
+    # Public interface.
 
     async def submit(self, command: Command) -> str | None:
-        """None once the command is journaled and in force; else why it was refused."""
+        """Submit a command. Return None once it is journaled and applied, or the refusal reason."""
         if self._over:
             return WATCHED_NO_MORE
         answer: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
@@ -149,7 +149,7 @@ class Supervisor:
         return await answer
 
     def reload(self, reload: Reload) -> None:
-        """Go on with another configuration; after a failover that is under way."""
+        """Apply a new configuration, after any failover in progress has finished."""
         self._queue.put_nowait(reload)
 
     def request_stop(self) -> None:
@@ -158,13 +158,13 @@ class Supervisor:
 
     @property
     def in_procedure(self) -> bool:
-        """Whether this daemon has a failover to finish."""
+        """Return whether this daemon has a failover to finish."""
         return self._course.in_procedure
 
-    # Its life.
+    # Main loop.
 
     async def run(self) -> None:
-        """Until stopped: at once while watching, else after the failover."""
+        """Run until stopped. A stop request waits for a failover in progress."""
         while not self._stopping:
             pending, self._pending = self._pending, None
             if pending is not None:
@@ -181,7 +181,8 @@ class Supervisor:
                 for task in beside:
                     task.cancel()
                 if not self._stopping:
-                    # Whoever goes on asks anew: nobody watches while an old act is waited for.
+                    # Cancel running effects rather than pause monitoring to wait for them. Those
+                    # that are still wanted start again after the reload.
                     self._course.cut_off(self._under_way.end())
             await self._rounds.close()
         await self.leadership.leave()
@@ -199,7 +200,7 @@ class Supervisor:
             await target.disconnect()
 
     async def _consume(self, group: asyncio.TaskGroup) -> None:
-        """Handle events until the daemon may stop or a reload may be taken up."""
+        """Handle events until the daemon may stop or a pending reload may be applied."""
         self._under_way.begin(group, self._course.resume(self.policy))
         while not (self._stopping and self._course.may_stop):
             if self._pending is not None and self._course.may_reload:
@@ -222,7 +223,7 @@ class Supervisor:
                     await self._step_or_keep(event, group)
 
     async def _commanded(self, command: Command, group: asyncio.TaskGroup) -> str | None:
-        """None once it is journaled and in force; else why it was refused."""
+        """Apply a command. Return None once it is journaled, or the refusal reason."""
         if self._course.leads:
             refused = command_refusal(self.machine, command, self.policy)
             if refused is not None or await self._step(command, group):
@@ -232,7 +233,7 @@ class Supervisor:
         return f"nothing was done: {self.leadership.standing.sentence}"
 
     def _lead(self, shared: Machine | None, group: asyncio.TaskGroup) -> None:
-        """Go on where the last leader stopped; or from here, if its journal was lost."""
+        """Resume from the last leader's state, or from ours if that is missing or older."""
         if not self.leadership.accept():
             return
         known = self.machine if shared is None or shared.epoch < self.machine.epoch else shared
@@ -242,7 +243,7 @@ class Supervisor:
         self._rounds.look_at_everyone()
 
     def _follow(self, shared: Machine | None) -> None:
-        """Effects under way end before their next act."""
+        """Become a follower. Running effects are cancelled before their next action."""
         self._under_way.end()
         now = clock.monotonic()
         self._course.follow(
@@ -250,7 +251,7 @@ class Supervisor:
         )
 
     async def _let_go(self, group: asyncio.TaskGroup) -> None:
-        """Disarm the dead-man, which nobody would renew any more."""
+        """Disarm the dead-man switch on shutdown, because no daemon would renew it."""
         if not (self._stopping and self._course.leads and self._owes_disarming):
             return
         if not await self._step(DaemonStops(), group):
@@ -266,7 +267,7 @@ class Supervisor:
 
     @property
     def _owes_disarming(self) -> bool:
-        """Until it was tried once."""
+        """Return whether the dead-man switch is set and no attempt to disarm it has failed yet."""
         armed = self.machine.dead_man
         return armed is not None and not (armed.phase is Phase.DISARMING and armed.failed)
 
@@ -282,7 +283,7 @@ class Supervisor:
             return DeadlinePassed()
 
     async def _step_or_keep(self, event: Event, group: asyncio.TaskGroup) -> None:
-        """An answer that couldn't be journaled is kept, and tried again."""
+        """Process an event. If it is an effect's reply and journaling fails, retry it later."""
         if await self._step(event, group) or not isinstance(event, Replied):
             return
         if not self._course.leads:
@@ -291,7 +292,7 @@ class Supervisor:
         loop.call_later(JOURNAL_RETRY_S, self._queue.put_nowait, event)
 
     async def _step(self, event: Event, group: asyncio.TaskGroup) -> bool:
-        """Decide, journal, then act. False: the journal failed, and nothing was done."""
+        """Decide, journal, then act. Return False if the step was not journaled or applied."""
         primary = self.machine.memory.primary
         turn = self._course.turn(event, clock.now(), self.policy)
         done, written = False, None
@@ -341,7 +342,7 @@ class Supervisor:
         self._observer.probed(self.name, report)
         before = self.machine.view.report(report.name)
         if (report.heard, report.host.look.ok) > (before.heard, before.host.look.ok):
-            # Whoever is back may have brought an address along.
+            # A node that is reachable again may have come back holding a virtual IP.
             self._target_looks.hasten()
         if report.name == self.machine.memory.primary:
             blind = self.machine.diagnosis is Diagnosis.BLIND

@@ -1,8 +1,8 @@
-"""Values of the core as JSON and back, by their type annotations.
+"""Converts core values to JSON and back, guided by their type annotations.
 
-Each dataclass carries `TAG`, its stored name, so that a union is decoded by name. A WAL position
-is text (`0/3000148`). A field that an older version didn't write takes its default. Anything
-unknown or of the wrong form is a RecordError that says where.
+Each dataclass carries its stored name under `TAG`, so a union is decoded by name. A WAL position is
+a string (`0/3000148`). A field that an older version did not write takes its default. Unknown or
+malformed data raises a RecordError that gives its path.
 """
 
 from __future__ import annotations
@@ -25,28 +25,28 @@ HIDDEN = "***"
 T = TypeVar("T")
 Writer = Callable[[Any], str]
 Decoder = Callable[[object, str], Any]
-"""Takes the data and the path to it."""
+"""A function that takes the data and its JSON path."""
 
 TAG = "_kind"
-"""Names the class; apart from the fields that are called kind themselves."""
+"""The key that holds the class name. The underscore avoids a clash with fields named `kind`."""
 
 
 class RecordError(Exception):
-    """It isn't what this version writes; the message says where."""
+    """A value cannot be encoded, or data is not in this version's format."""
 
 
 # Writing.
 def encode(value: object, *, secrets: bool = True) -> Any:
-    """As JSON. Without `secrets`, values of saved settings are `***`, for people and files.
+    """Return the value as JSON data. Without `secrets`, saved setting values become `***`.
 
-    Raises RecordError for a value that couldn't be read back.
+    Raises RecordError for a value that could not be read back.
     """
     encoded = json.loads(_text(value))
     return encoded if secrets else _without_secrets(encoded)
 
 
 def dumps(value: object, *, secrets: bool = True) -> str:
-    """Compact JSON text, in ASCII: any string survives it."""
+    """Return compact JSON text. It is pure ASCII, so any string survives a round trip."""
     return _text(value) if secrets else _COMPACT(encode(value, secrets=False))
 
 
@@ -94,7 +94,7 @@ def _writer_of(kind: type) -> Writer:
 
 
 _writer: Callable[[type], Writer] = functools.cache(_writer_of)
-"""Cached for each class: a journal write has hundreds of values."""
+"""Returns a class's writer. Cached because one journal write has hundreds of values."""
 
 _quoted = json.encoder.encode_basestring_ascii
 
@@ -127,11 +127,11 @@ def _fields(kind: type) -> Writer:
 
 
 REMEMBERED = 4
-"""Values of each class."""
+"""Number of recently encoded values to cache per class."""
 
 
 def _remembering(write: Writer) -> Writer:
-    """Values never change, and most parts of a record are the very same as in the one before."""
+    """Cache by identity: values are immutable, and consecutive records share most objects."""
     latest: tuple[tuple[object, str], ...] = ()  # replaced whole, since several threads write
 
     def remembered(value: object) -> str:
@@ -153,13 +153,13 @@ def default_of(field: dataclasses.Field[Any]) -> object:
 
 # Reading.
 def decode(expected: type[T], data: object) -> T:
-    """A value of the type or union `expected`; raises RecordError with the path to the fault."""
+    """Decode a value of the type or union `expected`. Raises RecordError with the bad path."""
     value: T = _decoder(expected)(data, "$")
     return value
 
 
 def loads(expected: type[T], text: str) -> T:
-    """As `decode`, from JSON text."""
+    """Decode JSON text, as `decode` does."""
     try:
         data = json.loads(text)
     except (ValueError, RecursionError) as error:
@@ -193,11 +193,11 @@ def _decoder_of(expected: Any) -> Decoder:
 
 
 _decoder: Callable[[Any], Decoder] = functools.cache(_decoder_of)
-"""Cached for each type, since reading annotations is slow."""
+"""Returns a type's decoder. Cached because reading annotations is slow."""
 
 
 def _plain(expected: type, data: object, path: str) -> Any:
-    """`true` is no number; a whole number is accepted as a float."""
+    """Decode a scalar. A boolean is not accepted as a number; an integer is accepted as a float."""
     if expected is float and type(data) is int:
         return float(data)
     if type(data) is not expected:
@@ -275,7 +275,7 @@ def _dataclass(expected: type) -> Decoder:
     fields = {stored_field(expected, field.name): field for field in dataclasses.fields(expected)}
     required = {n for n, field in fields.items() if default_of(field) is dataclasses.MISSING}
 
-    # A class may hold one of its own: its fields are asked for when the first is read.
+    # A class may contain itself, so field decoders are built on first use.
     of = functools.cache(lambda stored: _decoder(hints[fields[stored].name]))
 
     def read(data: object, path: str) -> Any:
@@ -300,5 +300,5 @@ def _object(data: object, path: str) -> dict[str, object]:
 
 
 def _shape(data: object) -> str:
-    """The kind of value, never the value itself, which may be a secret."""
+    """Return the value's type name, never the value itself, which may be a secret."""
     return "null" if data is None else type(data).__name__

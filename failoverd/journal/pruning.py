@@ -1,10 +1,9 @@
-"""What keeps the journal within its size and age, a few rows at a time.
+"""Keeps the journal within its size and age limits, a few rows at a time.
 
-Pages that are free within the file are what the next records are written to, also on a disk that
-is full: there are always enough of them for a failover. Once the file may not grow any more, what
-is oldest makes room.
+New records go into free pages inside the file, which works even on a full disk. Enough pages for a
+failover are always kept free. Once the file may not grow, the oldest records are removed instead.
 
-Never removed: the machine of each cluster, and the ends of its last incidents.
+Each cluster's machine, and the start and end of its latest incidents, are never removed.
 """
 
 from __future__ import annotations
@@ -17,34 +16,37 @@ from pathlib import Path
 from failoverd.journal.schema import EACH_END, KEPT_INCIDENTS, JournalCorrupt, transaction
 
 ROOM_BYTES = 2 << 20
-"""Free within the file: some six failovers."""
+"""Free space to keep inside the file: enough for about six failovers."""
 
 GROWTH_BYTES = 2 * ROOM_BYTES
 
 LOG_BYTES = 6 << 20
-"""SQLite writes its log over again from 4 MB on: once that long, it needs no disk space any more.
-Source: "Write-Ahead Logging", sqlite.org."""
+"""Size to preallocate for SQLite's write-ahead log.
+
+SQLite reuses its log from 4 MB on, so a log of this size needs no further disk space. Source:
+"Write-Ahead Logging", sqlite.org.
+"""
 
 LEFT_ON_DISK_BYTES = 64 << 20
-"""Neither grows where less than that is left beside them."""
+"""Neither the file nor its log is extended when the disk has less free space than this."""
 
 AT_ONCE = 8
-"""Rows that one step removes, or checks."""
+"""Number of rows that one step removes or checks."""
 
 PAGES_AT_ONCE = 64
-"""Given back to the disk by one step."""
+"""Number of pages that one step returns to the file system."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Of the journal."""
+    """The journal's size and age limits."""
 
     size_bytes: int = 1 << 30
     age_s: float = 366 * 86400.0
 
 
 def make_room(db: sqlite3.Connection, path: Path, bounds: Bounds) -> bool:
-    """One step: grow, shrink, or remove what is oldest. False: there was nothing to do."""
+    """Grow the file, shrink it or remove old records, by one step. Return False if idle."""
     (page_size,) = db.execute("PRAGMA page_size").fetchone()
     (pages,) = db.execute("PRAGMA page_count").fetchone()
     (free,) = db.execute("PRAGMA freelist_count").fetchone()
@@ -66,7 +68,7 @@ def make_room(db: sqlite3.Connection, path: Path, bounds: Bounds) -> bool:
 
 
 def _fill(db: sqlite3.Connection, size: int) -> None:
-    """Pages that were written once have their place on the disk."""
+    """Write and delete filler, so that the pages are allocated on disk."""
     for statement in (f"INSERT INTO room VALUES (zeroblob({size}))", "DELETE FROM room"):
         with transaction(db):
             db.execute(statement)
@@ -77,7 +79,7 @@ def _log_bytes(path: Path) -> int:
 
 
 def _lengthen_log(db: sqlite3.Connection, path: Path) -> None:
-    """By what fits into the free pages, again and again; then it is begun anew."""
+    """Extend SQLite's log by repeatedly filling the free pages, then restart the log."""
     (before,) = db.execute("PRAGMA wal_autocheckpoint").fetchone()
     db.execute("PRAGMA wal_autocheckpoint = 0")
     try:
@@ -99,13 +101,13 @@ DELETE FROM records WHERE id IN (
     SELECT id FROM (SELECT id, at FROM records WHERE incident = 0 ORDER BY id LIMIT {AT_ONCE})
     WHERE :needed OR at < (SELECT at FROM records ORDER BY id DESC LIMIT 1) - :age_s)
 """
-"""Ages are counted back from the newest record, which needs no clock."""
+"""Removes old records. Age is measured from the newest record, so it needs no clock."""
 
 
 def let_go(db: sqlite3.Connection, cluster: str) -> bool:
-    """Incidents before the last ones, and the middle of a long one, may be removed from now on.
+    """Mark older incidents, and the middle of long ones, as removable.
 
-    False: there was none such.
+    Return False if there was nothing to mark.
     """
     with transaction(db):
         return db.execute(_LET_GO, (cluster,)).rowcount > 0
@@ -124,9 +126,9 @@ UPDATE records SET incident = 0 WHERE id IN (
 
 
 def check_some(db: sqlite3.Connection, after: int) -> int | None:
-    """Whether the next few records can be read; the number of the last, None after all of them.
+    """Validate the next few records. Return the last one's ID, or None when all are checked.
 
-    Raises JournalCorrupt, or sqlite3.DatabaseError, where one cannot.
+    Raises JournalCorrupt or sqlite3.DatabaseError if a record is unreadable.
     """
     found = db.execute(_CHECK, (after,)).fetchall()
     for number, sound in found:

@@ -1,7 +1,7 @@
-"""What a step leaves in the journal, and what is read back from it.
+"""The records that steps write to the journal, and the values read back from it.
 
-A suspicion that never became an incident is kept as a false alarm, under the number of its first
-record. A journaled decision can be computed again from its basis.
+A suspicion that never became an incident is kept as a false alarm, numbered after its first record.
+A journaled decision can be replayed from its basis.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from failoverd.journal.codec import encode
 
 @dataclass(frozen=True, slots=True)
 class Basis:
-    """Everything that a step was decided on: `step` gives the same result for it again."""
+    """All inputs of a step. Passing them to `step` reproduces the decision."""
 
     before: Machine
     event: Event
@@ -33,36 +33,36 @@ class Basis:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A step worth keeping: what happened, in words, and the machine after it."""
+    """A journaled step: a description of what happened and the resulting machine."""
 
     cluster: str
     at: WallTime
     epoch: Epoch
-    """Of the incident it belongs to; 0 outside of one."""
+    """The epoch of the incident that the step belongs to, or 0 outside an incident."""
     entry: JournalEntry
     machine: Machine
-    """With the view it was decided on, where the journal kept it; else with an empty one."""
+    """The machine after the step. Its view is empty if the journal did not keep it."""
     basis: Basis | None = None
-    """None where it is not kept: the record is of no incident, or another daemon has told it."""
+    """None if not kept: the step is outside an incident, or another daemon wrote it."""
 
 
 class TimedEntry(NamedTuple):
-    """A record as a report needs it: the words without the machine."""
+    """A record's time and entry without the machine, which is all that a report needs."""
 
     at: WallTime
     entry: JournalEntry
 
 
 Told = Sequence[tuple[WallTime, JournalEntry]]
-"""Of one incident, oldest first."""
+"""The entries of one incident, oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
 class ForeignEntry:
-    """An entry that another daemon wrote, of an incident that this one has taken over."""
+    """An entry that another daemon wrote for an incident that this daemon took over."""
 
     at: WallTime
-    """By that one's clock."""
+    """The time on the other daemon's clock."""
     epoch: Epoch
     entry: JournalEntry
 
@@ -74,9 +74,9 @@ class FalseAlarm:
 
 
 def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[FalseAlarm, ...]:
-    """Of records with their numbers, and whether they belong to an incident; oldest first.
+    """Group (ID, is part of an incident, entry) tuples into false alarms, oldest first.
 
-    A suspicion that led to an incident is part of that instead.
+    A suspicion that led to an incident belongs to that incident and is skipped.
     """
     found: list[FalseAlarm] = []
     first, suspected = 0, tuple[TimedEntry, ...]()
@@ -97,13 +97,13 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
 class Replayed:
     record: Record
     explanation: Explanation | None
-    """None where the basis was not kept."""
+    """None if the basis was not kept."""
     differs: tuple[str, ...] = ()
-    """Fields that would come out otherwise today than the journal says."""
+    """The fields in which the replay differs from the journal."""
 
 
 def replay(record: Record) -> Replayed:
-    """Compute the step again from the machine, event, clocks and policy of that time."""
+    """Recompute the step from its recorded machine, event, clocks and policy."""
     basis = record.basis
     if basis is None:
         return Replayed(record, None)
@@ -123,17 +123,17 @@ def _without_view(machine: Machine) -> Machine:
 SENTENCES = frozenset(
     {"advice", "failed", "plan_ended", "refused", "said", "seen", "sentence", "why", "would"}
 )
-"""Fields for people: another version may put them otherwise, and decides the same."""
+"""Fields that hold prose. Another version may word them differently for the same decision."""
 
 
 def _differing_fields(now: Machine | JournalEntry, then: Machine | JournalEntry) -> tuple[str, ...]:
-    """Those that differ as they are stored, wording aside."""
+    """Return the stored fields that differ, ignoring changes of wording."""
     new, old = encode(now), encode(then)
     return tuple(name for name, told in old.items() if not _is_same(name, new.get(name), told))
 
 
 def _is_same(name: str, now: Any, then: Any) -> bool:
-    """Of sentences whether there are any, and of whom."""
+    """Compare two stored values. For prose, compare only its presence, count and keys."""
     worded = name in SENTENCES
     match now, then:
         case str(), str() if worded:
@@ -142,7 +142,7 @@ def _is_same(name: str, now: Any, then: Any) -> bool:
             same = len(now) == len(then)
             return same and (worded or all(map(_is_same, [""] * len(now), now, then)))
         case {"_kind": _}, {"_kind": _}:
-            # What an earlier release didn't know it has left out, which is no difference.
+            # A field that an earlier release did not write is not a difference.
             return all(_is_same(field, now.get(field), told) for field, told in then.items())
         case dict(), dict():
             same = now.keys() == then.keys()

@@ -1,9 +1,8 @@
-"""The journal's SQLite file: its lock, its tables, and how records become rows and are read again.
+"""The journal's SQLite file: its lock, its tables, and the mapping between records and rows.
 
-The machine of each cluster has a row of its own with a checksum, so that a start reads nothing
-else. The basis of each decision is stored with it, for `explain`. A file of an older version, or a
-damaged one, is never changed: a new file takes its place, and the old one stays beside it under
-another name.
+Each cluster's machine has its own checksummed row, so startup needs to read nothing else. Each
+decision is stored with its basis, for `explain`. A file from an older version, or a damaged one, is
+never repaired in place: a new file replaces it, and the old one is kept under another name.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from failoverd.journal.codec import VERSION, RecordError, dumps, loads
 from failoverd.journal.records import Basis, FalseAlarm, Record, TimedEntry, false_alarms
 
 DAMAGED = "journal-damaged-*.sqlite3"
-"""Files that were set aside as such."""
+"""The name pattern of damaged files that were set aside."""
 
 SCHEMA_VERSION = 3
 
@@ -67,23 +66,23 @@ CREATE TABLE failovers (
     PRIMARY KEY (cluster, trigger, outcome));
 CREATE TABLE room (filler BLOB NOT NULL);
 """
-"""`incident` is 1 for what is kept whatever the size and age (`upkeep.py`), 0 for the rest."""
+"""The tables. `incident` is 1 for records that are exempt from pruning (`pruning.py`), else 0."""
 
 SHRINKS = "PRAGMA auto_vacuum = INCREMENTAL"
-"""Said before there is a table: free pages can be given back to the disk."""
+"""Lets free pages be returned to the file system. Must run before any table is created."""
 
 KEPT_INCIDENTS = 10
-"""Of each cluster, whatever the size and age of the journal."""
+"""Number of incidents kept per cluster, regardless of the journal's size and age limits."""
 
 EACH_END = 200
-"""So many records of an incident are told and kept from its beginning, and as many to its end."""
+"""Number of records that are kept and reported at the start of an incident, and at its end."""
 
 TAKEN_OVER_BYTES = 8 << 20
-"""So much of the history at most a new file takes over before the watch begins."""
+"""Approximate limit on the history copied into a new file before monitoring starts."""
 
 
 class JournalError(Exception):
-    """Something is wrong with the journal; the message says what to do."""
+    """Base class of journal errors. The message is meant for the operator."""
 
 
 class StateDirectoryInUse(JournalError):  # noqa: N818 - a fact, said as one
@@ -95,7 +94,7 @@ class JournalCorrupt(JournalError):  # noqa: N818
 
 
 class JournalFailed(JournalError):  # noqa: N818
-    """A record may not be on disk: nothing that depends on it may be done."""
+    """A record may not be on disk, so no action that depends on it may be taken."""
 
 
 def corrupt(path: Path, why: str) -> JournalCorrupt:
@@ -108,7 +107,7 @@ def corrupt(path: Path, why: str) -> JournalCorrupt:
 
 # The lock.
 def lock_state_directory(directory: Path) -> int:
-    """The descriptor that holds the lock. The lock file names its holder."""
+    """Lock the state directory, write our PID to the lock file, and return its descriptor."""
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -128,7 +127,7 @@ def lock_state_directory(directory: Path) -> int:
 
 
 def identity_in(directory: Path) -> str:
-    """A random name, made at the first start and kept as long as the journal."""
+    """Return the daemon's random identity, creating it on the first start."""
     file = directory / "identity"
     try:
         if file.exists():
@@ -143,7 +142,7 @@ def identity_in(directory: Path) -> str:
 # The machines.
 @dataclass(frozen=True, slots=True)
 class MachineRow:
-    """What a restart begins from, as text."""
+    """A cluster's serialized machine, from which a restart resumes."""
 
     cluster: str
     at: float
@@ -164,7 +163,7 @@ def put_machine(db: sqlite3.Connection, row: MachineRow) -> None:
 
 
 def machines_of(rows: Sequence[tuple[Any, ...]], path: Path) -> dict[str, MachineRow]:
-    """By cluster. Raises JournalCorrupt if a checksum doesn't match."""
+    """Return the machine rows by cluster. Raises JournalCorrupt on a checksum mismatch."""
     found: dict[str, MachineRow] = {}
     for cluster, at, version, machine, checksum in rows:
         row = found[cluster] = MachineRow(cluster, at, version, machine)
@@ -176,11 +175,11 @@ def machines_of(rows: Sequence[tuple[Any, ...]], path: Path) -> dict[str, Machin
 
 # The file.
 def open_database(path: Path) -> tuple[sqlite3.Connection, sqlite3.Connection]:
-    """One connection to write, one to read. An older version's file is replaced first."""
+    """Return a write connection and a read connection. An older file is migrated first."""
     opened: list[sqlite3.Connection] = []
     try:
-        # Created by us, so that it never exists with wider permissions; SQLite gives the
-        # same ones to the -wal and -shm files.
+        # Create the file ourselves, so that it never has wider permissions. SQLite gives the -wal
+        # and -shm files the same ones.
         os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
         path.chmod(0o600)
         _migrate(path)
@@ -197,13 +196,13 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, sqlite3.Connection]:
 
 
 def begin_log_anew(db: sqlite3.Connection) -> None:
-    """All of it is in the file itself then, and the log as long as it was, to be written over."""
+    """Checkpoint and restart SQLite's log. It keeps its size, so the space can be reused."""
     db.execute("PRAGMA wal_checkpoint(RESTART)").fetchall()
     _write_something(db)
 
 
 def remove_log(path: Path) -> None:
-    """Of a file that nobody has open: SQLite does it where who closes last may write."""
+    """Remove the log of a closed file. SQLite does so when the last connection is a writer."""
     with contextlib.suppress(sqlite3.Error), contextlib.closing(_open(path)) as db:
         db.execute("PRAGMA user_version").fetchone()
 
@@ -214,7 +213,7 @@ def _write_something(db: sqlite3.Connection) -> None:
 
 
 def is_corrupt(error: BaseException) -> bool:
-    """Whether it is SQLITE_CORRUPT or SQLITE_NOTADB; their subclasses mean other errors."""
+    """Return whether the error is SQLITE_CORRUPT or SQLITE_NOTADB; subclasses are other errors."""
     return type(error) is sqlite3.DatabaseError
 
 
@@ -259,7 +258,7 @@ def _migrate(path: Path) -> None:
 
 
 def _create(db: sqlite3.Connection) -> None:
-    """Within a transaction, after `PRAGMA auto_vacuum`."""
+    """Create the tables. Call it in a transaction, after `PRAGMA auto_vacuum`."""
     statement = ""
     for line in SCHEMA.splitlines(keepends=True):
         statement += line
@@ -270,7 +269,7 @@ def _create(db: sqlite3.Connection) -> None:
 
 
 def _clusters(db: sqlite3.Connection) -> Iterator[str]:
-    """By one index lookup for each, however many records there are."""
+    """Yield the cluster names with one index lookup each, however many records there are."""
     found = ""
     while (
         row := db.execute("SELECT min(cluster) FROM records WHERE cluster > ?", (found,)).fetchone()
@@ -283,7 +282,7 @@ _LAST = (
 )
 
 Counts = Mapping[str, Sequence[tuple[Any, ...]]]
-"""Rows of `transitions` and `failovers`."""
+"""The rows of the `transitions` and `failovers` tables."""
 
 
 def counted(db: sqlite3.Connection) -> Counts:
@@ -302,9 +301,11 @@ def replace_file(
     *,
     with_incidents: bool = False,
 ) -> Path:
-    """Begin a new file with these machines, and number its records after `last`.
+    """Replace the journal with a new file that has these machines.
 
-    The old file stays beside it, and nobody may have it open. Returns its path.
+    Record IDs continue after `last`.
+
+    The old file must not be open anywhere. It is kept under another name, which is returned.
     """
     new = path.with_suffix(".new")
     new.unlink(missing_ok=True)
@@ -339,7 +340,7 @@ def replace_file(
 
 
 def _take_over_incidents(db: sqlite3.Connection, clusters: Sequence[str]) -> None:
-    """The latest incidents of each cluster, up to a size."""
+    """Copy each cluster's latest incidents from the old file, up to a size limit."""
     room = TAKEN_OVER_BYTES
     epochs = {cluster: latest_epochs(db, cluster, KEPT_INCIDENTS, "old.") for cluster in clusters}
     for nth in range(KEPT_INCIDENTS):
@@ -352,7 +353,7 @@ def _take_over_incidents(db: sqlite3.Connection, clusters: Sequence[str]) -> Non
 
 
 def _take_over_incident(db: sqlite3.Connection, cluster: str, epoch: int) -> int:
-    """All of it or nothing, so that no part seems not to have happened. Returns its size."""
+    """Copy an incident in full, so that no step appears to be missing. Return its size."""
     named = {"cluster": cluster, "epoch": epoch}
     numbers = [number for (number,) in db.execute(ends_of_incident("old."), named)]
     numbers += [number for (number,) in db.execute(_BEFORE, (cluster, min(numbers)))]
@@ -368,7 +369,7 @@ SELECT id FROM (
     SELECT id, epoch FROM old.records WHERE cluster = ? AND id < ? ORDER BY id DESC LIMIT 2)
 WHERE epoch = 0
 """
-"""The suspicion that it began with."""
+"""Selects the suspicion that preceded an incident."""
 
 _SIZE = """
 SELECT length(entry) + length(machine) + coalesce(length(view), 0)
@@ -380,7 +381,7 @@ FROM records WHERE id = ?
 def latest_epochs(
     db: sqlite3.Connection, cluster: str, limit: int, schema: str = ""
 ) -> tuple[int, ...]:
-    """Newest first, by one index lookup for each."""
+    """Return the cluster's incident epochs, newest first, with one index lookup each."""
     found: list[int] = []
     newest = f"SELECT max(epoch) FROM {schema}records WHERE cluster = ? AND epoch BETWEEN 1 AND ?"
     below = 2**62
@@ -394,7 +395,7 @@ def latest_epochs(
 
 
 def ends_of_incident(schema: str = "") -> str:
-    """Selects the numbers of what is told of one."""
+    """Return a query for the IDs of the first and last records of an incident."""
     found = f"FROM {schema}records WHERE cluster = :cluster AND epoch = :epoch AND :epoch > 0"
     return (
         f"SELECT id FROM (SELECT id {found} ORDER BY id LIMIT {EACH_END}) UNION"
@@ -421,7 +422,7 @@ FROM bases JOIN policies ON policies.digest = bases.policy WHERE record = ?
 
 
 def read_basis(row: tuple[int, str, str, str, str]) -> Basis:
-    """Raises RecordError, as for any other record."""
+    """Decode a row of the BASIS query. Raises RecordError."""
     _, before, event, now, policy = row
     return Basis(
         loads(Machine, before),
@@ -441,20 +442,21 @@ _THERE = "SELECT 1 FROM records WHERE cluster = ? AND at = ? AND epoch = ? AND e
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """A record as text: writing it can't fail for its content any more."""
+    """A serialized record. Writing it can no longer fail because of its content."""
 
     record: Record
     row: tuple[Any, ...]
-    """As it is inserted into `records`."""
+    """The values to insert into `records`."""
     machine: MachineRow
     basis: tuple[str, str, str, str] | None
-    """Its machine, event, clocks and policy."""
+    """The serialized machine, event, clocks and policy, or None if the basis is not kept."""
 
 
 def encoded(record: Record) -> Encoded:
-    """Raises RecordError for what couldn't be read back. A basis that can't be kept is left out.
+    """Serialize a record. Raises RecordError if it could not be read back.
 
-    The view, which is most of the size, is stored only with a new state or an incident.
+    A basis that cannot be serialized is omitted. The view accounts for most of the size, so it is
+    stored only for a transition, a new diagnosis or an incident.
     """
     cluster, at, epoch, entry = record.cluster, record.at, record.epoch, record.entry
     nothing_seen = ClusterView({})
@@ -471,7 +473,7 @@ def encoded(record: Record) -> Encoded:
 
 
 def insert(db: sqlite3.Connection, one: Encoded) -> int:
-    """With its basis, each policy once; returns its number."""
+    """Insert a record and its basis, storing each policy only once. Return the record's ID."""
     number = db.execute(_INSERT_RECORD, one.row).lastrowid
     assert number is not None
     if one.basis is not None:
@@ -484,7 +486,7 @@ def insert(db: sqlite3.Connection, one: Encoded) -> int:
 
 
 def count_again(db: sqlite3.Connection, number: int, at: float) -> bool:
-    """Note that this record happened once more; False if it has been removed."""
+    """Increment a record's repeat count. Return False if the record has been pruned."""
     return db.execute(_AGAIN, (at, number)).rowcount == 1
 
 
@@ -509,7 +511,10 @@ def count_outcome(db: sqlite3.Connection, cluster: str, entry: JournalEntry) -> 
 
 
 def insert_taken(db: sqlite3.Connection, told: Sequence[Encoded]) -> MachineRow | None:
-    """Entries of another daemon, each once and in order. Returns where to go on."""
+    """Insert another daemon's entries in order, skipping duplicates.
+
+    Return the machine to resume from, or None if no entry was new.
+    """
     latest = None
     with transaction(db):
         for one in told:
@@ -523,38 +528,38 @@ def insert_taken(db: sqlite3.Connection, told: Sequence[Encoded]) -> MachineRow 
 
 
 def _is_suspicion(entry: JournalEntry) -> bool:
-    """Whether an incident might have followed."""
+    """Return whether the entry belongs to something that could have become an incident."""
     return StateName.SUSPECT in (entry.from_state, entry.to_state) or entry.outcome is not None
 
 
 def may_repeat(record: Record) -> bool:
-    """Each false alarm and each refusal is stored by itself."""
+    """Return whether repeats may be merged. False alarms and refusals are always stored singly."""
     return record.epoch > 0 or not _is_suspicion(record.entry)
 
 
 LED_TO_IT = 20
-"""Records before an incident among which its first suspicion is looked for."""
+"""Number of records before an incident that are searched for its first suspicion."""
 
 DOUBTS_AMONG = 20_000
-"""False alarms and refusals are looked for in so many of the newest records."""
+"""Number of newest records that are searched for false alarms and refusals."""
 
 T = TypeVar("T")
 
 
 class History:
-    """Raises JournalCorrupt for what can't be read."""
+    """Reads one journal file. Its methods raise JournalCorrupt for unreadable data."""
 
     def __init__(self, path: Path, db: sqlite3.Connection) -> None:
         self.path = path
         self.db = db
         self.reading = threading.Lock()
-        """Held while it is read, and by whoever replaces the file."""
+        """Held while the file is being read or replaced."""
 
     def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
-        """One incident, oldest entry first, from its first suspicion on.
+        """Return an incident's entries, oldest first, starting with its first suspicion.
 
-        The middle of a long one may be missing, which an entry says. Empty if there is no incident
-        with that number.
+        The middle of a long incident may be replaced by a placeholder entry. The result is empty if
+        there is no such incident.
         """
         rows = self._of_incident(_TOLD, cluster, epoch)
         if not rows:
@@ -570,7 +575,7 @@ class History:
         return (*led_to_it, *told)
 
     def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
-        """The steps of an incident, or of a false alarm (`s41`), oldest first, with their basis."""
+        """Return the records of an incident or false alarm (`s41`), oldest first, with bases."""
         if isinstance(number, int):
             rows = self._of_incident(READ, cluster, number)
             return tuple(self._record(cluster, row) for row in rows)
@@ -582,11 +587,11 @@ class History:
         return ()
 
     def incidents(self, cluster: str, limit: int) -> tuple[int, ...]:
-        """Numbers (epochs) of incidents, newest first."""
+        """Return the incident numbers (epochs), newest first."""
         return self.read(lambda db: latest_epochs(db, cluster, limit))
 
     def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
-        """False alarms and refusals, oldest first."""
+        """Return false alarms and refusals, oldest first."""
         rows = self.select(
             f"{_TOLD} AND id > (SELECT max(id) FROM records) - {DOUBTS_AMONG} AND {_DOUBTFUL}"
             " ORDER BY id DESC LIMIT :limit",
@@ -607,7 +612,7 @@ class History:
             raise corrupt(self.path, str(error)) from error
 
     def _of_incident(self, sql: str, cluster: str, epoch: int) -> list[Any]:
-        """What is told of it, oldest first; 0 is the number of none."""
+        """Run the query on an incident's first and last records, oldest first. Epoch 0 has none."""
         named = {"cluster": cluster, "epoch": epoch}
         return self.select(f"{sql} AND id IN ({ends_of_incident()}) ORDER BY id", named)
 
@@ -629,7 +634,7 @@ class History:
 
 @contextlib.contextmanager
 def decoding(path: Path, where: str, version: int) -> Generator[None]:
-    """Raises JournalCorrupt for records of a newer version, or of another program."""
+    """Raise JournalCorrupt for a record from a newer version or one that fails to decode."""
     if version > VERSION:
         why = f"{where} was written by a newer version of failoverd ({version})"
         raise JournalCorrupt(f"{path}: {why}: start that version, or restore this file")
@@ -641,7 +646,7 @@ def decoding(path: Path, where: str, version: int) -> Generator[None]:
 
 @contextlib.contextmanager
 def older_file(path: Path) -> Iterator[History]:
-    """Closed again after use: whoever deletes the file gets the disk space back."""
+    """Open an older file only briefly, so that deleting it frees its disk space."""
     try:
         db = _open(path, "ro&immutable=1")
     except sqlite3.Error as error:
@@ -658,7 +663,7 @@ def _left_out(before: TimedEntry) -> TimedEntry:
 
 
 def records_leading_to(earlier: Sequence[TimedEntry]) -> Sequence[TimedEntry]:
-    """The suspicion that an incident began with; empty if there was none."""
+    """Return the entries of the suspicion that preceded an incident, if any."""
     first = len(earlier)
     while first and earlier[first - 1].entry.to_state is StateName.SUSPECT:
         first -= 1

@@ -1,11 +1,11 @@
-"""The journal: every step that changes something is on disk before its effects begin.
+"""The journal: every step that changes something is on disk before its effects start.
 
-It is one SQLite file. One thread writes it, with one fsync for all records that wait, and a second
-connection reads it. If an append fails or is too slow, it raises, and nothing is done.
+It is one SQLite file. One thread writes it, with one fsync for all pending records, and a second
+connection reads it. If an append fails or is too slow, it raises and no action is taken.
 
-A start reads only the machines. Then `keep_up` is called again and again: it checks the rest and
-keeps the file within its limits, a few rows at a time. A damaged file is set aside, and a new one
-begins with the machines in memory.
+Startup reads only the machines. After that, `keep_up` is called repeatedly to validate the rest and
+keep the file within its limits, a few rows at a time. A damaged file is set aside, and a new one is
+created from the machines in memory.
 """
 
 from __future__ import annotations
@@ -33,27 +33,26 @@ from failoverd.journal.schema import History, JournalCorrupt, JournalError, Jour
 DEADLINE_S = 2.0
 
 AT_ONCE = 100
-"""Records that one transaction may hold: encoding more would keep the first too long from its
-fsync."""
+"""Maximum appends per transaction. Encoding more would delay the first one's fsync too long."""
 
 REPEATED_WITHIN = 8
-"""Records of a cluster. What one of them says already is counted there, and not written again."""
+"""A repeat of one of a cluster's last this many records is counted there instead of inserted."""
 
 T = TypeVar("T")
 
 
 class Journal:
-    """Belongs to one daemon: the lock on the state directory is held until `close`."""
+    """One daemon's journal. It holds the lock on the state directory until `close`."""
 
     def __init__(self, directory: Path, bounds: Bounds | None = None) -> None:
-        """Create what is missing, take the lock, and see that it can be written.
+        """Lock the state directory, create any missing files, and verify that they are writable.
 
         Raises StateDirectoryInUse, JournalCorrupt or JournalFailed.
         """
         self.directory = directory
         self.path = directory / "journal.sqlite3"
         self.alert: Callable[[str], None] = lambda _: None
-        """Told of what a person must know, from any thread."""
+        """Called, from any thread, with a message that the operator must see."""
         self._bounds = bounds or Bounds()
         with contextlib.ExitStack() as undone:
             self._lock = schema.lock_state_directory(directory)
@@ -62,27 +61,27 @@ class Journal:
             self._history = History(self.path, reader)
             undone.callback(self._close_file)
             self.identity = schema.identity_in(directory)
-            """Of whoever writes here: hosts tell its epochs from another daemon's by it."""
+            """This daemon's identity. Hosts use it to distinguish our epochs from others'."""
             rows = self._history.select("SELECT * FROM machines")
             self._machines = schema.machines_of(rows, self.path)
             ((last,),) = self._history.select("SELECT max(seq) FROM sqlite_sequence")
             self._last: int = last or 0
             undone.pop_all()
         self._unsorted = set(self._machines)
-        """Clusters whose incidents were not looked through since they grew."""
+        """Clusters with new incident records that pruning has not examined yet."""
         self._checked: int | None = 0
-        """The last record that can be read; None: all of them."""
+        """The ID of the last validated record, or None once all are validated."""
         self._lately: dict[str, deque[tuple[int, int, JournalEntry]]] = {}
         self._waiting: deque[tuple[Sequence[Record], Future[None]]] = deque()
         self._write_thread = ThreadPoolExecutor(1, "journal")
         self._background = ThreadPoolExecutor(1, "reports")
 
     async def append(self, *records: Record) -> None:
-        """On return they are committed and fsynced, by one write; raises JournalFailed otherwise.
+        """Commit and fsync the records in one transaction, or raise JournalFailed.
 
-        After a missed deadline one that is being written may still arrive: every effect looks
-        before it acts, so a record too many does no harm, where an act without one would. One
-        that still waits is not written any more.
+        After a missed deadline, a write in progress may still be committed. That is safe: every
+        effect checks the current state before it acts, so an extra record is harmless, whereas an
+        action without a record is not. A write that has not started is dropped.
         """
         kept: Future[None] = Future()
         self._waiting.append((records, kept))
@@ -103,9 +102,9 @@ class Journal:
             raise JournalFailed(f"{self.path}: {error}") from error
 
     async def take_up(self, cluster: str, told: Sequence[ForeignEntry], machine: Machine) -> None:
-        """What another daemon has told of the incident that this one goes on with, once.
+        """Import another daemon's entries and machine for an incident that we are taking over.
 
-        With the machine that it has left. Raises JournalFailed as `append` does.
+        Entries that are already present are skipped. Raises JournalFailed as `append` does.
         """
         machine = replace(machine, view=ClusterView({}))
         records = [Record(cluster, one.at, one.epoch, one.entry, machine) for one in told]
@@ -119,7 +118,7 @@ class Journal:
         await self._in_time(lambda: self._write_thread.submit(write))
 
     def _write_waiting(self) -> None:
-        """As many as wait, at one fsync: a thousand clusters that go blind at once need no more."""
+        """Write pending records with one fsync, even if a thousand clusters change at once."""
         due: list[tuple[Sequence[schema.Encoded], Future[None]]] = []
         while self._waiting and len(due) < AT_ONCE:
             records, kept = self._waiting.popleft()
@@ -155,7 +154,7 @@ class Journal:
         self._unsorted |= {one.record.cluster for one in rows if one.record.epoch}
 
     def _tell(self, db: sqlite3.Connection, one: schema.Encoded) -> None:
-        """What is tried again and again, and comes to the same, is one record with a count."""
+        """Insert a record, or count it on a recent identical one, as for a repeated retry."""
         record = one.record
         lately = self._lately.setdefault(record.cluster, deque(maxlen=REPEATED_WITHIN))
         said = replace(record.entry, runs=(), observations=())
@@ -166,15 +165,15 @@ class Journal:
         self._last = schema.insert(db, one)
         lately.append((self._last, record.epoch, said))
 
-    # What keeps it small and sound.
+    # Pruning and validation.
 
     async def keep_up(self) -> bool:
-        """One small step of it. False: there is nothing more to do for now."""
+        """Do one small step of pruning and validation. Return False if there is no more to do."""
         busy = await asyncio.wrap_future(self._write_thread.submit(self._keep_small))
         return await asyncio.wrap_future(self._background.submit(self._check)) or busy
 
     def _keep_small(self) -> bool:
-        """A disk that is full or locked is told by the next record that cannot be written."""
+        """Prune one step. A full or locked disk is left for the next append to report."""
 
         def step() -> bool:
             if self._unsorted:
@@ -202,18 +201,18 @@ class Journal:
         return self._checked is not None
 
     def _unless_damaged(self, write: Callable[[], T]) -> T:
-        """Or else once more, in a new file."""
+        """Run the write. If the file is damaged, replace it and try once more."""
         try:
             return write()
         except sqlite3.DatabaseError as error:
-            # A ProgrammingError: no file is open, since the last new one could not be made.
+            # ProgrammingError means that no file is open, because the last replacement failed.
             if not schema.is_corrupt(error) and not isinstance(error, sqlite3.ProgrammingError):
                 raise
             self._begin_anew(str(error))
             return write()
 
     def _begin_anew(self, why: str) -> None:
-        """From what is in memory. Raises JournalFailed where there can't be another file."""
+        """Replace the file from the machines in memory. Raises JournalFailed if that fails."""
         counts: schema.Counts = {}
         with contextlib.suppress(sqlite3.Error):
             counts = schema.counted(self._writer)
@@ -233,10 +232,10 @@ class Journal:
             raise JournalFailed(said) from error
         self.alert(f"the journal was damaged, and goes on in a new file; the old one is {aside}")
 
-    # What was told.
+    # Reading.
 
     def latest(self, cluster: str) -> Machine | None:
-        """As it was journaled last, without a view; None where it never was."""
+        """Return the last journaled machine, without its view, or None if there is none."""
         row = self._machines.get(cluster)
         if row is None:
             return None
@@ -245,20 +244,20 @@ class Journal:
             return loads(Machine, row.machine)
 
     def age_of_latest_s(self, cluster: str, now: float) -> float | None:
-        """How long ago it was journaled, by the wall clock; None where it never was."""
+        """Return the last journaled machine's age by the wall clock, or None if there is none."""
         row = self._machines.get(cluster)
         return now - row.at if row else None
 
     def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
-        """As `History` has it, from the newest file that tells of it."""
+        """Return `History.entries` from the newest file that has the incident."""
         return next(filter(None, self._in_each_file(lambda one: one.entries(cluster, epoch))), ())
 
     def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
-        """As `History` has it, from the newest file that tells of it."""
+        """Return `History.decided` from the newest file that has the incident."""
         return next(filter(None, self._in_each_file(lambda one: one.decided(cluster, number))), ())
 
     def incidents(self, cluster: str, limit: int = 100) -> tuple[int, ...]:
-        """Numbers (epochs) of incidents, newest first."""
+        """Return the incident numbers (epochs) from all files, newest first."""
         found: set[int] = set()
         for epochs in self._in_each_file(lambda one: one.incidents(cluster, limit)):
             found.update(epochs)
@@ -267,17 +266,17 @@ class Journal:
         return tuple(sorted(found, reverse=True)[:limit])
 
     def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
-        """False alarms, refusals and what was left to others, oldest first."""
+        """Return false alarms, refusals and failures left to others to handle, oldest first."""
         found = self._in_each_file(lambda one: one.doubts(cluster, limit))
         each = {doubt.number: doubt for doubts in found for doubt in doubts}
         return tuple(each[number] for number in sorted(each))
 
     def older_files(self) -> list[Path]:
-        """Those that a new one has taken the place of; the damaged ones, which are newer, first."""
+        """Return the replaced journal files, starting with damaged ones, which are newer."""
         return sorted(self.directory.glob(f"{self.path.stem}-*{self.path.suffix}"), reverse=True)
 
     def _in_each_file(self, read: Callable[[History], T]) -> Iterator[T]:
-        """Newest first; an older one that cannot be read has nothing to tell."""
+        """Yield the result of `read` for each file, newest first, skipping unreadable old ones."""
         yield read(self._history)
         for path in self.older_files():
             with contextlib.suppress(JournalCorrupt):
@@ -286,14 +285,14 @@ class Journal:
                 yield found
 
     def transitions(self, cluster: str) -> Mapping[tuple[str, str, str], int]:
-        """Counted since the journal began, by state left, state entered and trigger.
+        """Return all-time transition counts by old state, new state and trigger.
 
-        The count outlives the records themselves.
+        The counts are not affected by pruning.
         """
         return self._counted("transitions", cluster)
 
     def failovers(self, cluster: str) -> Mapping[tuple[str, str], int]:
-        """Counted since the journal began, by trigger and outcome."""
+        """Return all-time failover counts by trigger and outcome."""
         return self._counted("failovers", cluster)
 
     def _counted(self, table: str, cluster: str) -> dict[Any, int]:
@@ -301,23 +300,23 @@ class Journal:
         return {tuple(of): count for _, *of, count in rows}
 
     def in_background(self, work: Callable[[], T]) -> Future[T]:
-        """Run what reads the journal and writes files off the loop, in order."""
+        """Run work that reads the journal or writes files in a background thread, in order."""
         return self._background.submit(work)
 
     def close(self) -> None:
-        """Finish what is being written, for as long as that takes; give the lock back."""
+        """Wait for pending writes, however long they take, and release the lock."""
         self._background.shutdown()
         self._write_thread.shutdown()
         with contextlib.suppress(sqlite3.Error):
             schema.begin_log_anew(self._writer)
-        # SQLite leaves its log there if whoever closes last may only read: the next start may find
-        # a full disk, and then has that place to write to.
+        # Close the reader last, so that SQLite leaves its log in place. If the disk is full at the
+        # next start, that space is still available for writing.
         self._writer.close()
         self._history.db.close()
         os.close(self._lock)
 
     def _close_file(self) -> None:
-        """With nothing left beside it."""
+        """Close the file and remove its log."""
         self._writer.close()
         self._history.db.close()
         schema.remove_log(self.path)

@@ -1,7 +1,7 @@
-"""Names in journals and in etcd, where the code calls a thing otherwise by now.
+"""Maps names in the code to the names stored in journals and in etcd, where the two differ.
 
 Daemons of two versions read each other's records during an upgrade, and a journal is read for
-years: a class or a field may be renamed, and is stored as it always was.
+years. A class or field may be renamed in the code, but its stored name must never change.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ CLASSES: Mapping[str, str] = {
     "ServerRun": "ArmedFor",
     "SyncGuarantee": "Promise",
 }
-"""`"NewName": "StoredName"`."""
+"""Renamed classes, as `"NameInCode": "StoredName"`."""
 
 FIELDS: Mapping[str, Mapping[str, str]] = {
     "Fencing": {"retires": "gives_up", "refused_by_epoch": "elsewhere"},
@@ -35,7 +35,7 @@ FIELDS: Mapping[str, Mapping[str, str]] = {
     },
     "NodeReport": {"our_fault": "ours"},
 }
-"""`"ClassAsInTheCode": {"new_name": "stored_name"}`."""
+"""Renamed fields, as `"ClassInCode": {"name_in_code": "stored_name"}`."""
 
 ADDED: Mapping[str, frozenset[str]] = {
     "Doubt": frozenset({"stopped_at"}),
@@ -54,10 +54,10 @@ ADDED: Mapping[str, frozenset[str]] = {
     "ServerFacts": frozenset({"collations"}),
     "Suspect": frozenset({"counted"}),
 }
-"""`"ClassAsInTheCode": {"field_as_in_the_code"}`, of fields that the first release did not have.
+"""Fields added since the first release, as `"ClassInCode": {"name_in_code"}`.
 
-They have a default and are written only where they differ from it: an older daemon refuses a
-record with a field that it does not know.
+Each has a default and is written only if it differs from it, because an older daemon rejects a
+record with an unknown field.
 """
 
 
