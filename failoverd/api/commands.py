@@ -42,8 +42,8 @@ def require_token(file: Path) -> Any:
     async def admit(request: web.Request, handler: Any) -> web.StreamResponse:
         if request.method not in READING:
             await _check_token(request, file)
-        answered: web.StreamResponse = await handler(request)
-        return answered
+        response: web.StreamResponse = await handler(request)
+        return response
 
     return admit
 
@@ -56,22 +56,22 @@ async def _check_token(request: web.Request, file: Path) -> None:
     try:
         token = await asyncio.to_thread(read_token, file)
     except ValueError as error:
-        log.logger().error(f"nobody can act over TCP: {error}")
-        raise web.HTTPServiceUnavailable(reason="the token cannot be read here") from None
-    said = request.headers.get(hdrs.AUTHORIZATION, "")
-    scheme, given = said[: len(SCHEME)], said[len(SCHEME) :].strip()
-    right = hmac.compare_digest(given.encode(errors="surrogateescape"), token)
-    if scheme.lower() != SCHEME.lower() or not right:
+        log.logger().error(f"commands over TCP are unavailable: {error}")
+        raise web.HTTPServiceUnavailable(reason="the daemon cannot read its token file") from None
+    header = request.headers.get(hdrs.AUTHORIZATION, "")
+    scheme, given = header[: len(SCHEME)], header[len(SCHEME) :].strip()
+    matches = hmac.compare_digest(given.encode(errors="surrogateescape"), token)
+    if scheme.lower() != SCHEME.lower() or not matches:
         why = "a wrong token" if given else "no token"
-        log.logger().warning(f"refused: somebody at {request.remote} asked to act with {why}")
+        log.logger().warning(f"refused a command from {request.remote} with {why}")
         raise web.HTTPUnauthorized(
-            reason="acts need Authorization: Bearer and the token",
+            reason="commands require the header Authorization: Bearer TOKEN",
             headers={hdrs.WWW_AUTHENTICATE: "Bearer"},
         )
     request[ASKED_BY] = f"{file.name} from {request.remote}"
 
 
-class Target(Source, Protocol):
+class DaemonControl(Source, Protocol):
     """The operations that the command routes need from the daemon."""
 
     async def submit(self, cluster: str, command: Command) -> str | None: ...
@@ -82,21 +82,21 @@ class Target(Source, Protocol):
 
 LONGEST_S = 100 * 365 * 86400.0
 MOST_BYTES = 2**63 - 1
-TARGET = web.AppKey("target", Target)
-Asked = Callable[[str, dict[str, Any]], Command]
+DAEMON = web.AppKey("daemon", DaemonControl)
+CommandParser = Callable[[str, dict[str, Any]], Command]
 
 
-def control_application(target: Target, *middlewares: Any) -> web.Application:
+def control_application(daemon: DaemonControl, *middlewares: Any) -> web.Application:
     """Build the application with all routes, as served on the Unix socket."""
-    app = application(target, *middlewares)
-    app[TARGET] = target
+    app = application(daemon, *middlewares)
+    app[DAEMON] = daemon
     app.add_routes(
         [
             web.post("/api/v1/reload", _reload),
             web.post("/api/v1/clusters/{cluster}/rehearsal", _dry_run),
             web.post("/api/v1/clusters/{cluster}/check", _check),
             *(
-                web.post(f"/api/v1/clusters/{{cluster}}/{verb}", _acting(command))
+                web.post(f"/api/v1/clusters/{{cluster}}/{verb}", _command_handler(command))
                 for verb, command in COMMANDS.items()
             ),
         ]
@@ -104,11 +104,11 @@ def control_application(target: Target, *middlewares: Any) -> web.Application:
     return app
 
 
-def tcp_application(target: Target, settings: Daemon, *limits: Any) -> web.Application:
+def tcp_application(daemon: DaemonControl, settings: Daemon, *limits: Any) -> web.Application:
     """Build the TCP application. It accepts commands only if TLS and a token are configured."""
     if settings.tls is None or settings.token_file is None:
-        return application(target, *limits)
-    return control_application(target, *limits, require_token(settings.token_file))
+        return application(daemon, *limits)
+    return control_application(daemon, *limits, require_token(settings.token_file))
 
 
 async def _dry_run(request: web.Request) -> web.Response:
@@ -116,16 +116,16 @@ async def _dry_run(request: web.Request) -> web.Response:
     cluster = cluster_of(request)
     try:
         body = await _body(request)
-        asked = _switchover if body.get("switchover") is True else _failover
-        order = asked(_peer(request), body)
+        parse = _switchover if body.get("switchover") is True else _failover
+        order = parse(_peer(request), body)
     except ValueError as error:
         return _answer(f"bad request: {error}", 400)
-    return web.json_response(request.app[TARGET].rehearsal(cluster, order))
+    return web.json_response(request.app[DAEMON].rehearsal(cluster, order))
 
 
 async def _check(request: web.Request) -> web.Response:
     """Run the readiness checks now. Changes nothing."""
-    return web.json_response(await request.app[TARGET].check(cluster_of(request)))
+    return web.json_response(await request.app[DAEMON].check(cluster_of(request)))
 
 
 async def _body(request: web.Request) -> dict[str, Any]:
@@ -133,24 +133,26 @@ async def _body(request: web.Request) -> dict[str, Any]:
 
     Strings are journaled and displayed in many places, so control characters are escaped here.
     """
-    sent = await request.read()
-    if not sent:
+    raw = await request.read()
+    if not raw:
         return {}
     try:
-        body = json.loads(sent, parse_constant=_no_number)
+        body = json.loads(raw, parse_constant=_reject_constant)
     except RecursionError:
-        raise ValueError("brackets within brackets without end") from None
+        raise ValueError("JSON is nested too deeply") from None
     if not isinstance(body, dict):
         raise ValueError("a JSON object was expected")  # noqa: TRY004
-    return {key: on_one_line(one) if isinstance(one, str) else one for key, one in body.items()}
+    return {
+        key: on_one_line(value) if isinstance(value, str) else value for key, value in body.items()
+    }
 
 
-def _no_number(word: str) -> float:
-    raise ValueError(f"{word} is no number")
+def _reject_constant(word: str) -> float:
+    raise ValueError(f"{word} is not a number")
 
 
 def _number(
-    body: dict[str, Any], key: str, least: float, most: float, expected: str
+    body: dict[str, Any], key: str, above: float, most: float, expected: str
 ) -> float | None:
     """Return the number at `key`, or None if absent.
 
@@ -159,8 +161,8 @@ def _number(
     value = body.get(key)
     if value is None:
         return None
-    if isinstance(value, bool) or not isinstance(value, int | float) or not least < value <= most:
-        raise ValueError(f"{key}: {expected}")
+    if isinstance(value, bool) or not isinstance(value, int | float) or not above < value <= most:
+        raise ValueError(f"{key}: expected {expected}")
     return value
 
 
@@ -170,21 +172,21 @@ def _seconds(body: dict[str, Any]) -> float | None:
 
 
 def _failover(by: str, body: dict[str, Any]) -> events.OperatorFailover:
-    return events.OperatorFailover(Trigger.COMMAND, by, _target(body), _accepted_loss(body))
+    return events.OperatorFailover(Trigger.COMMAND, by, _candidate(body), _accepted_loss(body))
 
 
-def _target(body: dict[str, Any]) -> NodeName | None:
+def _candidate(body: dict[str, Any]) -> NodeName | None:
     """Return the node to promote, or None to choose the best standby."""
     to = body.get("to")
     if to is not None and not isinstance(to, str):
-        raise ValueError("to: the name of a node")
+        raise ValueError("to: expected a node name")
     return NodeName(to) if to else None
 
 
 def _accepted_loss(body: dict[str, Any]) -> int | None:
     accepted = _number(body, "accept_loss_bytes", -1, MOST_BYTES, "a number of bytes")
     if isinstance(accepted, float):
-        raise ValueError("accept_loss_bytes: a number of bytes")  # noqa: TRY004
+        raise ValueError("accept_loss_bytes: expected a whole number of bytes")  # noqa: TRY004
     return accepted
 
 
@@ -201,9 +203,9 @@ def _maintenance(by: str, body: dict[str, Any]) -> Command:
     """Parse a maintenance command. Without a node, it pauses or resumes the whole cluster."""
     on, reason, seconds = body.get("on"), body.get("reason", ""), _seconds(body) or MAINTENANCE_S
     if not isinstance(on, bool):
-        raise ValueError("on: true or false")  # noqa: TRY004
+        raise ValueError("on: expected true or false")  # noqa: TRY004
     if not isinstance(reason, str):
-        raise ValueError("reason: a text")  # noqa: TRY004
+        raise ValueError("reason: expected a string")  # noqa: TRY004
     until = WallTime(clock.wall() + seconds) if on else None
     if body.get("node") is not None:
         return events.OperatorMaintains(by, _node(body), until, reason)
@@ -214,17 +216,17 @@ def _fenced(by: str, body: dict[str, Any]) -> Command:
     node, reason = body.get("node"), body.get("reason")
     if not isinstance(node, str) or not isinstance(reason, str) or not reason.strip():
         raise ValueError("node and reason must be given")
-    now, expected = clock.now(), "seconds since 1970, and past"
+    now, expected = clock.now(), "a Unix time in the past"
     off_since = _number(body, "off_since", now.wall - LONGEST_S, now.wall, expected)
     at = None if off_since is None else Instant(now.monotonic - (now.wall - off_since))
     return events.OperatorVouches(by, NodeName(node), reason, _accepted_loss(body), at)
 
 
 def _switchover(by: str, body: dict[str, Any]) -> events.OperatorSwitchover:
-    to, drill, now = _target(body), body.get("drill", False), clock.wall()
-    at = _number(body, "at", now, now + LONGEST_S, "seconds since 1970, and not past")
+    to, drill, now = _candidate(body), body.get("drill", False), clock.wall()
+    at = _number(body, "at", now, now + LONGEST_S, "a Unix time in the future")
     if not isinstance(drill, bool) or (drill and at is not None):
-        raise ValueError("drill: true or false, and not at a time")
+        raise ValueError("drill: expected true or false; a drill cannot be scheduled with at")
     when = None if at is None else WallTime(at)
     return events.OperatorSwitchover(by, to, when, drill)
 
@@ -236,7 +238,7 @@ def _node(body: dict[str, Any]) -> NodeName:
     return NodeName(node)
 
 
-COMMANDS: dict[str, Asked] = {
+COMMANDS: dict[str, CommandParser] = {
     "failover": _failover,
     "pause": _pause,
     "resume": lambda by, _: events.OperatorResume(by),
@@ -253,21 +255,21 @@ COMMANDS: dict[str, Asked] = {
 }
 
 
-def _acting(asked: Asked) -> Callable[[web.Request], Awaitable[web.Response]]:
-    async def act(request: web.Request) -> web.Response:
+def _command_handler(parse: CommandParser) -> Callable[[web.Request], Awaitable[web.Response]]:
+    async def handle(request: web.Request) -> web.Response:
         cluster = cluster_of(request)
         try:
-            command = asked(_peer(request), await _body(request))
+            command = parse(_peer(request), await _body(request))
         except ValueError as error:
             return _answer(f"bad request: {error}", 400)
         # Shielded, so that the command still runs if the client stops waiting.
-        return _answer(await asyncio.shield(request.app[TARGET].submit(cluster, command)))
+        return _answer(await asyncio.shield(request.app[DAEMON].submit(cluster, command)))
 
-    return act
+    return handle
 
 
 async def _reload(request: web.Request) -> web.Response:
-    return _answer(await asyncio.shield(request.app[TARGET].reload(_peer(request))))
+    return _answer(await asyncio.shield(request.app[DAEMON].reload(_peer(request))))
 
 
 def _answer(refused: str | None, status: int = 409) -> web.Response:
@@ -290,16 +292,16 @@ def _peer(request: web.Request) -> str:
         return f"uid {user}"
 
 
-async def serve_control(target: Target, path: Path) -> web.AppRunner:
+async def serve_control(daemon: DaemonControl, path: Path) -> web.AppRunner:
     """Listen on the control socket with mode 0660, replacing any stale socket file."""
-    _make_room(path)
-    runner = web.AppRunner(control_application(target), access_log=None, shutdown_timeout=0.5)
+    _prepare_socket_path(path)
+    runner = web.AppRunner(control_application(daemon), access_log=None, shutdown_timeout=0.5)
     await runner.setup()
     await web.UnixSite(runner, str(path)).start()
     os.chmod(path, 0o660)  # noqa: PTH101 - not a blocking path operation by name alone
     return runner
 
 
-def _make_room(path: Path) -> None:
+def _prepare_socket_path(path: Path) -> None:
     path.parent.mkdir(mode=0o750, parents=True, exist_ok=True)
     path.unlink(missing_ok=True)

@@ -29,7 +29,7 @@ class LiveEvent:
     """An event with its sequence number, which keeps growing across restarts."""
 
     number: int
-    told: dict[str, Any]
+    document: dict[str, Any]
 
 
 class EventStream:
@@ -44,29 +44,29 @@ class EventStream:
         self, cluster: str, entry: JournalEntry, incident: Epoch | None, at: WallTime
     ) -> None:
         """Publish a journaled step."""
-        told = {"at": iso_time(at), "sentence": on_one_line(entry.sentence)}
-        self.publish({**entry_fields(cluster, entry, incident), **told})
+        fields = {"at": iso_time(at), "sentence": on_one_line(entry.sentence)}
+        self.publish({**entry_fields(cluster, entry, incident), **fields})
 
-    def publish(self, told: dict[str, Any]) -> None:
+    def publish(self, document: dict[str, Any]) -> None:
         """Send an event to all listeners, without blocking."""
-        happened = LiveEvent(self._next, told)
+        event = LiveEvent(self._next, document)
         self._next += 1
-        self._ring.append(happened)
+        self._ring.append(event)
         for queue in tuple(self._listeners):
             if queue.full():
-                self._let_go(queue)
+                self._disconnect(queue)
             else:
-                queue.put_nowait(happened)
+                queue.put_nowait(event)
 
     def recent(self, after: int = 0) -> list[LiveEvent]:
         """Return the remembered events numbered above `after`, oldest first."""
-        return [one for one in self._ring if one.number > after]
+        return [event for event in self._ring if event.number > after]
 
     @contextlib.contextmanager
     def listening(self) -> Iterator[asyncio.Queue[LiveEvent | None]]:
         """Yield a queue of future events, ended by None. Raises HTTPServiceUnavailable if full."""
         if len(self._listeners) >= LISTENERS:
-            raise web.HTTPServiceUnavailable(reason="too many listen already")
+            raise web.HTTPServiceUnavailable(reason="too many listeners")
         queue: asyncio.Queue[LiveEvent | None] = asyncio.Queue(BEHIND)
         self._listeners.add(queue)
         try:
@@ -77,9 +77,9 @@ class EventStream:
     def close(self) -> None:
         """End the stream of every listener."""
         for queue in tuple(self._listeners):
-            self._let_go(queue)
+            self._disconnect(queue)
 
-    def _let_go(self, queue: asyncio.Queue[LiveEvent | None]) -> None:
+    def _disconnect(self, queue: asyncio.Queue[LiveEvent | None]) -> None:
         self._listeners.discard(queue)
         while not queue.empty():
             queue.get_nowait()
@@ -96,8 +96,8 @@ async def event_stream_response(request: web.Request) -> web.StreamResponse:
     """Serve the events. A client that sends Last-Event-ID first gets those it missed."""
     live = request.app[LIVE]
     if "application/json" in request.headers.get("Accept", ""):
-        told = [{"id": one.number, **one.told} for one in live.recent()]
-        return web.json_response({"events": told})
+        events = [{"id": event.number, **event.document} for event in live.recent()]
+        return web.json_response({"events": events})
     response = web.StreamResponse(
         headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"}
     )
@@ -105,21 +105,21 @@ async def event_stream_response(request: web.Request) -> web.StreamResponse:
         await response.prepare(request)
         await response.write(f"retry: {RETRY_MS}\n\n".encode())
         last = request.headers.get("Last-Event-ID", "")
-        seen = int(last) if last.isdecimal() and len(last) < LONGEST_NUMBER else 0
-        for happened in live.recent(seen) if seen else ():
-            await response.write(_as_event(happened))
+        last_id = int(last) if last.isdecimal() and len(last) < LONGEST_NUMBER else 0
+        for missed in live.recent(last_id) if last_id else ():
+            await response.write(_as_event(missed))
         while True:
             try:
                 async with asyncio.timeout(HEARTBEAT_S):
-                    next_one = await queue.get()
+                    event = await queue.get()
             except TimeoutError:
                 await response.write(b": well\n\n")
                 continue
-            if next_one is None:
+            if event is None:
                 break
-            await response.write(_as_event(next_one))
+            await response.write(_as_event(event))
     return response
 
 
-def _as_event(happened: LiveEvent) -> bytes:
-    return f"id: {happened.number}\nevent: step\ndata: {json.dumps(happened.told)}\n\n".encode()
+def _as_event(event: LiveEvent) -> bytes:
+    return f"id: {event.number}\nevent: step\ndata: {json.dumps(event.document)}\n\n".encode()

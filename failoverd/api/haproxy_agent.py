@@ -28,10 +28,10 @@ Port = tuple[str, int, NodeName]
 
 def ports_of(cluster: Cluster) -> tuple[Port, ...]:
     return tuple(
-        (one.haproxy.agent.listen, port, NodeName(node))
-        for one in cluster.redirect
-        if one.haproxy is not None and one.haproxy.agent is not None
-        for node, port in sorted(one.haproxy.agent.ports.items())
+        (target.haproxy.agent.listen, port, NodeName(node))
+        for target in cluster.redirect
+        if target.haproxy is not None and target.haproxy.agent is not None
+        for node, port in sorted(target.haproxy.agent.ports.items())
     )
 
 

@@ -17,7 +17,7 @@ from failoverd.observability.incidents import Incidents
 from failoverd.text import visible
 
 DIGITS = 18
-TOLD = ("Allow", "WWW-Authenticate")
+ERROR_HEADERS = ("Allow", "WWW-Authenticate")
 """Headers that an error response must keep. Source: RFC 9110, 15.5."""
 
 T = TypeVar("T")
@@ -54,7 +54,7 @@ def application(source: Source, *middlewares: Any) -> web.Application:
     app = web.Application(middlewares=[_errors, *middlewares], client_max_size=LARGEST_BYTES)
     app[SOURCE] = source
     app[LIVE] = source.live
-    app.on_shutdown.append(_let_listeners_go)
+    app.on_shutdown.append(_close_event_streams)
     app.add_routes(
         [
             web.get("/", _index),
@@ -82,24 +82,24 @@ async def _errors(request: web.Request, handler: Any) -> web.StreamResponse:
     except web.HTTPException as error:
         if error.status < 400:
             raise
-        said = {"ok": False, "message": error.reason}
-        kept = {name: error.headers[name] for name in TOLD if name in error.headers}
-        return web.json_response(said, status=error.status, headers=kept)
+        body = {"ok": False, "message": error.reason}
+        headers = {name: error.headers[name] for name in ERROR_HEADERS if name in error.headers}
+        return web.json_response(body, status=error.status, headers=headers)
     return response
 
 
 def cluster_of(request: web.Request) -> str:
     """Return the cluster named in the path, or the only cluster. Raises 404 if it is unknown."""
-    known = list(request.app[SOURCE].clusters())
+    names = list(request.app[SOURCE].clusters())
     name = request.match_info.get("cluster")
-    if name is None and len(known) == 1:
-        return known[0]
-    if name not in known:
-        raise web.HTTPNotFound(reason=f"no such cluster; one of {', '.join(known)}")
+    if name is None and len(names) == 1:
+        return names[0]
+    if name not in names:
+        raise web.HTTPNotFound(reason=f"no such cluster; expected one of {', '.join(names)}")
     return name
 
 
-async def _let_listeners_go(app: web.Application) -> None:
+async def _close_event_streams(app: web.Application) -> None:
     app[LIVE].close()
 
 
@@ -108,27 +108,28 @@ async def _index(request: web.Request) -> web.Response:
     source, wanted = request.app[SOURCE], request.query.get("cluster")
     names = [name for name in source.clusters() if wanted in (None, name)]
     if not names:
-        raise web.HTTPNotFound(reason=f"no such cluster; one of {', '.join(source.clusters())}")
+        configured = ", ".join(source.clusters())
+        raise web.HTTPNotFound(reason=f"no such cluster; expected one of {configured}")
     if "incident" in request.query:
         return _as_page(await _incident_page(source, names[0], request.query["incident"]))
     if len(names) == 1:
         incidents = await asyncio.to_thread(source.incidents.listed, names[0])
-        if names[0] not in source.clusters():  # a reload came in between
+        if names[0] not in source.clusters():  # A reload has removed it in the meantime.
             raise web.HTTPNotFound
         shown = [ClusterOnPage(source.status(names[0]), incidents, source.recent(names[0]))]
     else:
         shown = [ClusterOnPage(source.status(name)) for name in names]
-    happened = [one.told for one in source.live.recent() if one.told["cluster"] in names]
-    return _as_page(page(shown, happened))
+    events = [e.document for e in source.live.recent() if e.document["cluster"] in names]
+    return _as_page(page(shown, events))
 
 
-async def _incident_page(source: Source, cluster: str, asked: str) -> str:
-    number = _number(asked)
-    found = await asyncio.to_thread(source.incidents.document, cluster, number)
+async def _incident_page(source: Source, cluster: str, requested: str) -> str:
+    number = _number(requested)
+    document = await asyncio.to_thread(source.incidents.document, cluster, number)
     evidence = await asyncio.to_thread(source.incidents.text, cluster, number, "full")
-    if found is None or evidence is None:
+    if document is None or evidence is None:
         raise web.HTTPNotFound(reason=f"there is no incident {number}")
-    return incident_page(found, evidence)
+    return incident_page(document, evidence)
 
 
 def _as_page(text: str) -> web.Response:
@@ -178,9 +179,11 @@ async def _ready(request: web.Request) -> web.Response:
 
 
 async def _clusters(request: web.Request) -> web.Response:
-    told = [one async for turn in _in_turns(_statuses(request.app[SOURCE])) for one in turn]
+    statuses = [
+        status async for turn in _in_turns(_statuses(request.app[SOURCE])) for status in turn
+    ]
     return web.Response(
-        text=f'{{"clusters": [{", ".join(told)}]}}', content_type="application/json"
+        text=f'{{"clusters": [{", ".join(statuses)}]}}', content_type="application/json"
     )
 
 
@@ -197,8 +200,8 @@ async def _cluster(request: web.Request) -> web.Response:
 
 async def _incidents(request: web.Request) -> web.Response:
     cluster = cluster_of(request)
-    found = await asyncio.to_thread(request.app[SOURCE].incidents.listed, cluster)
-    return web.json_response({"incidents": found})
+    incidents = await asyncio.to_thread(request.app[SOURCE].incidents.listed, cluster)
+    return web.json_response({"incidents": incidents})
 
 
 _FORMS = {"markdown": "text/markdown", "svg": "image/svg+xml"}
@@ -209,11 +212,11 @@ async def _incident(request: web.Request) -> web.Response:
     number = _number(request.match_info["number"])
     form = request.query.get("format", "json")
     if form in _FORMS:
-        asked = "full" if form == "markdown" and "full" in request.query else form
-        text = await asyncio.to_thread(incidents.text, cluster, number, asked)
+        requested = "full" if form == "markdown" and "full" in request.query else form
+        text = await asyncio.to_thread(incidents.text, cluster, number, requested)
         if text is not None:
             return web.Response(text=text, content_type=_FORMS[form])
-    return _found(number, await asyncio.to_thread(incidents.document, cluster, number))
+    return _json_or_404(number, await asyncio.to_thread(incidents.document, cluster, number))
 
 
 async def _explanation(request: web.Request) -> web.Response:
@@ -224,10 +227,10 @@ async def _explanation(request: web.Request) -> web.Response:
         words = await asyncio.to_thread(incidents.explained_in_words, cluster, number)
         if words is not None:
             return web.Response(text=visible(words))
-    return _found(number, await asyncio.to_thread(incidents.explained, cluster, number))
+    return _json_or_404(number, await asyncio.to_thread(incidents.explained, cluster, number))
 
 
-def _found(number: Number, document: Mapping[str, Any] | None) -> web.Response:
+def _json_or_404(number: Number, document: Mapping[str, Any] | None) -> web.Response:
     if document is None:
         raise web.HTTPNotFound(reason=f"there is no incident {number}")
     return web.json_response(document)
@@ -238,7 +241,7 @@ def _number(text: str) -> Number:
         return int(text)
     if text[:1] == "s" and text[1:].isdecimal() and len(text) < DIGITS:
         return text
-    raise web.HTTPNotFound(reason="an incident has a number, what never became one s and a number")
+    raise web.HTTPNotFound(reason="expected an incident number such as 3, or a false alarm's: s41")
 
 
 async def _role(request: web.Request) -> web.Response:
@@ -246,7 +249,8 @@ async def _role(request: web.Request) -> web.Response:
     status = request.app[SOURCE].status(cluster_of(request))
     node = status["nodes"].get(request.match_info["node"])
     if node is None:
-        raise web.HTTPNotFound(reason=f"one of {', '.join(sorted(status['nodes']))}")
+        names = ", ".join(sorted(status["nodes"]))
+        raise web.HTTPNotFound(reason=f"no such node; expected one of {names}")
     if request.match_info["role"] == "primary":
         ok = node["expected_primary"] and node["role"] == "primary" and node["job"] == "ok"
     else:

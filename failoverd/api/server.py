@@ -38,16 +38,16 @@ class Rate:
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
-        self._left: OrderedDict[str, tuple[float, float]] = OrderedDict()
+        self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
     def allows(self, address: str) -> bool:
         now = self._monotonic()
-        left, at = self._left.pop(address, (AT_ONCE, now))
-        left = min(AT_ONCE, left + (now - at) * A_SECOND)
-        allowed = left >= 1
-        self._left[address] = (left - 1 if allowed else left, now)
-        while len(self._left) > ADDRESSES:
-            self._left.popitem(last=False)
+        tokens, at = self._buckets.pop(address, (AT_ONCE, now))
+        tokens = min(AT_ONCE, tokens + (now - at) * A_SECOND)
+        allowed = tokens >= 1
+        self._buckets[address] = (tokens - 1 if allowed else tokens, now)
+        while len(self._buckets) > ADDRESSES:
+            self._buckets.popitem(last=False)
         return allowed
 
 
@@ -63,20 +63,22 @@ def limited(monotonic: Callable[[], float]) -> Any:
             streamed: web.StreamResponse = await handler(request)
             return streamed
         try:
-            checked = request.path.endswith("/check")
-            async with asyncio.timeout(CHECKED_WITHIN_S if checked else ANSWERED_WITHIN_S):
-                answered: web.StreamResponse = await handler(request)
+            is_check = request.path.endswith("/check")
+            async with asyncio.timeout(CHECKED_WITHIN_S if is_check else ANSWERED_WITHIN_S):
+                response: web.StreamResponse = await handler(request)
         except TimeoutError:
-            raise web.HTTPServiceUnavailable(reason="there was no answer in time") from None
-        return answered
+            raise web.HTTPServiceUnavailable(reason="the request timed out") from None
+        return response
 
     return limit
 
 
 def peer_of(connection: socket.socket) -> tuple[int, int]:
     """Return the process ID and user ID of a Unix socket's peer. Source: unix(7), SO_PEERCRED."""
-    told = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
-    process, user, _ = struct.unpack("3i", told)
+    credentials = connection.getsockopt(
+        socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i")
+    )
+    process, user, _ = struct.unpack("3i", credentials)
     return process, user
 
 
@@ -94,35 +96,35 @@ class _NewConnection(asyncio.Protocol):
     """
 
     def __init__(
-        self, server: web.Server, tls: RenewedContext | None, under_way: set[object]
+        self, server: web.Server, tls: RenewedContext | None, handshakes: set[object]
     ) -> None:
         self._server = server
         self._tls = tls
-        self._under_way = under_way
+        self._handshakes = handshakes
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
-        if len(self._server.connections) + len(self._under_way) >= CONNECTIONS:
+        if len(self._server.connections) + len(self._handshakes) >= CONNECTIONS:
             transport.close()
         elif self._tls is None:
             served = self._server()
             transport.set_protocol(served)
             served.connection_made(transport)
         else:
-            self._take_over(transport, self._tls.now())
+            self._start_tls(transport, self._tls.now())
 
-    def _take_over(self, transport: asyncio.Transport, tls: ssl.SSLContext) -> None:
+    def _start_tls(self, transport: asyncio.Transport, tls: ssl.SSLContext) -> None:
         """Run the handshake in our own task, because asyncio does not report one that fails."""
         accepted = transport.get_extra_info("socket")
         with contextlib.suppress(OSError):
-            ours = socket.socket(fileno=os.dup(accepted.fileno()))
-            shaking = asyncio.get_running_loop().create_task(self._shake_hands(ours, tls))
-            self._under_way.add(shaking)
-            shaking.add_done_callback(self._under_way.discard)
+            duplicate = socket.socket(fileno=os.dup(accepted.fileno()))
+            task = asyncio.get_running_loop().create_task(self._handshake(duplicate, tls))
+            self._handshakes.add(task)
+            task.add_done_callback(self._handshakes.discard)
         # No data is lost: asyncio only starts reading after `connection_made`.
         transport.abort()
 
-    async def _shake_hands(self, accepted: socket.socket, tls: ssl.SSLContext) -> None:
+    async def _handshake(self, accepted: socket.socket, tls: ssl.SSLContext) -> None:
         with contextlib.suppress(OSError):
             await asyncio.get_running_loop().connect_accepted_socket(
                 self._server, accepted, ssl=tls, ssl_handshake_timeout=HANDSHAKE_S
@@ -140,9 +142,9 @@ async def listen(
     """Start listening. Raises OSError if the port cannot be bound."""
     server = runner.server
     assert server is not None
-    under_way: set[object] = set()
+    handshakes: set[object] = set()
 
     def accepted() -> asyncio.Protocol:
-        return _NewConnection(server, tls, under_way)
+        return _NewConnection(server, tls, handshakes)
 
     return await asyncio.get_running_loop().create_server(accepted, host, port)

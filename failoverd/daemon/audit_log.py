@@ -33,7 +33,19 @@ ACTS: Mapping[type[Command], str] = {
     events.OperatorSwitchover: "switchover",
     events.OperatorCancels: "cancels",
 }
-"""What `act` says in the log and in the audit log."""
+"""The audit verb of each command, which is the `act` field in the log and in the audit log."""
+
+COMMAND_NAMES: Mapping[str, str] = {
+    "vouches": "confirm-fenced",
+    "acknowledges": "ack",
+    "fences": "fence",
+    "unfences": "unfence",
+    "adopts": "adopt",
+    "accepts": "accept",
+    "rejoins": "rejoin",
+    "cancels": "cancel",
+}
+"""The command that an operator types, for each audit verb that differs from it."""
 
 
 class Audit:
@@ -61,10 +73,14 @@ class Audit:
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """Log the action and queue its audit line, without waiting for the disk."""
-        came = "granted" if refused is None else f"refused: {refused}"
-        said: dict[str, Any] = {"by": by, "act": act, "cluster": cluster}
-        log.logger().info(f"{by} asked for {act}: {came}", **said)
-        line = {"at": iso_time(at), **said, "arguments": dict(arguments or {}), "refused": refused}
+        result = "granted" if refused is None else f"refused: {refused}"
+        arguments = dict(arguments or {})
+        command = COMMAND_NAMES.get(act, act)
+        if "node" in arguments:
+            command += f" {arguments['node']}"
+        fields: dict[str, Any] = {"by": by, "act": act, "cluster": cluster}
+        log.logger().info(f"{by} ran {command}: {result}", **fields)
+        line = {"at": iso_time(at), **fields, "arguments": arguments, "refused": refused}
         self._thread.submit(self._write, json.dumps(line) + "\n")
 
     def _write(self, line: str) -> None:

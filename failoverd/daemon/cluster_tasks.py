@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 EXIT_STATUS = 71
 """EX_OSERR. Source: sysexits(3)."""
 
-SAID = b"failoverd is out of memory, and ends to be started again\n"
+OUT_OF_MEMORY_MESSAGE = b"failoverd is out of memory and exits so that it can be restarted\n"
 
 
 def is_out_of_memory(error: BaseException) -> bool:
@@ -21,7 +21,7 @@ def is_out_of_memory(error: BaseException) -> bool:
     return isinstance(error, MemoryError)
 
 
-async def end_when_out_of_memory(life: Coroutine[None, None, None]) -> None:
+async def end_when_out_of_memory(main: Coroutine[None, None, None]) -> None:
     """Run the coroutine, and exit the process immediately if memory runs out.
 
     A clean shutdown needs memory too: asyncio shuts down its executor from a new thread, and
@@ -30,10 +30,10 @@ async def end_when_out_of_memory(life: Coroutine[None, None, None]) -> None:
     (shutdown_default_executor), Lib/threading.py (Thread.start).
     """
     try:
-        await life
+        await main
     except BaseException as error:
         if is_out_of_memory(error):
-            os.write(2, SAID)
+            os.write(2, OUT_OF_MEMORY_MESSAGE)
             os._exit(EXIT_STATUS)
         raise
 
@@ -64,9 +64,9 @@ Work = Callable[[], Coroutine[None, None, None]]
 @dataclass(slots=True)
 class _Tasks:
     watch: asyncio.Task[None]
-    survey: asyncio.Task[None]
-    answering: asyncio.Task[None]
-    now: asyncio.Event = field(default_factory=asyncio.Event)
+    readiness: asyncio.Task[None]
+    agent_checks: asyncio.Task[None]
+    start: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the cluster has started or should start now."""
 
 
@@ -79,7 +79,7 @@ def start_times(
     """
     apart_s = min(APART_S, ALL_WITHIN_S / max(1, len(names)))
     paced = 0
-    for name in sorted(names, key=lambda one: one not in at_once):
+    for name in sorted(names, key=lambda cluster: cluster not in at_once):
         if name in at_once:
             yield name, 0.0
         else:
@@ -102,72 +102,74 @@ class ClusterTasks:
         """None until the daemon is running."""
         self._ended = ended
         self._tasks: dict[str, _Tasks] = {}
-        self._arriving: set[str] = set()
-        self._in_line: deque[asyncio.Event] = deque()
+        self._starting: set[str] = set()
+        self._queued: deque[asyncio.Event] = deque()
 
-    def begin(self, name: str, watch: Work, survey: Work, answering: Work, after_s: float) -> None:
+    def begin(
+        self, name: str, watch: Work, readiness: Work, agent_checks: Work, after_s: float
+    ) -> None:
         """Start monitoring after `after_s` seconds, or as soon as `hurry` is called.
 
         Readiness checks and agent checks run alongside, and are cancelled when monitoring ends.
         """
         assert self.group is not None
-        now, create = asyncio.Event(), self.group.create_task
+        start, create = asyncio.Event(), self.group.create_task
         self._tasks[name] = _Tasks(
-            watch=create(self._watch(name, watch, now, after_s), name=f"cluster {name}"),
-            survey=create(survey()),
-            answering=create(answering()),
-            now=now,
+            watch=create(self._watch(name, watch, start, after_s), name=f"cluster {name}"),
+            readiness=create(readiness()),
+            agent_checks=create(agent_checks()),
+            start=start,
         )
-        self._tasks[name].watch.add_done_callback(lambda _: self._over(name))
+        self._tasks[name].watch.add_done_callback(lambda _: self._on_finished(name))
 
-    async def _watch(self, name: str, watch: Work, now: asyncio.Event, after_s: float) -> None:
+    async def _watch(self, name: str, watch: Work, start: asyncio.Event, after_s: float) -> None:
         if after_s > 0:
-            await _wait_for(after_s, now)
-            if len(self._arriving) >= ARRIVING and not now.is_set():
-                self._in_line.append(now)
-                await _wait_for(ALL_WITHIN_S - after_s, now)
-        now.set()
-        self._arriving.add(name)
+            await _wait_for(after_s, start)
+            if len(self._starting) >= ARRIVING and not start.is_set():
+                self._queued.append(start)
+                await _wait_for(ALL_WITHIN_S - after_s, start)
+        start.set()
+        self._starting.add(name)
         asyncio.get_running_loop().call_later(ARRIVES_WITHIN_S, self.arrived, name)
         await watch()
 
     def arrived(self, name: str) -> None:
         """Mark this cluster as started, and let the next queued cluster start."""
-        if name not in self._arriving:
+        if name not in self._starting:
             return
-        self._arriving.discard(name)
-        while self._in_line:
-            now = self._in_line.popleft()
-            if not now.is_set():
-                now.set()
+        self._starting.discard(name)
+        while self._queued:
+            start = self._queued.popleft()
+            if not start.is_set():
+                start.set()
                 return
 
-    def _over(self, name: str) -> None:
+    def _on_finished(self, name: str) -> None:
         self.arrived(name)
         tasks = self._tasks.pop(name)
-        tasks.survey.cancel()
-        tasks.answering.cancel()
+        tasks.readiness.cancel()
+        tasks.agent_checks.cancel()
         self._ended(name)
 
     def has_begun(self, name: str) -> bool:
-        return name in self._tasks and self._tasks[name].now.is_set()
+        return name in self._tasks and self._tasks[name].start.is_set()
 
     def hurry(self, name: str) -> None:
         """Start this cluster now, ahead of the queue."""
         if name in self._tasks:
-            self._tasks[name].now.set()
+            self._tasks[name].start.set()
 
-    def survey_no_more(self) -> None:
+    def cancel_readiness_checks(self) -> None:
         for tasks in self._tasks.values():
-            tasks.survey.cancel()
+            tasks.readiness.cancel()
 
-    async def answer(self, name: str, answering: Work) -> None:
+    async def replace_agent_checks(self, name: str, agent_checks: Work) -> None:
         """Replace the task that serves this cluster's HAProxy agent checks."""
-        before = self._tasks[name].answering
-        before.cancel()
-        await asyncio.wait([before])
+        previous = self._tasks[name].agent_checks
+        previous.cancel()
+        await asyncio.wait([previous])
         if name in self._tasks and self.group is not None:
-            self._tasks[name].answering = self.group.create_task(answering())
+            self._tasks[name].agent_checks = self.group.create_task(agent_checks())
 
     async def until_gone(self, names: Sequence[str], timeout_s: float) -> None:
         """Wait until these clusters' tasks have ended or the timeout expires."""

@@ -52,7 +52,7 @@ from failoverd.daemon.notifications import Notifications, notice
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
 from failoverd.daemon.readiness import ReadinessMonitor
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
-from failoverd.daemon.supervisor import LET_GO_WITHIN_S, Reload, Supervisor
+from failoverd.daemon.supervisor import LET_GO_WITHIN_S, ClusterSetup, Supervisor
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import log
@@ -95,28 +95,28 @@ class Clusters:
         self.live = EventStream(clock.wall())
         self._shared = SharedResources.of(configuration)
         self._coordination = LeadershipSetup(configuration.daemon, journal)
-        self._renewed: dict[str, RenewalResult] = {}
+        self._last_renewal: dict[str, RenewalResult] = {}
         self._watched = WatchedClusters()
         self.supervisors: dict[str, Supervisor] = {}
-        self.preflights: dict[str, ReadinessMonitor] = {}
+        self.readiness: dict[str, ReadinessMonitor] = {}
         self._recent: dict[str, RecentHours] = {}
         for name, section in configuration.clusters.items():
-            self._take_up(self._supervise(name, section))
-        self._running = ClusterTasks(self._ended)
+            self._register(self._supervise(name, section))
+        self._tasks = ClusterTasks(self._ended)
         self._stopping = False
         self._leaving: dict[str, Cluster] = {}
         self._reloading = asyncio.Lock()
 
-    def _take_up(self, taken: NewCluster) -> None:
+    def _register(self, cluster: NewCluster) -> None:
         """Register a cluster and create its metrics."""
-        one, transitions, failovers = taken
-        metrics = self._metrics.add(one.name, one.policy, transitions, failovers)
-        last = self.incidents.latest_known(one.name)
+        supervisor, transitions, failovers = cluster
+        metrics = self._metrics.add(supervisor.name, supervisor.policy, transitions, failovers)
+        last = self.incidents.latest_known(supervisor.name)
         if last is not None:
             metrics.last_incident = str(last["id"]), last["trigger"], last["outcome"]
-        self.supervisors[one.name] = one
-        self.preflights[one.name] = self._preflight(one)
-        self._recent[one.name] = RecentHours(clock.monotonic())
+        self.supervisors[supervisor.name] = supervisor
+        self.readiness[supervisor.name] = self._readiness_monitor(supervisor)
+        self._recent[supervisor.name] = RecentHours(clock.monotonic())
 
     def _supervise(self, name: str, section: Cluster) -> NewCluster:
         """Create a supervisor from the cluster's journaled state. Raises JournalError."""
@@ -124,29 +124,29 @@ class Clusters:
         latest, ago_s = journal.latest(name), journal.age_of_latest_s(name, clock.wall())
         machine = Machine(entered_at=now) if latest is None else restore_machine(latest, now, ago_s)
         self.incidents.latest(name)
-        begin = reload_of(name, section, self._shared, machine.memory)
+        setup = cluster_setup(name, section, self._shared, machine.memory)
         leadership = self._coordination.leadership_of(name)
-        supervisor = Supervisor(name, begin, machine, leadership, self, self._shared)
+        supervisor = Supervisor(name, setup, machine, leadership, self, self._shared)
         return supervisor, journal.transitions(name), journal.failovers(name)
 
-    def _preflight(self, watched: Supervisor) -> ReadinessMonitor:
+    def _readiness_monitor(self, watched: Supervisor) -> ReadinessMonitor:
         name = watched.name
         return ReadinessMonitor(
             watched,
             lambda: failover_timing(self._section_of(name)),
-            functools.partial(self._own_readiness, name),
+            functools.partial(self._daemon_host_readiness, name),
             functools.partial(self.surveyed, name),
             lambda error: log.logger().error(
-                f"`failoverd check` could not be made: {error!r}", cluster=name
+                f"the readiness checks could not be run: {error!r}", cluster=name
             ),
             self._shared.pace,
         )
 
-    async def _own_readiness(self, name: str) -> DaemonHostReadiness:
-        own = self._configuration.daemon
-        files = certificate_files(own, self._section_of(name))
-        found = await daemon_host_readiness(own.state_dir, files, in_daemon=True)
-        return await self._file.compare(name, found)
+    async def _daemon_host_readiness(self, name: str) -> DaemonHostReadiness:
+        settings = self._configuration.daemon
+        files = certificate_files(settings, self._section_of(name))
+        readiness = await daemon_host_readiness(settings.state_dir, files, in_daemon=True)
+        return await self._file.compare(name, readiness)
 
     def _section_of(self, name: str) -> Cluster:
         """Return a cluster's configuration, even if the cluster is being removed."""
@@ -155,19 +155,19 @@ class Clusters:
     async def run(self) -> None:
         """Run until every supervisor has stopped."""
         async with asyncio.TaskGroup() as group:
-            beside = [
-                group.create_task(one)
-                for one in (
+            background = [
+                group.create_task(work)
+                for work in (
                     self._report_lag(),
-                    self._keep_up_journal(),
+                    self._maintain_journal(),
                     self._notifications.run(),
                     self._coordination.run(),
                 )
             ]
-            self._running.group = group
+            self._tasks.group = group
             self._begin(tuple(self.supervisors))
-            await self._running.until_all_are_over()
-            for task in beside:
+            await self._tasks.until_all_are_over()
+            for task in background:
                 task.cancel()
         self._watched.close()
         await self._coordination.close()
@@ -178,10 +178,10 @@ class Clusters:
         """Stagger the clusters' starts, except during a failover or at shutdown."""
         at_once = {n for n in names if self._stopping or self.supervisors[n].in_procedure}
         for name, after_s in start_times(names, frozenset(at_once)):
-            watch, survey = self.supervisors[name].run, self.preflights[name].run
-            self._running.begin(name, watch, survey, self._answering(name), after_s)
+            watch, readiness = self.supervisors[name].run, self.readiness[name].run
+            self._tasks.begin(name, watch, readiness, self._agent_checks(name), after_s)
 
-    def _answering(self, name: str) -> Work:
+    def _agent_checks(self, name: str) -> Work:
         """Return the task function that serves this cluster's HAProxy agent checks."""
         machine = functools.partial(self.machine_of, name)
         return functools.partial(serve_agent_checks, ports_of(self._section_of(name)), machine)
@@ -191,23 +191,21 @@ class Clusters:
         if name not in self._leaving:
             return
         machine = self.supervisors.pop(name).machine
-        del self.preflights[name], self._leaving[name], self._recent[name]
-        self._renewed.pop(name, None)
+        del self.readiness[name], self._leaving[name], self._recent[name]
+        self._last_renewal.pop(name, None)
         self._coordination.forget(name)
         del self._metrics.clusters[name]
         self.incidents.forget(name)
         self._watched.release(name)
         log.forget(name)
-        undone = ", ".join(unfinished_jobs(machine))
-        if undone:
+        unfinished = ", ".join(unfinished_jobs(machine))
+        if unfinished:
             log.logger().warning(
-                f"not watched any more; what was still to be done there is left undone: {undone}",
+                f"stopped monitoring; pending actions were not carried out: {unfinished}",
                 cluster=name,
             )
         else:
-            log.logger().info(
-                "not watched any more, since the configuration has it no more", cluster=name
-            )
+            log.logger().info("stopped monitoring: removed from the configuration", cluster=name)
 
     async def _report_lag(self) -> None:
         while True:
@@ -215,43 +213,43 @@ class Clusters:
             due = await sleep_until_beat(LAG_EVERY_S)
             late_s = clock.monotonic() - due
             self._metrics.loop_lag.set(max(late_s, self._shared.lag.worst_since(began)))
-            for name, one in self.supervisors.items():
-                self._coordination.say(name, one.leadership.standing)
+            for name, supervisor in self.supervisors.items():
+                self._coordination.say(name, supervisor.leadership.standing)
 
-    async def _keep_up_journal(self) -> None:
+    async def _maintain_journal(self) -> None:
         """Prune old records between journal writes, but never during a failover."""
         while True:
-            more = not self._is_hurried and await self._journal.keep_up()
+            more = not self._failover_in_progress and await self._journal.keep_up()
             await asyncio.sleep(JOURNAL_STEP_S if more else JOURNAL_PAUSE_S)
 
     @property
-    def _is_hurried(self) -> bool:
+    def _failover_in_progress(self) -> bool:
         return any(
-            one.in_procedure and not isinstance(one.machine.state, Blocked)
-            for one in self.supervisors.values()
+            supervisor.in_procedure and not isinstance(supervisor.machine.state, Blocked)
+            for supervisor in self.supervisors.values()
         )
 
     def request_stop(self) -> None:
         self._stopping = True
-        self._running.survey_no_more()
+        self._tasks.cancel_readiness_checks()
         for name in self.supervisors:
-            self._let_go(name)
+            self._stop_cluster(name)
 
-    def _let_go(self, name: str) -> None:
-        self._running.hurry(name)
+    def _stop_cluster(self, name: str) -> None:
+        self._tasks.hurry(name)
         self.supervisors[name].request_stop()
 
     @property
     def in_procedure(self) -> bool:
-        return any(one.in_procedure for one in self.supervisors.values())
+        return any(supervisor.in_procedure for supervisor in self.supervisors.values())
 
     def alive(self) -> bool:
         """Return whether every supervisor has taken a step recently, for systemd's watchdog."""
         oldest = clock.monotonic() - STALLED_S
         return all(
-            one.stepped_at > oldest
-            for name, one in self.supervisors.items()
-            if self._running.has_begun(name)
+            supervisor.stepped_at > oldest
+            for name, supervisor in self.supervisors.items()
+            if self._tasks.has_begun(name)
         )
 
     def machine_of(self, cluster: str) -> Machine:
@@ -263,9 +261,9 @@ class Clusters:
         """Submit a command. Return None once it is applied, or the refusal reason."""
         supervisor = self.supervisors.get(cluster)
         if supervisor is None:
-            known = ", ".join(sorted(self.supervisors))
-            return f"no cluster is called {cluster!r}: one of {known}"
-        self._running.hurry(cluster)
+            names = ", ".join(sorted(self.supervisors))
+            return f"unknown cluster {cluster!r}; configured clusters: {names}"
+        self._tasks.hurry(cluster)
         refused = await supervisor.submit(command)
         self._audit.command(cluster, command, refused, clock.wall())
         return refused
@@ -282,56 +280,55 @@ class Clusters:
         """Apply the configuration file, leaving unchanged clusters alone."""
         try:
             configuration = await asyncio.to_thread(load, self._path)
-            sections, found = configuration.clusters, changes(self._configuration, configuration)
-            supervise = asyncio.to_thread
-            added = [await supervise(self._supervise, n, sections[n]) for n in found.added]
+            sections, diff = configuration.clusters, changes(self._configuration, configuration)
+            added = [await asyncio.to_thread(self._supervise, n, sections[n]) for n in diff.added]
         except (ConfigurationErrors, JournalError) as error:
             return str(error)
-        refused = self._why_not(configuration, found)
+        refused = self._reload_refusal(configuration, diff)
         if refused is not None:
             return refused
-        plans = {
-            name: reload_of(name, sections[name], self._shared, self.machine_of(name).memory)
-            for name in found.changed
+        setups = {
+            name: cluster_setup(name, sections[name], self._shared, self.machine_of(name).memory)
+            for name in diff.changed
         }
         before, self._configuration = self._configuration, configuration
         self._file = ConfigurationFile(self._path, configuration)
         self._shared.watch(configuration)
-        self._leaving |= {name: before.clusters[name] for name in found.removed}
-        for one in added:
-            self._take_up(one)
-        self._begin(found.added)
-        for name, plan in plans.items():
-            self.supervisors[name].reload(plan)
-        log.logger().info(f"clusters that the configuration has otherwise: {found}")
-        await self._answer_elsewhere(found.changed, before)
-        await self._leave(found.removed)
+        self._leaving |= {name: before.clusters[name] for name in diff.removed}
+        for cluster in added:
+            self._register(cluster)
+        self._begin(diff.added)
+        for name, setup in setups.items():
+            self.supervisors[name].reload(setup)
+        log.logger().info(f"configuration reloaded; cluster changes: {diff}")
+        await self._move_agent_checks(diff.changed, before)
+        await self._remove(diff.removed)
         return None
 
-    def _why_not(self, configuration: Configuration, found: Changes) -> str | None:
-        if self._stopping or self._running.group is None:
-            return "the daemon is not running, or stops; nothing was changed"
+    def _reload_refusal(self, configuration: Configuration, diff: Changes) -> str | None:
+        if self._stopping or self._tasks.group is None:
+            return "the daemon is not running or is shutting down; nothing was changed"
         if configuration.daemon != self._configuration.daemon:
-            return "the section daemon was changed: that needs a restart; nothing was changed"
-        again = ", ".join(sorted(self._leaving.keys() & configuration.clusters.keys()))
-        if again:
-            return f"{again}: still being let go of: reload again in a while; nothing was changed"
-        machines = {name: self.machine_of(name) for name in found.removed}
-        return why_not_removed(found.removed, machines)
+            return "changes to the daemon section need a restart; nothing was changed"
+        readded = ", ".join(sorted(self._leaving.keys() & configuration.clusters.keys()))
+        if readded:
+            return f"{readded}: still being removed, so reload again later; nothing was changed"
+        machines = {name: self.machine_of(name) for name in diff.removed}
+        return why_not_removed(diff.removed, machines)
 
-    async def _answer_elsewhere(self, names: tuple[str, ...], before: Configuration) -> None:
+    async def _move_agent_checks(self, names: tuple[str, ...], before: Configuration) -> None:
         for name in names:
             if ports_of(before.clusters[name]) != ports_of(self._section_of(name)):
-                await self._running.answer(name, self._answering(name))
+                await self._tasks.replace_agent_checks(name, self._agent_checks(name))
 
-    async def _leave(self, names: tuple[str, ...]) -> None:
+    async def _remove(self, names: tuple[str, ...]) -> None:
         """Stop monitoring these clusters.
 
         A failover that has just begun is finished first, in the background.
         """
         for name in names:
-            self._let_go(name)
-        await self._running.until_gone(names, LET_GO_WITHIN_S + 1.0)
+            self._stop_cluster(name)
+        await self._tasks.until_gone(names, LET_GO_WITHIN_S + 1.0)
         await asyncio.sleep(0)
 
     # Source: read-only views for the API.
@@ -342,8 +339,8 @@ class Clusters:
     def status(self, cluster: str) -> Mapping[str, Any]:
         supervisor = self.supervisors[cluster]
         now, standing = clock.now(), supervisor.leadership.standing
-        last, known = self.incidents.latest_known(cluster), self.preflights[cluster]
-        readiness = _readiness(known) if known.is_of_now else readiness_document((), (), None)
+        last, monitor = self.incidents.latest_known(cluster), self.readiness[cluster]
+        readiness = _readiness(monitor) if monitor.is_of_now else readiness_document((), (), None)
         document = status_document(
             cluster, supervisor.machine, now, supervisor.policy, last, leads=standing.leads,
             readiness=readiness,
@@ -353,23 +350,25 @@ class Clusters:
     def told(self) -> list[str]:
         """Return one status line per cluster. With many clusters, omit those in `watching`."""
         few = len(self.supervisors) <= MANY_CLUSTERS
-        told = [
-            f"{name}: {state_sentence(one.machine)}"
-            for name, one in self.supervisors.items()
-            if few or name_of(one.machine.state) is not StateName.WATCHING
+        lines = [
+            f"{name}: {state_sentence(supervisor.machine)}"
+            for name, supervisor in self.supervisors.items()
+            if few or name_of(supervisor.machine.state) is not StateName.WATCHING
         ]
-        return told if few else [f"{len(self.supervisors)} clusters", *told[:MANY_CLUSTERS]]
+        return lines if few else [f"{len(self.supervisors)} clusters", *lines[:MANY_CLUSTERS]]
 
     async def check(self, cluster: str) -> Mapping[str, Any]:
         """Run the readiness checks now and return their results. Changes nothing."""
-        known = self.preflights[cluster]
-        await known.look_now()
-        return _readiness(known)
+        monitor = self.readiness[cluster]
+        await monitor.look_now()
+        return _readiness(monitor)
 
     def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]:
         """Return what the command would do now, without doing it."""
-        one = self.supervisors[cluster]
-        return dry_run_document(one.machine, clock.now(), one.policy, one.nodes, order)
+        supervisor = self.supervisors[cluster]
+        return dry_run_document(
+            supervisor.machine, clock.now(), supervisor.policy, supervisor.nodes, order
+        )
 
     def ready(self, cluster: str) -> bool:
         """Return whether the cluster is in `watching` with a diagnosis other than `blind`."""
@@ -378,8 +377,8 @@ class Clusters:
         return watching and machine.diagnosis not in (None, Diagnosis.BLIND)
 
     def metrics(self, wanted: Collection[str] = ()) -> Iterator[bytes]:
-        for name, one in self.supervisors.items():
-            self._metrics.clusters[name].leads = one.leadership.standing.leads
+        for name, supervisor in self.supervisors.items():
+            self._metrics.clusters[name].leads = supervisor.leadership.standing.leads
         return exposition(self._metrics, wanted)
 
     def recent(self, cluster: str) -> dict[str, Any]:
@@ -391,23 +390,23 @@ class Clusters:
     def stepped(self, cluster: str, step: StepDone) -> None:
         before, event, after, entry = step.before, step.event, step.after, step.entry
         policy = self.supervisors[cluster].policy
-        known, found = before.memory, after.memory
-        if (known.installations, known.moved) != (found.installations, found.moved):
+        old, new = before.memory, after.memory
+        if (old.installations, old.moved) != (new.installations, new.moved):
             section = self._section_of(cluster)
-            plan = reload_of(cluster, section, self._shared, after.memory)
-            self.supervisors[cluster].reload(plan)
+            setup = cluster_setup(cluster, section, self._shared, after.memory)
+            self.supervisors[cluster].reload(setup)
         arrived = isinstance(before.state, Starting) and not isinstance(after.state, Starting)
         if arrived:
-            self._running.arrived(cluster)
+            self._tasks.arrived(cluster)
         self._metrics.clusters[cluster].stepped(before, event, after, clock.now(), policy)
-        self.preflights[cluster].stepped()
+        self.readiness[cluster].stepped()
         log.step_logged(cluster, before, event, after, entry)
         if entry is not None and entry.is_news:
             number, at = incident_of_step(before, event, after), clock.wall()
             self.live.stepped(cluster, entry, number, at)
-            told = notice(cluster, before, after, entry, number, at, policy)
-            if told is not None:
-                self._notifications.note(told)
+            notification = notice(cluster, before, after, entry, number, at, policy)
+            if notification is not None:
+                self._notifications.note(notification)
             self.incidents.stepped(cluster, before, after, entry, number)
 
     def probed(self, cluster: str, report: NodeReport) -> None:
@@ -418,20 +417,22 @@ class Clusters:
         alone = self._configuration.daemon.leadership.kind == "none"
         acts = self.supervisors[cluster].policy.mode is not Mode.OBSERVE
         if alone and acts and report.server is not None:
-            self._hold(cluster, report.server.system_identifier)
+            self._lock_cluster(cluster, report.server.system_identifier)
         machine = self.supervisors[cluster].machine
         self._metrics.clusters[cluster].probed(report, machine)
         self._recent[cluster].probed(report, machine)
 
-    def _hold(self, cluster: str, system_identifier: str) -> None:
-        known = self.machine_of(cluster).memory.system_identifier or system_identifier
+    def _lock_cluster(self, cluster: str, system_identifier: str) -> None:
+        identifier = self.machine_of(cluster).memory.system_identifier or system_identifier
         nodes = self.supervisors[cluster].policy.nodes.values()
         try:
-            self._watched.hold(cluster, known, min(f"{one.host}:{one.port}" for one in nodes))
+            self._watched.hold(
+                cluster, identifier, min(f"{node.host}:{node.port}" for node in nodes)
+            )
         except WatchedAlready as error:
             if len(self.supervisors) == 1:
                 raise
-            log.logger().error(str(error), cluster=cluster)  # the others must go on
+            log.logger().error(str(error), cluster=cluster)  # Keep monitoring the other clusters.
 
     def began_late(self, seconds: float) -> None:
         self._metrics.round_late.observe(seconds)
@@ -439,34 +440,34 @@ class Clusters:
     def surveyed(
         self, cluster: str, checks: tuple[Check, ...], objectives: tuple[Objective, ...]
     ) -> None:
-        if cluster not in self.preflights:
-            return  # it was asked for, and is watched no more
-        before = self.preflights[cluster].checks
+        if cluster not in self.readiness:
+            return  # The cluster was removed while its checks were running.
+        before = self.readiness[cluster].checks
         metrics = self._metrics.clusters[cluster]
         metrics.checks, metrics.objectives = checks, objectives
         for verdict, sentence in changed_checks(before, checks):
-            tell = log.logger().warning if verdict is Verdict.FAIL else log.logger().info
-            tell(sentence, cluster=cluster, kind=READINESS)
+            write_log = log.logger().warning if verdict is Verdict.FAIL else log.logger().info
+            write_log(sentence, cluster=cluster, kind=READINESS)
         if not before:
-            for one in objectives:
-                log.logger().info(f"If {one.sentence}.", cluster=cluster, kind=READINESS)
+            for objective in objectives:
+                log.logger().info(f"If {objective.sentence}.", cluster=cluster, kind=READINESS)
 
     def renewed(self, cluster: str, outcome: RenewalResult, why: str) -> None:
         self._metrics.clusters[cluster].renewals[outcome] += 1
-        before = self._renewed.get(cluster, RenewalResult.ACKNOWLEDGED)
-        self._renewed[cluster] = outcome
+        before = self._last_renewal.get(cluster, RenewalResult.ACKNOWLEDGED)
+        self._last_renewal[cluster] = outcome
         if outcome is before:
             return
         if outcome is RenewalResult.ACKNOWLEDGED:
-            log.logger().info("renewals of the dead-man are acknowledged again", cluster=cluster)
+            log.logger().info("dead-man switch renewals are acknowledged again", cluster=cluster)
         else:
-            log.logger().warning(f"a renewal of the dead-man was {outcome}: {why}", cluster=cluster)
+            log.logger().warning(f"a dead-man switch renewal was {outcome}: {why}", cluster=cluster)
 
 
-def _readiness(known: ReadinessMonitor) -> dict[str, Any]:
+def _readiness(monitor: ReadinessMonitor) -> dict[str, Any]:
     """Return the most recent readiness results as a JSON document."""
-    ago = None if known.judged_at is None else round(clock.monotonic() - known.judged_at, 1)
-    return readiness_document(known.checks, known.objectives, ago)
+    ago = None if monitor.judged_at is None else round(clock.monotonic() - monitor.judged_at, 1)
+    return readiness_document(monitor.checks, monitor.objectives, ago)
 
 
 @dataclass(frozen=True, slots=True)
@@ -478,8 +479,8 @@ class Changes:
     changed: tuple[str, ...]
 
     def __str__(self) -> str:
-        told = {"added": self.added, "removed": self.removed, "changed": self.changed}
-        return "; ".join(f"{word}: {', '.join(n)}" for word, n in told.items() if n) or "nothing"
+        groups = {"added": self.added, "removed": self.removed, "changed": self.changed}
+        return "; ".join(f"{word}: {', '.join(n)}" for word, n in groups.items() if n) or "none"
 
 
 def changes(before: Configuration, after: Configuration) -> Changes:
@@ -503,10 +504,10 @@ class ConfigurationFile:
 
     def _stamp(self) -> object:
         try:
-            found = self._path.stat()
+            stat = self._path.stat()
         except OSError as error:
             return error.errno
-        return found.st_ino, found.st_size, found.st_mtime_ns
+        return stat.st_ino, stat.st_size, stat.st_mtime_ns
 
     async def compare(self, cluster: str, own: DaemonHostReadiness) -> DaemonHostReadiness:
         """Add to `own` any change on disk that affects this cluster but is not in effect yet.
@@ -517,13 +518,13 @@ class ConfigurationFile:
             stamp = self._stamp()
             if stamp != self._read[0]:
                 self._read = (stamp, await asyncio.to_thread(self._load))
-        written, changed = self._read[1], f"{self._path} was changed, and failoverd doesn't know it"
-        if written is None:
-            said = f"{self._path} has a mistake now: failoverd would not start again with it"
-            return replace(own, not_in_force=said, reload=f"failoverd -c {self._path} check")
-        if written.daemon != self._in_force.daemon:
+        on_disk, changed = self._read[1], f"{self._path} has changes that are not in effect yet"
+        if on_disk is None:
+            invalid = f"{self._path} is now invalid: failoverd would fail to restart"
+            return replace(own, not_in_force=invalid, reload=f"failoverd -c {self._path} check")
+        if on_disk.daemon != self._in_force.daemon:
             return replace(own, not_in_force=changed, reload="systemctl restart failoverd")
-        if written.clusters.get(cluster) != self._in_force.clusters.get(cluster):
+        if on_disk.clusters.get(cluster) != self._in_force.clusters.get(cluster):
             return replace(own, not_in_force=changed)
         return own
 
@@ -538,11 +539,11 @@ def why_not_removed(removed: tuple[str, ...], machines: Mapping[str, Machine]) -
     """Return why the removal is refused if one of the clusters is in a failover, or None."""
     for name in removed:
         machine = machines[name]
-        under_way = machine.incident is not None or machine.in_procedure
-        if under_way and not isinstance(machine.state, Blocked):
+        in_failover = machine.incident is not None or machine.in_procedure
+        if in_failover and not isinstance(machine.state, Blocked):
             return (
-                f"clusters.{name} was removed, and a failover of it is under way "
-                f"({name_of(machine.state)}): remove it after that; nothing was changed"
+                f"clusters.{name} cannot be removed during a failover "
+                f"({name_of(machine.state)}): reload when it has finished; nothing was changed"
             )
     return None
 
@@ -557,14 +558,16 @@ def unfinished_jobs(machine: Machine) -> Iterator[str]:
             yield f"{node} (detached from its primary)"
     if machine.dead_man is not None:
         node = machine.dead_man.node
-        yield f"{node} (its dead-man may be on, and switches itself off within minutes)"
+        yield f"{node} (its dead-man switch may be armed, and disarms itself within minutes)"
 
 
-def reload_of(name: str, section: Cluster, shared: SharedResources, memory: Memory) -> Reload:
+def cluster_setup(
+    name: str, section: Cluster, shared: SharedResources, memory: Memory
+) -> ClusterSetup:
     """Build a cluster's setup. Settings that are not configured take their detected values."""
-    whole = with_installations(section, memory)
+    completed = with_installations(section, memory)
     nodes = {
-        node: replace(one, is_left_out=is_left_out(section, node))
-        for node, one in nodes_of(name, whole, shared.lines).items()
+        node: replace(connection, is_left_out=is_left_out(section, node))
+        for node, connection in nodes_of(name, completed, shared.lines).items()
     }
-    return Reload(to_policy(whole), nodes, redirect_targets(whole))
+    return ClusterSetup(to_policy(completed), nodes, redirect_targets(completed))

@@ -31,29 +31,33 @@ from failoverd.transport.ssh import SshAddress, SshConnectionPool, SshHost, logi
 
 
 def nodes_of(
-    name: str, cluster: Cluster, lines: SshConnectionPool | None = None
+    name: str, cluster: Cluster, pool: SshConnectionPool | None = None
 ) -> Mapping[NodeName, Node]:
     """Build the cluster's nodes, without connecting to them."""
     addresses = NodeAddresses(
-        [(one.host, one.replication_host or one.host) for one in cluster.nodes.values()]
+        [(node.host, node.replication_host or node.host) for node in cluster.nodes.values()]
     )
-    called = f"{_NAMED[cluster.failover.mode]}/{name}"
+    application_name = f"{_APPLICATION_NAMES[cluster.failover.mode]}/{name}"
     return {
-        NodeName(node): _node(NodeName(node), cluster, called, addresses, lines)
+        NodeName(node): _node(NodeName(node), cluster, application_name, addresses, pool)
         for node in cluster.nodes
     }
 
 
-_NAMED = {Mode.AUTOMATIC: "failoverd", Mode.MANUAL: "failoverd", Mode.OBSERVE: "failoverd observes"}
+_APPLICATION_NAMES = {
+    Mode.AUTOMATIC: "failoverd",
+    Mode.MANUAL: "failoverd",
+    Mode.OBSERVE: "failoverd observes",
+}
 """The application_name prefix per mode. probe/readiness.py finds other active daemons by it."""
 
 
 def _node(
     name: NodeName,
     cluster: Cluster,
-    called: str,
+    application_name: str,
     addresses: NodeAddresses,
-    lines: SshConnectionPool | None,
+    pool: SshConnectionPool | None,
 ) -> Node:
     settings = node_settings(cluster, name)
     postgres, sql = settings.postgres, settings.sql
@@ -65,11 +69,11 @@ def _node(
         password=lambda: password(sql),
         sslmode=sql.sslmode,
         sslrootcert=sql.sslrootcert,
-        application_name=called,
+        application_name=application_name,
     )
     return Node(
         name=name,
-        host=_host(name, settings, lines),
+        host=_host(name, settings, pool),
         address=address,
         arguments=_arguments(settings, cluster.limits),
         rungs=ladder_of(cluster, name),
@@ -87,14 +91,14 @@ def _arguments(settings: NodeSettings, limits: Limits) -> dict[str, str]:
     unrelated = {"unrelated_managers": " ".join(postgres.unrelated_managers)}
     # Until the host has reported its installation, send only explicit settings. A default could
     # contradict what the host detects.
-    is_found = postgres.data_dir is not None and postgres.bin_dir is not None
-    told = {"port", "socket_dir"} if is_found else postgres.model_fields_set
+    has_paths = postgres.data_dir is not None and postgres.bin_dir is not None
+    to_send = {"port", "socket_dir"} if has_paths else postgres.model_fields_set
     return {
         **(unrelated if postgres.unrelated_managers else {}),
         "data_dir": str(postgres.data_dir or ""),
         "bin_dir": str(postgres.bin_dir or ""),
-        "port": str(postgres.port) if "port" in told else "",
-        "socket_dir": str(postgres.socket_dir) if "socket_dir" in told else "",
+        "port": str(postgres.port) if "port" in to_send else "",
+        "socket_dir": str(postgres.socket_dir) if "socket_dir" in to_send else "",
         "superuser": postgres.superuser,
         "become": " ".join(postgres.become) if _is_root(settings) else "",
         "service": postgres.service,
@@ -113,14 +117,14 @@ def _arguments(settings: NodeSettings, limits: Limits) -> dict[str, str]:
 def installed_program(cluster: Cluster, node: str) -> str:
     """Return the program to install on a node's host: all that the daemon's key may run there."""
     settings = node_settings(cluster, node)
-    addresses = [one.virtual_ip for one in cluster.redirect if one.virtual_ip is not None]
+    vips = [target.virtual_ip for target in cluster.redirect if target.virtual_ip is not None]
     pinned = _arguments(settings, cluster.limits)
-    pinned["root"] = " ".join(addresses[0].become) if addresses else ""
+    pinned["root"] = " ".join(vips[0].become) if vips else ""
     return installed(
         pinned,
         () if _is_root(settings) else settings.postgres.become,
-        [one.address for one in addresses],
-        [one.interfaces.get(NodeName(node), one.interface) for one in addresses],
+        [vip.address for vip in vips],
+        [vip.interfaces.get(NodeName(node), vip.interface) for vip in vips],
     )
 
 
@@ -140,16 +144,18 @@ def _login(settings: NodeSettings) -> Callable[[], Login] | None:
     return functools.partial(login_of, settings.ssh)
 
 
-def _host(name: NodeName, settings: NodeSettings, lines: SshConnectionPool | None) -> Host:
+def _host(name: NodeName, settings: NodeSettings, pool: SshConnectionPool | None) -> Host:
     become = () if _is_root(settings) else settings.postgres.become
     if settings.transport == "local":
         return LocalHost(name, monotonic, become)
-    return SshHost(name, SshAddress(settings.host, settings.ssh, become), monotonic, lines)
+    return SshHost(name, SshAddress(settings.host, settings.ssh, become), monotonic, pool)
 
 
 def redirect_targets(cluster: Cluster) -> Mapping[TargetName, RedirectTarget]:
     """Build the cluster's redirect targets, without connecting to them."""
-    return {TargetName(one.called): _redirect_target(one, cluster) for one in cluster.redirect}
+    return {
+        TargetName(target.called): _redirect_target(target, cluster) for target in cluster.redirect
+    }
 
 
 def _redirect_target(target: section.Target, cluster: Cluster) -> RedirectTarget:
@@ -166,18 +172,20 @@ def _redirect_target(target: section.Target, cluster: Cluster) -> RedirectTarget
     return CommandTarget(target.command)
 
 
-def _pgbouncer_host(name: str, one: section.PgBouncer, cluster: Cluster) -> Host:
-    called = NodeName(name)
-    if one.transport == "local":
-        return LocalHost(called, clock.monotonic)
-    ssh = merge_sections(cluster.ssh, one.ssh)
-    return SshHost(called, SshAddress(one.host, ssh), clock.monotonic)
+def _pgbouncer_host(name: str, settings: section.PgBouncer, cluster: Cluster) -> Host:
+    host_name = NodeName(name)
+    if settings.transport == "local":
+        return LocalHost(host_name, clock.monotonic)
+    ssh = merge_sections(cluster.ssh, settings.ssh)
+    return SshHost(host_name, SshAddress(settings.host, ssh), clock.monotonic)
 
 
-def _addresses(cluster: Cluster, written: Mapping[str, str]) -> Mapping[NodeName, tuple[str, int]]:
+def _addresses(
+    cluster: Cluster, overrides: Mapping[str, str]
+) -> Mapping[NodeName, tuple[str, int]]:
     return {
         NodeName(name): (
-            written.get(name, node.host),
+            overrides.get(name, node.host),
             merge_sections(cluster.postgres, node.postgres).port,
         )
         for name, node in cluster.nodes.items()

@@ -56,19 +56,19 @@ class DeadManRenewal:
     def __init__(
         self,
         watched: WatchedCluster,
-        lost: Callable[[DeadManLost], None],
-        told: Callable[[RenewalResult, str], None],
+        on_lost: Callable[[DeadManLost], None],
+        on_result: Callable[[RenewalResult, str], None],
     ) -> None:
         self._watched = watched
-        self._lost = lost
-        self._told = told
-        self._kept: DeadMan | None = None
+        self._on_lost = on_lost
+        self._on_result = on_result
+        self._state: DeadMan | None = None
 
     @property
     def dead_man(self) -> DeadMan | None:
         """Return the switch if this process armed it and it was not disarmed or lost since."""
         arming = self._watched.machine.dead_man
-        return provable_dead_man(self._kept_of(arming), arming)
+        return provable_dead_man(self._state_for(arming), arming)
 
     async def run(self) -> None:
         """Renew until cancelled."""
@@ -79,31 +79,31 @@ class DeadManRenewal:
                 continue
             beat = clock.monotonic() + RENEW_EVERY_S
             may_act = watched.leadership.may_act()
-            kept = self._kept_of(arming_to_renew(watched.machine) if may_act else None)
-            if kept is not None and kept.arming.node in watched.nodes:
-                await self._renew(kept)
+            state = self._state_for(arming_to_renew(watched.machine) if may_act else None)
+            if state is not None and state.arming.node in watched.nodes:
+                await self._renew(state)
             await asyncio.sleep(max(0.0, beat - clock.monotonic()))
 
-    def _kept_of(self, arming: Arming | None) -> DeadMan | None:
-        found = renewals_of(self._kept, arming)
-        self._kept = self._kept if found is None else found
-        return found
+    def _state_for(self, arming: Arming | None) -> DeadMan | None:
+        state = renewals_of(self._state, arming)
+        self._state = self._state if state is None else state
+        return state
 
-    async def _renew(self, kept: DeadMan) -> None:
-        claimed, node = kept.latest, self._watched.nodes[kept.arming.node]
-        self._kept = after_request(kept)
+    async def _renew(self, state: DeadMan) -> None:
+        claimed, node = state.latest, self._watched.nodes[state.arming.node]
+        self._state = after_request(state)
         asked_at = clock.boottime()
         answer = await node.host.call(
-            "dead_man_renew", self._arguments(kept, node, asked_at), timeout_s=RENEW_LIMIT_S
+            "dead_man_renew", self._arguments(state, node, asked_at), timeout_s=RENEW_LIMIT_S
         )
         answered_at = clock.boottime()
-        if self._kept.arming.name == kept.arming.name:
+        if self._state.arming.name == state.arming.name:
             latest = host_clock_reading(answer, asked_at, answered_at)
-            self._after(self._kept, claimed, answer, latest)
+            self._handle_answer(self._state, claimed, answer, latest)
 
-    def _arguments(self, kept: DeadMan, node: Node, now: Instant) -> dict[str, str]:
+    def _arguments(self, state: DeadMan, node: Node, now: Instant) -> dict[str, str]:
         """Build the renewal's arguments, with a conservative expiry on the host's own clock."""
-        claimed, epoch = kept.latest, str(kept.arming.epoch)
+        claimed, epoch = state.latest, str(state.arming.epoch)
         expires_at = Instant(now + ACT_LIFETIME_S)
         expires = sent_by_host_clock(claimed.uptime_s, claimed.answered_at, expires_at)
         return {
@@ -111,27 +111,27 @@ class DeadManRenewal:
             "system_identifier": self._watched.machine.memory.system_identifier or "",
             "owner": self._watched.leadership.owner,
             "epoch": epoch,
-            "arming": kept.arming.name,
+            "arming": state.arming.name,
             "boot_id": claimed.boot_id,
             "expires": str(expires),
             "sent": centiseconds(claimed.uptime_s),
         }
 
-    def _after(
+    def _handle_answer(
         self,
-        kept: DeadMan,
+        state: DeadMan,
         claimed: HostClockReading,
         answer: HostAnswer,
         latest: HostClockReading | None,
     ) -> None:
-        if answer.done and latest is not None and server_run(answer) == kept.arming.armed_for:
-            self._kept = after_answer(kept, claimed, latest)
-            self._told(RenewalResult.ACKNOWLEDGED, "")
+        if answer.done and latest is not None and server_run(answer) == state.arming.armed_for:
+            self._state = after_answer(state, claimed, latest)
+            self._on_result(RenewalResult.ACKNOWLEDGED, "")
         elif answer.outcome is Outcome.OK and answer.exit_status in _ENDED:
-            self._told(RenewalResult.REFUSED, failure_text(answer))
-            self._lost(DeadManLost(kept.arming.name, failure_text(answer)))
+            self._on_result(RenewalResult.REFUSED, failure_text(answer))
+            self._on_lost(DeadManLost(state.arming.name, failure_text(answer)))
         else:
-            self._told(RenewalResult.UNANSWERED, failure_text(answer))
+            self._on_result(RenewalResult.UNANSWERED, failure_text(answer))
 
 
 _ENDED = (EXIT_NOT_DONE, EXIT_STALE_EPOCH)

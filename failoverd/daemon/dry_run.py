@@ -70,46 +70,46 @@ def _steps(
     if new is None:
         return
     planned = incident.trigger is Trigger.SWITCHOVER
-    if planned:  # while the primary serves; it can be undone until `promote`
-        yield _step("checkpoint", old, "makes a checkpoint, for a short stop", CHECKPOINT)
+    if planned:  # These steps run while the primary is serving, and can be undone until `promote`.
+        yield _step("checkpoint", old, "runs a checkpoint to shorten its shutdown", CHECKPOINT)
         for effect in close_effects(old, machine, pausing=True):
-            does = f"gets no more writes: applications wait or are kept out ({effect.target})"
+            does = f"gets no more writes: connections are paused or refused ({effect.target})"
             yield _step("pause", old, does)
     ladder = [_rung(rung.name, nodes[old], incident) for rung in nodes[old].rungs]
-    does = "is stopped, can only start as a standby, and is looked at until that is certain"
+    does = "is stopped, can then only start as a standby, and is probed to verify both"
     yield _step("fence", old, does, *ladder)
     for standby in machine.standbys(policy):
-        does = "is detached from it, so that the standbys can be compared"
+        does = "is detached from the primary, so that the standbys can be compared"
         yield _step("freeze", standby, does, *_freeze(incident))
-    yield _step("elect", new, "takes over if it still has the most WAL")
+    yield _step("elect", new, "is chosen if it still has the most WAL")
     if policy.salvage:
-        does = "gets the WAL that it lacks from the old primary's disk"
+        does = "receives any missing WAL from the old primary's disk"
         yield _step("salvage", new, does, f"host program on {old}: wal_end, wal_send")
     emptied = [f"alter system set {SETTING} = ''"] if policy.synchronous_managed else []
     slot = f"{FROZEN_SLOT}{incident.epoch}"
-    asked = on_one_line(
+    promotion = on_one_line(
         GUARDED.replace("$1", f"'{machine.memory.system_identifier}'")
         .replace("$2", f"'{election.position}'")
         .replace("$3", f"'{slot}'")
         .replace("$4", f"({EXPIRES})")
     )
-    yield _step("promote", new, "is promoted", *emptied, asked)
-    seen = map(on_one_line, (PRIMARY, LOCAL_WRITE, DEFAULT_WRITE))
-    yield _step("confirm", new, "must commit a test write on a new timeline", *seen)
-    does = "gets the replication slots that were in use, and makes a checkpoint"
+    yield _step("promote", new, "is promoted", *emptied, promotion)
+    test_writes = map(on_one_line, (PRIMARY, LOCAL_WRITE, DEFAULT_WRITE))
+    yield _step("confirm", new, "must commit a test write on a new timeline", *test_writes)
+    does = "gets the replication slots that were in use, and runs a checkpoint"
     yield _step("equip", new, does, CHECKPOINT)
     for standby in machine.standbys(policy):
         if standby == new:
             continue
-        own = machine.memory.upstreams.get(standby)
-        upstream = new if own is None else upstream_for(standby, machine, 0)
+        former_upstream = machine.memory.upstreams.get(standby)
+        upstream = new if former_upstream is None else upstream_for(standby, machine, 0)
         yield _repoint(standby, new if upstream == old else upstream, nodes)
     if planned:
         host, port = nodes[new].upstream_host, nodes[new].address.port
         yield _step(
             "rejoin",
             old,
-            f"comes back as a standby of {new}; rewound only if it wrote past the fork",
+            f"rejoins as a standby of {new}; it is rewound only if it has diverged",
             f"on {new}: select pg_create_physical_replication_slot(...)",
             f"primary_conninfo = 'host={host} port={port} ...', and started",
         )
@@ -117,11 +117,11 @@ def _steps(
 
 def _rung(name: str, node: Node, incident: Incident) -> str:
     if name != "stop":
-        return f"{name}, as fencing.ladder has it"
+        return f"{name}, as configured in fencing.ladder"
     data = node.arguments.get("data_dir", "the data directory")
     return (
         f"host program on {node.name}: stop mode={stop_mode(incident)} epoch={incident.epoch}"
-        f" (standby.signal and failoverd.guard in {data}; SIGQUIT, then SIGKILL to what runs there)"
+        f" (standby.signal and failoverd.guard in {data}; SIGQUIT, then SIGKILL to its processes)"
     )
 
 
@@ -143,6 +143,6 @@ def _repoint(standby: NodeName, upstream: NodeName, nodes: Mapping[NodeName, Nod
         f"follows {upstream}, with its own user, password, name and slot",
         f"on {upstream}, where it uses a slot: select pg_create_physical_replication_slot(...)",
         f"alter system set primary_conninfo = 'host={host} port={port} ...'",
-        "alter system set primary_slot_name = its own",
+        "alter system set primary_slot_name = (its original slot)",
         "select pg_reload_conf()",
     )

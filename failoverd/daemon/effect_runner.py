@@ -26,39 +26,39 @@ class EffectRunner:
     """
 
     def __init__(
-        self, world: Callable[[], EffectContext], tell: Callable[[Replied | Progressed], None]
+        self, context: Callable[[], EffectContext], emit: Callable[[Replied | Progressed], None]
     ) -> None:
-        self._world = world
-        self._tell = tell
-        self._lines: dict[str, asyncio.Lock] = {}
+        self._context = context
+        self._emit = emit
+        self._queue_locks: dict[str, asyncio.Lock] = {}
         self._tasks: dict[asyncio.Task[None], tuple[int, Effect]] = {}
         self._ahead: dict[Effect, tuple[Instant, asyncio.Task[Result]]] = {}
         """Effects that were started speculatively, with their start times."""
 
     def begin_ahead(self, group: asyncio.TaskGroup, likely: Collection[Effect]) -> None:
         """Start effects that will probably be wanted soon. Their results are held until then."""
-        self._forget_ahead(but=likely)
+        self._cancel_ahead(but=likely)
         new = [effect for effect in likely if effect not in self._ahead]
         for effect in new:
-            task = group.create_task(perform(effect, self._world()))
+            task = group.create_task(perform(effect, self._context()))
             self._ahead[effect] = (clock.monotonic(), task)
         if new:
             self._open_shells()
 
     def _open_shells(self) -> None:
         """Open shells in advance for fencing the primary and freezing each standby."""
-        world = self._world()
-        for name, node in world.nodes.items():
-            is_primary = name == world.memory.primary
-            node.host.open_ahead(world.limits.fence_s if is_primary else world.limits.freeze_s)
+        context = self._context()
+        for name, node in context.nodes.items():
+            is_primary = name == context.memory.primary
+            node.host.open_ahead(context.limits.fence_s if is_primary else context.limits.freeze_s)
 
-    def _forget_ahead(self, but: Collection[Effect] = ()) -> None:
+    def _cancel_ahead(self, but: Collection[Effect] = ()) -> None:
         """Cancel speculative effects, so that neither a failover nor a reload waits for them."""
         for effect in self._ahead.keys() - set(but):
             _, task = self._ahead.pop(effect)
             task.cancel()
 
-    def _done_ahead(self, effect: Effect) -> asyncio.Task[Result] | None:
+    def _take_ahead(self, effect: Effect) -> asyncio.Task[Result] | None:
         if effect not in self._ahead:
             return None
         began, task = self._ahead.pop(effect)
@@ -76,14 +76,14 @@ class EffectRunner:
             return nothing_missing(effect)
         if effect not in self._ahead or not self._ahead[effect][1].done():
             return None
-        task = self._done_ahead(effect)
+        task = self._take_ahead(effect)
         return None if task is None else task.result()
 
-    def begin(self, group: asyncio.TaskGroup, ask: EffectsToStart) -> None:
-        for effect in ask.effects:
-            early = self._done_ahead(effect)
-            task = group.create_task(self._perform(ask.visit, effect, early))
-            self._tasks[task] = (ask.visit, effect)
+    def begin(self, group: asyncio.TaskGroup, request: EffectsToStart) -> None:
+        for effect in request.effects:
+            early = self._take_ahead(effect)
+            task = group.create_task(self._perform(request.visit, effect, early))
+            self._tasks[task] = (request.visit, effect)
             task.add_done_callback(self._tasks.pop)
 
     def end_salvage(self) -> None:
@@ -94,8 +94,8 @@ class EffectRunner:
 
     def end(self) -> list[tuple[int, Effect]]:
         """Cancel all effects, and return those that will never reply."""
-        self._forget_ahead()
-        cut_off = [asked for task, asked in self._tasks.items() if not task.done()]
+        self._cancel_ahead()
+        cut_off = [key for task, key in self._tasks.items() if not task.done()]
         for task in self._tasks:
             task.cancel()
         return cut_off
@@ -103,26 +103,28 @@ class EffectRunner:
     async def _perform(
         self, visit: int, effect: Effect, early: asyncio.Task[Result] | None
     ) -> None:
-        line = effect_queue(effect)
-        alone = asyncio.Lock() if line is None else self._lines.setdefault(line, asyncio.Lock())
-        async with alone:
-            tell = self._tell
-            world = replace(
-                self._world(), progress=lambda done, of: tell(Progressed(visit, done, of))
+        queue = effect_queue(effect)
+        lock = (
+            asyncio.Lock() if queue is None else self._queue_locks.setdefault(queue, asyncio.Lock())
+        )
+        async with lock:
+            emit = self._emit
+            context = replace(
+                self._context(), progress=lambda done, of: emit(Progressed(visit, done, of))
             )
-            longest_s = _longest_s(effect, world)
+            longest_s = _longest_s(effect, context)
             try:
                 async with asyncio.timeout(longest_s):
-                    result = await (perform(effect, world) if early is None else early)
+                    result = await (perform(effect, context) if early is None else early)
             except TimeoutError:
-                sentence = f"no answer from {node_of(effect)} in {longest_s:.0f} s: unknown"
+                sentence = f"no answer from {node_of(effect)} in {longest_s:.0f} s: outcome unknown"
                 result = EffectFailed("timed_out", Evidence(sentence))
-            tell(Replied(visit, effect, result))
+            emit(Replied(visit, effect, result))
 
 
-def _longest_s(effect: Effect, world: EffectContext) -> float:
-    limits = world.limits
-    rungs_s = sum(rung.limit_s for rung in world.nodes[node_of(effect)].rungs)
+def _longest_s(effect: Effect, context: EffectContext) -> float:
+    limits = context.limits
+    rungs_s = sum(rung.limit_s for rung in context.nodes[node_of(effect)].rungs)
     starts_s = limits.start_s if isinstance(effect, Unfence) else 0.0
     steps = (limits.fence_s, limits.salvage_s, limits.promote_s + starts_s)
     return max(*steps, limits.confirm_s, limits.checkpoint_s) + rungs_s + EFFECT_GRACE_S

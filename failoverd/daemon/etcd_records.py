@@ -38,7 +38,7 @@ Count = Annotated[int, Field(strict=True, ge=0, lt=HIGHEST)]
 Number = Annotated[float, Field(strict=True, ge=0, allow_inf_nan=False)]
 DisplayName = Annotated[
     StrictStr,
-    AfterValidator(lambda told: "".join(one for one in told[:LONGEST_NAME] if one.isprintable())),
+    AfterValidator(lambda name: "".join(c for c in name[:LONGEST_NAME] if c.isprintable())),
 ]
 """Another daemon's name, truncated and filtered so that it is safe to display."""
 
@@ -91,42 +91,42 @@ class SharedMachine:
     text: str = ""
 
 
-def read_shared(there: KeyValue | None) -> SharedMachine:
+def read_shared(stored: KeyValue | None) -> SharedMachine:
     """Parse the shared machine. Raises RecordError if a newer version or other program wrote it.
 
     Records are not signed: anyone who could forge one already has the daemons' etcd password.
     """
-    if there is None:
+    if stored is None:
         return SharedMachine()
     try:
-        if _Versioned.model_validate_json(there.value).version > VERSION:
-            raise RecordError("the machine in etcd is of a newer version of failoverd")
-        document = _Shared.model_validate_json(there.value)
+        if _Versioned.model_validate_json(stored.value).version > VERSION:
+            raise RecordError("the cluster state in etcd was written by a newer failoverd")
+        document = _Shared.model_validate_json(stored.value)
     except ValidationError as error:
-        why = error.errors(include_url=False, include_input=False)[0]
-        told = f"{'.'.join(map(str, why['loc']))}: {why['msg']}"
-        raise RecordError(f"the machine in etcd is not understood: {told}") from None
+        first = error.errors(include_url=False, include_input=False)[0]
+        detail = f"{'.'.join(map(str, first['loc']))}: {first['msg']}"
+        raise RecordError(f"the cluster state in etcd is invalid: {detail}") from None
     machine = loads(Machine, document.machine)
-    counted = (
+    counters = (
         machine.epoch,
         machine.memory.highest_epoch,
         machine.visit,
         machine.freezes_from,
         machine.split_brain,
     )
-    if not all(0 <= one < HIGHEST for one in counted):
-        raise RecordError("the machine in etcd has numbers that no daemon has written")
+    if not all(0 <= counter < HIGHEST for counter in counters):
+        raise RecordError("the cluster state in etcd has a counter that is out of range")
     held = TermRecord(document.group, Term(document.terms_from))
-    return SharedMachine(there.changed, held, machine, there.value)
+    return SharedMachine(stored.changed, held, machine, stored.value)
 
 
 def read_leader(leader: KeyValue | None) -> tuple[str, str]:
     """Return the leader's name and address, or empty strings if they are unavailable."""
     try:
-        said = _Leader() if leader is None else _Leader.model_validate_json(leader.value)
+        parsed = _Leader() if leader is None else _Leader.model_validate_json(leader.value)
     except ValidationError:
         return "", ""
-    return said.name, said.address
+    return parsed.name, parsed.address
 
 
 def read_peer_report(value: str, after: Instant) -> DaemonReport | None:
@@ -135,14 +135,16 @@ def read_peer_report(value: str, after: Instant) -> DaemonReport | None:
     `after` is the earliest time, on our clock, at which the report can have been written.
     """
     try:
-        said = _PeerReport.model_validate_json(value)
+        parsed = _PeerReport.model_validate_json(value)
     except ValidationError:
         return None
-    looked_at = Instant(after - said.age_s)
-    return DaemonReport(said.name, NodeName(said.primary), said.heard, looked_at, said.blind)
+    looked_at = Instant(after - parsed.age_s)
+    return DaemonReport(
+        parsed.name, NodeName(parsed.primary), parsed.heard, looked_at, parsed.blind
+    )
 
 
-SAY_EVERY_S = 10.0
+REPORT_EVERY_S = 10.0
 """Interval for repeating an unchanged report.
 
 If any daemon is in doubt, every probe is reported.
@@ -152,37 +154,37 @@ If any daemon is in doubt, every probe is reported.
 class PeerReports:
     """The latest reports of the other daemons."""
 
-    def __init__(self, identity: str, below: str) -> None:
+    def __init__(self, identity: str, prefix: str) -> None:
         self._identity = identity
-        self._below = below
+        self._prefix = prefix
         self.reports: Mapping[str, DaemonReport] = {}
-        self._seen: dict[str, int] = {}
-        self._asked_before_at = Instant(0.0)
+        self._revisions: dict[str, int] = {}
+        self._previous_read_at = Instant(0.0)
 
     @property
     def doubt(self) -> bool:
-        return any(one.blind or not one.heard for one in self.reports.values())
+        return any(report.blind or not report.heard for report in self.reports.values())
 
-    def note(self, found: Mapping[str, KeyValue], asked_at: Instant) -> None:
+    def note(self, keys: Mapping[str, KeyValue], asked_at: Instant) -> None:
         """Update the reports from an etcd read.
 
         A changed report was written after our previous read, which dates it on our own clock.
         """
         reports: dict[str, DaemonReport] = {}
-        for key, kept in found.items():
-            identity = key.removeprefix(self._below)
+        for key, stored in keys.items():
+            identity = key.removeprefix(self._prefix)
             if identity in (key, self._identity):
                 continue
-            known = self.reports.get(identity)
-            if known is not None and self._seen.get(identity) == kept.changed:
-                reports[identity] = known
+            previous = self.reports.get(identity)
+            if previous is not None and self._revisions.get(identity) == stored.changed:
+                reports[identity] = previous
                 continue
-            self._seen[identity] = kept.changed
-            report = read_peer_report(kept.value, self._asked_before_at)
+            self._revisions[identity] = stored.changed
+            report = read_peer_report(stored.value, self._previous_read_at)
             if report is not None:
                 reports[identity] = report
         self.reports = reports
-        self._asked_before_at = asked_at
+        self._previous_read_at = asked_at
 
 
 def peer_report(name: str, look: NodeReport, *, blind: bool) -> DaemonReport:
@@ -193,24 +195,27 @@ def peer_report(name: str, look: NodeReport, *, blind: bool) -> DaemonReport:
 
 def peer_report_text(own: DaemonReport, now: Instant) -> str:
     """Serialize a report with an age, not a time, so that hosts' clocks are never compared."""
-    said = {"name": own.name, "primary": own.primary, "heard": own.heard, "blind": own.blind}
-    return json.dumps({**said, "age_s": round(max(0.0, now - own.looked_at), 3)})
+    fields = {"name": own.name, "primary": own.primary, "heard": own.heard, "blind": own.blind}
+    return json.dumps({**fields, "age_s": round(max(0.0, now - own.looked_at), 3)})
 
 
 class ReportSchedule:
     """Decides when to publish a report, so that a healthy cluster is not reported every second."""
 
     def __init__(self) -> None:
-        self._said: tuple[str, bool, bool, int] | None = None
-        self._said_at = Instant(0.0)
+        self._published: tuple[str, bool, bool, int] | None = None
+        self._published_at = Instant(0.0)
 
-    def is_due(self, word: DaemonReport, lease: int, now: Instant, *, others_doubt: bool) -> bool:
-        doubted = word.blind or not word.heard or others_doubt
-        news = (word.primary, word.heard, word.blind, lease)
-        return doubted or news != self._said or now - self._said_at >= SAY_EVERY_S
+    def is_due(self, report: DaemonReport, lease: int, now: Instant, *, others_doubt: bool) -> bool:
+        doubted = report.blind or not report.heard or others_doubt
+        content = (report.primary, report.heard, report.blind, lease)
+        return doubted or content != self._published or now - self._published_at >= REPORT_EVERY_S
 
-    def said(self, word: DaemonReport, lease: int, now: Instant) -> None:
-        self._said, self._said_at = (word.primary, word.heard, word.blind, lease), now
+    def said(self, report: DaemonReport, lease: int, now: Instant) -> None:
+        self._published, self._published_at = (
+            (report.primary, report.heard, report.blind, lease),
+            now,
+        )
 
 
 LONGEST = 200_000
@@ -232,8 +237,8 @@ class RecordPosition:
 class SharedIncidentLog:
     """The log of the current incident, which the leader writes to etcd for its successor."""
 
-    def __init__(self, below: str) -> None:
-        self.below = f"{below}told/"
+    def __init__(self, prefix: str) -> None:
+        self.below = f"{prefix}told/"
         self._last: RecordPosition | None = None
         self._next: RecordPosition | None = None
         self._series = 0
@@ -245,14 +250,14 @@ class SharedIncidentLog:
         if not (record.epoch or suspected):
             return ExtraWrites()
         self._next = self._continued(record)
-        gone = None
+        obsolete = None
         if self._next is None:
             self._series += 1
             series = f"{term:016d}-{self._series:06d}"
             self._next = RecordPosition(series, 1, record.epoch)
-            gone = (self.below, f"{self.below}{series}/")
+            obsolete = (self.below, f"{self.below}{series}/")
         key = f"{self.below}{self._next.series}/{self._next.number:06d}"
-        return ExtraWrites(((key, _record_text(record)),), gone)
+        return ExtraWrites(((key, _record_text(record)),), obsolete)
 
     def _continued(self, record: Record) -> RecordPosition | None:
         """Return the record's position in the current series, or None if it starts a new one.
@@ -262,8 +267,8 @@ class SharedIncidentLog:
         last = self._last
         if last is None or last.number >= MOST:
             return None
-        doubted = last.epoch == 0 and record.entry.from_state is StateName.SUSPECT
-        if not doubted and (record.epoch == 0 or record.epoch != last.epoch):
+        was_suspected = last.epoch == 0 and record.entry.from_state is StateName.SUSPECT
+        if not was_suspected and (record.epoch == 0 or record.epoch != last.epoch):
             return None
         return RecordPosition(last.series, last.number + 1, record.epoch)
 
@@ -271,22 +276,22 @@ class SharedIncidentLog:
         """Note that the writes last returned by `beside` were committed to etcd."""
         self._last = self._next or self._last
 
-    def take_up(self, found: Mapping[str, KeyValue]) -> Sequence[ForeignEntry]:
+    def take_up(self, keys: Mapping[str, KeyValue]) -> Sequence[ForeignEntry]:
         """Continue the former leader's log, and return its entries, oldest first."""
         self._last = None
-        places = sorted(key.removeprefix(self.below) for key in found)
-        series = places[-1].rpartition("/")[0] if places else ""
-        told = []
-        for place in places:
-            of, _, number = place.rpartition("/")
-            if of != series:
+        suffixes = sorted(key.removeprefix(self.below) for key in keys)
+        series = suffixes[-1].rpartition("/")[0] if suffixes else ""
+        entries = []
+        for suffix in suffixes:
+            key_series, _, number = suffix.rpartition("/")
+            if key_series != series:
                 continue
-            taken = _read(found[f"{self.below}{place}"].value)
-            if taken is None or not number.isdecimal() or len(number) > len(str(MOST)) + 2:
+            entry = _read(keys[f"{self.below}{suffix}"].value)
+            if entry is None or not number.isdecimal() or len(number) > len(str(MOST)) + 2:
                 return ()
-            told.append(taken)
-            self._last = RecordPosition(series, int(number), taken.epoch)
-        return told if any(one.epoch for one in told) else ()
+            entries.append(entry)
+            self._last = RecordPosition(series, int(number), entry.epoch)
+        return entries if any(entry.epoch for entry in entries) else ()
 
 
 def _record_text(record: Record) -> str:
@@ -297,18 +302,18 @@ def _record_text(record: Record) -> str:
 
 
 def _document(at: WallTime, epoch: Epoch, entry: JournalEntry) -> str:
-    said = {"version": VERSION, "at": at, "epoch": epoch, "entry": encode(entry, secrets=False)}
-    return json.dumps(said, separators=(",", ":"), allow_nan=False)
+    document = {"version": VERSION, "at": at, "epoch": epoch, "entry": encode(entry, secrets=False)}
+    return json.dumps(document, separators=(",", ":"), allow_nan=False)
 
 
 def _read(text: str) -> ForeignEntry | None:
     """Parse an entry, or return None if it is invalid or from a newer version."""
     try:
-        said = _Entry.model_validate_json(text)
-        if said.version > VERSION:
+        document = _Entry.model_validate_json(text)
+        if document.version > VERSION:
             return None
-        entry = decode(JournalEntry, said.entry)
-        dumps(entry)  # what cannot be journaled is not taken up
-        return ForeignEntry(WallTime(said.at), Epoch(said.epoch), entry)
+        entry = decode(JournalEntry, document.entry)
+        dumps(entry)  # Reject an entry that could not be journaled.
+        return ForeignEntry(WallTime(document.at), Epoch(document.epoch), entry)
     except (ValueError, RecordError):
         return None

@@ -111,7 +111,7 @@ class JournaledMachine:
         """Wrap `machine`. `known` hands over an effect's result if it is already available."""
         self.cluster = cluster
         self.machine = machine
-        self._known = known
+        self._known_result = known
         self.wake_at: Instant | None = None
         self.journal_failing = ""
         """Why the journal cannot be written. Empty while it is writable."""
@@ -120,12 +120,12 @@ class JournaledMachine:
 
         A follower reports what it sees but decides nothing.
         """
-        self._journal_again_at = Instant(0.0)
+        self._journal_retry_at = Instant(0.0)
         self._wall_ahead_s: float | None = None
         """Offset of the wall clock from the monotonic clock in the last turn."""
-        self._asked: set[tuple[int, Effect]] = set()
+        self._started: set[tuple[int, Effect]] = set()
         self._unanswered: set[tuple[int, Effect]] = set()
-        self._in_line: set[Effect] = set()
+        self._queued: set[Effect] = set()
 
     @property
     def in_procedure(self) -> bool:
@@ -142,14 +142,14 @@ class JournaledMachine:
 
     def resume(self, policy: Policy) -> EffectsToStart:
         """Return the effects to start for the machine's current state."""
-        return self._ask(wanted_effects(self.machine, policy) if self.leads else ())
+        return self._effects_to_start(wanted_effects(self.machine, policy) if self.leads else ())
 
     def lead(self, machine: Machine) -> None:
         """Become the leader and resume from `machine`. The former leader's effects start again."""
         self.leads, self.machine, self.journal_failing = True, machine, ""
-        self._asked.clear()
+        self._started.clear()
         self._unanswered.clear()
-        self._in_line.clear()
+        self._queued.clear()
 
     def follow(self, machine: Machine) -> None:
         """Become a follower. From now on `machine` is only used for reporting."""
@@ -160,12 +160,12 @@ class JournaledMachine:
         if isinstance(event, Replied):
             # Remove it only now. Until its reply is processed the effect is still wanted, and would
             # be started a second time.
-            self._in_line.discard(event.effect)
-        was_s, ahead_s = self._wall_ahead_s, now.wall - now.monotonic
-        set_by_s = 0.0 if was_s is None else ahead_s - was_s
+            self._queued.discard(event.effect)
+        previous_s, ahead_s = self._wall_ahead_s, now.wall - now.monotonic
+        set_by_s = 0.0 if previous_s is None else ahead_s - previous_s
         was_set = self.leads and abs(set_by_s) >= CLOCK_WAS_SET_S
         if was_set and not (yield from self._turn(ClockSet(set_by_s), now, policy)):
-            yield from self._only_see(event, now.monotonic, policy)
+            yield from self._observe_only(event, now.monotonic, policy)
             return False
         self._wall_ahead_s = ahead_s
         return (yield from self._turn(event, now, policy))
@@ -173,7 +173,7 @@ class JournaledMachine:
     def _turn(self, event: Event, now: Now, policy: Policy) -> Turn:
         before = self.machine
         if not self.leads:
-            yield from self._only_see(event, now.monotonic, policy)
+            yield from self._observe_only(event, now.monotonic, policy)
             return False
         if isinstance(event, Replied):
             self._unanswered.discard((event.visit, event.effect))
@@ -187,18 +187,19 @@ class JournaledMachine:
                 error, at = written.error, written.at
                 if written.held_back:
                     self.follow(before)
-                    yield from self._only_see(event, at, policy)
+                    yield from self._observe_only(event, at, policy)
                     return False
-                self._journal_again_at = Instant(at + JOURNAL_RETRY_S)
+                self._journal_retry_at = Instant(at + JOURNAL_RETRY_S)
             self.journal_failing = error
             if error:
-                yield from self._only_see(event, at, policy)
+                yield from self._observe_only(event, at, policy)
                 return False
         self.machine = decided.machine
         self.wake_at = decided.wake_at
-        for done in steps:  # noqa: UP028 - a list takes nothing that is sent
+        # `yield from` would fail, because a list iterator has no send().
+        for done in steps:  # noqa: UP028
             yield done
-        yield self._ask(decided.effects)
+        yield self._effects_to_start(decided.effects)
         return True
 
     def _decide(self, event: Event, now: Now, policy: Policy) -> tuple[list[StepDone], Step]:
@@ -207,22 +208,22 @@ class JournaledMachine:
         machine, next_event = self.machine, event
         while True:
             decided = step(machine, next_event, now, policy)
-            owed = bool(self.journal_failing)
-            entry = journal_entry(machine, next_event, decided.machine, policy, owed=owed)
+            write_pending = bool(self.journal_failing)
+            entry = journal_entry(machine, next_event, decided.machine, policy, owed=write_pending)
             steps.append(StepDone(machine, next_event, decided.machine, entry))
-            follows = None if len(steps) == MOST_STEPS else self._known_event(decided, now)
-            if follows is None:
+            following = None if len(steps) == MOST_STEPS else self._known_event(decided, now)
+            if following is None:
                 return steps, decided
-            machine, next_event = decided.machine, follows
+            machine, next_event = decided.machine, following
 
     def _known_event(self, decided: Step, now: Now) -> Event | None:
         """Return the next event if it is already known without running an effect."""
         for effect in decided.effects:
-            result = self._known(effect)
+            result = self._known_result(effect)
             if result is not None:
                 return Replied(decided.machine.visit, effect, result)
-        compares = isinstance(decided.machine.state, Electing)
-        return DeadlinePassed() if compares and decided.wake_at == now.monotonic else None
+        electing = isinstance(decided.machine.state, Electing)
+        return DeadlinePassed() if electing and decided.wake_at == now.monotonic else None
 
     def _records(self, steps: Collection[StepDone], now: Now, policy: Policy) -> Iterator[Record]:
         for done in steps:
@@ -231,11 +232,11 @@ class JournaledMachine:
                 basis = Basis(done.before, done.event, now, policy)
                 yield Record(self.cluster, now.wall, number, done.entry, done.after, basis)
 
-    def cut_off(self, asked: Collection[tuple[int, Effect]]) -> None:
+    def cut_off(self, effects: Collection[tuple[int, Effect]]) -> None:
         """Forget effects that will never reply, so that they start again if still wanted."""
-        self._asked.difference_update(asked)
-        self._unanswered.difference_update(asked)
-        self._in_line.difference_update(effect for _, effect in asked)
+        self._started.difference_update(effects)
+        self._unanswered.difference_update(effects)
+        self._queued.difference_update(effect for _, effect in effects)
 
     def _may_write(self, event: Event, now: Now) -> bool:
         """Return whether to attempt a journal write for this event.
@@ -243,10 +244,10 @@ class JournaledMachine:
         While the journal is failing, polls and deadlines retry once a second. Commands and replies
         always try.
         """
-        seen = isinstance(event, (Observed, DeadlinePassed))
-        return not (self.journal_failing and seen and now.monotonic < self._journal_again_at)
+        periodic = isinstance(event, (Observed, DeadlinePassed))
+        return not (self.journal_failing and periodic and now.monotonic < self._journal_retry_at)
 
-    def _only_see(self, event: Event, at: Instant, policy: Policy) -> Generator[StepDone]:
+    def _observe_only(self, event: Event, at: Instant, policy: Policy) -> Generator[StepDone]:
         """Update the reported view without deciding, for when steps cannot be journaled."""
         self.wake_at = Instant(at + JOURNAL_RETRY_S) if self.leads else None
         if isinstance(event, Observed):
@@ -255,7 +256,7 @@ class JournaledMachine:
             self.machine = before.with_view(Observed(view), policy)
             yield StepDone(before, event, self.machine, None)
 
-    def _ask(self, wanted: tuple[Effect, ...]) -> EffectsToStart:
+    def _effects_to_start(self, wanted: tuple[Effect, ...]) -> EffectsToStart:
         """Select the effects to start: each runs once for as long as the state wants it.
 
         A state can last for months, so an effect that finished and is later wanted again starts
@@ -263,14 +264,14 @@ class JournaledMachine:
         """
         visit, now_wanted = self.machine.visit, {(self.machine.visit, effect) for effect in wanted}
         self._unanswered = {key for key in self._unanswered if key[0] == visit}
-        self._asked &= now_wanted | self._unanswered
+        self._started &= now_wanted | self._unanswered
         new: list[Effect] = []
         for effect in wanted:
-            if (visit, effect) in self._asked or effect in self._in_line:
+            if (visit, effect) in self._started or effect in self._queued:
                 continue
-            self._asked.add((visit, effect))
+            self._started.add((visit, effect))
             self._unanswered.add((visit, effect))
             if effect_queue(effect) is not None:
-                self._in_line.add(effect)
+                self._queued.add(effect)
             new.append(effect)
         return EffectsToStart(visit, tuple(new))

@@ -69,15 +69,15 @@ class Terms:
 
     def of(self, cluster: str) -> TermRecord | None:
         """Return the cluster's latest term, or None. Raises JournalFailed if unreadable."""
-        known = self._read().get(cluster)
-        return None if known is None else TermRecord(known[0], Term(known[1]))
+        stored = self._read().get(cluster)
+        return None if stored is None else TermRecord(stored[0], Term(stored[1]))
 
     def keep(self, cluster: str, held: TermRecord) -> None:
         """Write the term durably. Raises JournalFailed."""
-        known = self._read()
-        if known.get(cluster) == (held.group, held.term):
+        terms = self._read()
+        if terms.get(cluster) == (held.group, held.term):
             return
-        everything = {**known, cluster: (held.group, held.term)}
+        everything = {**terms, cluster: (held.group, held.term)}
         try:
             write_file(self._file, json.dumps(everything))
         except OSError as error:
@@ -87,13 +87,13 @@ class Terms:
         try:
             if not self._file.exists():
                 return {}
-            found = json.loads(self._file.read_text(encoding="ascii"))
-            return {str(name): (str(group), int(term)) for name, (group, term) in found.items()}
+            terms = json.loads(self._file.read_text(encoding="ascii"))
+            return {str(name): (str(group), int(term)) for name, (group, term) in terms.items()}
         except (OSError, ValueError, TypeError, AttributeError) as error:
             raise JournalFailed(f"{self._file} cannot be used: {error}") from error
 
 
-class NotLeading(Exception):  # noqa: N818 - what happened
+class NotLeading(Exception):  # noqa: N818  # The name states what happened.
     """Another daemon may be the leader, so this daemon must not act on the records."""
 
 
@@ -180,7 +180,7 @@ class Leadership:
         `blind` means that this daemon reaches no node or cannot write its journal.
         """
 
-    async def run(self, tell: Callable[[LeadershipChange], None]) -> None:
+    async def run(self, on_change: Callable[[LeadershipChange], None]) -> None:
         """Run until cancelled, calling `on_change` with each change. May be run again."""
 
     async def leave(self) -> None:
@@ -198,13 +198,13 @@ class EtcdLease:
 
     def __init__(self, client: EtcdClient, ttl_s: float) -> None:
         self.client = client
-        self._asked_s = ttl_s
+        self._requested_ttl_s = ttl_s
         self.id = 0
         """The lease ID, or 0 if no lease is held."""
         self.renewed_at = Instant(0.0)
         """When the last successful renewal was sent, by `clock.boottime`."""
         self.ttl_s = ttl_s
-        self.failing = "etcd was not asked yet"
+        self.failing = "etcd has not been contacted yet"
         """Why the lease cannot be renewed. Empty while renewals succeed."""
 
     async def run(self) -> None:
@@ -223,7 +223,7 @@ class EtcdLease:
                     self.id = 0
             if not self.id:
                 sent_at = clock.boottime()
-                granted = await self.client.grant(self._asked_s, RENEW_LIMIT_S)
+                granted = await self.client.grant(self._requested_ttl_s, RENEW_LIMIT_S)
                 self.id, left_s = granted.lease, granted.ttl_s
         except EtcdFailed as failed:
             self.failing = str(failed)
@@ -231,7 +231,7 @@ class EtcdLease:
                 self.id = 0
             return
         # Never rely on a longer TTL than we requested, because etcd may restart.
-        self.renewed_at, self.ttl_s, self.failing = sent_at, min(left_s, self._asked_s), ""
+        self.renewed_at, self.ttl_s, self.failing = sent_at, min(left_s, self._requested_ttl_s), ""
 
     async def give_back(self) -> None:
         """Revoke the lease so that no daemon has to wait for it. On failure it just expires."""
@@ -263,48 +263,48 @@ class EtcdLeadership(Leadership):
         self,
         cluster: str,
         prefix: str,
-        named: DaemonIdentity,
+        identity: DaemonIdentity,
         lease: EtcdLease,
         journal: Journal,
     ) -> None:
         self._cluster = cluster
-        self._named = named
+        self._identity = identity
         self._client = lease.client
         self._lease = lease
         self._journal = journal
         self._terms = Terms(journal.directory)
-        self._below = f"{prefix}{cluster}/"
-        self._leader_key = f"{self._below}leader"
-        self._machine_key = f"{self._below}machine"
-        self._daemons = f"{self._below}daemons/"
+        self._prefix = f"{prefix}{cluster}/"
+        self._leader_key = f"{self._prefix}leader"
+        self._machine_key = f"{self._prefix}machine"
+        self._daemons = f"{self._prefix}daemons/"
         self._shared = SharedMachine()
-        self._told = SharedIncidentLog(self._below)
-        self._made_at = 0
+        self._incident_log = SharedIncidentLog(self._prefix)
+        self._leader_revision = 0
         """The etcd revision at which this daemon created the leader key, or 0 if it has not."""
-        self._made_by = 0
+        self._leader_lease = 0
         """The lease to which that key is attached."""
         self._group: TermRecord | None = None
         self._offered = False
         """Whether the supervisor was offered leadership."""
         self._active = False
         """Whether the supervisor accepted it. Only then does this daemon journal and act."""
-        self._tell: Callable[[LeadershipChange], None] = lambda _: None
+        self._on_change: Callable[[LeadershipChange], None] = lambda _: None
         self._leader = ("", "")
-        self._failing = "etcd was not asked yet"
+        self._failing = "etcd has not been contacted yet"
         self._others = PeerReports(journal.identity, self._daemons)
-        self._look: NodeReport | None = None
-        self._has_looked = asyncio.Event()
-        self._saying = ReportSchedule()
+        self._primary_report: NodeReport | None = None
+        self._has_new_report = asyncio.Event()
+        self._report_schedule = ReportSchedule()
         self._hurry = asyncio.Event()
         self._blind_since: Instant | None = None
-        self._left_at: Instant | None = None
+        self._stepped_down_at: Instant | None = None
 
     # Interface for the supervisor.
 
     @property
     def term(self) -> Term:
         base = 0 if self._group is None else self._group.term
-        return Term(base + self._made_at)
+        return Term(base + self._leader_revision)
 
     @property
     def owner(self) -> str:
@@ -327,14 +327,14 @@ class EtcdLeadership(Leadership):
         leads = self.may_act()
         name, address = self._leader
         failing = "" if leads else self._failing or self._lease.failing
-        others = tuple(sorted(one.name for one in self.others.values() if one.name))
+        others = tuple(sorted(report.name for report in self.others.values() if report.name))
         return LeadershipStatus("etcd", leads, name, address, int(self.term), failing, others)
 
     def looked(self, primary: NodeReport, *, blind: bool) -> None:
-        self._look = primary
+        self._primary_report = primary
         since = self._blind_since
         self._blind_since = (clock.monotonic() if since is None else since) if blind else None
-        self._has_looked.set()
+        self._has_new_report.set()
         if not primary.heard:
             self._hurry.set()
 
@@ -352,42 +352,42 @@ class EtcdLeadership(Leadership):
         try:
             async with asyncio.timeout(min(APPEND_LIMIT_S, left_s)):
                 await self._write(
-                    text, self._told.beside(record, self.term), min(APPEND_LIMIT_S, left_s)
+                    text, self._incident_log.beside(record, self.term), min(APPEND_LIMIT_S, left_s)
                 )
         except (TimeoutError, EtcdFailed) as failed:
             # The write may have succeeded, so read etcd again before the next one.
             self._hurry.set()
             why = str(failed) or f"no answer in {left_s:.1f} s"
             raise JournalFailed(f"etcd: {why}") from None
-        self._told.written()
+        self._incident_log.written()
         await self._journal.append(record)
         if not self.may_act():
             raise self._lost()
 
-    async def _write(self, text: str, beside: ExtraWrites, limit_s: float) -> None:
-        holds = (self._leader_key, self._made_at)
+    async def _write(self, text: str, extra: ExtraWrites, limit_s: float) -> None:
+        holds = (self._leader_key, self._leader_revision)
         while True:
-            known = self._shared.changed
-            there_is = (self._machine_key, known)
-            done = await self._client.write_if(holds, there_is, text, beside, limit_s)
-            if not isinstance(done, Refused):
-                self._shared = replace(self._shared, changed=done, text=text)
+            expected = self._shared.changed
+            unchanged = (self._machine_key, expected)
+            result = await self._client.write_if(holds, unchanged, text, extra, limit_s)
+            if not isinstance(result, Refused):
+                self._shared = replace(self._shared, changed=result, text=text)
                 return
-            leader = done.found.get(self._leader_key)
-            if leader is None or leader.created != self._made_at:
-                self._made_at = 0
+            leader = result.found.get(self._leader_key)
+            if leader is None or leader.created != self._leader_revision:
+                self._leader_revision = 0
                 raise self._lost()
-            there = done.found.get(self._machine_key)
-            changed = 0 if there is None else there.changed
-            if changed == known:
-                raise EtcdFailed("it refuses what it should take")
+            stored = result.found.get(self._machine_key)
+            changed = 0 if stored is None else stored.changed
+            if changed == expected:
+                raise EtcdFailed("it rejected a write whose conditions were met")
             # Only this daemon can have written it: an earlier attempt succeeded after all.
             self._shared = replace(self._shared, changed=changed)
-            if there is not None and there.value == text:
+            if stored is not None and stored.value == text:
                 return
 
     def _held(self) -> Lease | None:
-        if not self._made_at or self._lease.id != self._made_by:
+        if not self._leader_revision or self._lease.id != self._leader_lease:
             return None
         return Lease(self.term, self._lease.renewed_at, self._lease.ttl_s)
 
@@ -399,31 +399,31 @@ class EtcdLeadership(Leadership):
 
     # Background tasks.
 
-    async def run(self, tell: Callable[[LeadershipChange], None]) -> None:
+    async def run(self, on_change: Callable[[LeadershipChange], None]) -> None:
         """Run until cancelled, calling `on_change` when the leader or its machine changes."""
-        self._tell = tell
+        self._on_change = on_change
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch())
-            group.create_task(self._say_what_is_seen())
-            group.create_task(self._stop_in_time())
+            group.create_task(self._publish_reports())
+            group.create_task(self._stop_before_expiry())
 
     async def leave(self) -> None:
-        made_at, self._made_at = self._made_at, 0
+        revision, self._leader_revision = self._leader_revision, 0
         self._offered = self._active = False
-        if made_at:
+        if revision:
             with contextlib.suppress(EtcdFailed):
-                await self._client.give_up(self._leader_key, made_at, LOOK_LIMIT_S)
+                await self._client.give_up(self._leader_key, revision, LOOK_LIMIT_S)
 
     async def _watch(self) -> None:
         while True:
             self._hurry.clear()
             try:
-                await self._beat()
+                await self._poll()
                 self._failing = ""
             except (EtcdFailed, JournalFailed, RecordError) as failed:
                 # Keep the other daemons' last reports, which can still hold back a failover.
                 self._failing = str(failed)
-            doubted = self._look is not None and not self._look.heard
+            doubted = self._primary_report is not None and not self._primary_report.heard
             try:
                 async with asyncio.timeout(IN_DOUBT_S if doubted else BEAT_S):
                     await self._hurry.wait()
@@ -431,81 +431,86 @@ class EtcdLeadership(Leadership):
             except TimeoutError:
                 pass
 
-    async def _beat(self) -> None:
+    async def _poll(self) -> None:
         """Read the cluster's keys, and claim leadership if there is no leader."""
         asked_at = clock.monotonic()
-        found = await self._read()
-        leader = found.get(self._leader_key)
-        self._others.note(found, asked_at)
-        if self._leaves_it_to_others():
+        keys = await self._read()
+        leader = keys.get(self._leader_key)
+        self._others.note(keys, asked_at)
+        if self._defers_to_others():
             if leader is not None and leader.lease == self._lease.id != 0:
-                self._made_at = 0
+                self._leader_revision = 0
                 self._stop()
                 await self._client.give_up(self._leader_key, leader.created, LOOK_LIMIT_S)
                 return
         elif leader is None and self._lease.id and not self._lease.failing:
-            read_shared(found.get(self._machine_key))  # who cannot read it stands back
-            value = json.dumps({"name": self._named.name, "address": self._named.address})
+            # Raises if we cannot parse it, so that we do not claim leadership.
+            read_shared(keys.get(self._machine_key))
+            value = json.dumps({"name": self._identity.name, "address": self._identity.address})
             await self._client.claim(self._leader_key, value, self._lease.id, LOOK_LIMIT_S)
             # No other daemon can write now, so this read shows the last leader's final state.
-            found = await self._read()
-            leader = found.get(self._leader_key)
+            keys = await self._read()
+            leader = keys.get(self._leader_key)
         self._leader = read_leader(leader)
         mine = leader is not None and leader.lease == self._lease.id != 0
         if mine and leader is not None:
-            await self._lead(leader, found.get(self._machine_key))
+            await self._lead(leader, keys.get(self._machine_key))
         else:
-            self._made_at = 0
-            self._follow(found.get(self._machine_key))
+            self._leader_revision = 0
+            self._follow(keys.get(self._machine_key))
 
     async def _read(self) -> Mapping[str, KeyValue]:
         """Read the keys that are needed every second, which excludes the long incident log."""
-        return await self._client.read(self._below, LOOK_LIMIT_S, before=self._told.below)
+        return await self._client.read(self._prefix, LOOK_LIMIT_S, before=self._incident_log.below)
 
-    def _leaves_it_to_others(self) -> bool:
+    def _defers_to_others(self) -> bool:
         """Return whether to step down, or stay out of the election, in favor of another daemon."""
         others, now = self.others.values(), clock.monotonic()
         if should_step_down(self._blind_since, others, now):
-            self._left_at = now
-        able = any(not one.blind for one in others)
-        return able and self._left_at is not None and now - self._left_at < STANDS_BACK_S
+            self._stepped_down_at = now
+        able = any(not report.blind for report in others)
+        return (
+            able
+            and self._stepped_down_at is not None
+            and now - self._stepped_down_at < STANDS_BACK_S
+        )
 
-    async def _lead(self, leader: KeyValue, there: KeyValue | None) -> None:
-        if self._offered and self._made_at == leader.created:
+    async def _lead(self, leader: KeyValue, stored: KeyValue | None) -> None:
+        if self._offered and self._leader_revision == leader.created:
             return
-        self._stop()  # what was taken up in an earlier holding does not count in this one
+        self._stop()  # An acceptance from an earlier term does not carry over.
         try:
-            await self._take_over(leader, there)
+            await self._take_over(leader, stored)
         except (RecordError, JournalFailed):
             # Release the key so that another daemon can take over.
-            self._made_at, self._left_at = 0, clock.monotonic()
+            self._leader_revision, self._stepped_down_at = 0, clock.monotonic()
             await self._client.give_up(self._leader_key, leader.created, LOOK_LIMIT_S)
             raise
         if may_act(self._held(), clock.boottime()):
             self._offered = True
-            self._tell(LeadershipGained(self._shared.machine))
+            self._on_change(LeadershipGained(self._shared.machine))
 
-    async def _take_over(self, leader: KeyValue, there: KeyValue | None) -> None:
+    async def _take_over(self, leader: KeyValue, stored: KeyValue | None) -> None:
         """Load the shared state, and store the new term on disk before acting in it."""
-        self._shared = read_shared(there)
-        known = self._terms.of(self._cluster)
-        self._group = self._shared.held or known or TermRecord(self._journal.identity, Term(0))
-        self._made_at, self._made_by = leader.created, leader.lease
+        self._shared = read_shared(stored)
+        on_disk = self._terms.of(self._cluster)
+        self._group = self._shared.held or on_disk or TermRecord(self._journal.identity, Term(0))
+        self._leader_revision, self._leader_lease = leader.created, leader.lease
         await asyncio.to_thread(
             self._terms.keep, self._cluster, TermRecord(self._group.group, self.term)
         )
-        found: Mapping[str, KeyValue] = {}
+        keys: Mapping[str, KeyValue] = {}
         with contextlib.suppress(EtcdFailed):
-            found = await self._client.read(self._told.below, LOOK_LIMIT_S)
-        told = self._told.take_up(found)
-        if told and self._shared.machine is not None:
-            await self._journal.take_up(self._cluster, told, self._shared.machine)
+            keys = await self._client.read(self._incident_log.below, LOOK_LIMIT_S)
+        entries = self._incident_log.take_up(keys)
+        if entries and self._shared.machine is not None:
+            await self._journal.take_up(self._cluster, entries, self._shared.machine)
 
-    def _follow(self, there: KeyValue | None) -> None:
+    def _follow(self, stored: KeyValue | None) -> None:
         self._stop()
-        if there is not None and there.changed != self._shared.changed:
-            self._shared = read_shared(there)
-            self._tell(LeadershipLost(self._shared.machine))
+        if stored is not None and stored.changed != self._shared.changed:
+            self._shared = read_shared(stored)
+            self._on_change(LeadershipLost(self._shared.machine))
 
     def _lost(self) -> NotLeading:
         """Stop acting, and return the exception to raise. A new term offers the machine again."""
@@ -516,9 +521,9 @@ class EtcdLeadership(Leadership):
     def _stop(self) -> None:
         if self._offered:
             self._offered = self._active = False
-            self._tell(LeadershipLost(None))
+            self._on_change(LeadershipLost(None))
 
-    async def _stop_in_time(self) -> None:
+    async def _stop_before_expiry(self) -> None:
         """Stop acting before the lease expires if it cannot be renewed."""
         while True:
             held = self._held()
@@ -530,21 +535,24 @@ class EtcdLeadership(Leadership):
 
     # Reports between daemons.
 
-    async def _say_what_is_seen(self) -> None:
+    async def _publish_reports(self) -> None:
         while True:
-            await self._has_looked.wait()
-            self._has_looked.clear()
-            look, lease = self._look, self._lease.id
+            await self._has_new_report.wait()
+            self._has_new_report.clear()
+            look, lease = self._primary_report, self._lease.id
             if look is None or not lease or self._lease.failing:
                 continue
             blind, now = self._blind_since is not None, clock.monotonic()
-            word = peer_report(self._named.name, look, blind=blind)
-            if not self._saying.is_due(word, lease, now, others_doubt=self._others.doubt):
+            report = peer_report(self._identity.name, look, blind=blind)
+            if not self._report_schedule.is_due(
+                report, lease, now, others_doubt=self._others.doubt
+            ):
                 continue
-            key, text = f"{self._daemons}{self._journal.identity}", peer_report_text(word, now)
-            with contextlib.suppress(EtcdFailed):  # whoever looks at who leads says so
+            key, text = f"{self._daemons}{self._journal.identity}", peer_report_text(report, now)
+            # The leadership poll already reports etcd failures.
+            with contextlib.suppress(EtcdFailed):
                 await self._client.put(key, text, lease, LOOK_LIMIT_S)
-                self._saying.said(word, lease, now)
+                self._report_schedule.said(report, lease, now)
 
 
 SEEN_WITHIN_S = 3.0
@@ -557,7 +565,7 @@ class LeadershipSetup:
         self._settings = settings
         self._journal = journal
         self._lease: EtcdLease | None = None
-        self._said: dict[str, tuple[object, ...]] = {}
+        self._logged: dict[str, tuple[object, ...]] = {}
 
     def leadership_of(self, cluster: str) -> Leadership:
         """Create a cluster's Leadership. Raises JournalFailed if stored terms are unreadable."""
@@ -566,8 +574,8 @@ class LeadershipSetup:
             return Leadership(self._journal, cluster)
         if self._lease is None:
             self._lease = EtcdLease(_client(section), section.ttl)
-        named = _named(self._settings)
-        return EtcdLeadership(cluster, section.prefix, named, self._lease, self._journal)
+        identity = _identity(self._settings)
+        return EtcdLeadership(cluster, section.prefix, identity, self._lease, self._journal)
 
     async def run(self) -> None:
         """Renew the lease, if there is one, until cancelled."""
@@ -581,18 +589,18 @@ class LeadershipSetup:
             await self._lease.client.close()
 
     def forget(self, cluster: str) -> None:
-        self._said.pop(cluster, None)
+        self._logged.pop(cluster, None)
 
     def say(self, cluster: str, standing: LeadershipStatus) -> None:
         """Log the leadership status when it changes, rather than on every failed attempt."""
         if standing.kind == "none":
             return
         key = (standing.leads, standing.leader, bool(standing.failing))
-        if self._said.get(cluster) == key:
+        if self._logged.get(cluster) == key:
             return
-        self._said[cluster] = key
-        tell = log.logger().error if standing.failing else log.logger().info
-        tell(f"leadership: {standing.sentence}", cluster=cluster)
+        self._logged[cluster] = key
+        write_log = log.logger().error if standing.failing else log.logger().info
+        write_log(f"leadership: {standing.sentence}", cluster=cluster)
 
 
 async def seen_in_etcd(settings: Daemon, cluster: str) -> LeadershipStatus | None:
@@ -600,22 +608,22 @@ async def seen_in_etcd(settings: Daemon, cluster: str) -> LeadershipStatus | Non
     section = settings.leadership
     if section.kind == "none":
         return None
-    below = f"{section.prefix}{cluster}/"
+    prefix = f"{section.prefix}{cluster}/"
     try:
         client = _client(section)
         try:
-            found = await client.read(below, SEEN_WITHIN_S, before=f"{below}told/")
+            keys = await client.read(prefix, SEEN_WITHIN_S, before=f"{prefix}told/")
         finally:
             await client.close()
     except (EtcdFailed, JournalFailed) as failed:
         return LeadershipStatus("etcd", leads=False, failing=str(failed))
-    leader, _ = read_leader(found.get(f"{below}leader"))
-    said = [
-        read_peer_report(kept.value, Instant(0.0))
-        for key, kept in found.items()
-        if key.startswith(f"{below}daemons/")
+    leader, _ = read_leader(keys.get(f"{prefix}leader"))
+    reports = [
+        read_peer_report(stored.value, Instant(0.0))
+        for key, stored in keys.items()
+        if key.startswith(f"{prefix}daemons/")
     ]
-    others = tuple(sorted(one.name for one in said if one is not None))
+    others = tuple(sorted(report.name for report in reports if report is not None))
     return LeadershipStatus("etcd", leads=False, leader=leader, others=others)
 
 
@@ -623,10 +631,10 @@ def _client(section: Section) -> EtcdClient:
     try:
         return EtcdClient(section)
     except OSError as error:
-        raise JournalFailed(f"daemon.leadership: its TLS files cannot be used: {error}") from error
+        raise JournalFailed(f"daemon.leadership: cannot use the TLS files: {error}") from error
 
 
-def _named(settings: Daemon) -> DaemonIdentity:
+def _identity(settings: Daemon) -> DaemonIdentity:
     section = settings.leadership
     host, _, _ = settings.listen.rpartition(":")
     shown = host.strip("[]") not in ("127.0.0.1", "::1", "localhost", "0.0.0.0", "::")  # noqa: S104 - nothing listens there

@@ -75,8 +75,8 @@ class Spool:
             if file in but:
                 continue
             try:
-                found = json.loads(file.read_text())
-                return QueuedNotice(file, dict(found["document"]), float(found["noted_at"]))
+                stored = json.loads(file.read_text())
+                return QueuedNotice(file, dict(stored["document"]), float(stored["noted_at"]))
             except (ValueError, KeyError, TypeError):
                 file.unlink(missing_ok=True)
         return None
@@ -154,7 +154,7 @@ def signature(body: bytes, secret: str) -> str:
     return "sha256=" + hmac.new(secret.encode(), body, hashlib.sha256).hexdigest()
 
 
-class NotTold(Exception):  # noqa: N818 - what happened
+class NotTold(Exception):  # noqa: N818  # The name states what happened.
     """A delivery attempt failed. `reached` is True if the receiver answered and rejected it."""
 
     def __init__(self, why: str, *, reached: bool = False) -> None:
@@ -179,55 +179,55 @@ async def post_webhook(webhook: Webhook, body: bytes) -> None:
             over_tls = url.lower().startswith("https:")
             # Build a context each time: the system's CAs can change, and aiohttp's own has none.
             tls = await asyncio.to_thread(verifying_context, None) if over_tls else True
-            answered = await session.post(url, data=body, ssl=tls, allow_redirects=False)
+            response = await session.post(url, data=body, ssl=tls, allow_redirects=False)
     except SecretMissing as error:
         raise NotTold(str(error)) from None
     except TimeoutError:
         raise NotTold(f"no answer in {webhook.timeout:g} s") from None
-    except (aiohttp.InvalidURL, UnicodeError):  # of a name that there can't be
-        raise NotTold("its address is not one") from None
-    except Exception as error:  # noqa: BLE001 - whatever it is, it ends no watch
+    except (aiohttp.InvalidURL, UnicodeError):  # UnicodeError means an invalid host name.
+        raise NotTold("the URL is invalid") from None
+    except Exception as error:  # noqa: BLE001 - a failed delivery must never stop monitoring
         reason = getattr(error, "strerror", None) or type(error).__name__
         raise NotTold(f"it cannot be reached: {reason}") from None
-    if answered.status not in OK:
-        raise NotTold(f"it answered {answered.status}", reached=True)
+    if response.status not in OK:
+        raise NotTold(f"it returned HTTP {response.status}", reached=True)
 
 
 FIRST_AGAIN_S, LONGEST_AGAIN_S = 1.0, 300.0
 GIVEN_UP_AFTER_S = 24 * 3600.0
-SAID = 200
+MAX_OUTPUT_CHARS = 200
 
 
 class Notifications:
     """Queues and delivers notifications for all receivers."""
 
-    def __init__(self, told: Sequence[Notify], directory: Path, metrics: Metrics) -> None:
-        self._told = {one.called: one for one in told}
+    def __init__(self, receivers: Sequence[Notify], directory: Path, metrics: Metrics) -> None:
+        self._receivers = {receiver.called: receiver for receiver in receivers}
         self._spool = Spool(directory / "notifications")
         self._metrics = metrics
-        self._new = {name: asyncio.Event() for name in self._told}
+        self._new = {name: asyncio.Event() for name in self._receivers}
         self._number = int(clock.wall() * 1e6)
         self._thread = ThreadPoolExecutor(1, "notify")
-        for name in self._told:
+        for name in self._receivers:
             metrics.notifying(name)
 
     def note(self, notice: dict[str, Any]) -> None:
         """Queue a notification without blocking. A thread writes it to disk for delivery."""
         loop = asyncio.get_running_loop()
-        for name in self._told:
+        for name in self._receivers:
             self._number += 1
             written = loop.run_in_executor(
                 self._thread, self._spool.add, name, self._number, clock.wall(),
                 {"id": self._number, **notice},
             )  # fmt: skip
-            written.add_done_callback(functools.partial(self._noted, name))
+            written.add_done_callback(functools.partial(self._on_queued, name))
 
-    def _noted(self, name: str, done: asyncio.Future[int]) -> None:
+    def _on_queued(self, name: str, done: asyncio.Future[int]) -> None:
         if done.cancelled():
             return
         error = done.exception()
         if error is not None:
-            log.logger().error(f"a notice for {name} could not be kept: {error}")
+            log.logger().error(f"could not queue a notification for {name}: {error}")
             return
         self._metrics.notifications.labels(name, "dropped").inc(done.result())
         self._new[name].set()
@@ -235,38 +235,42 @@ class Notifications:
     async def run(self) -> None:
         """Deliver notifications until cancelled."""
         async with asyncio.TaskGroup() as group:
-            for name, one in self._told.items():
-                group.create_task(self._tell(name, one))
+            for name, receiver in self._receivers.items():
+                group.create_task(self._deliver(name, receiver))
 
     def close(self) -> None:
         """Wait until all queued notifications are on disk for the next start."""
         self._thread.shutdown()
 
-    async def _tell(self, name: str, one: Notify) -> None:
+    async def _deliver(self, name: str, receiver: Notify) -> None:
         """Deliver in order, except that a repeatedly rejected notification is overtaken."""
         refused: dict[Path, _Refusals] = {}
-        again_s = FIRST_AGAIN_S
+        retry_s = FIRST_AGAIN_S
         while True:
             try:
-                done = await self._tell_next(name, one, refused, first_try=again_s == FIRST_AGAIN_S)
-            except Exception as error:  # noqa: BLE001 - nothing that a notice does ends the watch
-                log.logger().error(f"notices for {name} cannot be told: {error}")
+                done = await self._deliver_next(
+                    name, receiver, refused, first_try=retry_s == FIRST_AGAIN_S
+                )
+            except Exception as error:  # noqa: BLE001 - a delivery must never stop monitoring
+                log.logger().error(f"cannot deliver notifications to {name}: {error}")
                 done = False
             if done:
-                if again_s != FIRST_AGAIN_S:
-                    log.logger().info(f"{name} can be told again")
-                again_s = FIRST_AGAIN_S
+                if retry_s != FIRST_AGAIN_S:
+                    log.logger().info(f"notifications to {name} have resumed")
+                retry_s = FIRST_AGAIN_S
                 continue
-            await asyncio.sleep(again_s)
-            again_s = min(again_s * 2, LONGEST_AGAIN_S)
+            await asyncio.sleep(retry_s)
+            retry_s = min(retry_s * 2, LONGEST_AGAIN_S)
 
-    async def _tell_next(
-        self, name: str, one: Notify, refused: dict[Path, _Refusals], *, first_try: bool
+    async def _deliver_next(
+        self, name: str, receiver: Notify, refused: dict[Path, _Refusals], *, first_try: bool
     ) -> bool:
         """Wait for a notification and deliver it. Return False to back off before retrying."""
         self._new[name].clear()
         now = clock.monotonic()
-        later = {file: it.again_at for file, it in refused.items() if it.again_at > now}
+        later = {
+            file: refusal.again_at for file, refusal in refused.items() if refusal.again_at > now
+        }
         waiting = await asyncio.to_thread(self._spool.first, name, later.keys())
         count = await asyncio.to_thread(self._spool.waiting, name)
         self._metrics.notices_queued.labels(name).set(count)
@@ -277,17 +281,15 @@ class Notifications:
             return True
         outcome = "told"
         try:
-            await _send(one, waiting.document)
+            await _send(receiver, waiting.document)
         except NotTold as failed:
             if clock.wall() - waiting.noted_at < GIVEN_UP_AFTER_S:
                 self._metrics.notifications.labels(name, "failed").inc()
                 if first_try and waiting.file not in refused:
-                    told = f"{name} could not be told, it is tried again: {failed}"
-                    log.logger().warning(told)
+                    log.logger().warning(f"could not notify {name}, will retry: {failed}")
                 refusals = refused.setdefault(waiting.file, _Refusals()) if failed.reached else None
                 return refusals is not None and refusals.count_one_more()
-            told = f"{name} could not be told for a day, a notice is lost: {failed}"
-            log.logger().error(told)
+            log.logger().error(f"dropped a notification for {name} after 24 hours: {failed}")
             outcome = "given_up"
         self._metrics.notifications.labels(name, outcome).inc()
         await asyncio.to_thread(waiting.file.unlink, missing_ok=True)
@@ -316,21 +318,23 @@ class _Refusals:
         return True
 
 
-async def _send(one: Notify, document: dict[str, object]) -> None:
+async def _send(receiver: Notify, document: dict[str, object]) -> None:
     """Make one delivery attempt. Raises NotTold."""
-    if one.webhook is not None:
+    if receiver.webhook is not None:
         # Chat services display the `text` field and reject a message without it.
         text = f"{document.get('cluster', 'failoverd')}: {document.get('sentence', '')}"
-        await post_webhook(one.webhook, json.dumps({"text": text, **document}).encode())
+        await post_webhook(receiver.webhook, json.dumps({"text": text, **document}).encode())
         return
-    command = one.command
+    command = receiver.command
     assert command is not None
-    told = {
+    variables = {
         f"FAILOVERD_{key.upper()}": visible(str(document.get(key) or ""))
         for key in ("kind", "cluster", "sentence", "incident")
     }
     body = json.dumps(document).encode()
-    done = await run_program(command.argv, timeout_s=command.timeout, stdin=body, environment=told)
+    done = await run_program(
+        command.argv, timeout_s=command.timeout, stdin=body, environment=variables
+    )
     if done.exit_status != 0:
-        said = f"it {done.ending}: {on_one_line(done.output)[:SAID]}"
-        raise NotTold(said, reached=done.exit_status is not None)
+        reason = f"it {done.ending}: {on_one_line(done.output)[:MAX_OUTPUT_CHARS]}"
+        raise NotTold(reason, reached=done.exit_status is not None)

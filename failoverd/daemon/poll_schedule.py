@@ -66,7 +66,7 @@ class PollBudget:
 
     def __init__(self, nodes: int = 0) -> None:
         self.nodes = nodes
-        self._looks = BURST
+        self._tokens = BURST
         self._counted_at = Instant(0.0)
         self._survey_at = Instant(0.0)
         self._clusters = itertools.count()
@@ -87,10 +87,10 @@ class PollBudget:
     def may_look(self, now: Instant) -> bool:
         """Take a token for a routine host probe, or return False. Never waits."""
         regained = (now - self._counted_at) * HOST_LOOKS_A_SECOND
-        self._looks, self._counted_at = min(BURST, self._looks + regained), now
-        if self._looks < 1.0:
+        self._tokens, self._counted_at = min(BURST, self._tokens + regained), now
+        if self._tokens < 1.0:
             return False
-        self._looks -= 1.0
+        self._tokens -= 1.0
         return True
 
     async def survey_turn(self, nodes: int) -> None:
@@ -122,7 +122,7 @@ class PollSchedule:
         """Return the probes to run in the poll that starts now."""
         primary = machine.memory.primary
         calm = is_calm(machine.state)
-        soon = now + BEATS_APART_S  # the last round may have begun later on its beat than this one
+        soon = now + BEATS_APART_S  # Allow for the previous poll having started late.
         due = (
             soon - self._host_at >= self._budget.host_look_every_s
             or name not in machine.memory.calibrations
@@ -133,10 +133,10 @@ class PollSchedule:
         write_every_s = 0.0 if in_doubt else policy.write_check_interval_s
         write = policy.write_check and is_primary and soon - self._wrote_at >= write_every_s
         fresh_every_s = policy.fresh_interval_s
-        if not is_primary:  # a new connection costs ten times as much as a look in the open one
+        if not is_primary:  # A new connection costs ten times as much as a query on the open one.
             fresh_every_s = max(fresh_every_s, self._budget.host_look_every_s)
-        elif not all(one.heard for one in machine.view.daemons.values()):
-            fresh_every_s = 0.0  # another daemon doubts it, and waits for our word
+        elif not all(report.heard for report in machine.view.daemons.values()):
+            fresh_every_s = 0.0  # Another daemon cannot reach the primary and needs our report.
         # A poll that starts slightly early must not skip the probe.
         fresh = now - self._fresh_at >= fresh_every_s - policy.interval_s / 2
         self._host_at = now if host else self._host_at
@@ -178,12 +178,12 @@ def next_look_at(machine: Machine, policy: Policy) -> Instant | None:
         return None
     if ROW_OF[state.diagnosis].fails_over is FailsOver.AFTER_TWO_LOOKS:
         return Instant(state.looked_at + TWO_LOOKS_APART_S)
-    seen = machine.primary_report
-    if state.diagnosis is Diagnosis.UNCLEAR and seen.began_at < state.since + policy.interval_s:
-        is_gone = seen.host.facts is not None and not seen.host.facts.processes
+    report = machine.primary_report
+    if state.diagnosis is Diagnosis.UNCLEAR and report.began_at < state.since + policy.interval_s:
+        is_gone = report.host.facts is not None and not report.host.facts.processes
         # If the processes are gone, only a standby has yet to notice. The next probe may then count
         # as the second one.
-        return Instant(seen.began_at + (TWO_LOOKS_APART_S if is_gone else ENDS_WITHIN_S))
+        return Instant(report.began_at + (TWO_LOOKS_APART_S if is_gone else ENDS_WITHIN_S))
     return None
 
 
@@ -209,25 +209,25 @@ class LoopLag:
 
     def __init__(self) -> None:
         self._expected = Instant(math.inf)
-        self._late: deque[tuple[Instant, float]] = deque(maxlen=round(REMEMBERED_S / TICK_S))
-        self._looks = 0
+        self._samples: deque[tuple[Instant, float]] = deque(maxlen=round(REMEMBERED_S / TICK_S))
+        self._active_probes = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> None:
-        self._looks += 1
+        self._active_probes += 1
         if self._timer is None:
             self._wait()
 
     def __exit__(self, *_: object) -> None:
-        self._looks -= 1
-        if not self._looks and self._timer is not None:
+        self._active_probes -= 1
+        if not self._active_probes and self._timer is not None:
             self._timer.cancel()
             self._timer, self._expected = None, Instant(math.inf)
 
     def worst_since(self, began: Instant) -> float:
         """Return the worst lag in seconds since `began`, including a delay that is just ending."""
         worst = max(0.0, monotonic() - self._expected)
-        for at, lag in reversed(self._late):
+        for at, lag in reversed(self._samples):
             if at < began:
                 break
             worst = max(worst, lag)
@@ -243,7 +243,7 @@ class LoopLag:
 
     def _note(self, expected: Instant) -> None:
         moment = monotonic()
-        self._late.append((moment, moment - expected))
+        self._samples.append((moment, moment - expected))
 
 
 DESCRIPTORS = 512
@@ -270,7 +270,7 @@ class SharedResources:
 
     def watch(self, configuration: Configuration) -> None:
         """Size the poll budget and the open file limit for this configuration."""
-        self.pace.nodes = sum(len(one.nodes) for one in configuration.clusters.values())
+        self.pace.nodes = sum(len(cluster.nodes) for cluster in configuration.clusters.values())
         raise_file_limit(self.pace.nodes)
 
 

@@ -57,14 +57,14 @@ class WatchedCluster(Protocol):
 class TargetLooks:
     """Polls every redirect target, each in its own task."""
 
-    def __init__(self, world: Callable[[], EffectContext]) -> None:
-        self._world = world
+    def __init__(self, context: Callable[[], EffectContext]) -> None:
+        self._context = context
         self._hurry: dict[TargetName, asyncio.Event] = {}
         self.seen: Mapping[TargetName, TargetReport] = {}
 
     def begin(self, group: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
         """Start a task for each target. The caller must cancel them."""
-        names = self._world().targets
+        names = self._context().targets
         self.seen = {name: report for name, report in self.seen.items() if name in names}
         self._hurry = {name: asyncio.Event() for name in names}
         return [group.create_task(self._watch(name)) for name in names]
@@ -78,7 +78,7 @@ class TargetLooks:
         while True:
             self._hurry[name].clear()
             due = Instant(clock.monotonic() + LOOK_EVERY_S)
-            report = await look_at(name, self._world())
+            report = await look_at(name, self._context())
             if report is not None:
                 self.seen = {**self.seen, name: report}
             with contextlib.suppress(TimeoutError):
@@ -91,7 +91,7 @@ class _Watch:
     """The polling state of one node."""
 
     probe: NodeProbe
-    looked: PollSchedule
+    schedule: PollSchedule
     hurry: asyncio.Event = field(default_factory=asyncio.Event)
     cause: Cause = Cause.BEAT
     """The reason for the next poll."""
@@ -106,20 +106,20 @@ class Polling:
         self,
         watched: WatchedCluster,
         shared: SharedResources,
-        looked: Callable[[NodeReport], None],
-        observed: Callable[[Mapping[NodeName, NodeReport]], None],
-        late: Callable[[float], None],
+        on_report: Callable[[NodeReport], None],
+        on_poll: Callable[[Mapping[NodeName, NodeReport]], None],
+        on_late: Callable[[float], None],
     ) -> None:
         """Set up polling. `on_report` gets each report, `on_poll` the latest of all nodes."""
         self._watched = watched
-        self._late = late
+        self._on_late = on_late
         self._shared = shared
-        self._looked = looked
-        self._observed = observed
+        self._on_report = on_report
+        self._on_poll = on_poll
         self._phase_s = shared.pace.next_phase_s()
-        self._under_way: set[NodeName] = set()
-        self._untold: set[NodeName] = set()
-        self._telling: asyncio.TimerHandle | None = None
+        self._in_flight: set[NodeName] = set()
+        self._unflushed: set[NodeName] = set()
+        self._flush_timer: asyncio.TimerHandle | None = None
         self._reports: dict[NodeName, NodeReport] = {}
         self._watches: dict[NodeName, _Watch] = {}
         self._doubt = False
@@ -143,9 +143,9 @@ class Polling:
         return [group.create_task(self._watch(name)) for name in self._watches]
 
     async def close(self) -> None:
-        if self._untold:
-            self._tell()
-        self._under_way.clear()
+        if self._unflushed:
+            self._flush()
+        self._in_flight.clear()
         watches, self._watches = self._watches, {}
         await asyncio.gather(*(watch.probe.close() for watch in watches.values()))
 
@@ -166,13 +166,14 @@ class Polling:
             return
         self._hastened = due
         delay = max(0.0, due - clock.monotonic())
-        asyncio.get_running_loop().call_later(delay, self._look_again)
+        asyncio.get_running_loop().call_later(delay, self._poll_again)
         if delay and machine.memory.primary in self._watches:
             self._watches[machine.memory.primary].probe.open_ahead(policy.timeout_s)
 
-    def _look_again(self) -> None:
+    def _poll_again(self) -> None:
         machine = self._watched.machine
-        if machine.diagnosis is Diagnosis.UNCLEAR:  # a standby may not have noticed it yet, either
+        # A standby may not have noticed the crash yet either.
+        if machine.diagnosis is Diagnosis.UNCLEAR:
             for name in self._watches:
                 self._hurry(name, Cause.DOUBT)
         elif machine.memory.primary is not None:
@@ -192,17 +193,17 @@ class Polling:
             elif now >= beat or not keeps_beat(cause, is_primary=name == primary):
                 beat = Instant(now + policy.interval_s)
             node = self._watched.nodes.get(primary) if primary is not None else None
-            attention = watch.looked.attention(
+            attention = watch.schedule.attention(
                 name, now, machine, policy, doubt=self._doubt,
                 primary_address=None if node is None else (node.address.host, node.address.port),
             )  # fmt: skip
-            self._under_way.add(name)
+            self._in_flight.add(name)
             with lag:
                 report = await watch.probe.round(
                     attention, self._raise_doubt, lag.worst_since, cause
                 )
-            self._under_way.discard(name)
-            self._take(report)
+            self._in_flight.discard(name)
+            self._handle_report(report)
             due = max(beat, clock.monotonic())
             on_beat = loop.call_at(due, watch.hurry.set)
             try:
@@ -211,33 +212,33 @@ class Polling:
                 on_beat.cancel()
             now = clock.monotonic()
             if watch.cause is Cause.BEAT:
-                self._late(max(0.0, now - due))
+                self._on_late(max(0.0, now - due))
 
     @property
     def _is_calm(self) -> bool:
         return not self._doubt and is_calm(self._watched.machine.state)
 
-    def _take(self, report: NodeReport) -> None:
+    def _handle_report(self, report: NodeReport) -> None:
         """Pass on every report. Good reports are batched; a bad one goes immediately."""
-        if report.name in self._untold:
-            self._tell()
+        if report.name in self._unflushed:
+            self._flush()
         self._reports[report.name] = report
-        self._untold.add(report.name)
+        self._unflushed.add(report.name)
         answers = report.held.ok and report.fresh.ok
         if report.name == self._watched.machine.memory.primary:
             self._doubt = not answers and not report.our_fault
-        self._looked(report)
-        if not (self._under_way and answers and self._is_calm):
-            self._tell()
-        elif self._telling is None:
-            self._telling = asyncio.get_running_loop().call_later(TOGETHER_S, self._tell)
+        self._on_report(report)
+        if not (self._in_flight and answers and self._is_calm):
+            self._flush()
+        elif self._flush_timer is None:
+            self._flush_timer = asyncio.get_running_loop().call_later(TOGETHER_S, self._flush)
 
-    def _tell(self) -> None:
-        if self._telling is not None:
-            self._telling.cancel()
-        self._telling = None
-        self._untold.clear()
-        self._observed(dict(self._reports))
+    def _flush(self) -> None:
+        if self._flush_timer is not None:
+            self._flush_timer.cancel()
+        self._flush_timer = None
+        self._unflushed.clear()
+        self._on_poll(dict(self._reports))
 
     def _raise_doubt(self) -> None:
         """Probe the standbys and their hosts now, because the primary is slow to answer."""

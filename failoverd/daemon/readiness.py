@@ -55,7 +55,7 @@ TRIES, TRIES_IN_SILENCE = 2, 3
 """Attempts per probe, and attempts if there is no answer. One glitch must not fail a check."""
 
 SILENCE = frozenset({Outcome.TIMED_OUT, Outcome.OUR_FAULT, Outcome.LOST, Outcome.UNKNOWN})
-AnyStanding = TypeVar("AnyStanding", ServerReadiness, HostReadiness)
+AnyReadiness = TypeVar("AnyReadiness", ServerReadiness, HostReadiness)
 
 
 class ReadinessFindings(Findings):
@@ -70,34 +70,34 @@ class ReadinessFindings(Findings):
             group.create_task(self._host(node, until))
 
     async def _server(self, node: Node, until: Instant) -> None:
-        look, found = await _look_a_few_times(
+        look, result = await _probe_with_retries(
             lambda: look_at_server_readiness(node.address, clock.monotonic, SQL_S), until
         )
         self.server_looks[node.name] = look
-        if found is None:
+        if result is None:
             self.servers.pop(node.name, None)
         else:
-            self.servers[node.name] = found
+            self.servers[node.name] = result
 
     async def _host(self, node: Node, until: Instant) -> None:
-        async def ask() -> tuple[Look, HostReadiness | None]:
-            asked = {**node.arguments, "address": await _ipv4(node.address.host)}
+        async def probe() -> tuple[Look, HostReadiness | None]:
+            arguments = {**node.arguments, "address": await _ipv4(node.address.host)}
             return await look_at_host_readiness(
-                node.host, asked, clock.monotonic, clock.wall, HOST_S
+                node.host, arguments, clock.monotonic, clock.wall, HOST_S
             )
 
-        look, found = await _look_a_few_times(ask, until)
-        if found is not None and found.login_s > SLOW_LOGIN_S:
+        look, result = await _probe_with_retries(probe, until)
+        if result is not None and result.login_s > SLOW_LOGIN_S:
             # Measure again: the first probe includes connecting, or the host was briefly busy.
-            _, again = await _ended(ask, until)
-            found = found if again is None or again.login_s > found.login_s else again
+            _, again = await _probe_until(probe, until)
+            result = result if again is None or again.login_s > result.login_s else again
         self.host_looks[node.name] = look
         if node.login is not None:
             self.logins[node.name] = await asyncio.to_thread(node.login)
-        if found is None:
+        if result is None:
             self.hosts.pop(node.name, None)
         else:
-            self.hosts[node.name] = found
+            self.hosts[node.name] = result
 
     async def try_rungs(self, node: Node, within_s: float = ASKED_S) -> None:
         """Test each rung of the fencing ladder without fencing anything."""
@@ -109,34 +109,34 @@ class ReadinessFindings(Findings):
 async def _ipv4(host: str) -> str:
     """Return the host's IPv4 address for the host program to find on its interfaces, or ""."""
     try:
-        found = await resolve(host, SQL_S)
+        result = await resolve(host, SQL_S)
     except OSError:
         return ""
-    return next((one for one in found if ":" not in one), "")
+    return next((address for address in result if ":" not in address), "")
 
 
-async def _ended(
-    look_at: Callable[[], Awaitable[tuple[Look, AnyStanding | None]]], until: Instant
-) -> tuple[Look, AnyStanding | None]:
+async def _probe_until(
+    probe: Callable[[], Awaitable[tuple[Look, AnyReadiness | None]]], until: Instant
+) -> tuple[Look, AnyReadiness | None]:
     """Run a probe, and report a timeout if it has not finished by `until`."""
     began = clock.monotonic()
     try:
         async with asyncio.timeout(max(0.0, until - began)):
-            return await look_at()
+            return await probe()
     except TimeoutError:
         return Look(Outcome.TIMED_OUT, began, clock.monotonic()), None
 
 
-async def _look_a_few_times(
-    look_at: Callable[[], Awaitable[tuple[Look, AnyStanding | None]]], until: Instant
-) -> tuple[Look, AnyStanding | None]:
+async def _probe_with_retries(
+    probe: Callable[[], Awaitable[tuple[Look, AnyReadiness | None]]], until: Instant
+) -> tuple[Look, AnyReadiness | None]:
     """Return the first probe that yields a result, or else the last one."""
     tries = 1
     while True:
-        look, found = await _ended(look_at, until)
+        look, result = await _probe_until(probe, until)
         wanted = TRIES_IN_SILENCE if look.outcome in SILENCE else TRIES
-        if found is not None or tries >= wanted or clock.monotonic() + LOOK_AGAIN_S >= until:
-            return look, found
+        if result is not None or tries >= wanted or clock.monotonic() + LOOK_AGAIN_S >= until:
+            return look, result
         tries += 1
         await asyncio.sleep(LOOK_AGAIN_S)
 
@@ -145,29 +145,33 @@ async def _trial(node: Node, rung: AnyRung, within_s: float) -> RungTrial:
     if not isinstance(rung, Agent):
         return RungTrial(rung.name, None, _UNTRIED[rung.name])
     agent = rung.model_copy(update={"timeout": min(within_s, rung.timeout)})
-    found, run, _ = await power(agent, node.name, clock.monotonic)
-    if found is PowerState.UNKNOWN:
-        said = run.output.strip().rsplit("\n", 1)[-1] or "it said nothing"
-        return RungTrial(rung.name, False, said)
-    return RungTrial(rung.name, True, f"it says that its host is {found}")
+    state, run, _ = await power(agent, node.name, clock.monotonic)
+    if state is PowerState.UNKNOWN:
+        last_line = run.output.strip().rsplit("\n", 1)[-1] or "no output"
+        return RungTrial(rung.name, False, last_line)
+    return RungTrial(rung.name, True, f"it reports that the host is {state}")
 
 
-_UNTRIED = {"command": "your own, not tried", "dead_man": "see dead_man", "stop": "see ssh_login"}
+_UNTRIED = {
+    "command": "custom command, not tested",
+    "dead_man": "see dead_man",
+    "stop": "see ssh_login",
+}
 
 
 def survey_of(
-    found: ReadinessFindings, machine: Machine, now: Now, policy: Policy, means: FailoverTiming
+    findings: ReadinessFindings, machine: Machine, now: Now, policy: Policy, timing: FailoverTiming
 ) -> Survey:
     """Combine the findings with the current cluster state into the input of the checks."""
-    if policy.dead_man is not None and found.own.in_daemon:
-        means = replace(means, dead_man_off=why_not_to_count_on(machine, now, policy))
+    if policy.dead_man is not None and findings.own.in_daemon:
+        timing = replace(timing, dead_man_off=why_not_to_count_on(machine, now, policy))
     preview = preview_failover(machine, now, policy)
-    seen = Survey(
+    survey = Survey(
         at=now.wall,
         view=machine.view,
         memory=machine.memory,
         policy=policy,
-        found=found,
+        found=findings,
         targets=machine.targets_seen,
         dead_man=None if policy.dead_man is None else why_not_armed(machine, now, policy),
         dead_man_loss_bytes=lost_until_it_ends(machine, policy),
@@ -176,9 +180,9 @@ def survey_of(
         by_hand=command_by_hand(machine, policy),
         obstacles=preview.obstacles,
         commands=preview.commands,
-        means=means,
+        means=timing,
     )
-    return replace(seen, objectives=objectives_now(machine, policy, means))
+    return replace(survey, objectives=objectives_now(machine, policy, timing))
 
 
 def _is_held_down(machine: Machine, node: NodeName) -> bool:
@@ -189,7 +193,7 @@ def _is_held_down(machine: Machine, node: NodeName) -> bool:
 
 
 def objectives_now(
-    machine: Machine, policy: Policy, means: FailoverTiming
+    machine: Machine, policy: Policy, timing: FailoverTiming
 ) -> tuple[Objective, ...]:
     """Return the recovery objectives for the standby that is missing the least WAL."""
     backlogs = [
@@ -204,12 +208,12 @@ def objectives_now(
         and not policy.nodes[name].never
         and name not in machine.memory.maintenance
     ]
-    least = min(backlogs, key=lambda one: one.missing_bytes, default=Backlog())
+    least = min(backlogs, key=lambda backlog: backlog.missing_bytes, default=Backlog())
     if machine.memory.primary is not None:
         without_disk = trial_election(None, machine, policy, disk_is_lost=True)
         if without_disk.candidate is None:
             least = replace(least, why_disk_is_needed=without_disk.sentence)
-    return objectives(policy, means, least)
+    return objectives(policy, timing, least)
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,13 +257,13 @@ PAUSED_S = 1.0
 AGAIN_S = 0.2
 
 
-def _may_be_well_soon(machine: Machine) -> Iterator[NodeName]:
+def _may_recover_soon(machine: Machine) -> Iterator[NodeName]:
     """Yield nodes that fail a check only by their latest probe: just started, or a slow write."""
-    for one in machine.view.nodes.values():
-        found = one.name in machine.memory.calibrations or not one.host.look.ok
-        wrote = one.write.ok or one.write.outcome is Outcome.NOT_TRIED
-        if one.server is not None and not (found and wrote):
-            yield one.name
+    for report in machine.view.nodes.values():
+        calibrated = report.name in machine.memory.calibrations or not report.host.look.ok
+        wrote = report.write.ok or report.write.outcome is Outcome.NOT_TRIED
+        if report.server is not None and not (calibrated and wrote):
+            yield report.name
 
 
 class ReadinessMonitor:
@@ -268,22 +272,22 @@ class ReadinessMonitor:
     def __init__(
         self,
         watched: WatchedCluster,
-        means: Callable[[], FailoverTiming],
-        look_at_ourselves: Callable[[], Coroutine[None, None, DaemonHostReadiness]],
-        told: Callable[[tuple[Check, ...], tuple[Objective, ...]], None],
-        failed: Callable[[Exception], None],
+        timing: Callable[[], FailoverTiming],
+        probe_own_host: Callable[[], Coroutine[None, None, DaemonHostReadiness]],
+        on_checks: Callable[[tuple[Check, ...], tuple[Objective, ...]], None],
+        on_error: Callable[[Exception], None],
         pace: PollBudget,
     ) -> None:
         self._watched = watched
-        self._means = means
-        self._look_at_ourselves = look_at_ourselves
-        self._told = told
-        self._failed = failed
+        self._timing = timing
+        self._probe_own_host = probe_own_host
+        self._on_checks = on_checks
+        self._on_error = on_error
         self._pace = pace
-        self._found = ReadinessFindings()
-        self._of: Mapping[NodeName, Node] = {}
+        self._findings = ReadinessFindings()
+        self._nodes: Mapping[NodeName, Node] = {}
         self._rungs_at = Instant(-math.inf)
-        self._asked: asyncio.Task[None] | None = None
+        self._requested_run: asyncio.Task[None] | None = None
         self.checks: tuple[Check, ...] = ()
         """The most recent results. Empty until the first probes have finished."""
         self.objectives: tuple[Objective, ...] = ()
@@ -294,7 +298,7 @@ class ReadinessMonitor:
     @property
     def is_of_now(self) -> bool:
         """Return whether the last findings are still current."""
-        as_configured = self._watched.nodes is self._of
+        as_configured = self._watched.nodes is self._nodes
         return as_configured and self._judged.is_still(self._situation())
 
     def _situation(self) -> Situation:
@@ -308,10 +312,10 @@ class ReadinessMonitor:
         while True:
             try:
                 await self._round()
-            except Exception as error:  # a bug of ours: said, and no more than that
+            except Exception as error:  # A bug in a check: report it and carry on.
                 if is_out_of_memory(error):
                     raise
-                self._failed(error)
+                self._on_error(error)
                 await asyncio.sleep(AGAIN_AFTER_FAULT_S)
 
     async def _round(self) -> None:
@@ -320,23 +324,23 @@ class ReadinessMonitor:
         if self._must_wait():
             await asyncio.sleep(PAUSED_S)
             return
-        if nodes is not self._of:
+        if nodes is not self._nodes:
             await self._pace.survey_turn(len(nodes))
-            self._begin_anew()
-            await self._look(nodes.values(), BY_ITSELF_S)
+            self._reset_if_reconfigured()
+            await self._probe(nodes.values(), BY_ITSELF_S)
             await self._try_rungs(BY_ITSELF_S)
         elif not self.is_of_now:
             if self.judged_at is not None:
                 await asyncio.sleep(self.judged_at + AGAIN_AFTER_CHANGE_S - clock.monotonic())
             await self._pace.survey_turn(len(nodes))
-            await self._look(nodes.values(), BY_ITSELF_S)
+            await self._probe(nodes.values(), BY_ITSELF_S)
         for node in list(nodes.values()):
             ready = not any(check.failed for check in self.checks)
             await self._rest(self._pace.survey_every_s(ready=ready) / len(nodes))
             await self._pace.survey_turn(1)
             if self._must_wait() or nodes is not self._watched.nodes or not self.is_of_now:
                 return
-            await self._look([node], BY_ITSELF_S)
+            await self._probe([node], BY_ITSELF_S)
             # Management controllers are slow, so query them less often.
             if clock.monotonic() - self._rungs_at >= RUNGS_EVERY_S:
                 await self._try_rungs(BY_ITSELF_S)
@@ -352,7 +356,7 @@ class ReadinessMonitor:
                     await self._outdated.wait()
             if not left or not self.is_of_now or self._must_wait():
                 return
-            await self._look((), BY_ITSELF_S)
+            await self._probe((), BY_ITSELF_S)
 
     def stepped(self) -> None:
         """Wake the monitor if the supervisor's last step has outdated the findings."""
@@ -361,68 +365,71 @@ class ReadinessMonitor:
 
     async def look_now(self) -> tuple[Check, ...]:
         """Probe everything now and return the checks. Concurrent callers share one run."""
-        if self._asked is None or self._asked.done():
-            self._asked = asyncio.create_task(self._look_at_everything())
-        await asyncio.shield(self._asked)
+        if self._requested_run is None or self._requested_run.done():
+            self._requested_run = asyncio.create_task(self._probe_everything())
+        await asyncio.shield(self._requested_run)
         return self.checks
 
-    async def _look_at_everything(self) -> None:
-        self._begin_anew()
+    async def _probe_everything(self) -> None:
+        self._reset_if_reconfigured()
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._look(self._of.values(), ASKED_S))
+            group.create_task(self._probe(self._nodes.values(), ASKED_S))
             group.create_task(self._try_rungs(ASKED_S))
 
-    def _begin_anew(self) -> None:
+    def _reset_if_reconfigured(self) -> None:
         """Discard the findings if the configured nodes have changed."""
-        if self._watched.nodes is not self._of:
-            self._of, self._found = self._watched.nodes, ReadinessFindings()
+        if self._watched.nodes is not self._nodes:
+            self._nodes, self._findings = self._watched.nodes, ReadinessFindings()
 
-    async def _look(self, nodes: Iterable[Node], within_s: float) -> None:
-        found, looked, situation = self._found, asyncio.Event(), self._situation()
-        async with asyncio.TaskGroup() as beside:
-            beside.create_task(self._until_it_lasts(looked))
+    async def _probe(self, nodes: Iterable[Node], within_s: float) -> None:
+        findings, probed, situation = self._findings, asyncio.Event(), self._situation()
+        async with asyncio.TaskGroup() as background:
+            background.create_task(self._wait_until_stable(probed))
             async with asyncio.TaskGroup() as group:
                 for node in nodes:
-                    group.create_task(found.look(node, within_s))
-                own = group.create_task(self._look_at_ourselves())
-            found.own = own.result()
-            looked.set()
+                    group.create_task(findings.look(node, within_s))
+                own = group.create_task(self._probe_own_host())
+            findings.own = own.result()
+            probed.set()
         self._judged = situation
         self.judge()
 
-    async def _until_it_lasts(self, looked: asyncio.Event) -> None:
+    async def _wait_until_stable(self, probed: asyncio.Event) -> None:
         """Wait until obstacles clear or persist, since one late probe can cause a transient one."""
         since: Instant | None = None
         while not self._must_wait():
             watched, now = self._watched, clock.now()
-            found = preview_failover(watched.machine, now, watched.policy)
-            found = replace(found, by_looks=(*found.by_looks, *_may_be_well_soon(watched.machine)))
-            since = (since or now.monotonic) if found.by_looks else None
-            by_rules = len(found.obstacles) > len(found.by_looks)
+            preview = preview_failover(watched.machine, now, watched.policy)
+            preview = replace(
+                preview, by_looks=(*preview.by_looks, *_may_recover_soon(watched.machine))
+            )
+            since = (since or now.monotonic) if preview.by_looks else None
+            by_rules = len(preview.obstacles) > len(preview.by_looks)
             steady = since is None or now.monotonic - since >= watched.policy.threshold_s
-            if looked.is_set() and (steady or by_rules):
+            if probed.is_set() and (steady or by_rules):
                 return
             await asyncio.sleep(AGAIN_S)
 
     async def _try_rungs(self, within_s: float) -> None:
         self._rungs_at = clock.monotonic()
         async with asyncio.TaskGroup() as group:
-            for node in self._of.values():
-                group.create_task(self._found.try_rungs(node, within_s))
+            for node in self._nodes.values():
+                group.create_task(self._findings.try_rungs(node, within_s))
         self.judge()
 
     def judge(self) -> None:
         """Evaluate the checks on the current findings. This is fast and does no I/O."""
-        if self._watched.nodes is not self._of:
+        if self._watched.nodes is not self._nodes:
             return
-        watched, means = self._watched, self._means()
-        survey = survey_of(self._found, watched.machine, clock.now(), watched.policy, means)
+        watched, timing = self._watched, self._timing()
+        survey = survey_of(self._findings, watched.machine, clock.now(), watched.policy, timing)
         standing = watched.leadership.standing
         survey = replace(survey, shared=None if standing.kind == "none" else standing)
         if not standing.leads:
-            survey = replace(survey, to_do="", by_hand="")  # which it would refuse
+            # A follower would refuse these commands.
+            survey = replace(survey, to_do="", by_hand="")
         checks = run_checks(survey)
-        self._told(checks, survey.objectives)
+        self._on_checks(checks, survey.objectives)
         self.checks, self.objectives = checks, survey.objectives
         self.judged_at = clock.monotonic()
 

@@ -63,10 +63,10 @@ def run(path: Path) -> int:
     except ConfigurationErrors as errors:
         print(errors, file=sys.stderr)  # noqa: T201 - there is no log yet
         return EX_CONFIG
-    written = configuration.daemon.log
-    for_people = sys.stdout.isatty() and "format" not in written.model_fields_set
-    log_format = "console" if for_people else written.format
-    log.start_logging(written.level, log_format, monotonic=clock.monotonic)
+    log_settings = configuration.daemon.log
+    interactive = sys.stdout.isatty() and "format" not in log_settings.model_fields_set
+    log_format = "console" if interactive else log_settings.format
+    log.start_logging(log_settings.level, log_format, monotonic=clock.monotonic)
     try:
         bounds = Bounds(configuration.daemon.journal_size, configuration.daemon.journal_age)
         journal = Journal(configuration.daemon.state_dir, bounds)
@@ -76,20 +76,20 @@ def run(path: Path) -> int:
         return 1
     leave_to_owner(journal.directory)
     for file in journal.older_files():
-        log.logger().info(f"the old journal is kept in {file}; remove it when nobody needs it")
+        log.logger().info(f"an old journal is kept in {file}; delete it when no longer needed")
     try:
-        fleet = Clusters(configuration, path, journal, Metrics())
-        gc.freeze()  # what a start has made stays: no later collection need look through it
+        clusters = Clusters(configuration, path, journal, Metrics())
+        gc.freeze()  # Objects created at startup are permanent, so collections can skip them.
         gc.set_threshold(COLLECT_AFTER)
-        asyncio.run(end_when_out_of_memory(Service(fleet, configuration.daemon).run()))
+        asyncio.run(end_when_out_of_memory(Service(clusters, configuration.daemon).run()))
     except (JournalError, ControlSocketFailed) as error:
         log.logger().error(str(error))
         return 1
     except BaseExceptionGroup as errors:
-        second = leaf_of(errors, WatchedAlready)
-        if second is None:
+        conflict = leaf_of(errors, WatchedAlready)
+        if conflict is None:
             raise
-        log.logger().error(str(second))
+        log.logger().error(str(conflict))
         return EX_CONFIG
     finally:
         journal.close()
@@ -100,33 +100,33 @@ def run(path: Path) -> int:
 
 def leaf_of(errors: BaseExceptionGroup, kind: type[Exception]) -> BaseException | None:
     """Return the first exception of that type in the group, at any depth, or None."""
-    found: BaseException | None = errors.subgroup(kind)
-    while isinstance(found, BaseExceptionGroup):
-        found = found.exceptions[0]
-    return found
+    error: BaseException | None = errors.subgroup(kind)
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
 
 
 def leave_to_owner(directory: Path) -> None:
     """When running as root, give the directory's files to its owner, who runs the service."""
     owner = directory.stat()
     if os.geteuid() == 0 != owner.st_uid:
-        for made in directory.rglob("*"):
-            os.chown(made, owner.st_uid, owner.st_gid, follow_symlinks=False)
+        for file in directory.rglob("*"):
+            os.chown(file, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
-class ControlSocketFailed(Exception):  # noqa: N818 - what happened
+class ControlSocketFailed(Exception):  # noqa: N818  # The name states what happened.
     """The control socket could not be created, so no command could reach this daemon."""
 
 
 class Service:
     """Runs the clusters together with the signal handlers, HTTP servers and systemd updates."""
 
-    def __init__(self, fleet: Clusters, settings: Daemon) -> None:
-        self._fleet = fleet
+    def __init__(self, clusters: Clusters, settings: Daemon) -> None:
+        self._clusters = clusters
         self._settings = settings
         self._control_socket = settings.control_socket
         self._port: asyncio.Server | None = None
-        self._stopping = 0
+        self._stop_signals = 0
         self._main: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -146,9 +146,9 @@ class Service:
         runners = [await self._serve_control()]
         try:
             async with asyncio.TaskGroup() as group:
-                beside = [
+                background = [
                     group.create_task(self._serve(runners)),
-                    group.create_task(self._tell_systemd()),
+                    group.create_task(self._notify_systemd()),
                 ]
                 log.logger().info(
                     "failoverd is running",
@@ -156,12 +156,12 @@ class Service:
                     state_dir=str(self._settings.state_dir),
                 )
                 notify("READY=1\nSTATUS=starting")
-                await self._fleet.run()
-                for task in beside:
+                await self._clusters.run()
+                for task in background:
                     task.cancel()
         except asyncio.CancelledError:
             log.logger().warning(
-                "stopped at once, by a second signal: the next start resumes the failover"
+                "stopped immediately by a second signal: the next start resumes the failover"
             )
         finally:
             notify("STOPPING=1")
@@ -175,11 +175,11 @@ class Service:
 
     async def _serve_control(self) -> web.AppRunner:
         try:
-            return await serve_control(self._fleet, self._control_socket)
+            return await serve_control(self._clusters, self._control_socket)
         except OSError as error:
             raise ControlSocketFailed(
-                f"the control socket {self._control_socket} cannot be made: {error.strerror};"
-                " write daemon.control_socket, in a directory where this user may write"
+                f"cannot create the control socket {self._control_socket}: {error.strerror};"
+                " set daemon.control_socket to a path in a directory that this user can write to"
             ) from error
 
     async def _serve(self, runners: list[web.AppRunner]) -> None:
@@ -187,7 +187,7 @@ class Service:
         where, tls = self._settings.listen, self._settings.tls
         host, _, port = where.rpartition(":")
         limit = limited(clock.monotonic)
-        runner = runner_of(tcp_application(self._fleet, self._settings, limit))
+        runner = runner_of(tcp_application(self._clusters, self._settings, limit))
         await runner.setup()
         runners.append(runner)
         while True:
@@ -202,16 +202,16 @@ class Service:
                 log.logger().info(f"listening on {scheme}://{where}")
                 return
 
-    async def _tell_systemd(self) -> None:
+    async def _notify_systemd(self) -> None:
         """Send STATUS regularly, and WATCHDOG only while every supervisor is making progress."""
         microseconds = int(os.environ.get("WATCHDOG_USEC", "0") or "0")
         pause = min(STATUS_EVERY_S, microseconds / 2e6) if microseconds else STATUS_EVERY_S
         while True:
-            if microseconds and self._fleet.alive():
+            if microseconds and self._clusters.alive():
                 notify("WATCHDOG=1")
-            lines = self._fleet.told()
-            if self._stopping and self._fleet.in_procedure:
-                lines = [*lines, "finishing the failover before it stops"]
+            lines = self._clusters.told()
+            if self._stop_signals and self._clusters.in_procedure:
+                lines = [*lines, "finishing the failover before stopping"]
                 notify("EXTEND_TIMEOUT_USEC=30000000")
             notify(f"STATUS={'; '.join(lines)}".replace("\n", " "))
             await sleep_until_beat(pause)
@@ -222,21 +222,21 @@ class Service:
         task.add_done_callback(self._tasks.discard)
 
     def _stop(self) -> None:
-        self._stopping += 1
-        if self._stopping > 1:
+        self._stop_signals += 1
+        if self._stop_signals > 1:
             if self._main is not None:
                 self._main.cancel()
             return
-        if self._fleet.in_procedure:
+        if self._clusters.in_procedure:
             log.logger().warning(
-                "a failover is under way: stopping after it; a second signal stops at once"
+                "waiting for the failover in progress to finish; a second signal stops immediately"
             )
-        self._fleet.request_stop()
+        self._clusters.request_stop()
 
     async def _reload(self) -> None:
         microseconds = int(clock.monotonic() * 1e6)
         notify(f"RELOADING=1\nMONOTONIC_USEC={microseconds}")
-        refused = await self._fleet.reload("SIGHUP")
+        refused = await self._clusters.reload("SIGHUP")
         if refused is None:
             log.logger().info("the configuration was reloaded")
         else:
@@ -244,20 +244,22 @@ class Service:
         notify("READY=1")
 
     async def _fail_over(self) -> None:
-        names = self._fleet.clusters()
+        names = self._clusters.clusters()
         if len(names) != 1:
-            log.logger().error("SIGUSR1 names no cluster: failoverd failover --cluster NAME")
+            log.logger().error(
+                "SIGUSR1 is ignored with several clusters; run: failoverd failover --cluster NAME"
+            )
             return
         command = OperatorFailover(Trigger.SIGNAL, "SIGUSR1")
-        self._say("SIGUSR1", await self._fleet.submit(names[0], command))
+        self._log_refusal("SIGUSR1", await self._clusters.submit(names[0], command))
 
     async def _pause_or_resume(self) -> None:
-        for name, supervisor in tuple(self._fleet.supervisors.items()):
+        for name, supervisor in tuple(self._clusters.supervisors.items()):
             paused = supervisor.machine.paused_by is not None
             command = OperatorResume("SIGUSR2") if paused else OperatorPause("SIGUSR2")
-            self._say("SIGUSR2", await self._fleet.submit(name, command))
+            self._log_refusal("SIGUSR2", await self._clusters.submit(name, command))
 
     @staticmethod
-    def _say(number: str, refused: str | None) -> None:
+    def _log_refusal(signal_name: str, refused: str | None) -> None:
         if refused is not None:
-            log.logger().warning(f"{number} was refused: {refused}")
+            log.logger().warning(f"{signal_name} was refused: {refused}")

@@ -18,7 +18,7 @@ LAST_SYSTEM_USER = 999
 """Highest system user ID on any distribution. An ordinary user must not block a service."""
 
 
-class WatchedAlready(Exception):  # noqa: N818 - what happened
+class WatchedAlready(Exception):  # noqa: N818  # The name states what happened.
     """Another daemon on this host already manages the cluster."""
 
 
@@ -36,15 +36,15 @@ class WatchedClusters:
         """
         if cluster in self._held:
             return
-        known_by = hashlib.sha256(f"{system_identifier} {address}".encode()).hexdigest()
-        name = f"\0failoverd/{known_by}"
+        digest = hashlib.sha256(f"{system_identifier} {address}".encode()).hexdigest()
+        name = f"\0failoverd/{digest}"
         held = self._held[cluster] = socket.socket(socket.AF_UNIX)
         try:
             held.bind(name)
             held.listen()
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
-                _give_way(cluster, name)
+                _raise_if_trusted_holder(cluster, name)
 
     def release(self, cluster: str) -> None:
         held = self._held.pop(cluster, None)
@@ -56,16 +56,16 @@ class WatchedClusters:
             self.release(cluster)
 
 
-def _give_way(cluster: str, name: str) -> None:
-    with socket.socket(socket.AF_UNIX) as asking:
+def _raise_if_trusted_holder(cluster: str, name: str) -> None:
+    with socket.socket(socket.AF_UNIX) as client:
         try:
-            asking.connect(name)
-            process, user = peer_of(asking)
+            client.connect(name)
+            process, user = peer_of(client)
         except OSError:
-            return  # it has just ended
+            return  # The holder has just exited.
     if user <= LAST_SYSTEM_USER or user == os.geteuid():
         raise WatchedAlready(
-            f"another failoverd on this machine watches {cluster} already (process {process}), and"
-            " the two would undo each other's acts. Stop one of them, or write"
-            " failover: {mode: observe} to only watch"
+            f"another failoverd on this host already manages {cluster} (process {process}), and"
+            " the two would undo each other's actions. Stop one of them, or set"
+            " failover: {mode: observe} to monitor only"
         )

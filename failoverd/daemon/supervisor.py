@@ -65,7 +65,7 @@ from failoverd.observability import log
 LET_GO_WITHIN_S = 5.0
 """How long shutdown waits for the dead-man switch to be disarmed. It disarms itself later."""
 
-WATCHED_NO_MORE = "the cluster is watched no more: nothing was done"
+WATCHED_NO_MORE = "the cluster is no longer monitored; nothing was done"
 
 
 class Observer(Protocol):
@@ -89,7 +89,7 @@ class _SubmittedCommand:
 
 
 @dataclass(frozen=True, slots=True)
-class Reload:
+class ClusterSetup:
     """The policy, nodes and redirect targets of a cluster. A reload replaces them together."""
 
     policy: Policy
@@ -103,26 +103,27 @@ class Supervisor:
     def __init__(
         self,
         name: str,
-        begin: Reload,
+        setup: ClusterSetup,
         machine: Machine,
         leadership: Leadership,
         observer: Observer,
         shared: SharedResources,
     ) -> None:
         self.name = name
-        self.policy, self.nodes, self._targets = begin.policy, begin.nodes, begin.targets
+        self.policy, self.nodes, self._targets = setup.policy, setup.nodes, setup.targets
         self.leadership = leadership
-        self._target_looks = TargetLooks(self._world)
+        self._target_probes = TargetLooks(self._effect_context)
         self._observer = observer
-        self._queue: asyncio.Queue[Event | _SubmittedCommand | Reload | LeadershipChange | None] = (
-            asyncio.Queue()
+        self._queue: asyncio.Queue[
+            Event | _SubmittedCommand | ClusterSetup | LeadershipChange | None
+        ] = asyncio.Queue()
+        self._polling = Polling(self, shared, self._on_report, self._on_poll, observer.began_late)
+        self._effects = EffectRunner(
+            lambda: replace(self._effect_context(), may_act=leadership.may_act),
+            self._queue.put_nowait,
         )
-        self._rounds = Polling(self, shared, self._looked, self._observed, observer.began_late)
-        self._under_way = EffectRunner(
-            lambda: replace(self._world(), may_act=leadership.may_act), self._queue.put_nowait
-        )
-        self._course = JournaledMachine(name, machine, self._under_way.known)
-        self._course.leads = self.leadership.may_act()
+        self._journaled = JournaledMachine(name, machine, self._effects.known)
+        self._journaled.leads = self.leadership.may_act()
         self._clocks: dict[NodeName, HostClockReading] = {}
         self._frozen_at: dict[tuple[NodeName, Epoch], Instant] = {}
         self._renewals = DeadManRenewal(
@@ -130,27 +131,27 @@ class Supervisor:
         )
         self._wal: dict[NodeName, WalOnDisk] = {}
         self._stopping = False
-        self._over = False
-        self._pending: Reload | None = None
+        self._stopped = False
+        self._pending_setup: ClusterSetup | None = None
         self.stepped_at = clock.monotonic()
 
     @property
     def machine(self) -> Machine:
-        return self._course.machine
+        return self._journaled.machine
 
     # Public interface.
 
     async def submit(self, command: Command) -> str | None:
         """Submit a command. Return None once it is journaled and applied, or the refusal reason."""
-        if self._over:
+        if self._stopped:
             return WATCHED_NO_MORE
         answer: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
         self._queue.put_nowait(_SubmittedCommand(command, answer))
         return await answer
 
-    def reload(self, reload: Reload) -> None:
+    def reload(self, setup: ClusterSetup) -> None:
         """Apply a new configuration, after any failover in progress has finished."""
-        self._queue.put_nowait(reload)
+        self._queue.put_nowait(setup)
 
     def request_stop(self) -> None:
         self._stopping = True
@@ -159,35 +160,36 @@ class Supervisor:
     @property
     def in_procedure(self) -> bool:
         """Return whether this daemon has a failover to finish."""
-        return self._course.in_procedure
+        return self._journaled.in_procedure
 
     # Main loop.
 
     async def run(self) -> None:
         """Run until stopped. A stop request waits for a failover in progress."""
         while not self._stopping:
-            pending, self._pending = self._pending, None
+            pending, self._pending_setup = self._pending_setup, None
             if pending is not None:
                 await self._close_connections()
                 self.policy, self.nodes, self._targets = (
                     pending.policy, pending.nodes, pending.targets,
                 )  # fmt: skip
             async with asyncio.TaskGroup() as group:
-                beside = [*self._rounds.begin(group), *self._target_looks.begin(group)]
-                beside.append(group.create_task(self._renewals.run()))
-                beside.append(group.create_task(self.leadership.run(self._queue.put_nowait)))
+                background = [*self._polling.begin(group), *self._target_probes.begin(group)]
+                background.append(group.create_task(self._renewals.run()))
+                background.append(group.create_task(self.leadership.run(self._queue.put_nowait)))
                 await self._consume(group)
-                await self._let_go(group)
-                for task in beside:
+                await self._disarm_on_stop(group)
+                for task in background:
                     task.cancel()
                 if not self._stopping:
                     # Cancel running effects rather than pause monitoring to wait for them. Those
                     # that are still wanted start again after the reload.
-                    self._course.cut_off(self._under_way.end())
-            await self._rounds.close()
+                    self._journaled.cut_off(self._effects.end())
+            await self._polling.close()
         await self.leadership.leave()
         await self._close_connections()
-        self._over = True  # and commands that came too late are answered, too
+        # From here on, submit() refuses commands. Those already queued are refused below.
+        self._stopped = True
         while not self._queue.empty():
             event = self._queue.get_nowait()
             if isinstance(event, _SubmittedCommand) and not event.answer.done():
@@ -201,78 +203,80 @@ class Supervisor:
 
     async def _consume(self, group: asyncio.TaskGroup) -> None:
         """Handle events until the daemon may stop or a pending reload may be applied."""
-        self._under_way.begin(group, self._course.resume(self.policy))
-        while not (self._stopping and self._course.may_stop):
-            if self._pending is not None and self._course.may_reload:
+        self._effects.begin(group, self._journaled.resume(self.policy))
+        while not (self._stopping and self._journaled.may_stop):
+            if self._pending_setup is not None and self._journaled.may_reload:
                 return
-            event = await self._next()
+            event = await self._next_event()
             match event:
                 case None:
                     continue
-                case Reload():
-                    self._pending = event
+                case ClusterSetup():
+                    self._pending_setup = event
                 case _SubmittedCommand(command=command, answer=answer):
-                    refused = await self._commanded(command, group)
+                    refusal = await self._apply_command(command, group)
                     if not answer.done():
-                        answer.set_result(refused)
+                        answer.set_result(refusal)
                 case LeadershipGained(machine=shared):
                     self._lead(shared, group)
                 case LeadershipLost(machine=shared):
                     self._follow(shared)
                 case _:
-                    await self._step_or_keep(event, group)
+                    await self._step_or_retry(event, group)
 
-    async def _commanded(self, command: Command, group: asyncio.TaskGroup) -> str | None:
+    async def _apply_command(self, command: Command, group: asyncio.TaskGroup) -> str | None:
         """Apply a command. Return None once it is journaled, or the refusal reason."""
-        if self._course.leads:
-            refused = command_refusal(self.machine, command, self.policy)
-            if refused is not None or await self._step(command, group):
-                return refused
-        if self._course.leads:
-            return "the journal cannot be written: nothing is done without it"
+        if self._journaled.leads:
+            refusal = command_refusal(self.machine, command, self.policy)
+            if refusal is not None or await self._step(command, group):
+                return refusal
+        if self._journaled.leads:
+            return "the journal cannot be written, so nothing was done"
         return f"nothing was done: {self.leadership.standing.sentence}"
 
     def _lead(self, shared: Machine | None, group: asyncio.TaskGroup) -> None:
         """Resume from the last leader's state, or from ours if that is missing or older."""
         if not self.leadership.accept():
             return
-        known = self.machine if shared is None or shared.epoch < self.machine.epoch else shared
-        self._course.lead(take_over_machine(known, self.machine, clock.monotonic()))
-        self._course.wake_at = clock.monotonic()
-        self._under_way.begin(group, self._course.resume(self.policy))
-        self._rounds.look_at_everyone()
+        newest = self.machine if shared is None or shared.epoch < self.machine.epoch else shared
+        self._journaled.lead(take_over_machine(newest, self.machine, clock.monotonic()))
+        self._journaled.wake_at = clock.monotonic()
+        self._effects.begin(group, self._journaled.resume(self.policy))
+        self._polling.look_at_everyone()
 
     def _follow(self, shared: Machine | None) -> None:
         """Become a follower. Running effects are cancelled before their next action."""
-        self._under_way.end()
+        self._effects.end()
         now = clock.monotonic()
-        self._course.follow(
+        self._journaled.follow(
             self.machine if shared is None else follower_machine(shared, self.machine, now)
         )
 
-    async def _let_go(self, group: asyncio.TaskGroup) -> None:
+    async def _disarm_on_stop(self, group: asyncio.TaskGroup) -> None:
         """Disarm the dead-man switch on shutdown, because no daemon would renew it."""
-        if not (self._stopping and self._course.leads and self._owes_disarming):
+        if not (self._stopping and self._journaled.leads and self._disarm_pending):
             return
         if not await self._step(DaemonStops(), group):
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LET_GO_WITHIN_S):
-                while self._owes_disarming:
+                while self._disarm_pending:
                     event = await self._queue.get()
                     if isinstance(event, Replied):
                         await self._step(event, group)
                     elif isinstance(event, _SubmittedCommand):
-                        event.answer.set_result("the daemon stops")
+                        event.answer.set_result("the daemon is shutting down")
 
     @property
-    def _owes_disarming(self) -> bool:
+    def _disarm_pending(self) -> bool:
         """Return whether the dead-man switch is set and no attempt to disarm it has failed yet."""
         armed = self.machine.dead_man
         return armed is not None and not (armed.phase is Phase.DISARMING and armed.failed)
 
-    async def _next(self) -> Event | _SubmittedCommand | Reload | LeadershipChange | None:
-        wake_at = self._course.wake_at
+    async def _next_event(
+        self,
+    ) -> Event | _SubmittedCommand | ClusterSetup | LeadershipChange | None:
+        wake_at = self._journaled.wake_at
         if wake_at is None:
             return await self._queue.get()
         delay = max(0.0, wake_at - clock.monotonic())
@@ -282,11 +286,11 @@ class Supervisor:
         except TimeoutError:
             return DeadlinePassed()
 
-    async def _step_or_keep(self, event: Event, group: asyncio.TaskGroup) -> None:
+    async def _step_or_retry(self, event: Event, group: asyncio.TaskGroup) -> None:
         """Process an event. If it is an effect's reply and journaling fails, retry it later."""
         if await self._step(event, group) or not isinstance(event, Replied):
             return
-        if not self._course.leads:
+        if not self._journaled.leads:
             return
         loop = asyncio.get_running_loop()
         loop.call_later(JOURNAL_RETRY_S, self._queue.put_nowait, event)
@@ -294,35 +298,35 @@ class Supervisor:
     async def _step(self, event: Event, group: asyncio.TaskGroup) -> bool:
         """Decide, journal, then act. Return False if the step was not journaled or applied."""
         primary = self.machine.memory.primary
-        turn = self._course.turn(event, clock.now(), self.policy)
+        turn = self._journaled.turn(event, clock.now(), self.policy)
         done, written = False, None
         while True:
             try:
-                due = turn.send(written)
+                request = turn.send(written)
             except StopIteration as end:
                 done = bool(end.value)
                 break
-            match due:
+            match request:
                 case tuple():
-                    written = await self._written(due)
+                    written = await self._write_records(request)
                 case StepDone():
                     self.stepped_at = clock.monotonic()
-                    self._observer.stepped(self.name, due)
+                    self._observer.stepped(self.name, request)
                 case EffectsToStart():
                     if not isinstance(self.machine.state, Salvaging):
-                        self._under_way.end_salvage()
-                    self._under_way.begin(group, due)
+                        self._effects.end_salvage()
+                    self._effects.begin(group, request)
         self.stepped_at = clock.monotonic()
         if done and primary != self.machine.memory.primary:
-            self._rounds.look_at_everyone()
-            self._target_looks.hasten()
+            self._polling.look_at_everyone()
+            self._target_probes.hasten()
         if done:
-            self._rounds.hasten()
-            self._under_way.begin_ahead(group, effects_ahead(self.machine, self.policy))
+            self._polling.hasten()
+            self._effects.begin_ahead(group, effects_ahead(self.machine, self.policy))
         return done
 
-    async def _written(self, records: tuple[Record, ...]) -> JournalWritten:
-        failing = self._course.journal_failing
+    async def _write_records(self, records: tuple[Record, ...]) -> JournalWritten:
+        failing = self._journaled.journal_failing
         try:
             await self.leadership.append(*records)
         except NotLeading:
@@ -330,7 +334,7 @@ class Supervisor:
         except JournalFailed as error:
             if not failing:
                 log.logger().error(
-                    f"the journal failed, and failoverd does nothing without it: {error}",
+                    f"the journal cannot be written; all actions are suspended: {error}",
                     cluster=self.name,
                 )
             return JournalWritten(f"the journal cannot be written: {error}", clock.monotonic())
@@ -338,22 +342,24 @@ class Supervisor:
             log.logger().warning("the journal can be written again", cluster=self.name)
         return JournalWritten("", clock.monotonic())
 
-    def _looked(self, report: NodeReport) -> None:
+    def _on_report(self, report: NodeReport) -> None:
         self._observer.probed(self.name, report)
         before = self.machine.view.report(report.name)
         if (report.heard, report.host.look.ok) > (before.heard, before.host.look.ok):
             # A node that is reachable again may have come back holding a virtual IP.
-            self._target_looks.hasten()
+            self._target_probes.hasten()
         if report.name == self.machine.memory.primary:
             blind = self.machine.diagnosis is Diagnosis.BLIND
             self.leadership.looked(report, blind=blind)
 
-    def _observed(self, reports: Mapping[NodeName, NodeReport]) -> None:
-        ours = all(report.our_fault for report in reports.values())
-        view = ClusterView(reports, ours, self._course.journal_failing, self.leadership.others)
-        self._queue.put_nowait(Observed(view, self._target_looks.seen))
+    def _on_poll(self, reports: Mapping[NodeName, NodeReport]) -> None:
+        our_fault = all(report.our_fault for report in reports.values())
+        view = ClusterView(
+            reports, our_fault, self._journaled.journal_failing, self.leadership.others
+        )
+        self._queue.put_nowait(Observed(view, self._target_probes.seen))
 
-    def _world(self) -> EffectContext:
+    def _effect_context(self) -> EffectContext:
         return EffectContext(
             nodes=self.nodes,
             memory=self.machine.memory,
@@ -369,5 +375,5 @@ class Supervisor:
             dead_man=self._renewals.dead_man,
             frozen_at=self._frozen_at,
             wal=self._wal,
-            held=self._rounds.held,
+            held=self._polling.held,
         )

@@ -58,9 +58,9 @@ def _without_secrets(data: Any) -> Any:
         case {"_kind": "SavedSettings", "values": values}:
             return {**data, "values": [[name, None if v is None else HIDDEN] for name, v in values]}
         case dict():
-            return {key: _without_secrets(one) for key, one in data.items()}
+            return {key: _without_secrets(item) for key, item in data.items()}
         case list():
-            return [_without_secrets(one) for one in data]
+            return [_without_secrets(item) for item in data]
         case _:
             return data
 
@@ -89,8 +89,8 @@ def _writer_of(kind: type) -> Writer:
     if issubclass(kind, Mapping):
         return lambda value: f"{{{','.join(map(_item, value.items()))}}}"
     if dataclasses.is_dataclass(kind):
-        return _remembering(_fields(kind))
-    raise RecordError(f"nothing of the core: {kind.__name__}")
+        return _cached(_fields(kind))
+    raise RecordError(f"cannot encode a value of type {kind.__name__}")
 
 
 _writer: Callable[[type], Writer] = functools.cache(_writer_of)
@@ -108,7 +108,7 @@ def _finite(value: float) -> str:
 def _item(item: tuple[object, object]) -> str:
     key, value = item
     if not isinstance(key, str):
-        raise RecordError(f"a key that is no text: {type(key).__name__}")
+        raise RecordError(f"a key is not a string: {type(key).__name__}")
     return f"{_quoted(key)}:{_text(value)}"
 
 
@@ -130,25 +130,25 @@ REMEMBERED = 4
 """Number of recently encoded values to cache per class."""
 
 
-def _remembering(write: Writer) -> Writer:
+def _cached(write: Writer) -> Writer:
     """Cache by identity: values are immutable, and consecutive records share most objects."""
-    latest: tuple[tuple[object, str], ...] = ()  # replaced whole, since several threads write
+    latest: tuple[tuple[object, str], ...] = ()  # Replaced as a whole, for thread safety.
 
-    def remembered(value: object) -> str:
+    def write_cached(value: object) -> str:
         nonlocal latest
-        for known, text in latest:
-            if known is value:
+        for cached, text in latest:
+            if cached is value:
                 return text
         text = write(value)
         latest = ((value, text), *latest[: REMEMBERED - 1])
         return text
 
-    return remembered
+    return write_cached
 
 
 def default_of(field: dataclasses.Field[Any]) -> object:
-    made = field.default_factory
-    return field.default if made is dataclasses.MISSING else made()
+    factory = field.default_factory
+    return field.default if factory is dataclasses.MISSING else factory()
 
 
 # Reading.
@@ -189,7 +189,7 @@ def _decoder_of(expected: Any) -> Decoder:
         return functools.partial(_plain, expected)
     if isinstance(expected, type) and dataclasses.is_dataclass(expected):
         return _dataclass(expected)
-    raise RecordError(f"no values of type {expected!r} are recorded")
+    raise RecordError(f"cannot decode values of type {expected!r}")
 
 
 _decoder: Callable[[Any], Decoder] = functools.cache(_decoder_of)
@@ -228,15 +228,17 @@ def _enum(expected: type[enum.Enum], data: object, path: str) -> enum.Enum:
 
 def _union(members: tuple[Any, ...]) -> Decoder:
     classes = {
-        stored_class(one): one
-        for one in members
-        if isinstance(one, type) and dataclasses.is_dataclass(one) and one is not Lsn
+        stored_class(member): member
+        for member in members
+        if isinstance(member, type) and dataclasses.is_dataclass(member) and member is not Lsn
     }
     optional = type(None) in members
-    plain = [one for one in members if one is not type(None) and one not in classes.values()]
+    plain = [
+        member for member in members if member is not type(None) and member not in classes.values()
+    ]
     if len(plain) > 1:
-        raise RecordError(f"a union that its data cannot tell apart: {plain}")
-    of_plain = _decoder(plain[0]) if plain else None
+        raise RecordError(f"the members of this union cannot be distinguished in JSON: {plain}")
+    plain_decoder = _decoder(plain[0]) if plain else None
 
     def read(data: object, path: str) -> Any:
         if data is None and optional:
@@ -244,10 +246,10 @@ def _union(members: tuple[Any, ...]) -> Decoder:
         if isinstance(data, dict) and TAG in data and classes:
             member = classes.get(data[TAG]) if isinstance(data[TAG], str) else None
             if member is None:
-                raise RecordError(f"{path}: {data[TAG]!r} is none of {sorted(classes)}")
+                raise RecordError(f"{path}: {data[TAG]!r} is not one of {sorted(classes)}")
             return _decoder(member)(data, path)
-        if of_plain is not None:
-            return of_plain(data, path)
+        if plain_decoder is not None:
+            return plain_decoder(data, path)
         raise RecordError(f"{path}: one of {sorted(classes)} expected, not {_shape(data)}")
 
     return read
@@ -260,8 +262,8 @@ def _tuple(expected: tuple[Any, ...], data: object, path: str) -> tuple[Any, ...
         expected = expected[:1] * len(data)
     if len(data) != len(expected):
         raise RecordError(f"{path}: {len(expected)} values expected, not {len(data)}")
-    each = enumerate(zip(expected, data, strict=True))
-    return tuple(_decoder(one)(item, f"{path}[{index}]") for index, (one, item) in each)
+    pairs = enumerate(zip(expected, data, strict=True))
+    return tuple(_decoder(kind)(item, f"{path}[{index}]") for index, (kind, item) in pairs)
 
 
 def _mapping(key: Any, value: Any, data: object, path: str) -> dict[Any, Any]:
@@ -276,7 +278,7 @@ def _dataclass(expected: type) -> Decoder:
     required = {n for n, field in fields.items() if default_of(field) is dataclasses.MISSING}
 
     # A class may contain itself, so field decoders are built on first use.
-    of = functools.cache(lambda stored: _decoder(hints[fields[stored].name]))
+    field_decoder = functools.cache(lambda stored: _decoder(hints[fields[stored].name]))
 
     def read(data: object, path: str) -> Any:
         items = dict(_object(data, path))
@@ -287,7 +289,7 @@ def _dataclass(expected: type) -> Decoder:
             raise RecordError(f"{path}: {name} has no {', '.join(sorted(unknown))}")
         if absent := required - items.keys():
             raise RecordError(f"{path}: {name} lacks {', '.join(sorted(absent))}")
-        values = {fields[n].name: of(n)(v, f"{path}.{n}") for n, v in items.items()}
+        values = {fields[n].name: field_decoder(n)(v, f"{path}.{n}") for n, v in items.items()}
         return expected(**values)
 
     return read

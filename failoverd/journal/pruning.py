@@ -60,7 +60,8 @@ def make_room(db: sqlite3.Connection, path: Path, bounds: Bounds) -> bool:
         return True
     shrinks = size > bounds.size_bytes and room > ROOM_BYTES
     if shrinks:
-        db.executescript(f"PRAGMA incremental_vacuum({PAGES_AT_ONCE})")  # `execute` ends at one
+        # `execute` would free only one page.
+        db.executescript(f"PRAGMA incremental_vacuum({PAGES_AT_ONCE})")
     needed = room < ROOM_BYTES or size - room + ROOM_BYTES > bounds.size_bytes
     with transaction(db):
         removed = db.execute(_REMOVE, {"needed": needed, "age_s": bounds.age_s}).rowcount
@@ -130,11 +131,11 @@ def check_some(db: sqlite3.Connection, after: int) -> int | None:
 
     Raises JournalCorrupt or sqlite3.DatabaseError if a record is unreadable.
     """
-    found = db.execute(_CHECK, (after,)).fetchall()
-    for number, sound in found:
-        if not sound:
+    rows = db.execute(_CHECK, (after,)).fetchall()
+    for number, is_valid in rows:
+        if not is_valid:
             raise JournalCorrupt(f"record {number} is damaged")
-    return found[-1][0] if found else None
+    return rows[-1][0] if rows else None
 
 
 _CHECK = f"""

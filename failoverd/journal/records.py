@@ -78,19 +78,19 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
 
     A suspicion that led to an incident belongs to that incident and is skipped.
     """
-    found: list[FalseAlarm] = []
+    alarms: list[FalseAlarm] = []
     first, suspected = 0, tuple[TimedEntry, ...]()
-    for number, of_incident, told in records:
-        if of_incident:
+    for number, in_incident, timed in records:
+        if in_incident:
             suspected = ()
             continue
         first = first if suspected else number
-        if told.entry.to_state is StateName.SUSPECT:
-            suspected = (*suspected, told)
-        elif suspected or told.entry.outcome is not None:
-            found.append(FalseAlarm(first, (*suspected, told)))
+        if timed.entry.to_state is StateName.SUSPECT:
+            suspected = (*suspected, timed)
+        elif suspected or timed.entry.outcome is not None:
+            alarms.append(FalseAlarm(first, (*suspected, timed)))
             suspected = ()
-    return (*found, *([FalseAlarm(first, suspected)] if suspected else []))
+    return (*alarms, *([FalseAlarm(first, suspected)] if suspected else []))
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,23 +129,23 @@ SENTENCES = frozenset(
 def _differing_fields(now: Machine | JournalEntry, then: Machine | JournalEntry) -> tuple[str, ...]:
     """Return the stored fields that differ, ignoring changes of wording."""
     new, old = encode(now), encode(then)
-    return tuple(name for name, told in old.items() if not _is_same(name, new.get(name), told))
+    return tuple(name for name, value in old.items() if not _is_same(name, new.get(name), value))
 
 
 def _is_same(name: str, now: Any, then: Any) -> bool:
     """Compare two stored values. For prose, compare only its presence, count and keys."""
-    worded = name in SENTENCES
+    is_prose = name in SENTENCES
     match now, then:
-        case str(), str() if worded:
+        case str(), str() if is_prose:
             return bool(now) == bool(then)
         case list(), list():
             same = len(now) == len(then)
-            return same and (worded or all(map(_is_same, [""] * len(now), now, then)))
+            return same and (is_prose or all(map(_is_same, [""] * len(now), now, then)))
         case {"_kind": _}, {"_kind": _}:
             # A field that an earlier release did not write is not a difference.
-            return all(_is_same(field, now.get(field), told) for field, told in then.items())
+            return all(_is_same(field, now.get(field), value) for field, value in then.items())
         case dict(), dict():
             same = now.keys() == then.keys()
-            return same and (worded or all(_is_same("", now[key], then[key]) for key in then))
+            return same and (is_prose or all(_is_same("", now[key], then[key]) for key in then))
         case _:
             return bool(now == then)

@@ -85,7 +85,7 @@ class JournalError(Exception):
     """Base class of journal errors. The message is meant for the operator."""
 
 
-class StateDirectoryInUse(JournalError):  # noqa: N818 - a fact, said as one
+class StateDirectoryInUse(JournalError):  # noqa: N818  # The name states a fact.
     """Another daemon holds the state directory."""
 
 
@@ -99,9 +99,9 @@ class JournalFailed(JournalError):  # noqa: N818
 
 def corrupt(path: Path, why: str) -> JournalCorrupt:
     return JournalCorrupt(
-        f"{path} is corrupt: {why}. Nothing was done. See by hand that exactly one node takes"
-        f" writes and that no standby is left detached (primary_conninfo = ''), then move the"
-        f" file aside and start again: the hosts remember the number of the last failover"
+        f"{path} is corrupt: {why}. Nothing was done. Check by hand that exactly one node accepts"
+        " writes and that no standby is left detached (primary_conninfo = ''). Then move the"
+        " file aside and start again: the hosts remember the number of the last failover"
     )
 
 
@@ -132,11 +132,11 @@ def identity_in(directory: Path) -> str:
     try:
         if file.exists():
             return file.read_text(encoding="ascii").strip()
-        made = secrets.token_hex(8)
-        write_file(file, f"{made}\n")
+        identity = secrets.token_hex(8)
+        write_file(file, f"{identity}\n")
     except (OSError, UnicodeDecodeError) as error:
         raise JournalFailed(f"{file} cannot be used: {error}") from error
-    return made
+    return identity
 
 
 # The machines.
@@ -151,8 +151,8 @@ class MachineRow:
 
     @property
     def checksum(self) -> str:
-        whole = f"{self.cluster}\n{self.at!r}\n{self.version}\n{self.machine}"
-        return hashlib.sha256(whole.encode()).hexdigest()
+        content = f"{self.cluster}\n{self.at!r}\n{self.version}\n{self.machine}"
+        return hashlib.sha256(content.encode()).hexdigest()
 
 
 def put_machine(db: sqlite3.Connection, row: MachineRow) -> None:
@@ -164,13 +164,13 @@ def put_machine(db: sqlite3.Connection, row: MachineRow) -> None:
 
 def machines_of(rows: Sequence[tuple[Any, ...]], path: Path) -> dict[str, MachineRow]:
     """Return the machine rows by cluster. Raises JournalCorrupt on a checksum mismatch."""
-    found: dict[str, MachineRow] = {}
+    machines: dict[str, MachineRow] = {}
     for cluster, at, version, machine, checksum in rows:
-        row = found[cluster] = MachineRow(cluster, at, version, machine)
+        row = machines[cluster] = MachineRow(cluster, at, version, machine)
         if row.checksum != checksum and version <= VERSION:
             why = f"the checksum of cluster {cluster} is wrong"
             raise corrupt(path, why)
-    return found
+    return machines
 
 
 # The file.
@@ -185,10 +185,10 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, sqlite3.Connection]:
         _migrate(path)
         opened.append(writer := _connect(path))
         opened.append(reader := _connect(path, "ro"))
-        _write_something(writer)  # which must succeed
+        _write_something(writer)  # Fail now if the file is not writable.
     except (sqlite3.Error, OSError) as error:
-        for one in opened:
-            one.close()
+        for db in opened:
+            db.close()
         if is_corrupt(error):
             raise corrupt(path, str(error)) from error
         raise JournalFailed(f"{path} cannot be written: {error}") from error
@@ -236,7 +236,7 @@ def _open(path: Path, mode: str = "rw") -> sqlite3.Connection:
 
 
 def _migrate(path: Path) -> None:
-    with contextlib.closing(_open(path, "ro")) as db:  # which leaves SQLite's log as it is
+    with contextlib.closing(_open(path, "ro")) as db:  # Read-only leaves SQLite's log untouched.
         (version,) = db.execute("PRAGMA user_version").fetchone()
     if version > SCHEMA_VERSION:
         raise JournalFailed(f"{path} was written by a newer version of failoverd ({version})")
@@ -253,7 +253,7 @@ def _migrate(path: Path) -> None:
         ]
         (last,) = db.execute("SELECT max(id) FROM records").fetchone()
         counts = counted(db)
-        db.execute("PRAGMA journal_mode = DELETE")  # all of it in one file
+        db.execute("PRAGMA journal_mode = DELETE")  # Merge the log into the main file.
     replace_file(path, "before", machines, counts, last or 0, with_incidents=True)
 
 
@@ -270,11 +270,13 @@ def _create(db: sqlite3.Connection) -> None:
 
 def _clusters(db: sqlite3.Connection) -> Iterator[str]:
     """Yield the cluster names with one index lookup each, however many records there are."""
-    found = ""
+    cluster = ""
     while (
-        row := db.execute("SELECT min(cluster) FROM records WHERE cluster > ?", (found,)).fetchone()
+        row := db.execute(
+            "SELECT min(cluster) FROM records WHERE cluster > ?", (cluster,)
+        ).fetchone()
     )[0] is not None:
-        yield (found := row[0])
+        yield (cluster := row[0])
 
 
 _LAST = (
@@ -319,14 +321,16 @@ def replace_file(
             for row in machines:
                 put_machine(db, row)
             for table, rows in counts.items():
-                for one in rows:
-                    db.execute(f"INSERT INTO {table} VALUES ({', '.join('?' * len(one))})", one)
+                for values in rows:
+                    db.execute(
+                        f"INSERT INTO {table} VALUES ({', '.join('?' * len(values))})", values
+                    )
             if with_incidents:
-                _take_over_incidents(db, [row.cluster for row in machines])
+                _copy_incidents(db, [row.cluster for row in machines])
             db.execute("DELETE FROM sqlite_sequence")
             db.execute("INSERT INTO sqlite_sequence VALUES ('records', ?)", (last,))
     if path.with_name(f"{path.name}-wal").exists():
-        raise JournalFailed(f"{path} is open in another program, or its disk fails")
+        raise JournalFailed(f"{path} is open in another program, or its disk is failing")
     places = (path.with_name(f"{path.stem}-{why}-{n}{path.suffix}") for n in itertools.count(1))
     aside = next(place for place in places if not place.exists())
     os.link(path, aside)
@@ -339,28 +343,28 @@ def replace_file(
     return aside
 
 
-def _take_over_incidents(db: sqlite3.Connection, clusters: Sequence[str]) -> None:
+def _copy_incidents(db: sqlite3.Connection, clusters: Sequence[str]) -> None:
     """Copy each cluster's latest incidents from the old file, up to a size limit."""
     room = TAKEN_OVER_BYTES
     epochs = {cluster: latest_epochs(db, cluster, KEPT_INCIDENTS, "old.") for cluster in clusters}
     for nth in range(KEPT_INCIDENTS):
-        for cluster, found in epochs.items():
-            if nth < len(found) and room > 0:
-                room -= _take_over_incident(db, cluster, found[nth])
+        for cluster, latest in epochs.items():
+            if nth < len(latest) and room > 0:
+                room -= _copy_incident(db, cluster, latest[nth])
     db.execute(
         "INSERT INTO policies SELECT * FROM old.policies WHERE digest IN (SELECT policy FROM bases)"
     )
 
 
-def _take_over_incident(db: sqlite3.Connection, cluster: str, epoch: int) -> int:
+def _copy_incident(db: sqlite3.Connection, cluster: str, epoch: int) -> int:
     """Copy an incident in full, so that no step appears to be missing. Return its size."""
-    named = {"cluster": cluster, "epoch": epoch}
-    numbers = [number for (number,) in db.execute(ends_of_incident("old."), named)]
+    parameters = {"cluster": cluster, "epoch": epoch}
+    numbers = [number for (number,) in db.execute(ends_of_incident("old."), parameters)]
     numbers += [number for (number,) in db.execute(_BEFORE, (cluster, min(numbers)))]
     for number in numbers:
         for table, key in (("records", "id"), ("bases", "record")):
-            wanted = f"SELECT * FROM old.{table} WHERE {key} = ?"
-            db.execute(f"INSERT OR IGNORE INTO {table} {wanted}", (number,))
+            query = f"SELECT * FROM old.{table} WHERE {key} = ?"
+            db.execute(f"INSERT OR IGNORE INTO {table} {query}", (number,))
     return sum(db.execute(_SIZE, (number,)).fetchone()[0] for number in numbers)
 
 
@@ -382,24 +386,24 @@ def latest_epochs(
     db: sqlite3.Connection, cluster: str, limit: int, schema: str = ""
 ) -> tuple[int, ...]:
     """Return the cluster's incident epochs, newest first, with one index lookup each."""
-    found: list[int] = []
+    epochs: list[int] = []
     newest = f"SELECT max(epoch) FROM {schema}records WHERE cluster = ? AND epoch BETWEEN 1 AND ?"
     below = 2**62
-    while len(found) < limit:
+    while len(epochs) < limit:
         (epoch,) = db.execute(newest, (cluster, below)).fetchone()
         if epoch is None:
             break
-        found.append(epoch)
+        epochs.append(epoch)
         below = epoch - 1
-    return tuple(found)
+    return tuple(epochs)
 
 
 def ends_of_incident(schema: str = "") -> str:
     """Return a query for the IDs of the first and last records of an incident."""
-    found = f"FROM {schema}records WHERE cluster = :cluster AND epoch = :epoch AND :epoch > 0"
+    source = f"FROM {schema}records WHERE cluster = :cluster AND epoch = :epoch AND :epoch > 0"
     return (
-        f"SELECT id FROM (SELECT id {found} ORDER BY id LIMIT {EACH_END}) UNION"
-        f" SELECT id FROM (SELECT id {found} ORDER BY id DESC LIMIT {EACH_END})"
+        f"SELECT id FROM (SELECT id {source} ORDER BY id LIMIT {EACH_END}) UNION"
+        f" SELECT id FROM (SELECT id {source} ORDER BY id DESC LIMIT {EACH_END})"
     )
 
 
@@ -437,7 +441,7 @@ INSERT INTO records (cluster, at, epoch, incident, version, entry, machine, view
 VALUES (?, ?, ?, ?, ?, ?, ?, ?)
 """
 
-_THERE = "SELECT 1 FROM records WHERE cluster = ? AND at = ? AND epoch = ? AND entry = ?"
+_RECORD_EXISTS = "SELECT 1 FROM records WHERE cluster = ? AND at = ? AND epoch = ? AND entry = ?"
 
 
 @dataclass(frozen=True, slots=True)
@@ -459,11 +463,11 @@ def encoded(record: Record) -> Encoded:
     stored only for a transition, a new diagnosis or an incident.
     """
     cluster, at, epoch, entry = record.cluster, record.at, record.epoch, record.entry
-    nothing_seen = ClusterView({})
-    is_kept = epoch > 0 or entry.kind in (EntryKind.TRANSITION, EntryKind.DIAGNOSIS)
-    is_kept = is_kept and record.machine.view != nothing_seen
-    view = dumps(record.machine.view) if is_kept else None
-    machine = dumps(replace(record.machine, view=nothing_seen))
+    empty_view = ClusterView({})
+    keeps_view = epoch > 0 or entry.kind in (EntryKind.TRANSITION, EntryKind.DIAGNOSIS)
+    keeps_view = keeps_view and record.machine.view != empty_view
+    view = dumps(record.machine.view) if keeps_view else None
+    machine = dumps(replace(record.machine, view=empty_view))
     basis, texts = record.basis, None
     if basis is not None and (epoch > 0 or _is_suspicion(entry)):
         with contextlib.suppress(RecordError):
@@ -472,12 +476,12 @@ def encoded(record: Record) -> Encoded:
     return Encoded(record, row, MachineRow(cluster, at, VERSION, machine), texts)
 
 
-def insert(db: sqlite3.Connection, one: Encoded) -> int:
+def insert(db: sqlite3.Connection, item: Encoded) -> int:
     """Insert a record and its basis, storing each policy only once. Return the record's ID."""
-    number = db.execute(_INSERT_RECORD, one.row).lastrowid
+    number = db.execute(_INSERT_RECORD, item.row).lastrowid
     assert number is not None
-    if one.basis is not None:
-        *texts, policy = one.basis
+    if item.basis is not None:
+        *texts, policy = item.basis
         digest = hashlib.sha256(policy.encode()).hexdigest()
         db.execute("INSERT OR IGNORE INTO policies VALUES (?, ?)", (digest, policy))
         values = (number, VERSION, *texts, digest)
@@ -487,10 +491,10 @@ def insert(db: sqlite3.Connection, one: Encoded) -> int:
 
 def count_again(db: sqlite3.Connection, number: int, at: float) -> bool:
     """Increment a record's repeat count. Return False if the record has been pruned."""
-    return db.execute(_AGAIN, (at, number)).rowcount == 1
+    return db.execute(_COUNT_REPEAT, (at, number)).rowcount == 1
 
 
-_AGAIN = """
+_COUNT_REPEAT = """
 UPDATE records SET entry = json_set(entry, '$.repeated',
     coalesce(json_extract(entry, '$.repeated'), 0) + 1, '$.repeated_until', ?) WHERE id = ?
 """
@@ -510,18 +514,18 @@ def count_outcome(db: sqlite3.Connection, cluster: str, entry: JournalEntry) -> 
         )
 
 
-def insert_taken(db: sqlite3.Connection, told: Sequence[Encoded]) -> MachineRow | None:
+def insert_taken(db: sqlite3.Connection, items: Sequence[Encoded]) -> MachineRow | None:
     """Insert another daemon's entries in order, skipping duplicates.
 
     Return the machine to resume from, or None if no entry was new.
     """
     latest = None
     with transaction(db):
-        for one in told:
-            cluster, at, epoch, _, _, entry, _, _ = one.row
-            if db.execute(_THERE, (cluster, at, epoch, entry)).fetchone() is None:
-                db.execute(_INSERT_RECORD, one.row)
-                latest = one.machine
+        for item in items:
+            cluster, at, epoch, _, _, entry, _, _ = item.row
+            if db.execute(_RECORD_EXISTS, (cluster, at, epoch, entry)).fetchone() is None:
+                db.execute(_INSERT_RECORD, item.row)
+                latest = item.machine
         if latest is not None:
             put_machine(db, latest)
     return latest
@@ -561,29 +565,31 @@ class History:
         The middle of a long incident may be replaced by a placeholder entry. The result is empty if
         there is no such incident.
         """
-        rows = self._of_incident(_TOLD, cluster, epoch)
+        rows = self._of_incident(_SELECT_ENTRIES, cluster, epoch)
         if not rows:
             return ()
         earlier = self.select(
-            f"{_TOLD} AND id < :first ORDER BY id DESC LIMIT :limit",
+            f"{_SELECT_ENTRIES} AND id < :first ORDER BY id DESC LIMIT :limit",
             {"cluster": cluster, "first": rows[0][0], "limit": LED_TO_IT},
         )
-        led_to_it = records_leading_to([self._told(cluster, row) for row in reversed(earlier)])
-        told = [self._told(cluster, row) for row in rows]
-        if len(told) == 2 * EACH_END:
-            told.insert(EACH_END, _left_out(told[EACH_END - 1]))
-        return (*led_to_it, *told)
+        suspicion = records_leading_to(
+            [self._timed_entry(cluster, row) for row in reversed(earlier)]
+        )
+        entries = [self._timed_entry(cluster, row) for row in rows]
+        if len(entries) == 2 * EACH_END:
+            entries.insert(EACH_END, _left_out(entries[EACH_END - 1]))
+        return (*suspicion, *entries)
 
     def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
         """Return the records of an incident or false alarm (`s41`), oldest first, with bases."""
         if isinstance(number, int):
             rows = self._of_incident(READ, cluster, number)
             return tuple(self._record(cluster, row) for row in rows)
-        for doubt in self.doubts(cluster):
-            if f"s{doubt.number}" == number:
-                wanted = f"{READ} AND id >= :first AND {_DOUBTFUL} ORDER BY id LIMIT :many"
-                named = {"cluster": cluster, "first": doubt.number, "many": len(doubt.told)}
-                return tuple(self._record(cluster, row) for row in self.select(wanted, named))
+        for alarm in self.doubts(cluster):
+            if f"s{alarm.number}" == number:
+                query = f"{READ} AND id >= :first AND {_DOUBTFUL} ORDER BY id LIMIT :many"
+                parameters = {"cluster": cluster, "first": alarm.number, "many": len(alarm.told)}
+                return tuple(self._record(cluster, row) for row in self.select(query, parameters))
         return ()
 
     def incidents(self, cluster: str, limit: int) -> tuple[int, ...]:
@@ -593,12 +599,12 @@ class History:
     def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
         """Return false alarms and refusals, oldest first."""
         rows = self.select(
-            f"{_TOLD} AND id > (SELECT max(id) FROM records) - {DOUBTS_AMONG} AND {_DOUBTFUL}"
-            " ORDER BY id DESC LIMIT :limit",
+            f"{_SELECT_ENTRIES} AND id > (SELECT max(id) FROM records) - {DOUBTS_AMONG}"
+            f" AND {_DOUBTFUL} ORDER BY id DESC LIMIT :limit",
             {"cluster": cluster, "limit": limit},
         )
         return false_alarms(
-            (row[0], row[3] > 0, self._told(cluster, row)) for row in reversed(rows)
+            (row[0], row[3] > 0, self._timed_entry(cluster, row)) for row in reversed(rows)
         )
 
     def select(self, sql: str, parameters: Any = ()) -> list[Any]:
@@ -613,20 +619,20 @@ class History:
 
     def _of_incident(self, sql: str, cluster: str, epoch: int) -> list[Any]:
         """Run the query on an incident's first and last records, oldest first. Epoch 0 has none."""
-        named = {"cluster": cluster, "epoch": epoch}
-        return self.select(f"{sql} AND id IN ({ends_of_incident()}) ORDER BY id", named)
+        parameters = {"cluster": cluster, "epoch": epoch}
+        return self.select(f"{sql} AND id IN ({ends_of_incident()}) ORDER BY id", parameters)
 
     def _record(self, cluster: str, row: tuple[Any, ...]) -> Record:
         number, version, at, epoch, entry, machine, view = row
         bases = self.select(BASIS, (number,))
         with decoding(self.path, f"record {number} of cluster {cluster}", version):
-            seen = ClusterView({}) if view is None else loads(ClusterView, view)
-            after = replace(loads(Machine, machine), view=seen)
+            decoded_view = ClusterView({}) if view is None else loads(ClusterView, view)
+            after = replace(loads(Machine, machine), view=decoded_view)
             basis = read_basis(bases[0]) if bases else None
-            told = loads(JournalEntry, entry)
-            return Record(cluster, WallTime(at), Epoch(epoch), told, after, basis)
+            decoded_entry = loads(JournalEntry, entry)
+            return Record(cluster, WallTime(at), Epoch(epoch), decoded_entry, after, basis)
 
-    def _told(self, cluster: str, row: tuple[Any, ...]) -> TimedEntry:
+    def _timed_entry(self, cluster: str, row: tuple[Any, ...]) -> TimedEntry:
         number, version, at, _, entry = row
         with decoding(self.path, f"record {number} of cluster {cluster}", version):
             return TimedEntry(WallTime(at), loads(JournalEntry, entry))
@@ -657,8 +663,10 @@ def older_file(path: Path) -> Iterator[History]:
 
 def _left_out(before: TimedEntry) -> TimedEntry:
     entry = before.entry
-    said = f"what comes here is left out: only the first and last {EACH_END} steps are told"
-    blank = JournalEntry(EntryKind.KNOWLEDGE, entry.to_state, entry.to_state, entry.trigger, said)
+    sentence = f"steps are omitted here: only the first and last {EACH_END} are shown"
+    blank = JournalEntry(
+        EntryKind.KNOWLEDGE, entry.to_state, entry.to_state, entry.trigger, sentence
+    )
     return TimedEntry(before.at, blank)
 
 
@@ -672,7 +680,7 @@ def records_leading_to(earlier: Sequence[TimedEntry]) -> Sequence[TimedEntry]:
 
 READ = "SELECT id, version, at, epoch, entry, machine, view FROM records WHERE cluster = :cluster"
 
-_TOLD = "SELECT id, version, at, epoch, entry FROM records WHERE cluster = :cluster"
+_SELECT_ENTRIES = "SELECT id, version, at, epoch, entry FROM records WHERE cluster = :cluster"
 
 _DOUBTFUL = (
     "(json_extract(entry, '$.from_state') = 'suspect' OR json_extract(entry, '$.to_state') ="

@@ -54,24 +54,24 @@ class Journal:
         self.alert: Callable[[str], None] = lambda _: None
         """Called, from any thread, with a message that the operator must see."""
         self._bounds = bounds or Bounds()
-        with contextlib.ExitStack() as undone:
+        with contextlib.ExitStack() as cleanup:
             self._lock = schema.lock_state_directory(directory)
-            undone.callback(os.close, self._lock)
+            cleanup.callback(os.close, self._lock)
             self._writer, reader = schema.open_database(self.path)
             self._history = History(self.path, reader)
-            undone.callback(self._close_file)
+            cleanup.callback(self._close_file)
             self.identity = schema.identity_in(directory)
             """This daemon's identity. Hosts use it to distinguish our epochs from others'."""
             rows = self._history.select("SELECT * FROM machines")
             self._machines = schema.machines_of(rows, self.path)
             ((last,),) = self._history.select("SELECT max(seq) FROM sqlite_sequence")
             self._last: int = last or 0
-            undone.pop_all()
-        self._unsorted = set(self._machines)
+            cleanup.pop_all()
+        self._to_prune = set(self._machines)
         """Clusters with new incident records that pruning has not examined yet."""
         self._checked: int | None = 0
         """The ID of the last validated record, or None once all are validated."""
-        self._lately: dict[str, deque[tuple[int, int, JournalEntry]]] = {}
+        self._recent: dict[str, deque[tuple[int, int, JournalEntry]]] = {}
         self._waiting: deque[tuple[Sequence[Record], Future[None]]] = deque()
         self._write_thread = ThreadPoolExecutor(1, "journal")
         self._background = ThreadPoolExecutor(1, "reports")
@@ -83,16 +83,16 @@ class Journal:
         effect checks the current state before it acts, so an extra record is harmless, whereas an
         action without a record is not. A write that has not started is dropped.
         """
-        kept: Future[None] = Future()
-        self._waiting.append((records, kept))
+        committed: Future[None] = Future()
+        self._waiting.append((records, committed))
 
         def submitted() -> Future[None]:
             self._write_thread.submit(self._write_waiting)
-            return kept
+            return committed
 
-        await self._in_time(submitted)
+        await self._with_deadline(submitted)
 
-    async def _in_time(self, begin: Callable[[], Future[None]]) -> None:
+    async def _with_deadline(self, begin: Callable[[], Future[None]]) -> None:
         try:
             async with asyncio.timeout(DEADLINE_S):
                 await asyncio.wrap_future(begin())
@@ -101,89 +101,91 @@ class Journal:
         except (sqlite3.Error, OSError, RecordError, RuntimeError) as error:
             raise JournalFailed(f"{self.path}: {error}") from error
 
-    async def take_up(self, cluster: str, told: Sequence[ForeignEntry], machine: Machine) -> None:
+    async def take_up(
+        self, cluster: str, entries: Sequence[ForeignEntry], machine: Machine
+    ) -> None:
         """Import another daemon's entries and machine for an incident that we are taking over.
 
         Entries that are already present are skipped. Raises JournalFailed as `append` does.
         """
         machine = replace(machine, view=ClusterView({}))
-        records = [Record(cluster, one.at, one.epoch, one.entry, machine) for one in told]
-        encoded = [schema.encoded(one) for one in records]
+        records = [Record(cluster, item.at, item.epoch, item.entry, machine) for item in entries]
+        encoded = [schema.encoded(record) for record in records]
 
         def write() -> None:
             latest = schema.insert_taken(self._writer, encoded)
             if latest is not None:
                 self._machines[cluster] = latest
 
-        await self._in_time(lambda: self._write_thread.submit(write))
+        await self._with_deadline(lambda: self._write_thread.submit(write))
 
     def _write_waiting(self) -> None:
         """Write pending records with one fsync, even if a thousand clusters change at once."""
-        due: list[tuple[Sequence[schema.Encoded], Future[None]]] = []
-        while self._waiting and len(due) < AT_ONCE:
-            records, kept = self._waiting.popleft()
-            if kept.set_running_or_notify_cancel():
+        batch: list[tuple[Sequence[schema.Encoded], Future[None]]] = []
+        while self._waiting and len(batch) < AT_ONCE:
+            records, committed = self._waiting.popleft()
+            if committed.set_running_or_notify_cancel():
                 try:
-                    due.append(([schema.encoded(record) for record in records], kept))
+                    batch.append(([schema.encoded(record) for record in records], committed))
                 except RecordError as error:
-                    kept.set_exception(error)
-        if not due:
+                    committed.set_exception(error)
+        if not batch:
             return
         try:
-            self._unless_damaged(lambda: self._write([row for rows, _ in due for row in rows]))
-        except BaseException as error:  # noqa: BLE001 - whoever waits is told, whatever it was
-            for _, kept in due:
-                kept.set_exception(error)
+            self._retry_if_damaged(lambda: self._write([row for rows, _ in batch for row in rows]))
+        except BaseException as error:  # noqa: BLE001 - every error is passed to the waiters
+            for _, committed in batch:
+                committed.set_exception(error)
             return
-        for _, kept in due:
-            kept.set_result(None)
+        for _, committed in batch:
+            committed.set_result(None)
 
     def _write(self, rows: Sequence[schema.Encoded]) -> None:
-        machines = {one.record.cluster: one.machine for one in rows}
+        machines = {row.record.cluster: row.machine for row in rows}
         try:
             with schema.transaction(self._writer) as db:
-                for one in rows:
-                    self._tell(db, one)
-                    schema.count_outcome(db, one.record.cluster, one.record.entry)
+                for row in rows:
+                    self._insert_or_count(db, row)
+                    schema.count_outcome(db, row.record.cluster, row.record.entry)
                 for machine in machines.values():
                     schema.put_machine(db, machine)
         except BaseException:
-            self._lately.clear()  # their numbers may be of records that are not there
+            self._recent.clear()  # The cached IDs may belong to records that were rolled back.
             raise
         self._machines |= machines
-        self._unsorted |= {one.record.cluster for one in rows if one.record.epoch}
+        self._to_prune |= {row.record.cluster for row in rows if row.record.epoch}
 
-    def _tell(self, db: sqlite3.Connection, one: schema.Encoded) -> None:
+    def _insert_or_count(self, db: sqlite3.Connection, row: schema.Encoded) -> None:
         """Insert a record, or count it on a recent identical one, as for a repeated retry."""
-        record = one.record
-        lately = self._lately.setdefault(record.cluster, deque(maxlen=REPEATED_WITHIN))
-        said = replace(record.entry, runs=(), observations=())
-        for number, epoch, entry in lately if schema.may_repeat(record) else ():
-            same = (epoch, entry) == (record.epoch, said)
+        record = row.record
+        recent = self._recent.setdefault(record.cluster, deque(maxlen=REPEATED_WITHIN))
+        summary = replace(record.entry, runs=(), observations=())
+        for number, epoch, entry in recent if schema.may_repeat(record) else ():
+            same = (epoch, entry) == (record.epoch, summary)
             if same and schema.count_again(db, number, record.at):
                 return
-        self._last = schema.insert(db, one)
-        lately.append((self._last, record.epoch, said))
+        self._last = schema.insert(db, row)
+        recent.append((self._last, record.epoch, summary))
 
     # Pruning and validation.
 
     async def keep_up(self) -> bool:
         """Do one small step of pruning and validation. Return False if there is no more to do."""
-        busy = await asyncio.wrap_future(self._write_thread.submit(self._keep_small))
+        busy = await asyncio.wrap_future(self._write_thread.submit(self._prune))
         return await asyncio.wrap_future(self._background.submit(self._check)) or busy
 
-    def _keep_small(self) -> bool:
+    def _prune(self) -> bool:
         """Prune one step. A full or locked disk is left for the next append to report."""
 
         def step() -> bool:
-            if self._unsorted:
-                cluster = self._unsorted.pop()
+            if self._to_prune:
+                cluster = self._to_prune.pop()
                 if let_go(self._writer, cluster):
-                    self._unsorted.add(cluster)
-            return make_room(self._writer, self.path, self._bounds) or bool(self._unsorted)
+                    self._to_prune.add(cluster)
+            return make_room(self._writer, self.path, self._bounds) or bool(self._to_prune)
 
         try:
-            return self._unless_damaged(step)
+            return self._retry_if_damaged(step)
         except (sqlite3.Error, OSError, JournalError):
             return False
 
@@ -197,10 +199,10 @@ class Journal:
             if isinstance(error, sqlite3.Error) and not schema.is_corrupt(error):
                 return False
             self._checked = None
-            self._write_thread.submit(self._begin_anew, str(error))
+            self._write_thread.submit(self._replace_damaged_file, str(error))
         return self._checked is not None
 
-    def _unless_damaged(self, write: Callable[[], T]) -> T:
+    def _retry_if_damaged(self, write: Callable[[], T]) -> T:
         """Run the write. If the file is damaged, replace it and try once more."""
         try:
             return write()
@@ -208,16 +210,16 @@ class Journal:
             # ProgrammingError means that no file is open, because the last replacement failed.
             if not schema.is_corrupt(error) and not isinstance(error, sqlite3.ProgrammingError):
                 raise
-            self._begin_anew(str(error))
+            self._replace_damaged_file(str(error))
             return write()
 
-    def _begin_anew(self, why: str) -> None:
+    def _replace_damaged_file(self, why: str) -> None:
         """Replace the file from the machines in memory. Raises JournalFailed if that fails."""
         counts: schema.Counts = {}
         with contextlib.suppress(sqlite3.Error):
             counts = schema.counted(self._writer)
         machines = list(self._machines.values())
-        self._lately.clear()
+        self._recent.clear()
         self._checked = None
         try:
             with self._history.reading:
@@ -227,10 +229,10 @@ class Journal:
                 finally:
                     self._writer, self._history.db = schema.open_database(self.path)
         except (sqlite3.Error, OSError, JournalError) as error:
-            said = f"{self.path} is damaged ({why}), and no new file can take its place: {error}"
-            self.alert(said)
-            raise JournalFailed(said) from error
-        self.alert(f"the journal was damaged, and goes on in a new file; the old one is {aside}")
+            message = f"{self.path} is damaged ({why}) and could not be replaced: {error}"
+            self.alert(message)
+            raise JournalFailed(message) from error
+        self.alert(f"the journal was damaged and continues in a new file; the old one is {aside}")
 
     # Reading.
 
@@ -239,7 +241,7 @@ class Journal:
         row = self._machines.get(cluster)
         if row is None:
             return None
-        where = f"the machine of cluster {cluster}"
+        where = f"the state of cluster {cluster}"
         with schema.decoding(self.path, where, row.version):
             return loads(Machine, row.machine)
 
@@ -250,26 +252,30 @@ class Journal:
 
     def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
         """Return `History.entries` from the newest file that has the incident."""
-        return next(filter(None, self._in_each_file(lambda one: one.entries(cluster, epoch))), ())
+        return next(
+            filter(None, self._in_each_file(lambda history: history.entries(cluster, epoch))), ()
+        )
 
     def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
         """Return `History.decided` from the newest file that has the incident."""
-        return next(filter(None, self._in_each_file(lambda one: one.decided(cluster, number))), ())
+        return next(
+            filter(None, self._in_each_file(lambda history: history.decided(cluster, number))), ()
+        )
 
     def incidents(self, cluster: str, limit: int = 100) -> tuple[int, ...]:
         """Return the incident numbers (epochs) from all files, newest first."""
-        found: set[int] = set()
-        for epochs in self._in_each_file(lambda one: one.incidents(cluster, limit)):
-            found.update(epochs)
-            if len(found) >= limit:
+        numbers: set[int] = set()
+        for epochs in self._in_each_file(lambda history: history.incidents(cluster, limit)):
+            numbers.update(epochs)
+            if len(numbers) >= limit:
                 break
-        return tuple(sorted(found, reverse=True)[:limit])
+        return tuple(sorted(numbers, reverse=True)[:limit])
 
     def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
         """Return false alarms, refusals and failures left to others to handle, oldest first."""
-        found = self._in_each_file(lambda one: one.doubts(cluster, limit))
-        each = {doubt.number: doubt for doubts in found for doubt in doubts}
-        return tuple(each[number] for number in sorted(each))
+        per_file = self._in_each_file(lambda history: history.doubts(cluster, limit))
+        by_number = {doubt.number: doubt for doubts in per_file for doubt in doubts}
+        return tuple(by_number[number] for number in sorted(by_number))
 
     def older_files(self) -> list[Path]:
         """Return the replaced journal files, starting with damaged ones, which are newer."""
@@ -281,8 +287,8 @@ class Journal:
         for path in self.older_files():
             with contextlib.suppress(JournalCorrupt):
                 with schema.older_file(path) as history:
-                    found = read(history)
-                yield found
+                    result = read(history)
+                yield result
 
     def transitions(self, cluster: str) -> Mapping[tuple[str, str, str], int]:
         """Return all-time transition counts by old state, new state and trigger.
@@ -297,7 +303,7 @@ class Journal:
 
     def _counted(self, table: str, cluster: str) -> dict[Any, int]:
         rows = self._history.select(f"SELECT * FROM {table} WHERE cluster = ?", (cluster,))
-        return {tuple(of): count for _, *of, count in rows}
+        return {tuple(key): count for _, *key, count in rows}
 
     def in_background(self, work: Callable[[], T]) -> Future[T]:
         """Run work that reads the journal or writes files in a background thread, in order."""
