@@ -33,6 +33,9 @@ from failoverd.journal.records import Basis, FalseAlarm, Record, TimedEntry, fal
 DAMAGED = "journal-damaged-*.sqlite3"
 """The name pattern of damaged files that were set aside."""
 
+OLDEST_SQLITE = (3, 26)
+"""The version in RHEL 8. Every statement must work on it: an upsert must name its key columns."""
+
 SCHEMA_VERSION = 3
 
 SCHEMA = """
@@ -103,6 +106,24 @@ def corrupt(path: Path, why: str) -> JournalCorrupt:
         " writes and that no standby is left detached (primary_conninfo = ''). Then move the"
         " file aside and start again: the hosts remember the number of the last failover"
     )
+
+
+def require_supported_sqlite() -> None:
+    """Raise JournalFailed if Python's SQLite library cannot run the journal's statements."""
+    if sqlite3.sqlite_version_info < OLDEST_SQLITE:
+        oldest = ".".join(map(str, OLDEST_SQLITE))
+        raise JournalFailed(
+            f"the journal needs SQLite {oldest} or later, but this Python uses SQLite"
+            f" {sqlite3.sqlite_version}. Upgrade the SQLite library, or use another Python"
+        )
+    try:  # The JSON functions are a build option before SQLite 3.38.
+        with contextlib.closing(sqlite3.connect(":memory:")) as db:
+            db.execute("SELECT json_valid('0')")
+    except sqlite3.OperationalError as error:
+        raise JournalFailed(
+            f"the journal needs SQLite's JSON functions, but SQLite {sqlite3.sqlite_version} was"
+            " built without them. Install a build with JSON1, or use another Python"
+        ) from error
 
 
 # The lock.
@@ -504,12 +525,13 @@ def count_outcome(db: sqlite3.Connection, cluster: str, entry: JournalEntry) -> 
     if entry.kind is EntryKind.TRANSITION and entry.from_state != entry.to_state:
         db.execute(
             "INSERT INTO transitions VALUES (?, ?, ?, ?, 1)"
-            " ON CONFLICT DO UPDATE SET count = count + 1",
+            " ON CONFLICT (cluster, from_state, to_state, trigger) DO UPDATE SET count = count + 1",
             (cluster, entry.from_state, entry.to_state, entry.trigger),
         )
     if entry.outcome is not None:
         db.execute(
-            "INSERT INTO failovers VALUES (?, ?, ?, 1) ON CONFLICT DO UPDATE SET count = count + 1",
+            "INSERT INTO failovers VALUES (?, ?, ?, 1)"
+            " ON CONFLICT (cluster, trigger, outcome) DO UPDATE SET count = count + 1",
             (cluster, entry.trigger, entry.outcome),
         )
 

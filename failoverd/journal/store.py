@@ -49,6 +49,7 @@ class Journal:
 
         Raises StateDirectoryInUse, JournalCorrupt or JournalFailed.
         """
+        schema.require_supported_sqlite()
         self.directory = directory
         self.path = directory / "journal.sqlite3"
         self.alert: Callable[[str], None] = lambda _: None
