@@ -1,7 +1,7 @@
-"""The status page: one document that is whole without JavaScript, and stays fresh with it.
+"""The status page: a single document that works without JavaScript and updates live with it.
 
-It draws who streams from whom, and the last hours: SVG in the colours of the page, as wide as a
-telephone. Its tables tell the same.
+It draws the replication topology and the recent hours as SVG, in the page's colours and sized for a
+phone screen. The tables carry the same information.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from failoverd.text import size
 WIDTH = 320
 CARD, NOTE, GAP, ARROW, INDENT, DEEPEST = 50, 18, 14, 32, 24, 4
 RAIL = 26
-"""Where the way of the applications runs, right of the nodes."""
+"""The width reserved to the right of the nodes for the arrows from the applications."""
 
 Document = Mapping[str, Any]
 
@@ -57,7 +57,7 @@ class _Card:
     name: str
     node: NodeStatus
     note: str
-    """What is wrong, or being done."""
+    """The node's problem or current job."""
     x: int
     y: int
     above: _Card | None
@@ -68,7 +68,7 @@ class _Card:
 
 
 def topology(status: Status) -> str:
-    """The primary, under it who follows it; who follows nobody stands alone."""
+    """Draw the primary with its standbys below it. A node without an upstream stands alone."""
     ways = status["targets"]
     cards = _placed(status, top=44 if ways else 1)
     right = WIDTH - (RAIL if ways else 1)
@@ -79,7 +79,7 @@ def topology(status: Status) -> str:
 
 
 def _is_known(node: NodeStatus) -> bool:
-    """It was looked at, or something is owed to it."""
+    """Return whether the node has been probed or has a pending job."""
     return node["seen_s_ago"] is not None or node["job"] != "ok"
 
 
@@ -121,7 +121,7 @@ def _placed(status: Status, top: int) -> list[_Card]:
 
 
 def _arrow(card: _Card) -> Iterator[str]:
-    """WAL flows to it; beside the arrow, how far it is behind."""
+    """Draw the arrow from the node's upstream, labelled with the node's lag."""
     if card.above is None:
         return
     x, y = card.above.x + INDENT // 2, card.y + CARD // 2
@@ -156,7 +156,7 @@ def _node(card: _Card, right: int) -> Iterator[str]:
 
 
 def _text(kind: str, x: float, y: int, words: str, room: float = WIDTH) -> str:
-    """Of what is longer than its room the middle is left out: the table has it whole."""
+    """Draw text, shortened in the middle if it does not fit. The table shows it in full."""
     half = int(room / (9 if kind == "name" else 7)) // 2
     shown = words if len(words) <= 2 * half else f"{words[:half]}…{words[1 - half :]}"
     return f'<text class="{kind}" x="{x:.0f}" y="{y}">{escape(shown)}</text>'
@@ -165,7 +165,7 @@ def _text(kind: str, x: float, y: int, words: str, room: float = WIDTH) -> str:
 def _applications(
     ways: Mapping[str, TargetStatus], cards: Sequence[_Card], right: int, primary: str | None
 ) -> Iterator[str]:
-    """Where they are led, by which ways."""
+    """Draw the applications, and an arrow to each node that a redirect target points at."""
     if not ways:
         return
     by = f"by {', '.join(ways)}"
@@ -185,7 +185,7 @@ ROW, PLOT, LABEL = 58, 26, 18
 
 
 def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[IncidentSummary]) -> str:
-    """One row for the write check, one for the lag of each standby, one for who was the primary."""
+    """Draw one row for the write check, one for each standby's lag, and one for the primary."""
     series: Mapping[str, Sequence[float | None]] = recent["series"]
     write = ("Write check", series.get(WRITE, ()), 20.0, lambda ms: f"{ms:.0f} ms")
     rows = [write] if WRITE in series else []
@@ -206,7 +206,7 @@ def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[Inciden
 def _row(
     label: str, values: Sequence[float | None], least: float, unit: Any, top: int
 ) -> Iterator[str]:
-    """The curve ends where nothing was seen; its height is the highest value, or `least`."""
+    """Draw one curve, with gaps for missing values, scaled to its maximum or at least `least`."""
     highest = max((value for value in values if value is not None), default=0.0)
     bottom, step = top + LABEL + PLOT, WIDTH / (len(values) - 1)
     path, pen = "", "M"
@@ -225,7 +225,7 @@ def _row(
 def _primaries(
     recent: RecentSeries, status: Status, incidents: Sequence[IncidentSummary], top: int
 ) -> Iterator[str]:
-    """A band for each: newest first, back to where the curves begin."""
+    """Draw a band for each primary, newest first, back to the start of the curves."""
     yield _text("small", 1, top + 12, "Primary")
     lasts_s = recent["minutes"] * 60
     right, name = float(WIDTH), status["primary"]
@@ -248,7 +248,7 @@ def _primaries(
 
 
 MANY_CLUSTERS = 10
-"""More are listed without a drawing each."""
+"""With more clusters than this, the overview omits their drawings."""
 SHOWN_EVENTS = 50
 SHOWN_INCIDENTS = 20
 
@@ -269,12 +269,12 @@ POLICY = (
     " connect-src 'self'; img-src 'self'; base-uri 'none'; form-action 'none';"
     " frame-ancestors 'none'"
 )
-"""Nothing from elsewhere is loaded, and nothing that a server said can run."""
+"""The Content Security Policy: nothing external loads, and text from servers cannot run."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterOnPage:
-    """One cluster, with its incidents, newest first, and its last hours."""
+    """One cluster's status, its incidents (newest first) and its recent series."""
 
     served: Document
     """The status document as the API serves it."""
@@ -287,7 +287,7 @@ class ClusterOnPage:
 
 
 def page(clusters: Sequence[ClusterOnPage], events: Sequence[Document]) -> str:
-    """One cluster in full; of several what matters, each with a link. `events`: oldest first."""
+    """Render one cluster in full, or an overview of several. `events` are oldest first."""
     if len(clusters) == 1:
         body = _cluster(clusters[0])
     else:
@@ -296,7 +296,7 @@ def page(clusters: Sequence[ClusterOnPage], events: Sequence[Document]) -> str:
 
 
 def incident_page(report: Document, evidence: str) -> str:
-    """What happened, what it cost and what to do next; the evidence on request."""
+    """Render an incident's summary and next steps, with the evidence in a collapsed section."""
     incident = cast("IncidentWithTimeline", report)
     cluster, (_, what, *_) = incident["cluster"], history_row(incident)
     figures = "".join(
@@ -330,7 +330,7 @@ def _document(title: str, body: str, *, renewed: bool = True) -> str:
 
 
 def _title(clusters: Sequence[ClusterOnPage]) -> str:
-    """What a browser's tab shows: the worst first."""
+    """Return the title for the browser tab, which names the unhealthy clusters."""
     bad = [one.status["cluster"] for one in clusters if not is_well(one.status)]
     if not bad:
         return "All is well - failoverd"
@@ -338,12 +338,12 @@ def _title(clusters: Sequence[ClusterOnPage]) -> str:
 
 
 def _urgency(status: Status) -> tuple[int, str]:
-    """Those that need somebody come first, then those that are not well."""
+    """Return a sort key: clusters that need an operator first, then other unhealthy ones."""
     return 0 if is_in_trouble(status) else 2 if is_well(status) else 1, status["cluster"]
 
 
 def _mark(status: Status) -> str:
-    """Beside the words, which say the same."""
+    """Return the status icon. It is decorative, since the headline says the same."""
     kind, sign = ("bad", "!") if is_in_trouble(status) else ("", "…")
     kind, sign = ("well", "✓") if is_well(status) else (kind, sign)
     return f'<span class="mark {kind}" aria-hidden="true">{sign}</span>'
@@ -398,13 +398,13 @@ def _cluster(one: ClusterOnPage) -> str:
 
 
 def _leadership(known: LeadershipSummary | None) -> Iterator[str]:
-    """Which of several daemons acts; nothing where there is but one."""
+    """Yield which daemon is the leader, or nothing if there is only one daemon."""
     if known is not None and known["sentence"]:
         yield f'<p data-name="leadership">{escape(known["sentence"])}</p>'
 
 
 def _trouble(status: Status) -> Iterator[str]:
-    """What keeps it from going on, and the command that ends it."""
+    """Yield the advice and the command for a blocked cluster, or the primary's last error."""
     blocked = status["blocked"]
     if blocked is not None and blocked["advice"]:
         before, command, after = blocked["advice"].partition(blocked["command"] or "\n")
@@ -416,7 +416,7 @@ def _trouble(status: Status) -> Iterator[str]:
 
 
 def _with_commands(text: str) -> str:
-    """What stands between backticks is to be typed."""
+    """Escape the text, and render anything between backticks as code."""
     parts = escape(text).split("`")
     return "".join(f"<code>{one}</code>" if n % 2 else one for n, one in enumerate(parts))
 
@@ -463,7 +463,7 @@ def _history(one: ClusterOnPage) -> Iterator[str]:
 
 
 def _table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Of cells that are HTML; on a telephone each has the name of its column."""
+    """Render a table from HTML cells. On a phone, each cell shows its column's name."""
     head = "".join(f'<th scope="col">{column}</th>' for column in columns)
     body = "".join(
         "<tr>"
@@ -478,14 +478,14 @@ def _table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def _details(kind: str, summary: str, content: str) -> str:
-    """What is there on request; the page opens it again when it comes anew."""
+    """Render a collapsed section. The script keeps it open across refreshes by its ID."""
     return (
         f'<details id="{kind}"><summary id="{kind}-summary">{summary}</summary>{content}</details>'
     )
 
 
 def _readiness(readiness: Readiness | None) -> Iterator[str]:
-    """What does not pass, with its fix; and how long an outage may be at worst."""
+    """Yield the checks that fail or warn, with their fixes, and the worst-case outages."""
     if readiness is None or readiness["ready"] is None:
         return
     failed = [one for one in readiness["checks"] if one["verdict"] in ("warn", "fail")]

@@ -1,6 +1,6 @@
-"""`failoverd check`: of the running daemon, or from here where none answers.
+"""`failoverd check`: asks the running daemon, or probes the nodes directly if none responds.
 
-What `failoverd check` tells of a cluster's readiness. Imports nothing slow.
+This module avoids slow imports.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from failoverd.cli.context import EXIT_REFUSED, HTTP_FAILED, Context, fail
 from failoverd.observability.documents import CheckResult, Readiness, Status
 
 CHECK_S = 30.0
-"""The daemon ends within ten, where it gets the processor."""
+"""Timeout for the daemon's check, which takes at most 10 s unless the daemon is short of CPU."""
 
 AT_ONCE = 100
-"""Clusters that are looked at beside each other."""
+"""Maximum number of clusters checked concurrently."""
 
 
 @click.command()
@@ -32,7 +32,7 @@ AT_ONCE = 100
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 @click.pass_obj
 def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> None:
-    """Check the configuration, then whether a failover would work now. Changes nothing."""
+    """Check the configuration and whether a failover would work now. Changes nothing."""
     configuration = obj.configuration()
     say = click.echo if not as_json else lambda _: None
     say(f"{obj.config}: well-formed, {len(configuration.clusters)} cluster(s)")
@@ -66,7 +66,7 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
 
 
 def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness]:
-    """The daemon looks at everything now; then its status agrees with what it has found."""
+    """Have the daemon run all checks now, and return its headline and the results."""
     found, document = ask(obj.daemon, "POST", f"/api/v1/clusters/{name}/check", timeout_s=CHECK_S)
     if found != 200:
         fail(f"the daemon could not check it, its log says why ({found})")
@@ -76,7 +76,7 @@ def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness]:
 
 
 def _status_of_daemon(daemon: str | Remote) -> dict[str, Status]:
-    """What a running daemon says of its clusters; empty if none answers."""
+    """Return the daemon's status of each cluster, or nothing if no daemon responds."""
     try:
         status, body = ask(daemon, "GET", "/api/v1/clusters")
     except (Unreachable, TimedOut):
@@ -88,7 +88,7 @@ WORDS = {"fail": "FAIL", "warn": "warn"}
 
 
 def check_lines(cluster: str, document: Readiness, *, everything: bool) -> Iterator[str]:
-    """First what fails, each with its fix, and each fix once; what passes in one line."""
+    """Yield failures and warnings first, each distinct fix once, then a count of passed checks."""
     told: set[str] = set()
     for verdict, word in WORDS.items():
         for one in document["checks"]:
@@ -115,7 +115,7 @@ def _passes(cluster: str, checks: list[CheckResult]) -> Iterator[str]:
 
 
 def _unknown(cluster: str, checks: list[CheckResult], *, everything: bool) -> Iterator[str]:
-    """What another check says more about: counted, or a line for each reason."""
+    """Yield a count of the checks that could not run or, with `everything`, each reason."""
     found = [one for one in checks if one["verdict"] == "unknown"]
     if found and not everything:
         many = "1 check has" if len(found) == 1 else f"{len(found)} checks have"

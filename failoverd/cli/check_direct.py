@@ -1,4 +1,4 @@
-"""`failoverd check` without a daemon: looks at each node from here. Changes nothing."""
+"""`failoverd check` without a daemon: probes each node from this host and changes nothing."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ NODES_S = 3.0
 
 
 async def check_without_daemon(name: str, configuration: Configuration) -> Readiness:
-    """The readiness of a cluster, as the daemon would tell it."""
+    """Run the readiness checks of a cluster, and return the same document as the daemon would."""
     cluster = configuration.clusters[name]
     known = await find_installations(name, cluster)
     cluster = with_installations(cluster, known)
@@ -77,12 +77,12 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
 
 
 def with_found_servers(name: str, cluster: Cluster) -> Cluster:
-    """With all that its hosts tell now of its servers."""
+    """Return the cluster with the directories that its hosts report for their servers."""
     return with_installations(cluster, asyncio.run(find_installations(name, cluster)))
 
 
 async def find_installations(name: str, cluster: Cluster) -> Memory:
-    """As a daemon remembers where servers lie that the configuration leaves out."""
+    """Detect the directories that the configuration omits, and return them as a daemon's memory."""
     nodes = {n: one for n, one in nodes_of(name, cluster).items() if is_left_out(cluster, n)}
     try:
         found = await asyncio.gather(
@@ -97,10 +97,10 @@ async def find_installations(name: str, cluster: Cluster) -> Memory:
 def _machine_after_looks(
     reports: dict[NodeName, NodeReport], policy: Policy, known: Memory
 ) -> Machine:
-    """As a daemon would remember it after two equal rounds."""
+    """Return the machine that a daemon would have after two polls with these results."""
     view = ClusterView(reports)
     memory = replace(known, primary=Machine(view=view).only_writer)
-    # The daemon tries a write in its second round; a check changes nothing.
+    # The daemon makes a test write in its second poll, but a check must not change anything.
     policy = replace(policy, write_check=False)
     memory = observe(observe(memory, view, policy), view, policy)
     return Machine(memory=memory, view=view)

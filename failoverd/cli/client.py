@@ -1,4 +1,4 @@
-"""Talks to the daemon over its Unix socket or HTTPS. It imports nothing slow."""
+"""Talks to the daemon over its Unix socket or HTTPS. This module avoids slow imports."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DEFAULT_CONFIG = "/etc/failoverd/config.yaml"
 
 
 class Unreachable(Exception):  # noqa: N818 - what happened
-    """No daemon answers there."""
+    """No daemon responds at the address."""
 
 
 class TimedOut(Exception):  # noqa: N818 - what happened
@@ -37,7 +37,7 @@ class Remote:
 
 
 def remote(url: str, token_file: str | None, ca_file: str | None) -> Remote:
-    """Raises ValueError that says what is wrong with the URL, token or file."""
+    """Build a `Remote`. Raise ValueError if the URL or the token file is invalid."""
     from failoverd.config.files import read_token
 
     try:
@@ -52,7 +52,7 @@ def remote(url: str, token_file: str | None, ca_file: str | None) -> Remote:
 
 
 def socket_path(config: str | None, given: str | None) -> str:
-    """--socket, $FAILOVERD_SOCKET, `control_socket:` of the configuration, the default."""
+    """Return the path from --socket, $FAILOVERD_SOCKET, `control_socket:` or the default."""
     if given or os.environ.get("FAILOVERD_SOCKET"):
         return given or os.environ["FAILOVERD_SOCKET"]
     try:
@@ -63,21 +63,21 @@ def socket_path(config: str | None, given: str | None) -> str:
 
 
 def _usual_socket() -> str:
-    """The service's; or that of a daemon which this user has started."""
+    """Return the service's socket, or that of a daemon started by this user."""
     own = own_socket()
-    # $HOME may be somebody else's, where not even a look is allowed.
+    # $HOME may belong to another user, so even testing for the file may be denied.
     is_own = os.access(own, os.F_OK) and not os.access(CONTROL_SOCKET, os.W_OK)
     return str(own if is_own else CONTROL_SOCKET)
 
 
 def _written_socket(text: str) -> str | None:
-    """`control_socket` in the configuration file; None if it can't be told without parsing."""
+    """Return `daemon.control_socket` from the configuration, or None if it cannot be read."""
     import yaml
 
     from failoverd.config.document import as_yaml
 
     text = as_yaml(text)
-    # All other sections may be long, and are of no interest here.
+    # Parse only the daemon section, because the others may be long.
     alone = re.search(r"^daemon:.*?(?=^[^\s#]|\Z)", text, re.MULTILINE | re.DOTALL)
     try:
         document = yaml.safe_load(alone[0] if alone else text)
@@ -101,7 +101,10 @@ def ask(
     *,
     accept: str = "*/*",
 ) -> tuple[int, Any]:
-    """HTTP status, and the body, decoded if it is JSON. Raises Unreachable or TimedOut."""
+    """Send a request, and return the HTTP status and the body, decoded if it is JSON.
+
+    Raise Unreachable or TimedOut if the daemon does not respond.
+    """
     payload = None if body is None else json.dumps(body)
     headers = {"Content-Type": "application/json", "Accept": accept}
     connection = http.client.HTTPConnection("localhost")

@@ -1,4 +1,4 @@
-"""What all commands share: the daemon, the cluster, exit statuses, and following what happens."""
+"""What all commands share: the daemon connection, the cluster, exit statuses and progress."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ POLL_S = 0.2
 
 
 class Context:
-    """What every command needs."""
+    """The global options, and the connection to the daemon."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class Context:
         self.yes, self.wait, self.timeout_s = False, True, 0.0
 
     def ask(self, method: str, where: str, body: dict[str, Any] | None = None) -> tuple[int, Any]:
-        """Ends the program with status 3 or 4 if there is no answer."""
+        """Send a request to the daemon. Exit with status 3 or 4 if it does not respond."""
         try:
             status, answer = ask(self.daemon, method, where, body)
         except Unreachable as error:
@@ -55,7 +55,10 @@ class Context:
         return status, answer
 
     def statuses(self) -> list[Status]:
-        """Of the named cluster, or of all. Ends with status 1 if there is no such cluster."""
+        """Return the status of the selected cluster, or of all.
+
+        Exit with 1 if it does not exist.
+        """
         _, body = self.ask("GET", "/api/v1/clusters")
         found: list[Status] = body["clusters"]
         if self.wanted is None:
@@ -68,7 +71,7 @@ class Context:
 
     @functools.cached_property
     def cluster(self) -> str:
-        """The named cluster, or the only one."""
+        """The name of the selected cluster, or of the only one."""
         found = self.statuses()
         if len(found) > 1:
             names = ", ".join(one["cluster"] for one in found)
@@ -79,14 +82,14 @@ class Context:
         return cast("Status", self.ask("GET", f"/api/v1/clusters/{self.cluster}")[1])
 
     def with_primary(self) -> tuple[Status, str]:
-        """Its status. Ends with status 1 if its primary isn't known."""
+        """Return the status and the primary's name. Exit with 1 if the primary is not known."""
         found = self.status()
         if found["primary"] is None:
             fail(f"refused: it is not known yet which server is the primary. {found['sentence']}")
         return found, found["primary"]
 
     def act(self, verb: str, body: dict[str, Any], accepted: str = "") -> None:
-        """POST, and say what was accepted; ends with 1 where it was refused."""
+        """Send a command, and print `accepted`. Exit with 1 if the daemon refuses it."""
         _, answer = self.ask("POST", f"/api/v1/clusters/{self.cluster}/{verb}", body)
         if not answer["ok"]:
             fail(f"refused: {answer['message']}")
@@ -94,7 +97,7 @@ class Context:
             click.echo(accepted)
 
     def confirm(self, what: str, *, err: bool = False) -> None:
-        """Says what is about to be done; asks on a terminal; refuses without one unless --yes."""
+        """Print what is about to happen and ask for confirmation, unless --yes was given."""
         click.echo(what, err=err)
         if self.yes:
             return
@@ -104,9 +107,9 @@ class Context:
             fail("Nothing was done.")
 
     def follow(self, over: Callable[[Status], bool], timeout_s: float | None = None) -> Status:
-        """Print what changes until it is over, and return the status then; ends with 4 if not.
+        """Print progress until `over` is true, and return that status. Exit with 4 on a timeout.
 
-        Without `timeout_s` as it was typed: with `--no-wait` the program ends here.
+        Without `timeout_s`, the command's --timeout applies, and --no-wait exits immediately.
         """
         if timeout_s is None and not self.wait:
             sys.exit(0)
@@ -129,7 +132,7 @@ class Context:
             time.sleep(POLL_S)
 
     def configuration(self, *, check_files: bool = True) -> Configuration:
-        """Read here. Ends with status 78, and every mistake, where it has any."""
+        """Load the configuration file. If it is invalid, print every error and exit with 78."""
         from failoverd.config.document import ConfigurationErrors
         from failoverd.config.load import load
 
@@ -148,7 +151,7 @@ GLOBAL = ("-c", "--config", "--socket", "--cluster", "--url", "--token-file", "-
 
 
 def with_global_options(arguments: list[str]) -> list[str]:
-    """With the options of all commands first, since people also write them at the end."""
+    """Move the global options to the front, so that they also work after the command."""
     front: list[str] = []
     rest: list[str] = []
     words = iter(arguments)

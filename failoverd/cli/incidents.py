@@ -1,4 +1,4 @@
-"""What has happened: each incident in a line, its report, and why each decision was made."""
+"""The commands `history`, `report` and `explain`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from failoverd.cli.status import table
 from failoverd.observability.headline import HISTORY, history_row
 
 LISTED = 100
-"""Failovers that the daemon lists at most."""
+"""Maximum number of failovers that the daemon lists."""
 
 
 @click.command()
@@ -40,9 +40,9 @@ def history(obj: Context, *, as_json: bool) -> None:
 def report(
     obj: Context, incident: str | None, *, as_json: bool, as_picture: bool, full: bool
 ) -> None:
-    """What happened, what it cost and what to do next.
+    """Show what happened in an incident, what it cost and what to do next.
 
-    Of the incident with this ID of `history`; without one, of the latest failover.
+    INCIDENT is an ID from `failoverd history`. The default is the latest failover.
     """
     words = "?format=markdown&full=1" if full else "?format=markdown"
     form = "" if as_json else "?format=svg" if as_picture else words
@@ -54,12 +54,12 @@ def report(
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 @click.pass_obj
 def explain(obj: Context, incident: str | None, *, as_json: bool) -> None:
-    """Say why each step of an incident was taken, by deciding it again."""
+    """Replay an incident and show the reason for each decision."""
     _tell_incident(obj, incident, "/explanation" + ("" if as_json else "?format=text"))
 
 
 def _tell_incident(obj: Context, incident: str | None, what: str) -> None:
-    """What is told of this one, or of the latest failover."""
+    """Print a document about the given incident, or about the latest failover."""
     where = f"/api/v1/clusters/{obj.cluster}/incidents"
     if incident is None:
         _, body = obj.ask("GET", where)

@@ -1,4 +1,4 @@
-"""`failoverd` and its commands. Those that ask a daemon import little: they start at once."""
+"""The `failoverd` command line. Commands that query a daemon import little, to start quickly."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SECTIONS = {
 }  # fmt: skip
 
 FORMER_NAMES = {"fenced": "confirm-fenced"}
-"""Names that a command once had. They go on working, and no help, manual or completion has them."""
+"""Former command names. They still work, but are hidden from help, manual and completion."""
 
 ELSEWHERE = {
     "cluster": "list",
@@ -44,7 +44,7 @@ ELSEWHERE = {
     "restart": "maintenance",
     "show-config": "schema",
 }
-"""What patronictl, repmgr and pg_autoctl call it, where the meaning is not quite the same."""
+"""Our closest equivalent of commands from patronictl, repmgr and pg_autoctl."""
 
 
 class CommandGroup(click.Group):
@@ -77,7 +77,7 @@ class CommandGroup(click.Group):
 @click.argument("node")
 @click.pass_obj
 def host_program(obj: Context, node: str) -> None:
-    """Print the program to install on NODE's host as the only command of the daemon's key."""
+    """Print the program to install on NODE's host as the forced command of the daemon's SSH key."""
     from failoverd.cli.check_direct import with_found_servers
     from failoverd.config.policy import node_settings
     from failoverd.daemon.connections import installed_program
@@ -128,7 +128,7 @@ def cli(
 @cli.command()
 @click.pass_obj
 def run(obj: Context) -> None:
-    """Run the daemon (systemd does)."""
+    """Run the daemon in the foreground (normally started by systemd)."""
     from failoverd.daemon.service import run as run_daemon
 
     sys.exit(run_daemon(Path(obj.config)))
@@ -139,7 +139,7 @@ def run(obj: Context) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 @click.pass_obj
 def status(obj: Context, *, watch: bool, as_json: bool) -> None:
-    """Say whether all is well, who is the primary, and what would happen if it died."""
+    """Show the cluster's health, its primary, and what would happen if the primary failed."""
     if watch:
         from failoverd.cli.status import watch as watch_on
 
@@ -167,7 +167,7 @@ def list_nodes(obj: Context) -> None:
 @click.option("--for", "duration", help="Resume by itself after this time, such as 30min.")
 @click.pass_obj
 def pause(obj: Context, duration: str | None) -> None:
-    """Hold failovers back, until `resume` or for a time. One that is under way ends first."""
+    """Suspend failovers until `resume` or for a set time. A running failover finishes first."""
     body: dict[str, Any] = {}
     if duration is not None:
         from failoverd.config.models import duration as seconds
@@ -190,14 +190,14 @@ def pause(obj: Context, duration: str | None) -> None:
 @cli.command()
 @click.pass_obj
 def resume(obj: Context) -> None:
-    """End a pause: failoverd acts again."""
+    """End a pause."""
     obj.act("resume", {}, "failoverd acts again.")
 
 
 @cli.command("reload")
 @click.pass_obj
 def reload_configuration(obj: Context) -> None:
-    """Read the configuration file again: all of it or, where it has a mistake, nothing."""
+    """Reload the configuration file. If it has any error, nothing changes."""
     _, answer = obj.ask("POST", "/api/v1/reload")
     if not answer["ok"]:
         fail(f"Not reloaded, nothing has changed:\n{answer['message']}")
@@ -214,7 +214,7 @@ def reload_configuration(obj: Context) -> None:
 def grants(
     major: int, user: str, replication: str | None, password_file: Path | None, *, managed: bool
 ) -> None:
-    """Print the SQL for the monitoring role, least privilege, by server version."""
+    """Print the SQL that creates the monitoring role with the least privileges it needs."""
     from failoverd.config.files import SecretMissing, first_line
     from failoverd.config.grants import grants as statements
     from failoverd.config.grants import replication_grants
@@ -245,7 +245,7 @@ def schema() -> None:
 @click.option("--keep", is_flag=True, help="Leave servers and daemon running.")
 @click.option("--postgres", type=click.Path(path_type=Path), help="Another directory of binaries.")
 def demo(*, fault: str, keep: bool, postgres: Path | None) -> None:
-    """Watch a failover: a real primary and a standby on this machine, and a fault."""
+    """Demonstrate a failover with a real primary and standby on this host."""
     from failoverd.demo.demonstration import demonstrate
 
     sys.exit(demonstrate(fault, keep=keep, directory=postgres))

@@ -1,6 +1,7 @@
-"""Commands by which an operator acts: failover, switchover, rejoin, fence, confirm-fenced ...
+"""Operator commands that change the cluster: failover, switchover, rejoin, fence and others.
 
-The daemon does it, and journals who asked. This end asks and looks, and may be lost at any time.
+The daemon carries out each command and journals who sent it. The CLI only sends the command and
+shows progress, so it can be interrupted at any time.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ Decorated = Callable[[Callable[..., None]], Callable[..., None]]
 
 
 def _keep(context: click.Context, option: click.Parameter, value: object) -> None:
-    """For `Context.confirm` and `Context.follow`."""
+    """Store an option on the context, for `Context.confirm` and `Context.follow`."""
     setattr(context.obj, str(option.name), value)
 
 
@@ -43,7 +44,7 @@ yes_option = click.option(
 
 
 def follows(seconds: float) -> Decorated:
-    """A command that goes on until what it asked for is done."""
+    """Add --wait and --timeout to a command that waits for its result."""
     limit = click.option("--timeout", "timeout_s", default=seconds, callback=_keep,
                          expose_value=False, help="Seconds to wait for the end of it.")  # fmt: skip
     wanted = click.option("--wait/--no-wait", default=True, callback=_keep, expose_value=False,
@@ -52,11 +53,11 @@ def follows(seconds: float) -> Decorated:
 
 
 SERVES = frozenset({"healthy", "read_only", "sync_blocked"})
-"""Diagnoses of a primary that is well."""
+"""Diagnoses under which the primary is serving."""
 
 
 def current_state(primary: str, now: Status) -> str:
-    """Whether a primary that wasn't replaced serves."""
+    """Describe a primary that was not replaced."""
     if now["diagnosis"] in SERVES:
         return f"{primary} is the primary as before."
     advice = (now["blocked"] and now["blocked"]["advice"]) or "failoverd status"
@@ -64,12 +65,16 @@ def current_state(primary: str, now: Status) -> str:
 
 
 def was_reverted(now: Status) -> bool:
-    """Whether the failover is blocked or a primary serves, perhaps one that just starts."""
+    """Return whether the failover is blocked, or a primary is serving again."""
     return now["state"] == "blocked" or (now["state"] == "watching" and now["diagnosis"] in SERVES)
 
 
 def over_since(accepted_at: float) -> Callable[[Status], bool]:
-    """Watched again, or blocked anew: what was blocked already is only about to be tried."""
+    """Return a test for the end of a command: the cluster is watching, or blocked again.
+
+    A blocked state that began before `accepted_at` does not count, because its retry is still to
+    come.
+    """
 
     def over(now: Status) -> bool:
         if now["state"] == "blocked":
@@ -80,7 +85,7 @@ def over_since(accepted_at: float) -> Callable[[Status], bool]:
 
 
 def result(after: Status) -> str:
-    """How it is now, and what the last failover cost."""
+    """Return the headline: the current situation and the cost of the last failover."""
     return str((after.get("headline") or [after["sentence"]])[0])
 
 
@@ -97,7 +102,7 @@ def result(after: Status) -> str:
 def confirm_fenced(
     obj: Context, node: str, *, reason: str, accept_loss: str | None, off_since: str | None
 ) -> None:
-    """Confirm that NODE is off for good, where failoverd can't make sure of it."""
+    """Confirm that NODE is off and will stay off, when failoverd cannot verify that."""
     body: dict[str, Any] = {"node": node, "reason": reason}
     if accept_loss is not None:
         body["accept_loss_bytes"] = _bytes_of(accept_loss)
@@ -128,7 +133,10 @@ def _past_seconds(off_since: str) -> float:
 
 
 def last_time_at(told: time_of_day, now: float) -> float:
-    """When clocks showed that last. They do so twice in the night that they are set back in."""
+    """Return the most recent moment with that local time.
+
+    When daylight saving time ends, a local time occurs twice in one night.
+    """
     today = datetime.fromtimestamp(now).astimezone().date()
     days = (today, today - timedelta(days=1))
     shown = (datetime.combine(day, told, told.tzinfo) for day in days)
@@ -137,7 +145,10 @@ def last_time_at(told: time_of_day, now: float) -> float:
 
 
 def _act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepted: str) -> float:
-    """POST, once failoverd isn't just trying by itself what is blocked; when it was accepted."""
+    """Send a command, retrying while failoverd is busy with its own attempt.
+
+    Return the monotonic time at which the command was accepted.
+    """
     deadline = time.monotonic() + OWN_ATTEMPT_S  # noqa: TID251 - a person waits at this end
     said = False
     while True:
@@ -156,7 +167,7 @@ def _act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepte
 
 ATTEMPTS = frozenset({"fencing", "electing", "salvaging", "promoting", "confirming", "reverting"})
 OWN_ATTEMPT_S = 120.0
-"""More than the ladder takes with an agent that does not answer, or a promotion."""
+"""Longer than a promotion, or a fencing ladder with an unresponsive agent, can take."""
 
 
 @click.command()
@@ -165,7 +176,7 @@ OWN_ATTEMPT_S = 120.0
 @yes_option
 @click.pass_obj
 def fence(obj: Context, node: str) -> None:
-    """Stop NODE, which is not the primary, and keep it out until it rejoins."""
+    """Stop NODE, which must not be the primary, and keep it stopped until it rejoins."""
     obj.confirm(f"About to stop PostgreSQL on {node} of {obj.cluster}, and to keep it out.")
     said = f"Accepted: {node} is being stopped."
     _act_between_attempts(obj, "fence", {"node": node}, said)
@@ -184,7 +195,7 @@ def fence(obj: Context, node: str) -> None:
 @yes_option
 @click.pass_obj
 def unfence(obj: Context, node: str) -> None:
-    """Give a failover up, and start NODE, the old primary, again."""
+    """Abandon a failover and restart NODE, the old primary."""
     obj.confirm(f"About to start {node} of {obj.cluster} again as the primary.")
     said = f"Accepted: {node} is to be the primary again."
     _act_between_attempts(obj, "unfence", {"node": node}, said)
@@ -201,7 +212,7 @@ def unfence(obj: Context, node: str) -> None:
 @yes_option
 @click.pass_obj
 def adopt(obj: Context, node: str) -> None:
-    """Say that NODE, which takes writes, is the primary: after a roll-back or an upgrade."""
+    """Accept the writable NODE as the primary, for example after a restore or an upgrade."""
     obj.confirm(
         f"From now on {node} is the primary of {obj.cluster}. What only another server has written"
         " is lost to the cluster.\nIf it was set up anew or upgraded, the cluster before is"
@@ -219,7 +230,7 @@ def adopt(obj: Context, node: str) -> None:
 @yes_option
 @click.pass_obj
 def failover(obj: Context, *, to: str | None, accept_loss: str | None, dry_run: bool) -> None:
-    """Replace the primary by a standby now, also if it is down."""
+    """Promote a standby now, even if the primary is down."""
     accepted = _bytes_of(accept_loss)
     body: dict[str, Any] = {"to": to, "accept_loss_bytes": accepted}
     before, old = obj.with_primary()
@@ -245,7 +256,7 @@ def _bytes_of(accept_loss: str | None) -> int | None:
 
 
 def _say_what_would_be_done(status: Status, to: str | None) -> None:
-    """How it is, and what a failover would do. Ends with 1 where TO cannot be meant."""
+    """Print the primary's state and what a failover would do. Exit with 1 if `to` is invalid."""
     outlook = status["outlook"]
     said = str(status["diagnosis_sentence"] or "It has not been looked at yet.")
     click.echo(f"{status['primary']} is the primary. {said}")
@@ -259,7 +270,7 @@ def _say_what_would_be_done(status: Status, to: str | None) -> None:
         fail(f"refused: there is no node {to!r}, only {known}")
     if to == status["primary"]:
         fail(f"refused: {to} is the primary already")
-    # An older daemon doesn't say who it would be.
+    # An older daemon does not report the candidate.
     if outlook.get("candidate", to) != to:
         click.echo(f"  {to} is not the best one: failoverd decides whether it may take over.")
 
@@ -275,7 +286,7 @@ def _follow(obj: Context, old: str, over: Callable[[Status], bool]) -> None:
 
 
 def require_redirected(after: Status) -> None:
-    """Ends with 1 where applications don't come to the new primary yet."""
+    """Exit with 1 if any redirect target does not point at the new primary yet."""
     astray = {name: one for name, one in after.get("targets", {}).items() if one["owed"]}
     if astray:
         why = "; ".join(one["sentence"] or "no reason is known" for one in astray.values())
@@ -296,7 +307,7 @@ def require_redirected(after: Status) -> None:
 def switchover(
     obj: Context, *, to: str | None, at: str | None, dry_run: bool, cancel: bool
 ) -> None:
-    """Move the primary to a standby without loss, and make the old primary a standby."""
+    """Promote a standby without data loss, and make the old primary a standby."""
     if cancel:
         obj.act("cancel", {}, "Cancelled: nothing is scheduled any more.")
         return
@@ -322,7 +333,7 @@ def switchover(
 @yes_option
 @click.pass_obj
 def drill(obj: Context, *, to: str | None) -> None:
-    """Switch over and back again, and say how long nobody could write."""
+    """Switch over and back, and report how long writes were unavailable."""
     before, home = obj.with_primary()
     obj.confirm(f"About to switch {obj.cluster} over from {home}, and back again.")
     obj.act("switchover", {"to": to, "drill": True}, f"Accepted: {home} will be the primary again.")
@@ -340,7 +351,7 @@ def drill(obj: Context, *, to: str | None) -> None:
 @yes_option
 @click.pass_obj
 def rejoin(obj: Context, node: str) -> None:
-    """Bring NODE back as a standby of the present primary: rewound, or copied anew."""
+    """Make NODE a standby of the current primary, by pg_rewind or a new base backup."""
     obj.confirm(
         f"About to make {node} of {obj.cluster} a standby of the present primary.\n"
         "What only it has written is kept beside its data directory."
@@ -362,7 +373,7 @@ def _seconds(at: str) -> float:
 
 
 def switch_over(obj: Context, old: str) -> None:
-    """To the best standby, followed to its end. Ends with 1 where it comes to nothing."""
+    """Switch over to the best standby and wait for the result. Exit with 1 if it fails."""
     obj.act("switchover", {"to": None})
     _follow_switchover(obj, old, SWITCHOVER_S)
 
@@ -387,7 +398,7 @@ def _follow_switchover(obj: Context, old: str, timeout_s: float | None = None) -
 
 
 def _tell_figures(obj: Context, number: int) -> None:
-    """What the journal has of it: who, how long nobody took writes, what was lost."""
+    """Print the result of an incident from the journal: new primary, outage and loss."""
     found, incident = obj.ask("GET", f"/api/v1/clusters/{obj.cluster}/incidents/{number}")
     if found != 200:
         return
@@ -401,7 +412,7 @@ def _tell_figures(obj: Context, number: int) -> None:
 @follows(120.0)
 @click.pass_obj
 def ack(obj: Context) -> None:
-    """Allow another automatic failover at once, where one has just been made."""
+    """Acknowledge the last failover, so that another automatic one is allowed immediately."""
     before = obj.status()
     obj.act("ack", {}, "Accepted: another failover may follow at once.")
     if before["blocked"] is None:
@@ -412,7 +423,7 @@ def ack(obj: Context) -> None:
 
 
 def tell_dry_run(obj: Context, order: dict[str, Any]) -> NoReturn:
-    """What the daemon would do. Ends with 1 where it would refuse."""
+    """Print what the daemon would do, and exit: with 1 if it would refuse, else with 0."""
     _, told = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", order)
     election = told["election"]
     if election is not None:
@@ -431,7 +442,7 @@ def tell_dry_run(obj: Context, order: dict[str, Any]) -> NoReturn:
 
 
 READY_S = 30.0
-"""Until commits and the dead-man count on a node no more."""
+"""How long to wait until commits and the dead-man switch no longer depend on a node."""
 
 
 @click.command()
@@ -444,9 +455,9 @@ READY_S = 30.0
 def maintenance(
     obj: Context, on_or_off: str, node: str | None, *, duration: str, reason: str, switchover: bool
 ) -> None:
-    """Before you reboot NODE, or work on it: it takes over from nobody, and raises no alert.
+    """Put NODE into maintenance before working on it: it is not promoted and raises no alerts.
 
-    Without NODE nobody takes over in the whole cluster, as with `failoverd pause`.
+    Without NODE, failovers are suspended for the whole cluster, as with `failoverd pause`.
     """
     from failoverd.config.models import duration as in_seconds
 
@@ -476,7 +487,7 @@ def maintenance(
 
 
 def _wants_switchover(status: Status) -> bool:
-    """Asked where somebody is there to answer, and where it could be done."""
+    """Ask whether to switch over first, if that is possible and there is a terminal."""
     node, obstacles = status["primary"], status["switchover_obstacles"]
     click.echo(f"{node} is the primary.")
     if obstacles:
@@ -498,7 +509,7 @@ def _tell_pause(status: Status) -> None:
 
 
 def _wait_until_it_may_stop(obj: Context, node: str) -> None:
-    """Ends with 1 where it would hurt, and only a person can change that."""
+    """Wait until the node can be stopped safely. Exit with 1 if that needs an operator."""
 
     def is_decided(status: Status) -> bool:
         return not _waits(status, node) or _commits_would_hang(status, node)
@@ -530,7 +541,7 @@ def _waits(status: Status, node: str) -> str:
 
 
 def _end(obj: Context, status: Status, node: str | None) -> None:
-    """Of one node, or of everything."""
+    """End the maintenance of one node or, if `node` is None, of the whole cluster."""
     named = [name for name, one in status["nodes"].items() if one["maintenance"]]
     nodes = named if node is None else [node]
     if status["paused_by"] is not None and node in (None, status["primary"]):
@@ -546,7 +557,7 @@ def _end(obj: Context, status: Status, node: str | None) -> None:
 
 HOST_KEY, SYSTEM_IDENTIFIER = "host_key", "system_identifier"
 SEEN_WITHIN_S = 60.0
-"""A calm host is looked at every few seconds, and one of many less often."""
+"""How long to wait for the daemon's next host probe, which is slower with many clusters."""
 
 
 @click.command()
@@ -554,7 +565,7 @@ SEEN_WITHIN_S = 60.0
 @yes_option
 @click.pass_obj
 def accept(obj: Context, node: str) -> None:
-    """Accept a NODE that was set up anew: its host key, data directory, system identifier."""
+    """Accept the new host key, data directory or system identifier of a rebuilt NODE."""
     nodes = obj.status()["nodes"]
     if node not in nodes:
         fail(f"refused: there is no node {node!r}, only {', '.join(nodes)}")
@@ -574,7 +585,10 @@ def accept(obj: Context, node: str) -> None:
 
 
 def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
-    """A cluster that is known anew has no directories from before."""
+    """Accept a new data directory, or adopt a server that has a new system identifier.
+
+    Adopting also forgets the recorded directories, so they need no separate acceptance.
+    """
     if SYSTEM_IDENTIFIER not in changed:
         obj.confirm(f"From now on that is the data directory of {node}.")
         obj.act("accept", {"node": node})
@@ -587,7 +601,7 @@ def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
 
 
 def _accept_host_key(obj: Context, node: str) -> None:
-    """Into the file of known hosts, which is on this machine."""
+    """Replace the node's key in the known hosts file, which is on the daemon's host."""
     if isinstance(obj.daemon, Remote):
         fail(
             "refused: a host key is accepted on failoverd's own machine. Log in there, then type:"
@@ -615,7 +629,10 @@ def _accept_host_key(obj: Context, node: str) -> None:
 
 
 def _what_is_left(obj: Context, node: str, accepted: set[str]) -> dict[str, str]:
-    """Once the daemon has seen it: what was hidden until then may be another one, too."""
+    """Wait until the daemon has seen the accepted change, and return any further changes.
+
+    For example, a new data directory only becomes visible once the new host key is accepted.
+    """
     click.echo("Accepted. Waiting until failoverd has seen it ...")
     deadline = time.monotonic() + SEEN_WITHIN_S  # noqa: TID251 - a person waits at this end
     while accepted & (now := obj.status()["nodes"][node]["changed"]).keys():

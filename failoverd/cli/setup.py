@@ -1,4 +1,4 @@
-"""`failoverd setup`: from servers that run to a cluster that is watched."""
+"""`failoverd setup`: puts running PostgreSQL servers under failoverd's monitoring."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from failoverd.setup.hosts import Machine
 
 END_S = 60
-"""A failover that is under way ends first."""
+"""How long to wait for the daemon to exit. It first finishes any failover in progress."""
 
 
 @click.command("setup")
@@ -37,10 +37,10 @@ END_S = 60
               " host, and says how to hand over.")  # fmt: skip
 @click.pass_obj
 def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
-    """Find the PostgreSQL servers of HOST..., and make what is needed to watch them.
+    """Find the PostgreSQL servers on HOST... and set up everything needed to monitor them.
 
-    You must be able to log in to the hosts by ssh, as root or with sudo. It shows what it will
-    change, and asks. Run it again at any time: what is done already stays as it is.
+    You need SSH access to the hosts, as root or with sudo. Setup shows its changes and asks before
+    it makes them. It is safe to run again: completed steps are skipped.
     """
     from failoverd.setup.command import Wanted, set_up, take_all_back
     from failoverd.setup.hosts import SetupError
@@ -63,7 +63,7 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
 
 
 def _end_daemon(obj: Context, here: Machine, state_dir: Path) -> None:
-    """Raises SetupError where a failover still owes something, or nobody knows."""
+    """Stop the daemon. Raise SetupError if a failover has, or may have, unfinished work."""
     from failoverd.api.server import peer_of
     from failoverd.setup.hosts import SetupError
 
@@ -87,7 +87,7 @@ def _end_daemon(obj: Context, here: Machine, state_dir: Path) -> None:
     with socket.socket(socket.AF_UNIX) as asked:
         asked.connect(obj.daemon)
         process, _ = peer_of(asked)
-    # By its unit where it has one, which would start it again.
+    # Stop the systemd unit first, if there is one, or it would restart the daemon.
     here.run(f"systemctl disable --now failoverd 2>/dev/null; kill {process} 2>/dev/null")
     for _ in range(END_S * 10):
         if here.run(f"kill -0 {process}").status != 0:

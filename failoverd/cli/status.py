@@ -1,7 +1,7 @@
 """`failoverd status`, once or with `--watch`.
 
-On a terminal `--watch` is one screen that is drawn over itself; into a pipe a block for each
-change, or with `--json` a line. A daemon that does not answer is waited for.
+On a terminal, `--watch` redraws a single screen. In a pipe it prints a block for each change, or a
+line with `--json`. If the daemon does not respond, it keeps retrying.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from failoverd.text import shell_word, visible
 
 
 def status_screen(status: Status) -> str:
-    """The answer first, in two lines; then a table; then what is wrong, and what is planned."""
+    """Return the headline, the table of nodes, and then any problems and scheduled work."""
     several = status["leadership"]["sentence"] if "leadership" in status else ""
     now, forecast = status.get("headline") or (status["sentence"], "")
     then = _to_do(status["blocked"]) or forecast
@@ -43,7 +43,7 @@ def status_screen(status: Status) -> str:
 
 
 def _to_do(blocked: BlockedStatus | None) -> str:
-    """With what the command does, as a comment of the shell, so that the line can be pasted."""
+    """Return the advice. The command's effect follows as a shell comment, so it can be pasted."""
     if blocked is None or not blocked["advice"]:
         return ""
     advice, effect = blocked["advice"], blocked.get("command_effect")
@@ -52,7 +52,7 @@ def _to_do(blocked: BlockedStatus | None) -> str:
 
 
 def _trouble(status: Status) -> list[str]:
-    """What is wrong with the primary, and what a failover waits for: with the words of the docs."""
+    """Return the diagnosis and the blocking reason, under the names that the docs use."""
     lines = []
     if status["diagnosis"] not in (None, WELL):
         detail = status["diagnosis_detail"]
@@ -67,7 +67,7 @@ def _trouble(status: Status) -> list[str]:
 
 
 def _readiness(known: Readiness | None) -> list[str]:
-    """What fails and warns."""
+    """Return a line that names the readiness checks that fail or warn, if any do."""
     if known is None or known["ready"] is None:
         return []
     named = {
@@ -79,7 +79,7 @@ def _readiness(known: Readiness | None) -> list[str]:
 
 
 def node_table(statuses: Sequence[Status]) -> list[str]:
-    """Of several clusters."""
+    """Return one table with the nodes of all the clusters."""
     rows: list[tuple[str, ...]] = [("CLUSTER", *NODES)]
     for status in statuses:
         rows += [(status["cluster"], *node_row(*known)) for known in status["nodes"].items()]
@@ -87,14 +87,14 @@ def node_table(statuses: Sequence[Status]) -> list[str]:
 
 
 def table(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Its lines, each column as wide as it needs."""
+    """Return the lines of a table, with each column as wide as its widest cell."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [[cell.ljust(width) for cell, width in zip(row, widths, strict=True)] for row in rows]
     return ["  ".join(cells).rstrip() for cells in lines]
 
 
 def _targets(status: Status) -> list[str]:
-    """The applications' ways, as soon as there are any."""
+    """Return the state of each redirect target, if any are configured."""
     lines = []
     for name, one in status.get("targets", {}).items():
         where = f"leads to {' and '.join(one['leads_to']) or 'nobody'}"
@@ -107,7 +107,7 @@ def _targets(status: Status) -> list[str]:
 
 
 def _changed(status: Status) -> list[str]:
-    """Nodes that are others than before, perhaps."""
+    """Return a line for each node whose identity has changed."""
     return [
         f"  {name}: {' and '.join(changed.values())}. Nothing is done to it until you accept that:"
         f" failoverd accept {shell_word(name)}"
@@ -145,14 +145,14 @@ RESTLESS = frozenset(
         "headline",
     }
 )
-"""What changes by itself; a pipe is told only of what somebody would want to know."""
+"""Keys that change constantly. A change in these alone is not printed to a pipe."""
 
 Seen = tuple[list[Status], list[dict[str, Any]]]
-"""Statuses, and the last events, oldest first."""
+"""The statuses of the clusters, and the recent events, oldest first."""
 
 
 def watch(obj: Context, *, as_json: bool) -> None:
-    """Until it is interrupted."""
+    """Show the status continuously until interrupted."""
     try:
         if as_json or not sys.stdout.isatty():
             _in_lines(obj, as_json=as_json)
@@ -161,12 +161,12 @@ def watch(obj: Context, *, as_json: bool) -> None:
     except KeyboardInterrupt:
         return
     except BrokenPipeError:
-        # Whoever read it has ended; nothing is left to be flushed.
+        # The reader has exited. Redirect the output so that the final flush cannot fail.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _look(obj: Context) -> Seen | str:
-    """What there is to see, or why there is nothing."""
+    """Return the statuses and recent events, or an error message."""
     try:
         _, body = ask(obj.daemon, "GET", "/api/v1/clusters")
         _, happened = ask(obj.daemon, "GET", "/api/v1/events", accept="application/json")
@@ -202,7 +202,7 @@ def _told(seen: Seen | str, *, as_json: bool) -> str:
 
 
 def _at_rest(value: Any) -> Any:
-    """Without what changes from one look to the next by itself."""
+    """Return the value without the keys that change on every poll."""
     match value:
         case dict():
             return {k: _at_rest(v) for k, v in value.items() if k not in RESTLESS | {"outlook"}}
@@ -227,7 +227,7 @@ def _on_a_terminal(obj: Context) -> None:
 
 
 def frame(seen: Seen | str, at: str, columns: int, lines: int) -> str:
-    """One screen. The clusters come first; events take what room is left."""
+    """Return one screen: the clusters first, then as many events as fit."""
     head = f"failoverd  {at}  (Ctrl-C ends it)"
     if isinstance(seen, str):
         body = [seen]

@@ -1,4 +1,4 @@
-"""What `failoverd explain` shows: each step of an incident, decided again, with its reason."""
+"""The output of `failoverd explain`: each step of an incident, replayed, with its reason."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NOT_KEPT = (
 
 
 def document(cluster: str, number: Number, replayed: Sequence[Replayed]) -> dict[str, Any]:
-    """As JSON; without saved settings."""
+    """Return the explanation as a JSON document, without any saved server settings."""
     return {
         "id": number,
         "cluster": cluster,
@@ -47,7 +47,7 @@ def _decision(one: Replayed) -> dict[str, Any]:
 
 
 def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
-    """For people. What was seen is told where it differs from the step before."""
+    """Return the explanation as text. Probe results are shown only when they have changed."""
     lines = [f"Why failoverd did what it did in {cluster}, incident {number}. {_verdict(replayed)}"]
     diagnosis, seen = "", tuple[str, ...]()
     for one in replayed:

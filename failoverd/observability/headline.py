@@ -1,6 +1,6 @@
-"""How it is, what happened and what would happen: in words that status, page and history share.
+"""Summaries shared by `failoverd status`, `failoverd history` and the status page.
 
-They are made from what the API tells of a cluster and its incidents.
+They are built from the API's documents for a cluster and its incidents.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from failoverd.text import as_sentence, size, span
 
 WELL = "healthy"
 RECENT_S = 7 * 86400.0
-"""So long the last failover is told of; later `failoverd history` has it."""
+"""How long the headline mentions the last failover. After that, see `failoverd history`."""
 
 
 def headline(status: Status, now: WallTime) -> tuple[str, str]:
-    """How it is and what happened last; and what would happen if the primary died now."""
+    """Return two lines: the current situation, and what would happen if the primary failed now."""
     last = "" if status["split_brain"] else _last_failover(status.get("last_incident"), now)
     return f"{_situation(status, now)} {last}".rstrip(), _forecast(status)
 
@@ -47,7 +47,7 @@ def _situation(status: Status, now: WallTime) -> str:
 
 
 def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
-    """Empty where it was none, or one of long ago."""
+    """Describe the last incident, or return "" if it is old or changed nothing."""
     if incident is None:
         return ""
     ago_s = now - datetime.fromisoformat(incident["ended"]).timestamp()
@@ -67,7 +67,7 @@ def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
 
 
 def account(incident: IncidentSummary) -> str:
-    """Of a failover that succeeded: who replaced whom, the outage, and the loss."""
+    """Describe a successful failover: its cause, the new primary, the outage and the loss."""
     took_over = f"{incident['new_primary']} took over in {incident['outage_s']:.1f} s"
     if incident["trigger"] == "switchover":
         return f"{took_over}, {_lost(incident)}."
@@ -75,7 +75,7 @@ def account(incident: IncidentSummary) -> str:
 
 
 def what_happened(incident: IncidentSummary) -> str:
-    """In a sentence or two."""
+    """Summarize an incident in a sentence or two."""
     if incident["new_primary"]:
         return account(incident)
     under_way = incident["outcome"] == "under_way"
@@ -114,7 +114,7 @@ def _lost(incident: IncidentSummary) -> str:
 
 
 def is_well(status: Status) -> bool:
-    """Its primary takes writes, somebody could take over, and no check fails."""
+    """Return whether the primary is healthy, a failover is possible and no check fails."""
     watched = status["state"] == "watching" and status["diagnosis"] == WELL
     return watched and not status["outlook"]["obstacles"] and not _fails(status)
 
@@ -124,7 +124,7 @@ def _fails(status: Status) -> bool:
 
 
 def is_in_trouble(status: Status) -> bool:
-    """Nothing goes on without a person."""
+    """Return whether the cluster needs an operator."""
     return bool(status["blocked"] or status["split_brain"])
 
 
@@ -133,7 +133,7 @@ NODES = ("NODE", "HOST", "ROLE", "STATE", "LAG", "SYNC")
 
 
 def node_row(name: str, node: NodeStatus) -> tuple[str, ...]:
-    """One node in the columns of `NODES`; the star is at the primary."""
+    """Return a node's row for the columns in `NODES`. An asterisk marks the primary."""
     marked = f"{name}*" if node["expected_primary"] else name
     address = node.get("address", "").removesuffix(":5432")
     synchronous = "yes" if node.get("synchronous") else ""
@@ -141,7 +141,7 @@ def node_row(name: str, node: NodeStatus) -> tuple[str, ...]:
 
 
 def clock_time(at: float) -> str:
-    """Of where it is read; with its date where that is not today."""
+    """Format a time in the local time zone, with the date unless it is today."""
     then, now = datetime.fromtimestamp(at).astimezone(), datetime.now().astimezone()  # noqa: TID251
     return f"{then:%H:%M %Z}" if then.date() == now.date() else f"{then:%Y-%m-%d %H:%M %Z}"
 
@@ -176,7 +176,7 @@ def _words(outcome: str) -> str:
 
 
 _WAITING_JOBS = frozenset({"owed_unguard", "owed_thaw", "equipping"})
-"""Done once it answers; until then, that it doesn't is what matters."""
+"""Jobs that wait for the node to respond. Until it does, the table shows that it is down."""
 
 _JOBS = {
     "owed_unguard": "gets its settings back",
@@ -194,7 +194,7 @@ _JOBS = {
 
 
 def node_lag(node: NodeStatus) -> str:
-    """Empty for the primary, and where it isn't known."""
+    """Format a node's replication lag. Return "" for the primary, or if the lag is unknown."""
     if node["lag_bytes"] is None:
         return ""
     late = node.get("lag_s")
@@ -215,7 +215,7 @@ _ENDED = {
 
 
 def history_row(incident: IncidentSummary) -> tuple[str, ...]:
-    """One incident in the columns of `HISTORY`."""
+    """Return an incident's row for the columns in `HISTORY`."""
     new = incident["new_primary"]
     old = incident["old_primary"] or ("the old primary" if new else "the primary")
     ended = _ENDED.get(str(incident["outcome"]), str(incident["outcome"]))
@@ -235,7 +235,7 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
 
 
 def lost_text(incident: IncidentSummary) -> str:
-    """In a cell of a table; empty where nobody took over."""
+    """Format the data loss for a table cell. Return "" if no standby was promoted."""
     lost, proven = incident["lost_bytes"], incident["loss_proven"]
     if incident["new_primary"] is None:
         return ""

@@ -1,6 +1,6 @@
-"""The incident report: Markdown and JSON, a fold of the journal's entries.
+"""Builds the incident report, in Markdown and JSON, from the incident's journal entries.
 
-Its course in a few short steps is what the page and the first part of the report show.
+The status page and the first part of the report show a short timeline of the incident.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from failoverd.text import listed, on_one_line, shell_word, size, visible
 from failoverd.text import markdown as markdown_text
 
 SPLIT_BRAIN = "split_brain"
-"""How an incident is called that was no failover."""
+"""The outcome of an incident that was a split brain rather than a failover."""
 
 
 def last_election(told: Told) -> Election | None:
@@ -52,12 +52,12 @@ def last_loss(told: Told) -> WalLoss | None:
 
 
 def is_split(told: Told) -> bool:
-    """A split brain under its own number, and no failover."""
+    """Return whether the incident is a split brain rather than a failover."""
     return any(entry.split for _, entry in told)
 
 
 def latest(told: Told) -> list[Divergence]:
-    """Of each stale node what was counted last."""
+    """Return the latest measured divergence of each stale primary."""
     found: dict[NodeName, Divergence] = {}
     for _, entry in told:
         if entry.divergence is not None:
@@ -66,7 +66,7 @@ def latest(told: Told) -> list[Divergence]:
 
 
 def _stale_nodes(told: Told) -> list[str]:
-    """Each stale node, what only it has, and how to look at it."""
+    """Describe the WAL that only each stale primary has, and the commands that show it."""
     text: list[str] = []
     for one in latest(told):
         text += [
@@ -94,7 +94,7 @@ def _split_brain_steps(told: Told) -> Iterator[str]:
 
 
 class ProcedureStep(enum.StrEnum):
-    """What a DBA would do by hand in a failover, as its report calls it."""
+    """The steps of a manual failover, as the report's checklist names them."""
 
     FENCE = "The old primary is stopped and cannot take writes"
     FREEZE = "The standby was read-only and stood still"
@@ -108,7 +108,7 @@ class ProcedureStep(enum.StrEnum):
 
 
 class StepDone(NamedTuple):
-    """Whether a step of the procedure was done, and what shows it, or why it was not."""
+    """Whether a step was done, with the evidence or the reason why it was not."""
 
     step: ProcedureStep
     done: bool
@@ -116,7 +116,7 @@ class StepDone(NamedTuple):
 
 
 def procedure(told: Told) -> Iterator[StepDone]:
-    """Every step, also those that were not done, with the reason where one is known."""
+    """Yield every step of the checklist, including those that were not done."""
     yield _fenced(told)
     yield _answered(told, ProcedureStep.FREEZE, results.FrozenAt)
     yield _salvaged(told)
@@ -135,7 +135,7 @@ def _answers(told: Told, result: type[Result]) -> list[JournalEntry]:
 
 
 def _answered(told: Told, step: ProcedureStep, result: type[Result]) -> StepDone:
-    """Done where an effect came to that result; each sentence once."""
+    """Mark the step as done if an effect had that result. Repeated sentences appear once."""
     said = dict.fromkeys(on_one_line(entry.sentence) for entry in _answers(told, result))
     return StepDone(step, bool(said), " / ".join(said) or "not done")
 
@@ -152,7 +152,7 @@ def _fenced(told: Told) -> StepDone:
 
 
 def _salvaged(told: Told) -> StepDone:
-    """From which disk, how much and how long; or why it was not, in the order it was tried."""
+    """Return the salvage step: what was copied, or why each attempt failed."""
     done = _answered(told, ProcedureStep.SALVAGE, results.Salvaged)
     if done.done:
         return done
@@ -163,7 +163,7 @@ def _salvaged(told: Told) -> StepDone:
 
 
 def _not_configured(told: Told, state: StateName, section: str, otherwise: StepDone) -> StepDone:
-    """Where nothing was asked for, the report names the section of the configuration."""
+    """Name the missing configuration section as the evidence, if that is why a step was skipped."""
     if not _is_unconfigured(told, state):
         return otherwise
     return otherwise._replace(evidence=NOT_CONFIGURED.format(section))
@@ -178,7 +178,7 @@ def _is_unconfigured(told: Told, state: StateName) -> bool:
 
 
 def _redirected(told: Told) -> StepDone:
-    """The last answer of each way that there is."""
+    """Return the redirect step, from the latest result for each redirect target."""
     last = {entry.target: entry for _, entry in told if entry.target and entry.answer}
     closed = ANSWERS[results.TargetClosed]
     last = {name: entry for name, entry in last.items() if entry.answer != closed}
@@ -195,7 +195,7 @@ def _redirected(told: Told) -> StepDone:
 
 
 def _repointed(told: Told) -> StepDone:
-    """Told to follow is what is journaled; `failoverd status` says who streams."""
+    """Return the repoint step. It records the reconfiguration, not that the standby streams."""
     done = _answered(told, ProcedureStep.REPOINT, results.Repointed)
     election = last_election(told)
     alone = election is not None and election.candidate is not None and not election.refused
@@ -210,7 +210,7 @@ def _rejoined(told: Told) -> StepDone:
 
 
 def server_log(told: Told) -> tuple[list[str], str]:
-    """The new primary's lines, or why they could not be read."""
+    """Return the new primary's log lines, or the reason why they could not be read."""
     confirmed = _answers(told, results.Confirmed)
     if not confirmed:
         return [], ""
@@ -229,7 +229,11 @@ ACKNOWLEDGE = (
 
 
 def next_steps(head: IncidentSummary, told: Told) -> list[str]:
-    """Never empty. `head`: its summary. They hold whenever it is read: `status` knows of today."""
+    """Return the operator's next steps for the incident with the summary `head`.
+
+    The report may be read much later, so the steps refer to `failoverd status` for the current
+    state.
+    """
     old, new = head["old_primary"] or "the primary", head["new_primary"] or "the new primary"
     match head["outcome"]:
         case outcome if outcome == SPLIT_BRAIN:
@@ -255,7 +259,7 @@ def next_steps(head: IncidentSummary, told: Told) -> list[str]:
 
 
 def _left(one: StepDone, old: str, new: str, told: Told) -> str:
-    """What a person does for a step that wasn't done; empty: nothing."""
+    """Return what an operator should do about a step that was not done, or ""."""
     match one.step:
         case ProcedureStep.REDIRECT:
             if _is_unconfigured(told, StateName.SETTLING):
@@ -300,7 +304,7 @@ _IN_ITS_OWN_WORDS = frozenset({ANSWERS[results.Repointed], ANSWERS[results.Rejoi
 
 
 def outage_began(told: Told) -> WallTime:
-    """The first suspicion; of a switchover, when the old primary was told to stop."""
+    """Return the time of the first suspicion or, in a switchover, of the request to stop."""
     prepared = [
         at
         for at, entry in told
@@ -312,11 +316,11 @@ def outage_began(told: Told) -> WallTime:
 
 
 MOST_STEPS = 24
-"""Of one that went on for days: its beginning and its end."""
+"""Maximum milestones in a timeline. A longer one keeps its beginning and its end."""
 
 
 def course(told: Told, old: str | None, new: str | None) -> list[Milestone]:
-    """Each with its time, the seconds since the first one, and what happened."""
+    """Return the timeline: each milestone with its time and its offset from the first entry."""
     steps: dict[str, Milestone] = {}
     for at, entry in told:
         words = _words(entry, old or "the primary", new or "the new primary", first=not steps)
@@ -356,21 +360,21 @@ def _words(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iterator[
 
 
 Number = int | str
-"""An incident has its epoch; what never became one has `s` and the number of its record."""
+"""An incident's ID: its epoch or, if no failover started, `s` and its first record's number."""
 
 WITHOUT_PROCEDURE = frozenset({FALSE_ALARM, SPLIT_BRAIN, "observed", "refused"})
 
 COMMANDS = 50
-"""Whose output is told, from the beginning and from the end."""
+"""How many commands the report shows from the start, and from the end, of a long incident."""
 
 _CALLED = {"switchover": "Switchover", "false_alarm": "False alarm", "refused": "Refusal"}
 
 
 def outcome(told: Told) -> str:
-    """How it ended: succeeded, cancelled, reverted or refused; `under_way` until it has.
+    """Return how the incident ended, or `under_way` if it has not.
 
-    Two primaries that no failover of ours made are `split_brain`; a suspicion that nothing came
-    of is a `false_alarm`.
+    Besides the values of `IncidentOutcome`, this can be `split_brain`, for two primaries that no
+    failover of ours caused, or `false_alarm`, for a suspicion that passed.
     """
     if is_split(told):
         return SPLIT_BRAIN
@@ -382,7 +386,7 @@ def outcome(told: Told) -> str:
 
 
 def summary(cluster: str, number: Number, told: Told) -> IncidentSummary:
-    """One line of `failoverd history`; times are UTC, durations seconds."""
+    """Return the incident's row in `failoverd history`. Times are UTC, durations are seconds."""
     decided_at, decided = _decided(told)
     ended_at, ended = _ended(told)
     return {
@@ -402,13 +406,13 @@ def summary(cluster: str, number: Number, told: Told) -> IncidentSummary:
 
 
 def line(cluster: str, number: Number, told: Told) -> IncidentWithTimeline:
-    """The same with its course."""
+    """Return the summary together with the timeline."""
     head = summary(cluster, number, told)
     return {**head, "course": course(told, head["old_primary"], head["new_primary"])}
 
 
 def _takeover(told: Told) -> Takeover:
-    """Who replaced whom, how long nobody could write, and what was lost."""
+    """Return the old and the new primary, the length of the outage, and the loss."""
     confirmed = next(((a, e) for a, e in told if e.to_state is StateName.SETTLING), None)
     election, loss = last_election(told), last_loss(told)
     fenced = (entry.runs for _, entry in told if entry.answer == ANSWERS[Fenced] and entry.runs)
@@ -432,7 +436,7 @@ def _old_primary(told: Told) -> str | None:
 
 
 def _decided(told: Told) -> tuple[WallTime, JournalEntry]:
-    """The step that decided on the fence, or saw two primaries, or refused; else the first one."""
+    """Return the entry that started fencing, found a split brain or refused; else the first."""
     decided = (one for one in told if one[1].to_state is StateName.FENCING or one[1].split)
     refused = (one for one in told if one[1].outcome is not None)
     return next(decided, next(refused, told[0]))
@@ -444,7 +448,7 @@ def _ended(told: Told) -> tuple[WallTime, JournalEntry]:
 
 
 def document(cluster: str, number: Number, told: Told) -> dict[str, Any]:
-    """Everything that is known of one incident, JSON-able; holds no saved setting."""
+    """Return the full report as a JSON document, without any saved server settings."""
     loss = last_loss(told)
     election = next((entry.election for _, entry in told if entry.election is not None), None)
     lines, unreadable = server_log(told)
@@ -468,21 +472,21 @@ def document(cluster: str, number: Number, told: Told) -> dict[str, Any]:
 
 
 def salvaged_bytes(told: Told) -> int:
-    """WAL that was brought over, in all."""
+    """Return the total bytes of WAL copied to the candidate."""
     return sum(entry.salvaged_bytes for _, entry in told)
 
 
 def title(cluster: str, number: Number, told: Told) -> str:
-    """What it was, in a line."""
+    """Return the title of the report."""
     head = summary(cluster, number, told)
     called = _CALLED.get(head["outcome"]) or _CALLED.get(head["trigger"]) or "Incident"
     return f"{called} {number} of cluster {cluster}: {head['outcome'].replace('_', ' ')}"
 
 
 def markdown(cluster: str, number: Number, told: Told, *, full: bool = True) -> str:
-    """For people: what happened, what it cost and what to do next, on one page.
+    """Return the report in Markdown: what happened, what it cost and what to do next.
 
-    `full`: with what was seen, why it was decided so, and every command.
+    `full` adds the probe results, the reasons for each decision, and every command.
     """
     head = summary(cluster, number, told)
     lines = [
@@ -580,7 +584,7 @@ def _told_line(at: WallTime, entry: JournalEntry, began: WallTime) -> str:
 
 
 def _text(said: str) -> str:
-    """Whatever a server, a program or a person said, within a line of Markdown."""
+    """Escape text from a server, a program or an operator for use within a line of Markdown."""
     return markdown_text(on_one_line(said))
 
 
@@ -602,19 +606,19 @@ def _commands(told: Told) -> Iterator[str]:
 
 
 def _quoted(text: str) -> list[str]:
-    """A block that no line inside it can end."""
+    """Return the text as a fenced code block that none of its own lines can close."""
     longest = max((len(found) for found in re.findall("`+", text)), default=0)
     fence = "`" * max(3, longest + 1)
     return [fence, *visible(text).splitlines(), fence]
 
 
 def svg(cluster: str, number: Number, told: Told) -> str:
-    """Its course as SVG."""
+    """Return the timeline as an SVG image."""
     return timeline_svg(title(cluster, number, told), told, line(cluster, number, told)["course"])
 
 
 def write(directory: Path, cluster: str, number: Number, told: Told) -> Path:
-    """Each form whole or not at all. Returns the Markdown file's path."""
+    """Write the JSON, SVG and Markdown reports, each atomically, and return the Markdown path."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     base = directory / f"{cluster}-{number}"
     written = base.with_name(f"{base.name}.md")
@@ -626,7 +630,7 @@ def write(directory: Path, cluster: str, number: Number, told: Told) -> Path:
 
 
 def forget_all_but(directory: Path, cluster: str, kept: int) -> None:
-    """Of incidents, and of what never became one, only the newest reports stay on the disk."""
+    """Delete all but the newest `kept` reports of incidents, and likewise of suspicions."""
     for number in (r"\d+", r"s\d+"):
         name = re.compile(rf"{re.escape(cluster)}-{number}\.md")
         found = sorted(

@@ -1,7 +1,7 @@
-"""Incidents, false alarms and refusals, as the journal has them.
+"""Reads incidents, false alarms and refusals from the journal, and writes their reports.
 
-Reading takes too long for the event loop, so threads do it, and the list is kept until there is
-something new.
+Reading is too slow for the event loop, so it runs in threads. The list of incidents is cached until
+the journal changes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ KEPT_REPORTS = 200
 
 
 class Incidents:
-    """Of all clusters of one daemon."""
+    """The incidents of all clusters of one daemon."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
@@ -36,14 +36,14 @@ class Incidents:
         self._guard = threading.Lock()
 
     def told(self, cluster: str, number: Number) -> Told:
-        """The records of one incident; empty if there is no such."""
+        """Return the records of one incident, or nothing if it does not exist."""
         if isinstance(number, int):
             return self._journal.entries(cluster, number)
         found = (d.told for d in self._journal.doubts(cluster) if f"s{d.number}" == number)
         return next(found, ())
 
     def listed(self, cluster: str) -> list[IncidentWithTimeline]:
-        """All of them, newest first."""
+        """Return all incidents of the cluster, newest first."""
         with self._guard:
             now = self._told_of[cluster]
             upto, found = self._listed.get(cluster, (-1, []))
@@ -53,13 +53,13 @@ class Incidents:
             return found
 
     def latest(self, cluster: str) -> IncidentSummary | None:
-        """The last failover or switchover; None before the first."""
+        """Read the last failover or switchover from the journal. Return None if there is none."""
         for epoch in self._journal.incidents(cluster, 1):
             self._latest[cluster] = report.summary(cluster, epoch, self.told(cluster, epoch))
         return self.latest_known(cluster)
 
     def latest_known(self, cluster: str) -> IncidentSummary | None:
-        """The same from memory, without reading."""
+        """Return the last failover or switchover from the cache, without reading the journal."""
         return self._latest.get(cluster)
 
     def _list(self, cluster: str) -> list[IncidentWithTimeline]:
@@ -81,7 +81,7 @@ class Incidents:
         entry: JournalEntry,
         number: Epoch | None,
     ) -> None:
-        """Write the report again when a step adds to it, and at the end."""
+        """Rewrite the report when a step adds to it, and when the incident ends."""
         self.changed(cluster)
         if number is None:
             doubted = isinstance(before.state, Suspect) and not isinstance(after.state, Suspect)
@@ -103,11 +103,11 @@ class Incidents:
                 self.write_soon(cluster, number, say=over)
 
     def changed(self, cluster: str) -> None:
-        """There is something new: the list must be read again. Never waits."""
+        """Invalidate the cached list of the cluster. This never blocks."""
         self._told_of[cluster] += 1
 
     def forget(self, cluster: str) -> None:
-        """Drop the list of that cluster; its reports stay."""
+        """Drop what is cached for the cluster. Its reports stay on disk."""
         with self._guard:
             self._listed.pop(cluster, None)
             self._latest.pop(cluster, None)
@@ -118,7 +118,7 @@ class Incidents:
         return report.document(cluster, number, told) if told else None
 
     def text(self, cluster: str, number: Number, form: str) -> str | None:
-        """For people as `markdown`, as `full` with the evidence, or as the picture `svg`."""
+        """Return the report as `markdown`, as `full` Markdown with the evidence, or as `svg`."""
         told = self.told(cluster, number)
         if not told:
             return None
@@ -127,7 +127,7 @@ class Incidents:
         return report.markdown(cluster, number, told, full=form == "full")
 
     def explained(self, cluster: str, number: Number) -> dict[str, Any] | None:
-        """Each decision of the incident, computed again from what it was based on."""
+        """Return each decision of the incident, replayed from its recorded inputs."""
         replayed = self._replayed(cluster, number)
         return explanation.document(cluster, number, replayed) if replayed else None
 
@@ -139,11 +139,14 @@ class Incidents:
         return [replay(record) for record in self._journal.decided(cluster, number)]
 
     def write_soon(self, cluster: str, number: Number | None, *, say: bool) -> None:
-        """In a thread. Without a number: of the latest suspicion that no incident came of."""
+        """Write a report in a thread, and log its path if `say` is true.
+
+        Without a number, write the report of the latest suspicion that did not become an incident.
+        """
         self._journal.in_background(lambda: self._write(cluster, number, say=say))
 
     def _write(self, cluster: str, number: Number | None, *, say: bool) -> None:
-        """A report that can't be written is logged, and stops nothing."""
+        """Write a report. A failure is logged and has no other effect."""
         directory = self._journal.directory / "reports"
         try:
             if number is None:

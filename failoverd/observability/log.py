@@ -1,8 +1,8 @@
-"""Log lines: made by structlog, written by a thread.
+"""Logging: structlog formats the lines, and a thread writes them.
 
-If the reader is slow, lines are dropped and counted; nothing waits. Under systemd the journal gets
-each line with fields to search by. A repeated line is written once a minute, and during an
-incident each line has its number.
+If the reader is slow, lines are dropped and counted, so logging never blocks. Under systemd, each
+line goes to the journal with searchable fields. A repeated line is written once a minute. During an
+incident, each line carries the incident's number.
 """
 
 from __future__ import annotations
@@ -34,18 +34,18 @@ from failoverd.text import visible
 
 SOCKET = "/run/systemd/journal/socket"
 OWN = uuid.UUID("5a3f5e1c-0b0a-4a63-9a39-0d0c5b8f7a11")
-"""Whose children the message ids are, so that nobody else has them."""
+"""The UUID namespace of failoverd's message IDs, which keeps them unique."""
 
 _FIELDS = ("cluster", "state", "from_state", "kind", "diagnosis", "incident", "trigger", "outcome")
 
 
 def message_id(kind: str) -> str:
-    """The same for every line of that kind in every version: `journalctl MESSAGE_ID=...`."""
+    """Return the ID for `journalctl MESSAGE_ID=...`. It is stable across versions."""
     return uuid.uuid5(OWN, kind).hex
 
 
 def fields_of(line: Mapping[str, Any]) -> dict[str, str]:
-    """The fields of a log line that can be searched for in systemd's journal."""
+    """Return the fields of a log line that are searchable in the systemd journal."""
     found = {
         f"FAILOVERD_{name.upper()}": str(line[name])
         for name in _FIELDS
@@ -57,7 +57,7 @@ def fields_of(line: Mapping[str, Any]) -> dict[str, str]:
 
 
 def is_behind(descriptor: int) -> bool:
-    """Whether the descriptor leads to systemd's journal. Source: systemd.exec(5)."""
+    """Return whether the descriptor is connected to the systemd journal. See systemd.exec(5)."""
     try:
         device, inode = map(int, os.environ.get("JOURNAL_STREAM", "").split(":"))
         found = os.fstat(descriptor)
@@ -67,7 +67,7 @@ def is_behind(descriptor: int) -> bool:
 
 
 def _field(key: str, value: str) -> bytes:
-    """Source: systemd, "Native Journal Protocol"."""
+    """Encode a field as specified in systemd's "Native Journal Protocol"."""
     data = value.encode(errors="backslashreplace")
     if b"\n" not in data:
         return key.encode() + b"=" + data + b"\n"
@@ -82,9 +82,10 @@ Processor = Callable[[Any, str, Fields], Fields]
 
 
 def without_repeats(monotonic: Callable[[], float]) -> Processor:
-    """A sentence that differs only in its figures is written once a minute, with how often it came.
+    """Return a processor that writes a repeated message once a minute, with a repeat count.
 
-    A change of state and an operator's command are always written.
+    Messages that differ only in their numbers count as repeats. State changes and operator commands
+    are always written.
     """
     said: OrderedDict[tuple[Any, ...], tuple[float, int]] = OrderedDict()
 
@@ -109,11 +110,11 @@ def without_repeats(monotonic: Callable[[], float]) -> Processor:
 
 
 under_way: dict[str, int] = {}
-"""The number of each cluster's incident, which every log line has meanwhile."""
+"""The number of each cluster's current incident, which is added to its log lines."""
 
 
 def numbered(_: Any, __: str, fields: Fields) -> Fields:
-    """A line without a cluster gets the number if there is only one incident."""
+    """Add the incident number. A line without a cluster gets it if only one incident is open."""
     cluster = fields.get("cluster")
     if cluster in under_way:
         fields.setdefault("incident", under_way[cluster])
@@ -132,7 +133,7 @@ _PRIORITY = {
     logging.ERROR: 3,
     logging.CRITICAL: 2,
 }
-"""Source: syslog(3)."""
+"""The syslog(3) priority of each level."""
 
 _ALERTING = frozenset({StateName.SUSPECT, StateName.REVERTING, StateName.FENCING})
 
@@ -141,11 +142,11 @@ DROPPED = Counter(
     "Log lines that were dropped because their reader was too slow.",
     registry=None,
 )
-"""Since this process began; it never goes back."""
+"""Counts dropped lines for the life of the process. It is never reset."""
 
 
 class _Queue(QueueHandler):
-    """Never waits for the thread that writes."""
+    """A handler that drops lines instead of waiting for the writer thread."""
 
     _unsaid = 0
 
@@ -162,10 +163,10 @@ class _Queue(QueueHandler):
 
 
 class _Writer(QueueListener):
-    """The thread that writes, and alone waits for readers.
+    """The thread that writes log lines. Only this thread ever waits for a reader.
 
-    Lines go to systemd's journal, and those that it doesn't take to the descriptor. It is no
-    `Handler`, for which the process would wait at its end.
+    Lines go to the systemd journal, or to the descriptor if the journal does not accept them. This
+    is not a `Handler`, because Python waits for handlers at exit.
     """
 
     def __init__(self, lines: queue.Queue[logging.LogRecord], descriptor: int) -> None:
@@ -199,11 +200,11 @@ class _Writer(QueueListener):
             DROPPED.inc()
 
     def enqueue_sentinel(self) -> None:
-        """Wait until there is room for it."""
+        """Queue the stop marker, waiting for room if the queue is full."""
         self.queue.put(self._sentinel)  # type: ignore[attr-defined]
 
     def stop(self) -> None:
-        """Write what is queued, for 2 s at most."""
+        """Flush the queue, waiting at most 2 s."""
         stopping = threading.Thread(target=self._stop, daemon=True)
         stopping.start()
         stopping.join(STOP_S)
@@ -216,7 +217,7 @@ class _Writer(QueueListener):
 
 
 class _FromLibraries(logging.Handler):
-    """Warnings of asyncio, asyncssh and aiohttp are logged the same way."""
+    """Forwards warnings from asyncio, asyncssh and aiohttp to our log."""
 
     def emit(self, record: logging.LogRecord) -> None:
         level = record.levelno if record.levelno in _PRIORITY else logging.WARNING
@@ -233,9 +234,9 @@ _writers: list[_Writer] = []
 def start_logging(
     level: str, form: str, descriptor: int = 1, *, monotonic: Callable[[], float] | None = None
 ) -> None:
-    """Write lines of `level` and above to standard output, as JSON or for people.
+    """Start writing lines of `level` and above to standard output, as JSON or as text.
 
-    With a clock, repeated lines are written once a minute.
+    If a clock is given, repeated lines are written once a minute.
     """
     stop_logging()
     waiting = queue.Queue[logging.LogRecord](QUEUED)
@@ -273,7 +274,7 @@ def start_logging(
 
 
 def stop_logging() -> None:
-    """Write what is queued, for 2 s at most: a full pipe doesn't hold up the end."""
+    """Flush the queue, waiting at most 2 s so that a full pipe cannot delay the exit."""
     while _writers:
         _writers.pop().stop()
     root = logging.getLogger()
@@ -286,18 +287,18 @@ def logger() -> Any:
 
 
 def forget(cluster: str) -> None:
-    """The cluster isn't watched any more."""
+    """Forget a cluster that is no longer monitored."""
     under_way.pop(cluster, None)
 
 
 def becomes_blocked(before: Machine, after: Machine) -> bool:
-    """Also if it was blocked before for another reason."""
+    """Return whether the step blocked the cluster, or changed the reason why it is blocked."""
     was, now = before.state, after.state
     return isinstance(now, Blocked) and not (isinstance(was, Blocked) and was.reason is now.reason)
 
 
 def _needs_somebody(before: Machine, after: Machine) -> bool:
-    """And did not before this step."""
+    """Return whether this step created a situation that needs an operator."""
     split = after.split_brain > before.split_brain or (
         after.diagnosis is Diagnosis.SPLIT_BRAIN and before.diagnosis is not after.diagnosis
     )
@@ -308,7 +309,7 @@ def _needs_somebody(before: Machine, after: Machine) -> bool:
 
 
 def _is_calm(event: Event, after: Machine, entry: JournalEntry) -> bool:
-    """Whether the entry tells of nothing that is worse than it was."""
+    """Return whether the entry reports nothing that has become worse."""
     match entry.kind:
         case EntryKind.TARGET | EntryKind.KNOWLEDGE:
             return False
@@ -324,7 +325,7 @@ def _is_calm(event: Event, after: Machine, entry: JournalEntry) -> bool:
 
 
 def entry_fields(cluster: str, entry: JournalEntry, incident: int | None) -> dict[str, Any]:
-    """What log lines and live events tell of it beside its sentence."""
+    """Return the structured fields of an entry, for log lines and live events."""
     return {
         "cluster": cluster,
         "state": entry.to_state,
@@ -340,7 +341,7 @@ def entry_fields(cluster: str, entry: JournalEntry, incident: int | None) -> dic
 def step_logged(
     cluster: str, before: Machine, event: Event, after: Machine, entry: JournalEntry | None
 ) -> None:
-    """One line for each journal entry; what needs a person is an error."""
+    """Log one line for a journal entry. Anything that needs an operator is logged as an error."""
     if after.incident is None:
         under_way.pop(cluster, None)
     else:

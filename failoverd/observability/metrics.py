@@ -1,11 +1,11 @@
-"""Every metric with the label `cluster`: what it means, and how its values are found.
+"""Defines every metric that has the label `cluster`, and computes its values.
 
-Every series exists from the start with 0, since `increase()` doesn't see a counter that begins
-with 1. docs/metrics.md is made from this file.
+Every series exists from the start with the value 0, because `increase()` misses a counter that
+first appears with 1. docs/metrics.md is generated from this file.
 
-prometheus_client writes the daemon's own metrics. Those of clusters are written here: 200 clusters
-have 185,000 lines to be read every 15 s, and the library takes more than ten times as long for a
-line. Source: prometheus.io/docs/instrumenting/exposition_formats.
+prometheus_client formats the daemon's own metrics. Cluster metrics are formatted here: 200 clusters
+produce 185,000 lines every 15 s, and the library is more than ten times slower per line. Source:
+prometheus.io/docs/instrumenting/exposition_formats.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ LOOKS = ("held", "fresh", "write", "host", "local_socket", "reach_primary")
 
 
 def _looks_of(report: NodeReport) -> tuple[Look, ...]:
-    """In that order."""
+    """Return the report's probes in the order of `LOOKS`."""
     host = report.host
     return (
         report.held,
@@ -91,7 +91,7 @@ def _looks_of(report: NodeReport) -> tuple[Look, ...]:
 
 
 class Durations:
-    """A histogram of seconds, by `BUCKETS`."""
+    """A histogram of durations in seconds, with the bounds in `BUCKETS`."""
 
     __slots__ = ("counts", "total_s")
 
@@ -109,26 +109,26 @@ _NO_TIME = Now(Instant(0.0), WallTime(0.0))
 
 @dataclass(slots=True)
 class ClusterMetrics:
-    """The counters of one cluster since this daemon watches it."""
+    """The counters of one cluster, since this daemon began to monitor it."""
 
     name: str
     policy: Policy
     transitions: Counter[tuple[str, str, str]] = field(default_factory=Counter)
-    """By state left, state entered, trigger; since the journal began."""
+    """Counts by old state, new state and trigger, since the journal was created."""
     failovers: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """By trigger and outcome; since the journal began."""
+    """Counts by trigger and outcome, since the journal was created."""
     last_incident: tuple[str, str, str] | None = None
-    """Its number, trigger and outcome."""
+    """The number, trigger and outcome of the latest incident."""
     machine: Machine = field(default_factory=Machine)
     now: Now = _NO_TIME
-    """When the machine was as it is."""
+    """The time of the step that produced `machine`."""
     earlier: tuple[tuple[Machine, Now], ...] = ()
-    """Two moments, as far apart as the watch waits before it takes a silence for one."""
+    """Two earlier snapshots of the machine, at least one detection threshold apart."""
     leads: bool = True
     checks: tuple[Check, ...] = ()
     objectives: tuple[Objective, ...] = ()
     looks: dict[NodeName, tuple[NodeReport, Machine]] = field(default_factory=dict)
-    """The latest at each node, and what was known at that moment."""
+    """The latest report of each node, with the machine at that moment."""
 
     entered_at: float = 0.0
     last_failover: float = 0.0
@@ -141,23 +141,23 @@ class ClusterMetrics:
     look_took: defaultdict[tuple[str, str], Durations] = field(
         default_factory=lambda: defaultdict(Durations)
     )
-    """By node and kind of look."""
+    """Durations by node and kind of probe."""
     failed_looks: Counter[tuple[str, str, str]] = field(default_factory=Counter)
-    """By node, kind of look and outcome."""
+    """Counts by node, kind of probe and outcome."""
     fences: Counter[tuple[str, str, str]] = field(default_factory=Counter)
-    """By node, rung and outcome."""
+    """Counts by node, rung of the fencing ladder and outcome."""
     redirects: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """By target and outcome."""
+    """Counts by redirect target and outcome."""
     renewals: Counter[str] = field(default_factory=Counter)
-    """Of the dead-man, by outcome."""
+    """Renewals of the dead-man switch, by outcome."""
 
     _began: Instant | None = None
-    """The failover that is under way."""
+    """The start of the failover in progress."""
     _preview: FailoverPreview | None = None
 
     @property
     def preview(self) -> FailoverPreview:
-        """What would happen if the primary died now; looked for when somebody asks."""
+        """What would happen if the primary failed now. It is computed on first use."""
         if self._preview is None:
             self._preview = preview_failover(self.machine, self.now, self.policy)
         return self._preview
@@ -165,7 +165,7 @@ class ClusterMetrics:
     def stepped(
         self, before: Machine, event: Event, after: Machine, now: Now, policy: Policy
     ) -> None:
-        """Count what ended with this step."""
+        """Update the counters for one step."""
         self.machine, self.now, self.policy, self._preview = after, now, policy, None
         patience_s = policy.failures * policy.interval_s
         if not self.earlier or now.monotonic - self.earlier[-1][1].monotonic >= patience_s:
@@ -185,7 +185,7 @@ class ClusterMetrics:
             self._count_result(event)
 
     def _count_failover(self, before: Machine, event: Event, after: Machine) -> None:
-        """A failover interrupted by a restart has no known duration, and isn't timed."""
+        """Count and time a failover. One that a restart interrupted has no known duration."""
         if before.incident is None and after.incident is not None:
             doubt = before.memory.doubt or after.memory.doubt
             self._began = self.now.monotonic if doubt is None else doubt.since
@@ -219,12 +219,12 @@ class ClusterMetrics:
                 pass
 
     def probed(self, report: NodeReport, machine: Machine) -> None:
-        """Count what one round of looks found; `machine`: from before that round."""
+        """Count the probes of one poll. `machine` is the state before that poll."""
         name = report.name
         earlier = self.looks[name][0] if name in self.looks else NodeReport(name)
         self.looks[name] = report, machine
         for kind, look, last in zip(LOOKS, _looks_of(report), _looks_of(earlier), strict=True):
-            # A report repeats the latest of what is asked less often.
+            # A report repeats the last result of a probe that runs less often.
             if look.began_at == last.began_at or look.outcome is Outcome.NOT_TRIED:
                 continue
             key = name, kind
@@ -234,7 +234,7 @@ class ClusterMetrics:
 
 
 class Metrics:
-    """Of one daemon."""
+    """The metrics of one daemon."""
 
     def __init__(self) -> None:
         prometheus.disable_created_metrics()  # type: ignore[no-untyped-call]
@@ -292,19 +292,19 @@ class Metrics:
         transitions: Mapping[tuple[str, str, str], int] | None = None,
         failovers: Mapping[tuple[str, str], int] | None = None,
     ) -> ClusterMetrics:
-        """All series of the cluster exist from now on; counters go on from the journal."""
+        """Create all series of a cluster, with its counters continuing from the journal."""
         added = ClusterMetrics(name, policy, Counter(transitions), Counter(failovers))
         self.clusters[name] = added
         return added
 
     def notifying(self, target: str) -> None:
-        """Its series are there from now on."""
+        """Create the series of a notification target."""
         for outcome in ("told", "failed", "given_up", "dropped"):
             self.notifications.labels(target, outcome)
         self.notices_queued.labels(target)
 
     def reloaded(self, *, ok: bool, at: float) -> None:
-        """A reload was taken up at that time, or refused."""
+        """Count a successful or refused reload."""
         self._reloads.labels("ok" if ok else "refused").inc()
         if ok:
             self._reloaded_at.set(at)
@@ -320,10 +320,10 @@ class Metric:
     name: str
     kind: Literal["gauge", "counter", "histogram"]
     labels: Labels
-    """Beside `cluster`."""
+    """The label names other than `cluster`."""
     meaning: str
     samples: Callable[[ClusterMetrics], Samples]
-    """Values of those labels, each with that of its series."""
+    """Returns the label values and the value of each series."""
 
 
 def _one(value: Value) -> Samples:
@@ -331,12 +331,12 @@ def _one(value: Value) -> Samples:
 
 
 def _one_of(members: Iterable[str], present: str | None) -> Samples:
-    """1 for the present one, 0 for the others."""
+    """Return 1 for the member that is `present`, and 0 for the others."""
     return (((member,), member == present) for member in members)
 
 
 def _counted(counts: Mapping[Any, Value], *labels: Iterable[str], never: Value = 0) -> Samples:
-    """Also what hasn't happened yet."""
+    """Return a sample for every combination of labels, including those never counted."""
     keys = tuple(itertools.product(*labels))
     return zip(keys, map(counts.get, keys, itertools.repeat(never)), strict=True)
 
@@ -352,7 +352,10 @@ _FAILED = tuple(one for one in Outcome if one not in (Outcome.OK, Outcome.NOT_TR
 
 
 def _ready(of: ClusterMetrics) -> bool:
-    """One late look, perhaps because this daemon was held up, makes no difference."""
+    """Return whether a failover would work now.
+
+    A single late probe, perhaps because this daemon was delayed, does not change the answer.
+    """
     found = of.preview
     if failing(of.checks) or len(found.obstacles) > len(found.by_looks):
         return False
@@ -362,7 +365,7 @@ def _ready(of: ClusterMetrics) -> bool:
 
 
 def _ready_but_for_maintenance(of: ClusterMetrics) -> bool:
-    """Every standby that could take over is worked on, and nothing else is in the way."""
+    """Return whether a failover would work if the standbys were not in maintenance."""
     found = of.preview
     memory, nodes = of.machine.memory, of.policy.nodes
     able = {name for name, node in nodes.items() if name != memory.primary and not node.never}
@@ -377,7 +380,7 @@ def _diagnosis(of: ClusterMetrics) -> Diagnosis | None:
 
 
 def _reports(of: ClusterMetrics) -> Iterator[NodeReport]:
-    """The latest of each node."""
+    """Return the latest report of each node."""
     return (of.looks[node][0] if node in of.looks else NodeReport(node) for node in of.policy.nodes)
 
 
@@ -395,7 +398,7 @@ def _jobs(of: ClusterMetrics) -> Samples:
 
 
 def _lagging(of: ClusterMetrics) -> Iterator[tuple[Labels, int, ServerFacts, int]]:
-    """Each standby whose lag is known: its lag, its last report, and what it would lose."""
+    """Yield each standby whose lag is known, with its lag, its facts and its potential loss."""
     for node in of.policy.nodes:
         if node not in of.looks:
             continue
@@ -461,7 +464,7 @@ def _dead_man_armed(of: ClusterMetrics) -> bool:
 
 
 METRICS = (
-    # The watch.
+    # Monitoring.
     Metric(
         "failoverd_state", "gauge", ("state",),
         "1 for the present state (docs/design.md#states).",
@@ -693,16 +696,16 @@ _HISTOGRAM = "".join(
     [f'NAME_bucketSERIES,le="{bound}"}} %s\n' for bound in (*map(float, BUCKETS), "+Inf")]
     + [f"NAME_{end}SERIES}} %s\n" for end in ("count", "sum")]
 )
-"""One of them, all its lines at once: they are half of the text."""
+"""A template for all lines of one histogram. Histograms make up half of the output."""
 
 _ENDS = ("", "_bucket", "_count", "_sum")
-"""Of the names of a histogram's series."""
+"""The suffixes of a histogram's series names."""
 
 
 def exposition(metrics: Metrics, wanted: Collection[str] = ()) -> Iterator[bytes]:
-    """In parts that take less than a millisecond, so that the event loop isn't held up.
+    """Yield the exposition text in chunks of under a millisecond, to keep the event loop free.
 
-    `wanted`: names of metrics or of their series; all if empty.
+    `wanted` selects metrics by their name or a series name. If it is empty, all are included.
     """
     names = {name.removesuffix(end) for name in wanted for end in _ENDS}
     for metric in METRICS:
@@ -732,7 +735,7 @@ def _text(metric: Metric, cluster: ClusterMetrics) -> str:
 
 
 def _lines(name: str, labels: Labels, samples: tuple[tuple[Labels, Value], ...]) -> list[str]:
-    """Cut where the name of the cluster belongs."""
+    """Return the lines of a metric, split at each place where the cluster name goes."""
     parts = [""]
     for values, value in samples:
         parts[-1] += f'{name}{{cluster="'
@@ -742,12 +745,12 @@ def _lines(name: str, labels: Labels, samples: tuple[tuple[Labels, Value], ...])
 
 MANY_LINES = 5
 _remembered_lines = lru_cache(2048)(_lines)
-"""A metric with many lines is mostly the same as last time, and as that of other clusters."""
+"""Caches metrics with many lines, which rarely differ between scrapes or between clusters."""
 
 
 @lru_cache(64)
 def _histogram_lines(name: str, counts: tuple[int, ...], total_s: float) -> list[str]:
-    """Cut where the labels belong."""
+    """Return the lines of a histogram, split at each place where the labels go."""
     below = [*map(_number, itertools.accumulate(counts))]
     lines = _HISTOGRAM % (*below, below[-1], _number(total_s))
     return lines.replace("NAME", name).split("SERIES")

@@ -1,6 +1,6 @@
-"""The last hours of one cluster, a value a minute: how long write checks took, and the lag.
+"""The recent write check latency and replication lag of one cluster, one value per minute.
 
-In memory, within a bound: a restart begins anew.
+The values are kept in a fixed-size buffer in memory, so a restart clears them.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ EVERY_S = 60.0
 MINUTES = 360
 LEAST_SHOWN = 10
 WRITE = ""
-"""The series of the write check, in ms; the others are called after their standby, in bytes."""
+"""The name of the write check series (ms). Lag series (bytes) are named after their standby."""
 
 
 class RecentHours:
-    """Of each minute the worst value."""
+    """Keeps the worst value of each minute."""
 
     def __init__(self, started: Instant) -> None:
         self._first = self._last = int(started // EVERY_S)
@@ -48,14 +48,17 @@ class RecentHours:
         line[minute % MINUTES] = value if math.isnan(known) else max(known, value)
 
     def _forget(self, minute: int) -> None:
-        """What stands where the minutes since the last one belong."""
+        """Clear the buffer slots of the minutes that have passed since the last value."""
         for passed in range(max(self._last + 1, minute - MINUTES + 1), minute + 1):
             for line in self._series.values():
                 line[passed % MINUTES] = math.nan
         self._last = max(self._last, minute)
 
     def document(self, now: Now) -> dict[str, Any]:
-        """None where nothing was seen. `whole`: it goes as far back as is ever kept."""
+        """Return the series as `RecentSeries`, with None for minutes without a value.
+
+        `whole` is true once the buffer covers its full length.
+        """
         last = int(now.monotonic // EVERY_S)
         self._forget(last)
         shown = min(MINUTES, max(LEAST_SHOWN, last - self._first + 1))

@@ -1,4 +1,4 @@
-"""What API, page and `failoverd status` show of a cluster. It contains no secrets."""
+"""Builds the status of a cluster for the API, the page and the CLI. It contains no secrets."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def readiness_document(
 
 
 def changes(before: tuple[Check, ...], after: tuple[Check, ...]) -> list[tuple[Verdict, str]]:
-    """What has become worse or better since the last look, a sentence each."""
+    """Return a log message for each readiness check whose verdict has changed."""
     known = {(one.name, one.node): one.verdict for one in before}
     told: list[tuple[Verdict, str]] = []
     for one in after:
@@ -95,10 +95,10 @@ def status_document(
     leads: bool = True,
     readiness: Mapping[str, Any] | None = None,
 ) -> Status:
-    """As JSON; times are in seconds, positions as PostgreSQL writes them.
+    """Return the status of a cluster. Durations are seconds, and LSNs are in PostgreSQL's format.
 
-    A daemon that doesn't lead refuses every command, so it advises none. `readiness`: what the last
-    check has found.
+    A daemon that is not the leader refuses every command, so it suggests none. `readiness` holds
+    the results of the latest checks.
     """
     diagnosis = diagnose(machine.view, machine.memory, policy) if machine.looked_at else None
     view = preview_failover(machine, now, policy)
@@ -159,7 +159,7 @@ def _incident(machine: Machine) -> ActiveIncident | None:
 
 
 def _detail(machine: Machine, now: Now, policy: Policy) -> str:
-    """What the server said, and for how long it has been busy."""
+    """Return the primary's last error and, for a slow diagnosis, how long it has lasted."""
     if not machine.looked_at:
         return ""
     limits = {
@@ -175,7 +175,7 @@ def _detail(machine: Machine, now: Now, policy: Policy) -> str:
 
 
 def _dead_man(machine: Machine, now: Now, policy: Policy) -> DeadManStatus | None:
-    """None where the ladder has none."""
+    """Return the state of the dead-man switch, or None if the fencing ladder has none."""
     armed = machine.dead_man
     if policy.dead_man is None and armed is None:
         return None
@@ -217,7 +217,7 @@ def _scheduled(machine: Machine, now: Now) -> ScheduledSwitchover | None:
 
 
 def _target(name: TargetName, machine: Machine, now: Now) -> TargetStatus:
-    """Where a redirect target was last seen to lead, and whether that is right."""
+    """Return where a redirect target last pointed, and whether it still needs redirecting."""
     job, report = machine.targets[name], machine.targets_seen.get(name)
     seen = report is not None and report.look.began_at > job.since
     points_at = report.points_at if report is not None and seen else {job.points_at} - {None}
@@ -284,7 +284,7 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
 
 
 def _rejoin_in_s(job: NodeJob | None, machine: Machine, now: Now) -> float | None:
-    """Until it becomes a standby by itself, which it does while the primary is well."""
+    """Return the seconds until an automatic rejoin. It only runs while the primary is healthy."""
     waits = machine.diagnosis not in FINE or not isinstance(machine.state, Watching)
     if job is None or job.rejoin_at is None or waits:
         return None
@@ -305,7 +305,7 @@ def _maintenance(node: NodeName, machine: Machine, policy: Policy) -> Maintenanc
 
 
 def _is_synchronous(name: NodeName, machine: Machine) -> bool:
-    """Whether commits wait for it, by what the primary says."""
+    """Return whether the primary reports the node as a synchronous standby."""
     if machine.memory.primary is None:
         return False
     primary = machine.view.server(machine.memory.primary)
@@ -317,7 +317,7 @@ def _is_synchronous(name: NodeName, machine: Machine) -> bool:
 
 
 def _follows(server: ServerFacts | None, policy: Policy) -> str | None:
-    """The node that it streams from, or the address if it is none of them."""
+    """Return the server's upstream: a node name, or an address if it is not a configured node."""
     receiver = server.receiver if server is not None else None
     if receiver is None or not receiver.sender_host:
         return None
@@ -327,7 +327,7 @@ def _follows(server: ServerFacts | None, policy: Policy) -> str | None:
 
 
 def _divergence(machine: Machine, node: NodeName) -> DivergenceStatus | None:
-    """What only this node has written, as far as it was measured."""
+    """Return the WAL that only this node has, if it has been measured."""
     known = machine.divergences.get(node)
     if known is None or known.divergence is None:
         return None
@@ -352,7 +352,7 @@ def role_of(report: NodeReport) -> str:
 
 
 def lag_bytes(report: NodeReport, machine: Machine) -> int | None:
-    """Behind the primary's last known position; None for the primary, and if it isn't known."""
+    """Return the bytes by which a standby trails the primary's last known position, or None."""
     server = report.server
     if server is None or not server.in_recovery or server.received_lsn is None:
         return None

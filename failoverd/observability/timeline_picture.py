@@ -1,7 +1,8 @@
-"""An incident as a picture: states as bands, the commands of each node below, milestones named.
+"""Draws an incident as SVG: states as bands, each node's commands below, and the milestones.
 
-SVG without anything from outside, light or dark as its reader is. Time runs to the right; each
-state has a least width, so that 30 ms beside 3 s can be seen: the bands carry their durations.
+The image is self-contained and follows the viewer's light or dark theme. Time runs to the right.
+Each band has a minimum width, so that 30 ms stays visible next to 3 s, and is labelled with its
+duration.
 """
 
 from __future__ import annotations
@@ -47,9 +48,9 @@ class _Band:
 
 
 def timeline_svg(title: str, told: Told, steps: Sequence[Milestone]) -> str:
-    """The whole file. From the first suspicion to the end of the procedure; later is not drawn.
+    """Return the SVG document, from the first suspicion to the end of the failover.
 
-    `steps`: its course in words.
+    `steps` are the milestones of the incident's timeline.
     """
     drawn = _procedure_of(told)
     bands = _bands(drawn)
@@ -77,7 +78,7 @@ def timeline_svg(title: str, told: Told, steps: Sequence[Milestone]) -> str:
 
 
 def _procedure_of(told: Told) -> Told:
-    """Up to where it is settled: a rejoin of hours would leave no room for the rest."""
+    """Return the records up to the end of settling. A rejoin of hours would dwarf the rest."""
     ends = [n for n, (_, entry) in enumerate(told) if entry.outcome is not None]
     if not ends:
         return told
@@ -88,7 +89,7 @@ def _procedure_of(told: Told) -> Told:
 
 
 def _bands(told: Told) -> list[_Band]:
-    """Neighbouring steps of one state are one band."""
+    """Return one band for each run of consecutive records in the same state."""
     spans: list[tuple[StateName, float, float]] = []
     for n, (at, entry) in enumerate(told):
         until = told[n + 1][0] if n + 1 < len(told) else at
@@ -110,7 +111,7 @@ def _bands(told: Told) -> list[_Band]:
 
 
 def _x(bands: Sequence[_Band], at: float) -> float:
-    """Within its band in proportion; outside of all at the nearer edge."""
+    """Return the x coordinate of a time, interpolated within its band and clamped to the edges."""
     for band in bands:
         if at <= band.ended:
             lasted = band.ended - band.began
@@ -135,7 +136,7 @@ def _drawn_bands(bands: Sequence[_Band]) -> Iterator[str]:
 def _drawn_lanes(
     told: Told, bands: Sequence[_Band], nodes: Sequence[str], top: int
 ) -> Iterator[str]:
-    """A bar for each command: it ended, as far as is known, when its answer was written down."""
+    """Yield a bar for each command, assuming that it ended when its result was journaled."""
     for row, node in enumerate(nodes):
         y = top + LANE * row
         yield (

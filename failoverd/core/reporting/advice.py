@@ -1,9 +1,10 @@
-"""What an operator is told to expect, and to do.
+"""Advice for operators: what to expect, and what to do.
 
-While the primary isn't well: who takes over, and when. While a failover is blocked: the first
-command that would be accepted now, with what it costs in it. If no command of failoverd helps, it
-is what to type on a server. If there is nothing to type, failoverd goes on by itself once a missing
-node is back. And before somebody stops a standby: what would go wrong.
+While the primary is unhealthy, the advice says which standby will be promoted and when. While a
+failover is blocked, it gives the first command that would be accepted now, including any loss to
+accept. If no failoverd command helps, it gives a command to run on a server. If there is no command
+at all, failoverd continues by itself once a missing node is back. Before a standby is stopped for
+maintenance, the advice says what would go wrong.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ from failoverd.text import span
 
 
 def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> str:
-    """Empty: the primary is well, or a failover is under way."""
+    """Describe whether and when an unhealthy primary will be replaced.
+
+    Return "" if the primary is healthy or a failover is in progress.
+    """
     calls = _called_for(machine)
     if calls is None:
         return ""
@@ -54,7 +58,10 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
 
 
 def command_by_hand(machine: Machine, policy: Policy) -> str:
-    """What replaces a primary that is left to people; empty: it isn't, or that is refused now."""
+    """Return the command that replaces a primary which failoverd will not replace automatically.
+
+    Return "" if that is not the situation, or if the command would be refused now.
+    """
     calls = _called_for(machine)
     if calls is None or calls in _NO_REASON or not _left_to_people(calls, machine, policy):
         return ""
@@ -66,7 +73,10 @@ _NO_REASON = (FailsOver.NEVER, FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER)
 
 
 def _called_for(machine: Machine) -> FailsOver | None:
-    """What its diagnosis calls for; None: it is well, or a failover is under way."""
+    """Return the condition under which the current diagnosis triggers a failover.
+
+    Return None if the primary is healthy or a failover is in progress.
+    """
     well = machine.diagnosis is None or machine.diagnosis in FINE
     if not machine.looked_at or machine.diagnosis is None or well or machine.in_procedure:
         return None
@@ -74,7 +84,7 @@ def _called_for(machine: Machine) -> FailsOver | None:
 
 
 def _left_to_people(calls: FailsOver, machine: Machine, policy: Policy) -> str:
-    """Which line of the configuration, or who else, keeps failoverd from it; empty: nothing."""
+    """Return the setting or other failover manager that prevents an automatic failover, or ""."""
     if isinstance(machine.state, Suspect) and machine.state.would:
         return machine.other_managers_text or f"failover.mode is {policy.mode}"
     keys = {
@@ -179,7 +189,7 @@ _OPERATOR_COMMAND = re.compile(
 
 
 def advice_to_unblock(machine: Machine, policy: Policy) -> str:
-    """The command, with what has to be seen to before it, or decided."""
+    """Return the unblocking command together with any step or decision that must precede it."""
     state = machine.state
     if not isinstance(state, Blocked):
         return ""
@@ -206,7 +216,7 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
 
 
 def _commands(state: Blocked, machine: Machine, policy: Policy) -> Iterator[events.Command]:
-    """Possible commands, the preferred one first; some may be refused."""
+    """Yield the commands that might unblock the failover, best first. Some may be refused."""
     match state:
         case Blocked(reason=BlockReason.COOLDOWN | BlockReason.TOO_MANY_FAILOVERS):
             yield events.OperatorAcknowledges("")
@@ -226,7 +236,7 @@ def _commands(state: Blocked, machine: Machine, policy: Policy) -> Iterator[even
 
 
 def _during_failover(machine: Machine, policy: Policy) -> Iterator[events.Command]:
-    """Confirm what can't be proved, or go back to the old primary."""
+    """Yield commands that confirm a fence failoverd cannot prove, or restore the old primary."""
     primary = machine.memory.primary
     if primary is None:
         return
@@ -243,7 +253,7 @@ def _during_failover(machine: Machine, policy: Policy) -> Iterator[events.Comman
 
 
 def _before_failover(machine: Machine, policy: Policy) -> Iterator[events.Command]:
-    """Fail over by command, with the loss to accept; or start the old primary again."""
+    """Yield commands that start a manual failover, or restart the old primary."""
     for node in machine.other_writers:
         stale = node in machine.jobs and machine.jobs[node].job in RECORDED
         yield events.OperatorFences("", node) if stale else events.OperatorAdopts("", node)
@@ -262,14 +272,14 @@ def _before_failover(machine: Machine, policy: Policy) -> Iterator[events.Comman
 
 
 def _could_take_over(machine: Machine, node: NodeName, policy: Policy) -> bool:
-    """If nobody worked on it."""
+    """Return whether the node would be elected if it were not in maintenance."""
     others = {n: one for n, one in machine.memory.maintenance.items() if n != node}
     without = replace(machine, memory=replace(machine.memory, maintenance=others))
     return trial_election(None, without, policy).candidate == node
 
 
 def _on_a_server(machine: Machine, policy: Policy) -> str:
-    """What to tell PostgreSQL itself."""
+    """Return a psql command that resolves the blocked state, or "" if there is none."""
     if machine.frozen_elsewhere:
         reset = "alter system reset primary_slot_name"
         return _psql(machine.frozen_elsewhere[0], f"-c '{reset}' -c 'select pg_reload_conf()'")

@@ -1,6 +1,6 @@
-"""Why a step was decided: which row of the table of diagnoses matched, and which rule applied.
+"""Explains a step: which diagnosis matched, and which rule applied.
 
-It is computed from what was known then, so it can be asked for months later.
+The explanation is computed from the facts recorded with the step, so it is available months later.
 """
 
 from __future__ import annotations
@@ -67,27 +67,27 @@ RULES: Mapping[StateName, str] = {
         " is gone."
     ),
 }
-"""What decides in each state, as `explain` and docs/states.md say it."""
+"""The rule that applies in each state, as shown by `failoverd explain` and in the docs."""
 
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
     event: str
-    """What happened."""
+    """A description of the event that caused the step."""
     diagnosis: Diagnosis | None
-    """Of the primary; None where it was not looked at yet."""
+    """The diagnosis of the primary; None if it has not been probed yet."""
     row: str
-    """What the row of that diagnosis says."""
+    """The description of that diagnosis."""
     ruled_out: tuple[Diagnosis, ...]
-    """The rows above it, none of which matched."""
+    """The diagnoses that were tested first and did not match."""
     calls: FailsOver | None
-    """When that row calls for failover."""
+    """The condition under which that diagnosis triggers a failover."""
     rule: str
-    """What decided, with the figures that it was held against."""
+    """The rule that decided the step, with the measured values and their limits."""
 
 
 def explain(before: Machine, event: Event, after: Machine, now: Now, policy: Policy) -> Explanation:
-    """The step that led from `before` to `after`."""
+    """Explain the step from `before` to `after`."""
     seen = before.with_view(event, policy)
     found = diagnose(seen.view, seen.memory, policy) if seen.looked_at else None
     order = [row.diagnosis for row in ROWS]
@@ -112,7 +112,7 @@ def _event_sentence(event: Event) -> str:
 
 
 def _rule_sentence(seen: Machine, event: Event, after: Machine, now: Now, policy: Policy) -> str:
-    """`seen`: the machine as it was before, with the event folded in."""
+    """Return the rule that decided the step. `seen` is the prior machine with the event's view."""
     match seen.state, after.state:
         case (
             (Suspect() | Blocked(returns_to=None)),
@@ -132,7 +132,7 @@ def _state_rule(machine: Machine) -> str:
 
 
 def _why_called_for(machine: Machine, now: Now, policy: Policy) -> str:
-    """Why an automatic failover was called for at this moment."""
+    """Return why an automatic failover was triggered at this moment."""
     state = machine.state
     if isinstance(state, Suspect) and not calls_for_failover(
         state.diagnosis, machine.memory, policy, state.since, now.monotonic
@@ -157,7 +157,7 @@ def _threshold(machine: Machine, now: Now, policy: Policy) -> str:
 
 
 def _figures(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -> str:
-    """By which figures it is held whether that diagnosis calls for a failover."""
+    """Describe the measured values and limits that decide whether the diagnosis fails over."""
     since = machine.state.since if isinstance(machine.state, (Suspect, Blocked)) else now.monotonic
     lasted = f"It has lasted {span(now.monotonic - since)}"
     limit = f"may last {span(policy.recovery_limit_s)} (detection.recovery_limit)"

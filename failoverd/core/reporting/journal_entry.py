@@ -1,7 +1,7 @@
-"""What a step leaves in the journal, in words, and the incident that it belongs to.
+"""Builds the journal entry for a step, and finds the incident that the step belongs to.
 
-It is computed from the machine before and after the step, so log, journal and report say the same,
-and the wording can't change what is done.
+An entry is computed from the machine before and after the step. The log, the journal and the
+reports therefore agree, and their wording cannot affect a decision.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ from failoverd.core.state.states import BlockReason, StateName, name_of
 from failoverd.text import as_sentence
 
 TOLD_ATTEMPTS = 3
-"""Of a duty that may be done again and again for weeks: what its incident's report has of it."""
+"""Maximum attempts of a job that its incident records. A job may be retried for weeks."""
 
 
 def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Epoch | None:
-    """The incident or split brain that a step belongs to; None: none."""
+    """Return the number of the incident or split brain that a step belongs to, if any."""
     told_later = earlier_incident(event)
     if told_later is not None:
         return told_later
@@ -71,7 +71,7 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
         case events.Replied(effect=effects.Rejoin(epoch=epoch), result=results.Rejoined()):
             return epoch or None
         case events.Replied(result=results.EffectFailed()):
-            # What is tried again for weeks is not kept for ever.
+            # Incident records are kept for good, and a failing job may be retried for weeks.
             return None
         case _:
             return after.split_brain or before.split_brain or None
@@ -89,19 +89,19 @@ def earlier_incident(event: events.Event) -> Epoch | None:
 
 class EntryKind(enum.StrEnum):
     TRANSITION = "transition"
-    """The state changed, or the same one was entered anew."""
+    """The state changed, or the same state was entered again."""
     REPLY = "reply"
     COMMAND = "command"
     DIAGNOSIS = "diagnosis"
-    """What is wrong with the primary changed, and the state did not."""
+    """The diagnosis of the primary changed, but the state did not."""
     TARGET = "target"
-    """A way of the applications was found to lead elsewhere than to the primary."""
+    """A redirect target was found to point somewhere other than the primary."""
     DEAD_MAN = "dead_man"
-    """What ends an isolated primary was armed, disarmed or lost."""
+    """The dead-man switch was armed, disarmed or lost."""
     SYNCHRONOUS = "synchronous"
-    """It was decided which standbys commits are to wait for."""
+    """failoverd chose a new set of synchronous standbys."""
     KNOWLEDGE = "knowledge"
-    """Something that must survive a restart was learnt."""
+    """failoverd learned a fact that must survive a restart."""
 
 
 class IncidentOutcome(enum.StrEnum):
@@ -109,13 +109,13 @@ class IncidentOutcome(enum.StrEnum):
 
     SUCCEEDED = "succeeded"
     CANCELLED = "cancelled"
-    """The primary turned out alive, or somebody else acted: everything was taken back."""
+    """The primary turned out to be alive, or something else intervened. All changes were undone."""
     REVERTED = "reverted"
-    """Nobody could take over after all: everything was taken back, and it is blocked."""
+    """No standby could be promoted. All changes were undone, and the cluster is blocked."""
     REFUSED = "refused"
-    """It was called for and not begun: nothing was touched."""
+    """A failover was triggered but not started. Nothing was changed."""
     OBSERVED = "observed"
-    """It was called for, and the mode leaves it to others: what would have been done is said."""
+    """A failover was triggered, but the mode only allows failoverd to report what it would do."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,34 +128,34 @@ class JournalEntry:
     runs: tuple[CommandRun, ...] = ()
     diagnosis: str = ""
     outcome: IncidentOutcome | None = None
-    """Where this step decided how a failover ends."""
+    """How the failover ended, if this step decided it."""
     election: Election | None = None
-    """Where this step elected, with the reason of each refusal."""
+    """The election held in this step, with the reason why each other standby was rejected."""
     target: str = ""
-    """Of a redirection: which of the applications' ways."""
+    """The name of the redirect target, if this step is the result of a redirect."""
     target_result: str = ""
-    """And what came of it."""
+    """A description of that redirect's result."""
     answer: str = ""
-    """Of an effect: `Fenced`, `StillAlive`, `EffectFailed` ..., the name of the result."""
+    """The name of the effect's result, such as `Fenced`, `StillAlive` or `EffectFailed`."""
     loss: WalLoss | None = None
-    """What the failover lost, where this step confirmed it, or measured it later."""
+    """The WAL that the failover lost, if this step confirmed the failover or measured the loss."""
     of_incident: Epoch | None = None
-    """An earlier one that this step tells more about."""
+    """The earlier incident that this step adds information to."""
     salvaged_bytes: int = 0
-    """WAL that was brought over, where this step tells it."""
+    """Bytes of WAL copied to the candidate, if this step completed a salvage."""
     server_log: tuple[str, ...] = ()
-    """The new primary's own lines about its promotion."""
+    """The lines of the new primary's server log about its promotion."""
     server_log_unreadable: str = ""
     split: bool = False
-    """Told of a split brain, under its own number."""
+    """Whether the entry belongs to a split brain, which has its own incident number."""
     divergence: Divergence | None = None
-    """What only a stale node has written, where this step counted it."""
+    """The WAL that only a stale primary has, if this step measured it."""
     observations: tuple[str, ...] = ()
-    """What each vantage point had said, where the state changed."""
+    """The result of each probe, if the state or the diagnosis changed."""
     repeated: int = 0
-    """How often the same happened again."""
+    """How many identical entries followed and were merged into this one."""
     repeated_until: WallTime | None = None
-    """And when it did last."""
+    """The time of the last merged entry."""
     old_primary: NodeName | None = None
     """The primary that this step suspects, or begins or ends a failover from.
 
@@ -169,16 +169,16 @@ class JournalEntry:
 
     @property
     def is_news(self) -> bool:
-        """Whether people are told, not only the journal."""
+        """Whether the entry is reported to operators as well as journaled."""
         return self.kind is not EntryKind.KNOWLEDGE or self.outcome is not None
 
 
 def journal_entry(
     before: Machine, event: events.Event, after: Machine, policy: Policy, *, owed: bool = False
 ) -> JournalEntry | None:
-    """What to journal before the effects of this step; None: nothing.
+    """Return the entry to journal before this step's effects start, or None if none is needed.
 
-    `owed`: an earlier record is missing, so there is something in any case.
+    `owed` means that an earlier record is missing, so an entry is always returned.
     """
     asked_or_answered = not isinstance(event, (events.Observed, events.DeadlinePassed))
     if not asked_or_answered and not owed and not durable_change(before, after):
@@ -187,7 +187,7 @@ def journal_entry(
     come_on = isinstance(event, events.Progressed)
     moved = not come_on and (before.visit != after.visit or before.state != after.state)
     if isinstance(before.state, states.Blocked) and isinstance(after.state, states.Blocked):
-        # A command may bring forward when it is tried again, and no more.
+        # A command may only move the next retry forward, which is not a state change.
         commanded = not isinstance(event, (events.Observed, events.DeadlinePassed, events.Replied))
         moved = moved and not (commanded and before.state.why == after.state.why)
     parts = [event_text(event)]
@@ -255,7 +255,7 @@ def _old_primary(
 
 
 def _maintenance_over(before: Machine, after: Machine) -> str:
-    """Of what ended in a step; empty: nothing."""
+    """Describe the maintenance windows that ended in this step, or return ""."""
     over = before.memory.maintenance.keys() - after.memory.maintenance.keys()
     if not over:
         return ""
@@ -264,7 +264,7 @@ def _maintenance_over(before: Machine, after: Machine) -> str:
 
 
 def _synchronous_text(before: Machine, after: Machine) -> str:
-    """Which standbys commits are to wait for, in the step that decided it; else empty."""
+    """Describe the synchronous standbys chosen in this step, or return ""."""
     was, now = before.synchronous, after.synchronous
     if now is None or (was is not None and was.names == now.names):
         return ""
@@ -278,7 +278,7 @@ def _synchronous_text(before: Machine, after: Machine) -> str:
 
 
 def _reason_is_answer(event: events.Event, after: Machine) -> bool:
-    """Whether the new state's reason says the answer already."""
+    """Return whether the text of the new state already includes the effect's result."""
     decisive = (effects.Fence, effects.Promote, effects.Confirm, effects.Retire, effects.Checkpoint)
     return (
         isinstance(event, events.Replied)
@@ -323,7 +323,7 @@ _OF_MEMORY = operator.attrgetter(*_REMEMBERED)
 
 
 def durable_change(before: Machine, after: Machine) -> bool:
-    """Whether a restart from the last record would lose something."""
+    """Return whether the step changed anything that must survive a restart."""
     if _CARRIED(before) != _CARRIED(after):
         return True
     rate = capped_wal_rate(max(before.memory.peak_wal_rate, NO_MATTER))
@@ -333,7 +333,7 @@ def durable_change(before: Machine, after: Machine) -> bool:
 
 
 def trigger_of(before: Machine, event: events.Event, after: Machine) -> events.Trigger:
-    """What set this step off; the values of `trigger` in the metrics."""
+    """Return what triggered the step, as used for the `trigger` label of the metrics."""
     if isinstance(event, events.OperatorFailover):
         return event.trigger
     if isinstance(event, events.Command):
@@ -344,7 +344,7 @@ def trigger_of(before: Machine, event: events.Event, after: Machine) -> events.T
 
 
 def outcome_of(before: Machine, event: events.Event, after: Machine) -> IncidentOutcome | None:
-    """How a failover ended, in the step that decides it."""
+    """Return how a failover ended, if this step decided it."""
     if isinstance(after.state, states.Settling) and not isinstance(before.state, states.Settling):
         return IncidentOutcome.SUCCEEDED
     if _is_refusal(before, event, after):
@@ -360,7 +360,7 @@ def outcome_of(before: Machine, event: events.Event, after: Machine) -> Incident
 
 
 def loss_of(before: Machine, after: Machine) -> WalLoss | None:
-    """What a failover lost, in the step that confirmed it."""
+    """Return the WAL that a failover lost, if this step confirmed the failover."""
     match before.state, after.state:
         case (
             states.Confirming(loss=loss, end=end)
@@ -394,7 +394,7 @@ _NOT_CALLED_FOR = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
 
 
 def _is_refusal(before: Machine, event: events.Event, after: Machine) -> bool:
-    """Whether a failover was called for and not begun; said once."""
+    """Return whether a failover was triggered but not started. Retries are not counted again."""
     if before.incident is not None or not isinstance(after.state, states.Blocked):
         return False
     if after.state.reason in _NOT_CALLED_FOR or before.visit == after.visit:
@@ -405,7 +405,7 @@ def _is_refusal(before: Machine, event: events.Event, after: Machine) -> bool:
 
 
 def _election_of_step(before: Machine, after: Machine, policy: Policy) -> Election | None:
-    """The election of this step, computed again from the same facts."""
+    """Return the election held in this step, recomputed from the same facts."""
     if not isinstance(before.state, states.Electing) or after.memory.primary is None:
         return None
     if not isinstance(after.state, (states.Salvaging, states.Reverting)):

@@ -1,6 +1,7 @@
-"""The sentences of log, status and report: what was heard, decided and learnt, and from whom.
+"""The sentences used in the log, the status and the reports.
 
-For whoever is woken by them: plain, with the node's name, and with what can be done.
+They are written for an operator who has just been paged: each one names the node and, where there
+is one, the next step.
 """
 
 from __future__ import annotations
@@ -40,9 +41,9 @@ def with_advice(statement: str, advice: str) -> str:
     return f"{statement}{ADVICE_SEPARATOR}{advice}" if advice else statement
 
 
-# What was heard.
+# Events.
 def event_text(event: events.Event) -> str:
-    """What an answer or a command says; empty for what was merely seen."""
+    """Describe an effect's result or an operator's command. Return "" for a plain poll."""
     match event:
         case events.Replied():
             return _answered(event)
@@ -127,8 +128,9 @@ def _answered(reply: events.Replied) -> str:
             return as_sentence(said)
 
 
-# What was entered.
+# States.
 def state_change_text(before: Machine, after: Machine, election: Election | None) -> str:
+    """Describe the state that was entered. `election` is the one held in this step, if any."""
     match after.state:
         case states.Starting(resuming=True):
             return "A failover was cut short: looking at every server before it goes on."
@@ -166,14 +168,14 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
 
 
 def _outage(before: Machine, after: Machine) -> str:
-    """Of a switchover, from the demand to stop to the first commit of the new primary."""
+    """Describe a switchover's outage, from the stop request to the new primary's first commit."""
     if before.stopping_since is None or isinstance(before.state, states.Settling):
         return ""
     return f" Nobody could write for {span(after.entered_at - before.stopping_since)}."
 
 
 def state_sentence(machine: Machine) -> str:
-    """Where it stands now, for whoever asks."""
+    """Describe the current state, for the status."""
     match machine.state:
         case states.Salvaging() as state:
             come = f" ({size(state.done_bytes)} of {size(state.of_bytes)})"
@@ -190,7 +192,7 @@ def state_sentence(machine: Machine) -> str:
 
 
 def diagnosis_text(machine: Machine) -> str:
-    """What is wrong with the primary, in the words of its row; empty where nothing is known."""
+    """Describe the diagnosis of the primary, or return "" if the primary is not known."""
     primary = machine.memory.primary
     if primary is None:
         return ""
@@ -200,7 +202,7 @@ def diagnosis_text(machine: Machine) -> str:
 
 
 def primary_message(machine: Machine) -> str:
-    """What the primary itself, or our own machine, last said about it, in brackets."""
+    """Return the latest error from the primary or from our journal, in parentheses, or ""."""
     report = machine.primary_report
     looks = (report.fresh, report.held, report.write)
     said = next((f"it said: {one.detail}" for one in looks if not one.ok and one.detail), "")
@@ -225,7 +227,7 @@ def _fencing(state: states.Fencing) -> str:
 
 
 def misdirected_text(before: Machine, after: Machine) -> str:
-    """Which ways of the applications were found to lead elsewhere than to the primary."""
+    """Describe the redirect targets that were found to no longer point at the primary."""
     said = [
         f"{name} does not lead to {job.points_at} any more: {after.targets_seen[name].sentence}."
         for name, job in sorted(before.targets.items())
@@ -254,7 +256,10 @@ def _watching(before: Machine, after: Machine) -> str:
 
 
 def _taken_back(state: states.Reverting, after: Machine) -> str:
-    """What could not be is said: an old primary to start is an operator's, the rest is retried."""
+    """Describe the end of a revert, including what could not be undone.
+
+    An old primary that does not start needs an operator. Everything else is retried.
+    """
     if state.restart and state.guard_owed and state.retry_at is not None:
         advice = start_by_hand_advice(state.primary)
         return with_advice(f"{state.primary} could not be started again.", advice)
@@ -271,7 +276,7 @@ def _taken_back(state: states.Reverting, after: Machine) -> str:
 
 
 def _electing(before: Machine, state: states.Electing) -> str:
-    """Each is told to stand still, so that the answers can be compared."""
+    """Describe the election, in which each standby is frozen so that positions can be compared."""
     waits_for = sorted({*state.standbys} - {*state.frozen} - {*state.failed})
     if not isinstance(before.state, states.Electing) or before.state is state:
         has = "it has" if len(waits_for) == 1 else "they have"
@@ -299,7 +304,7 @@ def _reverting(state: states.Reverting) -> str:
     return f"{said} It is started again." if state.restart else said
 
 
-# What was learnt.
+# Changes to the memory.
 _WORDS: Mapping[str, str] = {
     "primary": "who the primary is",
     "system_identifier": "the system identifier",
@@ -324,13 +329,13 @@ _WORDS: Mapping[str, str] = {
 
 
 def learnt_text(names: list[str]) -> str:
-    """What was learnt, of the fields of the memory that changed."""
+    """Describe a change to the named fields of the memory."""
     known = ", ".join(_WORDS.get(name, name) for name in names)
     return f"Noted: {known}." if known else "Nothing has changed."
 
 
 def observation_lines(view: ClusterView, at: Instant) -> tuple[str, ...]:
-    """One line for each look at each node, with its age in seconds at the instant `at`."""
+    """Return one line for each probe of each node, with its age in seconds at the instant `at`."""
     nodes = [
         f"{name}: {line}" for name, report in sorted(view.nodes.items()) for line in _of(report, at)
     ]
