@@ -69,13 +69,13 @@ class _Card:
 
 def topology(status: Status) -> str:
     """Draw the primary with its standbys below it. A node without an upstream stands alone."""
-    ways = status["targets"]
-    cards = _placed(status, top=44 if ways else 1)
-    right = WIDTH - (RAIL if ways else 1)
+    targets = status["targets"]
+    cards = _placed(status, top=44 if targets else 1)
+    right = WIDTH - (RAIL if targets else 1)
     height = max((card.y + card.height for card in cards), default=0) + 2
     parts = [part for card in cards for part in (*_arrow(card), *_node(card, right))]
-    said = f"Nodes of {status['cluster']}: who streams from whom, and where applications are led"
-    return _svg(said, height, [*_applications(ways, cards, right, status["primary"]), *parts])
+    label = f"Replication topology of {status['cluster']}, and where applications are directed"
+    return _svg(label, height, [*_applications(targets, cards, right, status["primary"]), *parts])
 
 
 def _is_known(node: NodeStatus) -> bool:
@@ -92,9 +92,9 @@ def _note(node: NodeStatus, diagnosis: str | None) -> str:
     return "" if state in (RUNNING, "streaming") else state
 
 
-def _svg(said: str, height: int, parts: Sequence[str]) -> str:
+def _svg(label: str, height: int, parts: Sequence[str]) -> str:
     return (
-        f'<svg role="img" aria-label="{escape(said)}" viewBox="0 0 {WIDTH} {height}">'
+        f'<svg role="img" aria-label="{escape(label)}" viewBox="0 0 {WIDTH} {height}">'
         f"{''.join(parts)}</svg>"
     )
 
@@ -112,9 +112,9 @@ def _placed(status: Status, top: int) -> list[_Card]:
             if node["follows"] == name and other not in cards:
                 place(other, cards[name], depth + 1)
 
-    first = sorted(nodes, key=lambda one: (not nodes[one]["expected_primary"], one))
+    first = sorted(nodes, key=lambda name: (not nodes[name]["expected_primary"], name))
     alone = [name for name in first if nodes[name]["follows"] not in nodes]
-    for name in [*alone, *first]:  # who is left follows in a ring
+    for name in [*alone, *first]:  # Any nodes still unplaced form a cycle.
         if name not in cards:
             place(name, None, 0)
     return list(cards.values())
@@ -135,9 +135,9 @@ def _arrow(card: _Card) -> Iterator[str]:
 
 def _node(card: _Card, right: int) -> Iterator[str]:
     node, x, y = card.node, card.x, card.y
-    leads = node["expected_primary"]
+    is_primary = node["expected_primary"]
     lost = not node["up"] and _is_known(node) and not node["maintenance"]
-    kind = "lost" if lost else "lead" if leads else ""
+    kind = "lost" if lost else "lead" if is_primary else ""
     size_of = f'x="{x}" y="{y}" width="{right - x}" height="{card.height}" rx="8"'
     yield f'<rect class="card {kind}" {size_of}/>'
     if lost:
@@ -145,7 +145,7 @@ def _node(card: _Card, right: int) -> Iterator[str]:
         yield f'<path class="cross" d="M{a} {b}L{c} {d}M{a} {d}L{c} {b}"/>'
     yield f'<g class="{kind}">'
     room = right - x - 20
-    role = "primary" if leads else "" if node["role"] == "unknown" else node["role"]
+    role = "primary" if is_primary else "" if node["role"] == "unknown" else node["role"]
     yield _text("name", x + 12, y + 21, card.name, room - 70)
     yield _text("role", right - 12, y + 21, role)
     yield _text("small", x + 12, y + 39, node["address"], room)
@@ -155,26 +155,26 @@ def _node(card: _Card, right: int) -> Iterator[str]:
     yield "</g>"
 
 
-def _text(kind: str, x: float, y: int, words: str, room: float = WIDTH) -> str:
+def _text(kind: str, x: float, y: int, text: str, room: float = WIDTH) -> str:
     """Draw text, shortened in the middle if it does not fit. The table shows it in full."""
     half = int(room / (9 if kind == "name" else 7)) // 2
-    shown = words if len(words) <= 2 * half else f"{words[:half]}…{words[1 - half :]}"
+    shown = text if len(text) <= 2 * half else f"{text[:half]}…{text[1 - half :]}"
     return f'<text class="{kind}" x="{x:.0f}" y="{y}">{escape(shown)}</text>'
 
 
 def _applications(
-    ways: Mapping[str, TargetStatus], cards: Sequence[_Card], right: int, primary: str | None
+    targets: Mapping[str, TargetStatus], cards: Sequence[_Card], right: int, primary: str | None
 ) -> Iterator[str]:
     """Draw the applications, and an arrow to each node that a redirect target points at."""
-    if not ways:
+    if not targets:
         return
-    by = f"by {', '.join(ways)}"
+    by = f"by {', '.join(targets)}"
     yield f'<rect class="card" x="1" y="1" width="{WIDTH - 2}" height="30" rx="8"/>'
     yield _text("", 13, 20, "Applications")
     yield _text("small role", WIDTH - 13, 20, by, WIDTH - 120)
-    led = {node for way in ways.values() for node in way["leads_to"]}
-    for card in reversed(cards):  # the right way lies above a wrong one
-        if card.name in led:
+    destinations = {node for target in targets.values() for node in target["leads_to"]}
+    for card in reversed(cards):  # Draw the correct arrow on top of a wrong one.
+        if card.name in destinations:
             kind = "led" if card.name == primary else "led astray"
             x, y = WIDTH - RAIL // 2 + 2, card.y + CARD // 2 - 10
             yield f'<path class="wire {kind}" d="M{x} 31V{y}H{right + 7}"/>'
@@ -200,7 +200,7 @@ def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[Inciden
     began = datetime.fromtimestamp(recent["until"] - recent["minutes"] * 60, UTC)
     parts.append(_text("small", 1, top + 60, f"{began:%H:%M} UTC"))
     parts.append(_text("small role", WIDTH - 1, top + 60, "now"))
-    return _svg("The last hours: the write check, lag, and who was the primary", top + 66, parts)
+    return _svg("Recent write check latency, replication lag and primaries", top + 66, parts)
 
 
 def _row(
@@ -229,11 +229,12 @@ def _primaries(
     yield _text("small", 1, top + 12, "Primary")
     lasts_s = recent["minutes"] * 60
     right, name = float(WIDTH), status["primary"]
-    for one in [*(one for one in incidents if one["new_primary"]), None]:
+    for incident in [*(incident for incident in incidents if incident["new_primary"]), None]:
         left = 0.0
-        if one is not None:
-            ago_s = recent["until"] - datetime.fromisoformat(one["ended"]).timestamp()
-            left = min(WIDTH * max(0.0, 1 - ago_s / lasts_s), right - 6)  # seen also when it is new
+        if incident is not None:
+            ago_s = recent["until"] - datetime.fromisoformat(incident["ended"]).timestamp()
+            # Keep a very recent band visible.
+            left = min(WIDTH * max(0.0, 1 - ago_s / lasts_s), right - 6)
         width = right - left - 2
         if name and width > 0:
             yield (
@@ -242,9 +243,9 @@ def _primaries(
             )
             if width > 9 * len(name):
                 yield _text("small", left + 8, top + 35, name)
-        if one is None or left <= 0:
+        if incident is None or left <= 0:
             return
-        right, name = left, one["old_primary"]
+        right, name = left, incident["old_primary"]
 
 
 MANY_CLUSTERS = 10
@@ -253,11 +254,11 @@ SHOWN_EVENTS = 50
 SHOWN_INCIDENTS = 20
 
 
-def _own(name: str) -> str:
+def _read_asset(name: str) -> str:
     return files("failoverd.api").joinpath(name).read_text(encoding="utf-8")
 
 
-STYLE, SCRIPT = _own("page.css"), _own("page.js")
+STYLE, SCRIPT = _read_asset("page.css"), _read_asset("page.js")
 
 
 def _digest(text: str) -> str:
@@ -291,7 +292,7 @@ def page(clusters: Sequence[ClusterOnPage], events: Sequence[Document]) -> str:
     if len(clusters) == 1:
         body = _cluster(clusters[0])
     else:
-        body = _overview(sorted(clusters, key=lambda one: _urgency(one.status)))
+        body = _overview(sorted(clusters, key=lambda cluster: _urgency(cluster.status)))
     return _document(_title(clusters), f"{body}{_events(events)}")
 
 
@@ -322,7 +323,7 @@ def _document(title: str, body: str, *, renewed: bool = True) -> str:
         '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">'
         f'<meta name="viewport" content="width=device-width, initial-scale=1">{again}'
         f"<title>{escape(title)}</title><style>{STYLE}</style></head><body>"
-        '<a class="skip" href="#main">To the clusters</a>'
+        '<a class="skip" href="#main">Skip to the clusters</a>'
         f'<header><h1><a href="/">failoverd</a></h1><span>{escape(__version__)}</span>'
         f'<span id="link" role="status"></span></header><main id="main">{body}</main>{script}'
         "</body></html>\n"
@@ -331,10 +332,10 @@ def _document(title: str, body: str, *, renewed: bool = True) -> str:
 
 def _title(clusters: Sequence[ClusterOnPage]) -> str:
     """Return the title for the browser tab, which names the unhealthy clusters."""
-    bad = [one.status["cluster"] for one in clusters if not is_well(one.status)]
+    bad = [cluster.status["cluster"] for cluster in clusters if not is_well(cluster.status)]
     if not bad:
         return "All is well - failoverd"
-    return f"{', '.join(bad[:3])}{' ...' if len(bad) > 3 else ''}: see what is wrong - failoverd"
+    return f"{', '.join(bad[:3])}{' ...' if len(bad) > 3 else ''}: attention needed - failoverd"
 
 
 def _urgency(status: Status) -> tuple[int, str]:
@@ -350,17 +351,17 @@ def _mark(status: Status) -> str:
 
 
 def _address(cluster: str, incident: object = None) -> str:
-    there = f"/?cluster={quote(cluster)}"
-    return there if incident is None else f"{there}&amp;incident={incident}"
+    url = f"/?cluster={quote(cluster)}"
+    return url if incident is None else f"{url}&amp;incident={incident}"
 
 
 def _overview(clusters: Sequence[ClusterOnPage]) -> str:
     few = len(clusters) <= MANY_CLUSTERS
-    items = "".join(_in_short(one.status, drawn=few) for one in clusters)
-    unwell = sum(not is_well(one.status) for one in clusters)
-    said = f"{unwell} of {len(clusters)} clusters need a look" if unwell else "All is well"
+    items = "".join(_in_short(cluster.status, drawn=few) for cluster in clusters)
+    unwell = sum(not is_well(cluster.status) for cluster in clusters)
+    heading = f"{unwell} of {len(clusters)} clusters need attention" if unwell else "All is well"
     return (
-        f'<article id="overview" data-live><h2>{said}</h2>'
+        f'<article id="overview" data-live><h2>{heading}</h2>'
         f'<ul class="clusters{" few" if few else ""}">{items}</ul></article>'
     )
 
@@ -375,11 +376,11 @@ def _in_short(status: Status, *, drawn: bool) -> str:
     )
 
 
-def _cluster(one: ClusterOnPage) -> str:
-    status = one.status
+def _cluster(cluster: ClusterOnPage) -> str:
+    status = cluster.status
     name = escape(status["cluster"])
     now, forecast = map(escape, status["headline"])
-    nodes = [tuple(map(escape, node_row(node, known))) for node, known in status["nodes"].items()]
+    nodes = [tuple(map(escape, node_row(node, fields))) for node, fields in status["nodes"].items()]
     return "".join(
         (
             f'<article id="cluster-{name}" data-live aria-labelledby="heading-{name}">',
@@ -387,20 +388,21 @@ def _cluster(one: ClusterOnPage) -> str:
             f'<h2 id="heading-{name}">{_mark(status)}<span>{now}</span></h2><p>{forecast}</p>',
             *_leadership(status.get("leadership")),
             *_trouble(status),
-            f'<div class="pictures"><figure>{topology(status)}</figure>{_last_hours(one)}</div>',
-            *_last_incident(one),
+            f'<div class="pictures"><figure>{topology(status)}</figure>',
+            f"{_last_hours(cluster)}</div>",
+            *_last_incident(cluster),
             _details("nodes", "Nodes", _table(NODES, nodes)),
             *_readiness(status.get("readiness")),
-            *_history(one),
+            *_history(cluster),
             "</article>",
         )
     )
 
 
-def _leadership(known: LeadershipSummary | None) -> Iterator[str]:
+def _leadership(leadership: LeadershipSummary | None) -> Iterator[str]:
     """Yield which daemon is the leader, or nothing if there is only one daemon."""
-    if known is not None and known["sentence"]:
-        yield f'<p data-name="leadership">{escape(known["sentence"])}</p>'
+    if leadership is not None and leadership["sentence"]:
+        yield f'<p data-name="leadership">{escape(leadership["sentence"])}</p>'
 
 
 def _trouble(status: Status) -> Iterator[str]:
@@ -409,8 +411,10 @@ def _trouble(status: Status) -> Iterator[str]:
     if blocked is not None and blocked["advice"]:
         before, command, after = blocked["advice"].partition(blocked["command"] or "\n")
         typed = f"<pre>{escape(command)}</pre>" if command else ""
-        said = "".join(f"<p>{_with_commands(one)}</p>" for one in (before, after) if one.strip())
-        yield f'<div class="box" role="alert"><strong>What to do</strong>{said}{typed}</div>'
+        paragraphs = "".join(
+            f"<p>{_with_commands(part)}</p>" for part in (before, after) if part.strip()
+        )
+        yield f'<div class="box" role="alert"><strong>What to do</strong>{paragraphs}{typed}</div>'
     elif status["state"] == "watching" and not is_well(status) and status["diagnosis_detail"]:
         yield f"<p>{escape(status['diagnosis_detail'])}</p>"
 
@@ -418,47 +422,47 @@ def _trouble(status: Status) -> Iterator[str]:
 def _with_commands(text: str) -> str:
     """Escape the text, and render anything between backticks as code."""
     parts = escape(text).split("`")
-    return "".join(f"<code>{one}</code>" if n % 2 else one for n, one in enumerate(parts))
+    return "".join(f"<code>{part}</code>" if n % 2 else part for n, part in enumerate(parts))
 
 
-def _last_hours(one: ClusterOnPage) -> str:
-    if one.recent is None:
+def _last_hours(cluster: ClusterOnPage) -> str:
+    if cluster.recent is None:
         return ""
     since = (
         ""
-        if one.recent["whole"]
-        else "<figcaption>The curves begin anew when failoverd is started.</figcaption>"
+        if cluster.recent["whole"]
+        else "<figcaption>The graphs are reset when failoverd restarts.</figcaption>"
     )
-    recent = cast("RecentSeries", one.recent)
-    return f"<figure>{last_hours(recent, one.status, one.incidents)}{since}</figure>"
+    recent = cast("RecentSeries", cluster.recent)
+    return f"<figure>{last_hours(recent, cluster.status, cluster.incidents)}{since}</figure>"
 
 
 def _course(incident: IncidentWithTimeline) -> str:
     steps = "".join(
-        f'<li><time datetime="{one["at"]}">+{one["after_s"]:.2f} s</time>'
-        f"<span>{escape(one['what'])}</span></li>"
-        for one in incident["course"]
+        f'<li><time datetime="{step["at"]}">+{step["after_s"]:.2f} s</time>'
+        f"<span>{escape(step['what'])}</span></li>"
+        for step in incident["course"]
     )
     return f'<ol class="course">{steps}</ol>'
 
 
-def _last_incident(one: ClusterOnPage) -> Iterator[str]:
-    if not one.incidents:
+def _last_incident(shown: ClusterOnPage) -> Iterator[str]:
+    if not shown.incidents:
         return
-    last = one.incidents[0]
+    last = shown.incidents[0]
     when, what, *_ = history_row(last)
     yield f'<h3>Last incident</h3><p class="name">{when} UTC, {escape(what)}</p>{_course(last)}'
     yield f'<p><a id="last-incident" href="{_address(last["cluster"], last["id"])}">'
-    yield "Its report: what to do next, and the evidence</a></p>"
+    yield "Full report, with next steps and evidence</a></p>"
 
 
-def _history(one: ClusterOnPage) -> Iterator[str]:
-    if not one.incidents:
+def _history(shown: ClusterOnPage) -> Iterator[str]:
+    if not shown.incidents:
         return
-    cluster, rows = one.status["cluster"], []
-    for incident in one.incidents[:SHOWN_INCIDENTS]:
-        *told, number = map(escape, history_row(incident))
-        rows.append((*told, f'<a href="{_address(cluster, number)}">{number}</a>'))
+    cluster, rows = shown.status["cluster"], []
+    for incident in shown.incidents[:SHOWN_INCIDENTS]:
+        *cells, number = map(escape, history_row(incident))
+        rows.append((*cells, f'<a href="{_address(cluster, number)}">{number}</a>'))
     yield _details("history", "History", _table(HISTORY, rows))
 
 
@@ -488,14 +492,14 @@ def _readiness(readiness: Readiness | None) -> Iterator[str]:
     """Yield the checks that fail or warn, with their fixes, and the worst-case outages."""
     if readiness is None or readiness["ready"] is None:
         return
-    failed = [one for one in readiness["checks"] if one["verdict"] in ("warn", "fail")]
+    failed = [item for item in readiness["checks"] if item["verdict"] in ("warn", "fail")]
     items = "".join(map(_failed_check, failed))
-    passed = sum(one["verdict"] == "pass" for one in readiness["checks"])
-    said = f"Checks: {len(failed)} to look at, {passed} pass"
-    yield _details("checks", said, f"<ul>{items}</ul>")
-    longest = "".join(f"<li>{escape(one['sentence'])}</li>" for one in readiness["objectives"])
+    passed = sum(item["verdict"] == "pass" for item in readiness["checks"])
+    summary = f"Checks: {len(failed)} need attention, {passed} pass"
+    yield _details("checks", summary, f"<ul>{items}</ul>")
+    longest = "".join(f"<li>{escape(item['sentence'])}</li>" for item in readiness["objectives"])
     if longest:
-        yield _details("outages", "How long an outage may be", f"<ul>{longest}</ul>")
+        yield _details("outages", "Worst-case outages", f"<ul>{longest}</ul>")
 
 
 def _failed_check(check: CheckResult) -> str:
@@ -506,9 +510,9 @@ def _failed_check(check: CheckResult) -> str:
 
 def _events(events: Sequence[Document]) -> str:
     items = "".join(
-        f'<li><time datetime="{one["at"]}">{escape(one["at"][11:19])}</time>'
-        f"<span>{escape(one['cluster'])}: {escape(one['sentence'])}</span></li>"
-        for one in reversed(events[-SHOWN_EVENTS:])
+        f'<li><time datetime="{event["at"]}">{escape(event["at"][11:19])}</time>'
+        f"<span>{escape(event['cluster'])}: {escape(event['sentence'])}</span></li>"
+        for event in reversed(events[-SHOWN_EVENTS:])
     )
-    listed = f'<ol class="course">{items}</ol>' if items else "<p>Nothing since the start.</p>"
+    listed = f'<ol class="course">{items}</ol>' if items else "<p>No events since the start.</p>"
     return f'<article id="events" data-live>{_details("log", "Log (UTC)", listed)}</article>'

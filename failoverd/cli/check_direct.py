@@ -37,41 +37,41 @@ NODES_S = 3.0
 async def check_without_daemon(name: str, configuration: Configuration) -> Readiness:
     """Run the readiness checks of a cluster, and return the same document as the daemon would."""
     cluster = configuration.clusters[name]
-    known = await find_installations(name, cluster)
-    cluster = with_installations(cluster, known)
-    policy, means = to_policy(cluster), failover_timing(cluster)
-    nodes, ways = nodes_of(name, cluster), redirect_targets(cluster)
-    found = ReadinessFindings()
+    memory = await find_installations(name, cluster)
+    cluster = with_installations(cluster, memory)
+    policy, timing = to_policy(cluster), failover_timing(cluster)
+    nodes, redirects = nodes_of(name, cluster), redirect_targets(cluster)
+    findings = ReadinessFindings()
     try:
         async with asyncio.TaskGroup() as group:
-            looks = [group.create_task(_look(one, node)) for one, node in nodes.items()]
+            looks = [group.create_task(_look(key, node)) for key, node in nodes.items()]
             for node in nodes.values():
-                group.create_task(found.look(node))
-                group.create_task(found.try_rungs(node))
+                group.create_task(findings.look(node))
+                group.create_task(findings.try_rungs(node))
             own = configuration.daemon
             files = certificate_files(own, cluster)
             ours = group.create_task(daemon_host_readiness(own.state_dir, files, in_daemon=False))
             shared = group.create_task(seen_in_etcd(own, name))
-        found.own = ours.result()
+        findings.own = ours.result()
         machine = _machine_after_looks(
-            {look.result().name: look.result() for look in looks}, policy, known
+            {look.result().name: look.result() for look in looks}, policy, memory
         )
-        world = EffectContext(
+        context = EffectContext(
             nodes=nodes, memory=machine.memory, view=machine.view, limits=policy.limits,
             monotonic=clock.monotonic, boottime=clock.boottime, poll_timeout_s=policy.timeout_s,
-            targets=ways, cluster=name,
+            targets=redirects, cluster=name,
         )  # fmt: skip
         async with asyncio.TaskGroup() as group:
-            targets = [group.create_task(look_at(one, world)) for one in ways]
+            targets = [group.create_task(look_at(key, context)) for key in redirects]
     finally:
         await asyncio.gather(
             *(node.host.close() for node in nodes.values()),
-            *(way.disconnect() for way in ways.values()),
+            *(redirect.disconnect() for redirect in redirects.values()),
         )
     reports = [report for target in targets if (report := target.result()) is not None]
     seen: dict[TargetName, TargetReport] = {report.name: report for report in reports}
     machine = replace(machine, targets_seen=seen)
-    survey = survey_of(found, machine, clock.now(), policy, means)
+    survey = survey_of(findings, machine, clock.now(), policy, timing)
     survey = replace(survey, dead_man=None, shared=shared.result())
     return cast("Readiness", readiness_document(run_checks(survey), survey.objectives, 0.0))
 
@@ -83,23 +83,23 @@ def with_found_servers(name: str, cluster: Cluster) -> Cluster:
 
 async def find_installations(name: str, cluster: Cluster) -> Memory:
     """Detect the directories that the configuration omits, and return them as a daemon's memory."""
-    nodes = {n: one for n, one in nodes_of(name, cluster).items() if is_left_out(cluster, n)}
+    nodes = {n: node for n, node in nodes_of(name, cluster).items() if is_left_out(cluster, n)}
     try:
-        found = await asyncio.gather(
-            *(find_server(one.host, one.arguments, NODES_S) for one in nodes.values())
+        results = await asyncio.gather(
+            *(find_server(node.host, node.arguments, NODES_S) for node in nodes.values())
         )
     finally:
-        await asyncio.gather(*(one.host.close() for one in nodes.values()))
-    known = zip(nodes, found, strict=True)
-    return Memory(installations={n: one for n, one in known if isinstance(one, Installation)})
+        await asyncio.gather(*(node.host.close() for node in nodes.values()))
+    by_node = zip(nodes, results, strict=True)
+    return Memory(installations={n: r for n, r in by_node if isinstance(r, Installation)})
 
 
 def _machine_after_looks(
-    reports: dict[NodeName, NodeReport], policy: Policy, known: Memory
+    reports: dict[NodeName, NodeReport], policy: Policy, initial: Memory
 ) -> Machine:
     """Return the machine that a daemon would have after two polls with these results."""
     view = ClusterView(reports)
-    memory = replace(known, primary=Machine(view=view).only_writer)
+    memory = replace(initial, primary=Machine(view=view).only_writer)
     # The daemon makes a test write in its second poll, but a check must not change anything.
     policy = replace(policy, write_check=False)
     memory = observe(observe(memory, view, policy), view, policy)

@@ -19,11 +19,11 @@ from failoverd.config.places import CONTROL_SOCKET, own_socket
 DEFAULT_CONFIG = "/etc/failoverd/config.yaml"
 
 
-class Unreachable(Exception):  # noqa: N818 - what happened
+class Unreachable(Exception):  # noqa: N818 - the name states what happened
     """No daemon responds at the address."""
 
 
-class TimedOut(Exception):  # noqa: N818 - what happened
+class TimedOut(Exception):  # noqa: N818 - the name states what happened
     """The daemon did not answer in time."""
 
 
@@ -42,11 +42,11 @@ def remote(url: str, token_file: str | None, ca_file: str | None) -> Remote:
 
     try:
         parts = urlsplit(url)
-        known = parts.scheme == "https" and parts.hostname and parts.port != 0
+        valid = parts.scheme == "https" and parts.hostname and parts.port != 0
     except ValueError:
-        known = False
-    if not known:
-        raise ValueError(f"--url: {url} is no address; write one like https://monitor:9187")
+        valid = False
+    if not valid:
+        raise ValueError(f"--url: {url} is not an HTTPS address such as https://monitor:9187")
     token = None if token_file is None else read_token(Path(token_file)).decode()
     return Remote(url, token, ca_file)
 
@@ -59,10 +59,10 @@ def socket_path(config: str | None, given: str | None) -> str:
         text = Path(config_path(config)).read_text(encoding="utf-8")
     except (OSError, UnicodeDecodeError):
         text = ""
-    return (_written_socket(text) if "control_socket" in text else None) or _usual_socket()
+    return (_configured_socket(text) if "control_socket" in text else None) or _default_socket()
 
 
-def _usual_socket() -> str:
+def _default_socket() -> str:
     """Return the service's socket, or that of a daemon started by this user."""
     own = own_socket()
     # $HOME may belong to another user, so even testing for the file may be denied.
@@ -70,7 +70,7 @@ def _usual_socket() -> str:
     return str(own if is_own else CONTROL_SOCKET)
 
 
-def _written_socket(text: str) -> str | None:
+def _configured_socket(text: str) -> str | None:
     """Return `daemon.control_socket` from the configuration, or None if it cannot be read."""
     import yaml
 
@@ -78,14 +78,14 @@ def _written_socket(text: str) -> str | None:
 
     text = as_yaml(text)
     # Parse only the daemon section, because the others may be long.
-    alone = re.search(r"^daemon:.*?(?=^[^\s#]|\Z)", text, re.MULTILINE | re.DOTALL)
+    section = re.search(r"^daemon:.*?(?=^[^\s#]|\Z)", text, re.MULTILINE | re.DOTALL)
     try:
-        document = yaml.safe_load(alone[0] if alone else text)
+        document = yaml.safe_load(section[0] if section else text)
     except (yaml.YAMLError, RecursionError):
         return None
     daemon = document.get("daemon") if isinstance(document, dict) else None
-    found = daemon.get("control_socket") if isinstance(daemon, dict) else None
-    return found if isinstance(found, str) else None
+    path = daemon.get("control_socket") if isinstance(daemon, dict) else None
+    return path if isinstance(path, str) else None
 
 
 def config_path(given: str | None) -> str:
@@ -110,9 +110,9 @@ def ask(
     connection = http.client.HTTPConnection("localhost")
     try:
         if isinstance(daemon, Remote):
-            there, tls = urlsplit(daemon.url), verifying_context(daemon.ca_file)
+            url, tls = urlsplit(daemon.url), verifying_context(daemon.ca_file)
             connection = http.client.HTTPSConnection(
-                there.hostname or "", there.port, timeout=timeout_s, context=tls
+                url.hostname or "", url.port, timeout=timeout_s, context=tls
             )
             if daemon.token:
                 headers["Authorization"] = f"Bearer {daemon.token}"
@@ -136,7 +136,7 @@ def ask(
 
 def _why_unreachable(daemon: str | Remote, error: Exception) -> str:
     if isinstance(daemon, Remote):
-        return f"no daemon that can be trusted answers on {daemon.url} ({error})"
+        return f"could not connect securely to a daemon at {daemon.url} ({error})"
     if isinstance(error, PermissionError):
-        return f"this user may not ask the daemon on {daemon}: be root, or in the socket's group"
+        return f"permission denied on {daemon}: run as root or as a member of the socket's group"
     return f"no daemon answers on {daemon} ({error}); start it: systemctl start failoverd"

@@ -48,10 +48,10 @@ class Context:
         except TimedOut as error:
             fail(str(error), EXIT_TIMED_OUT)
         if method == "POST" and isinstance(self.daemon, Remote) and status in NO_ACTS:
-            told = "it takes no acts over TCP, or knows none of that name"
-            fail(f"refused by {self.daemon.url}: {told}; see daemon.token_file")
+            reason = "it does not accept commands over TCP, or does not know this command"
+            fail(f"refused by {self.daemon.url}: {reason}; see daemon.token_file")
         if status >= HTTP_FAILED:
-            fail(f"the daemon could not answer, its log says why ({status})")
+            fail(f"the daemon failed to handle the request (HTTP {status}); see its log")
         return status, answer
 
     def statuses(self) -> list[Status]:
@@ -60,33 +60,33 @@ class Context:
         Exit with 1 if it does not exist.
         """
         _, body = self.ask("GET", "/api/v1/clusters")
-        found: list[Status] = body["clusters"]
+        statuses: list[Status] = body["clusters"]
         if self.wanted is None:
-            return found
-        wanted = [one for one in found if one["cluster"] == self.wanted]
+            return statuses
+        wanted = [status for status in statuses if status["cluster"] == self.wanted]
         if not wanted:
-            known = ", ".join(one["cluster"] for one in found)
-            fail(f"no cluster is called {self.wanted}: one of {known}")
+            names = ", ".join(status["cluster"] for status in statuses)
+            fail(f"unknown cluster {self.wanted}; the clusters are {names}")
         return wanted
 
     @functools.cached_property
     def cluster(self) -> str:
         """The name of the selected cluster, or of the only one."""
-        found = self.statuses()
-        if len(found) > 1:
-            names = ", ".join(one["cluster"] for one in found)
-            fail(f"there are several clusters ({names}): say --cluster NAME", EXIT_USAGE)
-        return str(found[0]["cluster"])
+        statuses = self.statuses()
+        if len(statuses) > 1:
+            names = ", ".join(status["cluster"] for status in statuses)
+            fail(f"there are several clusters ({names}): choose one with --cluster", EXIT_USAGE)
+        return str(statuses[0]["cluster"])
 
     def status(self) -> Status:
         return cast("Status", self.ask("GET", f"/api/v1/clusters/{self.cluster}")[1])
 
     def with_primary(self) -> tuple[Status, str]:
         """Return the status and the primary's name. Exit with 1 if the primary is not known."""
-        found = self.status()
-        if found["primary"] is None:
-            fail(f"refused: it is not known yet which server is the primary. {found['sentence']}")
-        return found, found["primary"]
+        status = self.status()
+        if status["primary"] is None:
+            fail(f"refused: the primary is not known yet. {status['sentence']}")
+        return status, status["primary"]
 
     def act(self, verb: str, body: dict[str, Any], accepted: str = "") -> None:
         """Send a command, and print `accepted`. Exit with 1 if the daemon refuses it."""
@@ -102,8 +102,8 @@ class Context:
         if self.yes:
             return
         if not sys.stdin.isatty():
-            fail("refused: there is no terminal to ask on; say --yes if you mean it")
-        if not click.confirm("Go on?", err=err):
+            fail("refused: there is no terminal to confirm on; pass --yes to confirm")
+        if not click.confirm("Continue?", err=err):
             fail("Nothing was done.")
 
     def follow(self, over: Callable[[Status], bool], timeout_s: float | None = None) -> Status:
@@ -113,22 +113,23 @@ class Context:
         """
         if timeout_s is None and not self.wait:
             sys.exit(0)
-        deadline = time.monotonic() + (timeout_s or self.timeout_s)  # noqa: TID251 - a person waits at this end
-        said = ""
+        deadline = time.monotonic() + (timeout_s or self.timeout_s)  # noqa: TID251 - CLI timing
+        printed = ""
         while True:
-            now = self.status()
-            details = (node["job_detail"] for node in now["nodes"].values() if node["job_detail"])
-            advice = now["blocked"]["advice"] if now["blocked"] else ""
-            words = " ".join([now["sentence"], *map(as_sentence, details)])
-            words += f" To do: {advice}" if advice else ""
-            if words != said:
-                said = words
-                click.echo(words)
-            if over(now):
-                return now
+            status = self.status()
+            details = (
+                node["job_detail"] for node in status["nodes"].values() if node["job_detail"]
+            )
+            advice = status["blocked"]["advice"] if status["blocked"] else ""
+            progress = " ".join([status["sentence"], *map(as_sentence, details)])
+            progress += f" To do: {advice}" if advice else ""
+            if progress != printed:
+                printed = progress
+                click.echo(progress)
+            if over(status):
+                return status
             if time.monotonic() >= deadline:  # noqa: TID251
-                told = "It is not over yet. To see how far it is: failoverd status --watch"
-                fail(told, EXIT_TIMED_OUT)
+                fail("Still in progress. To follow it: failoverd status --watch", EXIT_TIMED_OUT)
             time.sleep(POLL_S)
 
     def configuration(self, *, check_files: bool = True) -> Configuration:

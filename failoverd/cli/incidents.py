@@ -15,7 +15,7 @@ LISTED = 100
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def history(obj: Context, *, as_json: bool) -> None:
     """List failovers, refusals and false alarms, newest first."""
@@ -24,17 +24,17 @@ def history(obj: Context, *, as_json: bool) -> None:
         click.echo(json.dumps(body["incidents"], indent=1))
         return
     if not body["incidents"]:
-        click.echo("nothing has happened yet")
+        click.echo("No incidents yet.")
         return
     click.echo("\n".join(table([HISTORY, *map(history_row, body["incidents"])])))
-    if sum(isinstance(one["id"], int) for one in body["incidents"]) >= LISTED:
-        click.echo(f"Older failovers than these {LISTED}: failoverd report ID", err=True)
+    if sum(isinstance(row["id"], int) for row in body["incidents"]) >= LISTED:
+        click.echo(f"Showing the last {LISTED}. For an older one: failoverd report ID", err=True)
 
 
 @click.command()
 @click.argument("incident", required=False)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
-@click.option("--svg", "as_picture", is_flag=True, help="Print its course as a picture.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--svg", "as_picture", is_flag=True, help="Print the timeline as an SVG image.")
 @click.option("--full", is_flag=True, help="Add the evidence, and every command that was run.")
 @click.pass_obj
 def report(
@@ -44,32 +44,34 @@ def report(
 
     INCIDENT is an ID from `failoverd history`. The default is the latest failover.
     """
-    words = "?format=markdown&full=1" if full else "?format=markdown"
-    form = "" if as_json else "?format=svg" if as_picture else words
-    _tell_incident(obj, incident, form)
+    markdown = "?format=markdown&full=1" if full else "?format=markdown"
+    form = "" if as_json else "?format=svg" if as_picture else markdown
+    _print_incident(obj, incident, form)
 
 
 @click.command()
 @click.argument("incident", required=False)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def explain(obj: Context, incident: str | None, *, as_json: bool) -> None:
     """Replay an incident and show the reason for each decision."""
-    _tell_incident(obj, incident, "/explanation" + ("" if as_json else "?format=text"))
+    _print_incident(obj, incident, "/explanation" + ("" if as_json else "?format=text"))
 
 
-def _tell_incident(obj: Context, incident: str | None, what: str) -> None:
+def _print_incident(obj: Context, incident: str | None, suffix: str) -> None:
     """Print a document about the given incident, or about the latest failover."""
     where = f"/api/v1/clusters/{obj.cluster}/incidents"
     if incident is None:
         _, body = obj.ask("GET", where)
-        numbers = [one["id"] for one in body["incidents"] if isinstance(one["id"], int)]
+        numbers = [row["id"] for row in body["incidents"] if isinstance(row["id"], int)]
         if not numbers:
-            fail("no failover was begun yet: failoverd history lists what was not")
+            if not body["incidents"]:
+                fail("No failover yet.")
+            fail(f"No failover yet. Latest event: failoverd report {body['incidents'][0]['id']}")
         incident = str(numbers[0])
-    found, body = obj.ask("GET", f"{where}/{incident}{what}")
-    if found != 200:
-        fail(f"there is no incident {incident}: failoverd history lists them")
+    http_status, body = obj.ask("GET", f"{where}/{incident}{suffix}")
+    if http_status != 200:
+        fail(f"There is no incident {incident}. To list them: failoverd history")
     click.echo(body if isinstance(body, str) else json.dumps(body, indent=1))
 
 

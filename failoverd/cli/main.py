@@ -19,8 +19,8 @@ from failoverd.cli.setup import setup
 from failoverd.observability.headline import clock_time
 
 SECTIONS = {
-    "Look": ("status", "list", "check", "history", "report", "explain"),
-    "Change the primary, or hold failovers back": (
+    "Inspect": ("status", "list", "check", "history", "report", "explain"),
+    "Change the primary, or suspend failovers": (
         "maintenance", "switchover", "failover", "drill", "pause", "resume", "ack",
     ),
     "Repair": ("confirm-fenced", "rejoin", "fence", "unfence", "adopt", "accept"),
@@ -58,17 +58,18 @@ class CommandGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         meant = ELSEWHERE.get(args[0]) if args else None
-        found = None if meant is None else self.get_command(ctx, meant)
-        if found is not None and self.get_command(ctx, args[0]) is None:
-            ctx.fail(
-                f"there is no {args[0]!r} here; failoverd {meant}: {found.get_short_help_str(200)}"
-            )
+        command = None if meant is None else self.get_command(ctx, meant)
+        if command is not None and self.get_command(ctx, args[0]) is None:
+            summary = command.get_short_help_str(200)
+            ctx.fail(f"there is no command {args[0]!r}. Try failoverd {meant}: {summary}")
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         for title, names in SECTIONS.items():
             commands = ((name, self.get_command(ctx, name)) for name in names)
-            rows = [(name, one.get_short_help_str(200)) for name, one in commands if one]
+            rows = [
+                (name, command.get_short_help_str(200)) for name, command in commands if command
+            ]
             with formatter.section(title):
                 formatter.write_dl(rows)
 
@@ -83,28 +84,31 @@ def host_program(obj: Context, node: str) -> None:
     from failoverd.daemon.connections import installed_program
 
     configuration = obj.configuration()
-    found = [
+    clusters = [
         name
         for name, cluster in configuration.clusters.items()
         if obj.wanted in (None, name) and node in cluster.nodes
     ]
-    if len(found) != 1:
-        fail(f"no node is called {node}" if not found else f"say --cluster: {' or '.join(found)}")
-    whole = with_found_servers(found[0], configuration.clusters[found[0]])
-    if node_settings(whole, node).postgres.data_dir is None:
-        told = f"no PostgreSQL server was found on the host of {node}: start it"
-        fail(f"{told}, or write its postgres: {{bin_dir: ..., data_dir: ...}}")
-    click.echo(installed_program(whole, node), nl=False)
+    if len(clusters) != 1:
+        choices = " or ".join(clusters)
+        fail(f"choose a cluster with --cluster: {choices}" if clusters else f"unknown node {node}")
+    detected = with_found_servers(clusters[0], configuration.clusters[clusters[0]])
+    if node_settings(detected, node).postgres.data_dir is None:
+        fail(
+            f"No PostgreSQL server was found on the host of {node}. Check that the SSH login works"
+            " and the server is running, or set its postgres: {bin_dir: ..., data_dir: ...}"
+        )
+    click.echo(installed_program(detected, node), nl=False)
 
 
 @click.group(cls=CommandGroup, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, prog_name="failoverd")
 @click.option("-c", "--config", help="Configuration file [/etc/failoverd/config.yaml].")
-@click.option("--socket", help="The daemon's control socket.")
-@click.option("--cluster", help="The cluster, where the daemon watches several.")
-@click.option("--url", help="A daemon elsewhere, such as https://monitor:9187.")
-@click.option("--token-file", help="With --url: the token to act with; mode 0600.")
-@click.option("--ca-file", help="With --url: the authority of its certificate [the system's].")
+@click.option("--socket", help="Path of the daemon's control socket.")
+@click.option("--cluster", help="Cluster to use, if the daemon monitors several.")
+@click.option("--url", help="URL of a remote daemon, such as https://monitor:9187.")
+@click.option("--token-file", help="With --url: file with the token for commands (mode 0600).")
+@click.option("--ca-file", help="With --url: CA certificate of the daemon [the system's CAs].")
 @click.pass_context
 def cli(
     context: click.Context,
@@ -117,12 +121,12 @@ def cli(
 ) -> None:
     """Automatic failover for PostgreSQL."""
     if url is None and (token_file or ca_file):
-        fail("--token-file and --ca-file belong to --url; write it, too", EXIT_USAGE)
+        fail("--token-file and --ca-file require --url", EXIT_USAGE)
     try:
-        there = None if url is None else remote(url, token_file, ca_file)
+        daemon = None if url is None else remote(url, token_file, ca_file)
     except ValueError as error:
         fail(str(error), EXIT_USAGE)
-    context.obj = Context(config, socket, cluster, there)
+    context.obj = Context(config, socket, cluster, daemon)
 
 
 @cli.command()
@@ -135,8 +139,8 @@ def run(obj: Context) -> None:
 
 
 @cli.command()
-@click.option("--watch", is_flag=True, help="Show it anew as it changes, until Ctrl-C.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
+@click.option("--watch", is_flag=True, help="Keep the display up to date until Ctrl-C.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def status(obj: Context, *, watch: bool, as_json: bool) -> None:
     """Show the cluster's health, its primary, and what would happen if the primary failed."""
@@ -147,11 +151,11 @@ def status(obj: Context, *, watch: bool, as_json: bool) -> None:
         return
     from failoverd.cli.status import status_screen
 
-    found = obj.statuses()
+    statuses = obj.statuses()
     if as_json:
-        click.echo(json.dumps(found[0] if len(found) == 1 else found, indent=1))
+        click.echo(json.dumps(statuses[0] if len(statuses) == 1 else statuses, indent=1))
     else:
-        click.echo("\n\n".join(status_screen(one) for one in found))
+        click.echo("\n\n".join(status_screen(cluster) for cluster in statuses))
 
 
 @cli.command("list")
@@ -164,7 +168,7 @@ def list_nodes(obj: Context) -> None:
 
 
 @cli.command()
-@click.option("--for", "duration", help="Resume by itself after this time, such as 30min.")
+@click.option("--for", "duration", help="Resume automatically after this time, such as 30min.")
 @click.pass_obj
 def pause(obj: Context, duration: str | None) -> None:
     """Suspend failovers until `resume` or for a set time. A running failover finishes first."""
@@ -179,19 +183,18 @@ def pause(obj: Context, duration: str | None) -> None:
     obj.act("pause", body)
     now = obj.status()
     if now["state"] != "paused":
-        click.echo("A failover is under way. It is finished first, and then failoverd pauses.")
+        click.echo("A failover is in progress. failoverd will pause when it has finished.")
     elif now["paused_until"] is None:
-        click.echo("Paused: there is no failover until you type: failoverd resume")
+        click.echo("Failovers are paused. To resume: failoverd resume")
     else:
-        until = clock_time(now["paused_until"])
-        click.echo(f"Paused until {until}: there is no failover until then.")
+        click.echo(f"Failovers are paused until {clock_time(now['paused_until'])}.")
 
 
 @cli.command()
 @click.pass_obj
 def resume(obj: Context) -> None:
     """End a pause."""
-    obj.act("resume", {}, "failoverd acts again.")
+    obj.act("resume", {}, "Resumed.")
 
 
 @cli.command("reload")
@@ -201,16 +204,17 @@ def reload_configuration(obj: Context) -> None:
     _, answer = obj.ask("POST", "/api/v1/reload")
     if not answer["ok"]:
         fail(f"Not reloaded, nothing has changed:\n{answer['message']}")
-    click.echo("Reloaded. A failover that is under way ends with the old configuration.")
+    click.echo("Reloaded. Any failover in progress finishes with the old configuration.")
 
 
 @cli.command()
-@click.option("--version", "major", type=click.IntRange(13, 18), default=17, help="Server major.")
-@click.option("--user", default="failoverd", help="The role's name.")
-@click.option("--managed", is_flag=True, help="For `synchronous: managed`, too.")
-@click.option("--replication", metavar="ROLE", help="The role of `replication: {user: ROLE}`, too.")
-@click.option("--password-file", type=click.Path(path_type=Path), help="Its password is set, too:"
-              " as what PostgreSQL keeps of it, never in clear.")  # fmt: skip
+@click.option("--version", "major", type=click.IntRange(13, 18), default=17,
+              help="Major version of PostgreSQL.")  # fmt: skip
+@click.option("--user", default="failoverd", help="Name of the monitoring role.")
+@click.option("--managed", is_flag=True, help="Add the grants for `synchronous: managed`.")
+@click.option("--replication", metavar="ROLE", help="Add the role for `replication: {user: ROLE}`.")
+@click.option("--password-file", type=click.Path(path_type=Path), help="Set the role's password"
+              " from this file. The SQL contains only its hash.")  # fmt: skip
 def grants(
     major: int, user: str, replication: str | None, password_file: Path | None, *, managed: bool
 ) -> None:
@@ -219,17 +223,17 @@ def grants(
     from failoverd.config.grants import grants as statements
     from failoverd.config.grants import replication_grants
 
-    named = "--password-file"
+    option = "--password-file"
     try:
         password = None if password_file is None else first_line(password_file)
-        named = "--user"
-        wanted = [statements(major, user, managed=managed, password=password)]
-        named = "--replication"
+        option = "--user"
+        scripts = [statements(major, user, managed=managed, password=password)]
+        option = "--replication"
         if replication is not None:
-            wanted.append(replication_grants(replication))
+            scripts.append(replication_grants(replication))
     except (ValueError, SecretMissing) as error:
-        fail(f"{named}: {error}", EXIT_USAGE)
-    click.echo("\n\n".join(wanted))
+        fail(f"{option}: {error}", EXIT_USAGE)
+    click.echo("\n\n".join(scripts))
 
 
 @cli.command()
@@ -242,8 +246,8 @@ def schema() -> None:
 
 @cli.command()
 @click.option("--fault", type=click.Choice(["crash", "hang", "stop"]), default="crash")
-@click.option("--keep", is_flag=True, help="Leave servers and daemon running.")
-@click.option("--postgres", type=click.Path(path_type=Path), help="Another directory of binaries.")
+@click.option("--keep", is_flag=True, help="Leave the servers and the daemon running.")
+@click.option("--postgres", type=click.Path(path_type=Path), help="PostgreSQL's bin directory.")
 def demo(*, fault: str, keep: bool, postgres: Path | None) -> None:
     """Demonstrate a failover with a real primary and standby on this host."""
     from failoverd.demo.demonstration import demonstrate

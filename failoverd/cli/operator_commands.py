@@ -39,17 +39,17 @@ def _keep(context: click.Context, option: click.Parameter, value: object) -> Non
 
 
 yes_option = click.option(
-    "--yes", is_flag=True, help="Do not ask.", callback=_keep, expose_value=False
+    "--yes", is_flag=True, help="Do not ask for confirmation.", callback=_keep, expose_value=False
 )
 
 
 def follows(seconds: float) -> Decorated:
     """Add --wait and --timeout to a command that waits for its result."""
     limit = click.option("--timeout", "timeout_s", default=seconds, callback=_keep,
-                         expose_value=False, help="Seconds to wait for the end of it.")  # fmt: skip
-    wanted = click.option("--wait/--no-wait", default=True, callback=_keep, expose_value=False,
-                          help="Follow it to its end (default).")  # fmt: skip
-    return lambda command: wanted(limit(command))
+                         expose_value=False, help="Seconds to wait for completion.")  # fmt: skip
+    wait = click.option("--wait/--no-wait", default=True, callback=_keep, expose_value=False,
+                        help="Wait for completion (default).")  # fmt: skip
+    return lambda command: wait(limit(command))
 
 
 SERVES = frozenset({"healthy", "read_only", "sync_blocked"})
@@ -59,9 +59,9 @@ SERVES = frozenset({"healthy", "read_only", "sync_blocked"})
 def current_state(primary: str, now: Status) -> str:
     """Describe a primary that was not replaced."""
     if now["diagnosis"] in SERVES:
-        return f"{primary} is the primary as before."
+        return f"{primary} is still the primary."
     advice = (now["blocked"] and now["blocked"]["advice"]) or "failoverd status"
-    return f"Nobody has replaced {primary}, and it does not work. To do: {advice}"
+    return f"{primary} is not working and has not been replaced. To do: {advice}"
 
 
 def was_reverted(now: Status) -> bool:
@@ -91,11 +91,11 @@ def result(after: Status) -> str:
 
 @click.command("confirm-fenced")
 @click.argument("node")
-@click.option("--reason", required=True, help="Why you are sure that it takes no more writes.")
+@click.option("--reason", required=True, help="Why you are sure that NODE cannot accept writes.")
 @click.option(
-    "--accept-loss", help="What may be lost with it, such as 64MB; failoverd status says."
+    "--accept-loss", help="WAL loss to accept, such as 64MB. failoverd status shows the amount."
 )
-@click.option("--off-since", help="When it went off, if you know: 03:12, or 2026-05-01T03:12.")
+@click.option("--off-since", help="When NODE went down, if known: 03:12 or 2026-05-01T03:12.")
 @follows(120.0)
 @yes_option
 @click.pass_obj
@@ -109,16 +109,16 @@ def confirm_fenced(
     if off_since is not None:
         body["off_since"] = _past_seconds(off_since)
     click.echo(
-        f"If {node} still takes writes, there will be two primaries, and data will be lost.\n"
-        f"You answer for it: {reason}"
+        f"If {node} still accepts writes, there will be two primaries and data will be lost.\n"
+        f"Reason to be recorded: {reason}"
     )
     if not obj.yes:
         if not sys.stdin.isatty():
-            fail("refused: there is no terminal to ask on; say --yes if you mean it")
-        if click.prompt("Type the node's name again") != node:
-            fail("That is another name. Nothing was done.")
-    said = f"Accepted: failoverd goes on without {node}."
-    accepted_at = _act_between_attempts(obj, "fenced", body, said)
+            fail("refused: there is no terminal to confirm on; pass --yes to confirm")
+        if click.prompt("Type the node's name to confirm") != node:
+            fail("The name does not match. Nothing was done.")
+    message = f"Accepted: continuing without {node}."
+    accepted_at = _act_between_attempts(obj, "fenced", body, message)
     _follow(obj, node, over_since(accepted_at))
 
 
@@ -126,20 +126,20 @@ def _past_seconds(off_since: str) -> float:
     try:
         if "-" in off_since:
             return datetime.fromisoformat(off_since).astimezone().timestamp()
-        told = time_of_day.fromisoformat(off_since)
+        local_time = time_of_day.fromisoformat(off_since)
     except ValueError:
-        fail("--off-since: write a time such as 03:12 or 2026-05-01T03:12", EXIT_USAGE)
-    return last_time_at(told, time.time())  # noqa: TID251 - of whoever types it
+        fail("--off-since: expected a time such as 03:12 or 2026-05-01T03:12", EXIT_USAGE)
+    return last_time_at(local_time, time.time())  # noqa: TID251 - the operator's clock
 
 
-def last_time_at(told: time_of_day, now: float) -> float:
+def last_time_at(local_time: time_of_day, now: float) -> float:
     """Return the most recent moment with that local time.
 
     When daylight saving time ends, a local time occurs twice in one night.
     """
     today = datetime.fromtimestamp(now).astimezone().date()
     days = (today, today - timedelta(days=1))
-    shown = (datetime.combine(day, told, told.tzinfo) for day in days)
+    shown = (datetime.combine(day, local_time, local_time.tzinfo) for day in days)
     times = [at.replace(fold=fold).timestamp() for at in shown for fold in (1, 0)]
     return max(at for at in times if at <= now)
 
@@ -149,8 +149,8 @@ def _act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepte
 
     Return the monotonic time at which the command was accepted.
     """
-    deadline = time.monotonic() + OWN_ATTEMPT_S  # noqa: TID251 - a person waits at this end
-    said = False
+    deadline = time.monotonic() + OWN_ATTEMPT_S  # noqa: TID251 - CLI timing
+    announced = False
     while True:
         accepted_at = time.monotonic()  # noqa: TID251
         _, answer = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/{verb}", body)
@@ -159,10 +159,10 @@ def _act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepte
             return accepted_at
         if obj.status()["state"] not in ATTEMPTS or accepted_at >= deadline:
             fail(f"refused: {answer['message']}")
-        if not said:
-            click.echo("failoverd is just trying something itself. Waiting for what comes of that.")
-        said = True
-        time.sleep(POLL_S)  # what is blocked may be tried again after a second
+        if not announced:
+            click.echo("failoverd is in the middle of a failover attempt. Waiting for the result.")
+        announced = True
+        time.sleep(POLL_S)  # A blocked failover may be retried after only a second.
 
 
 ATTEMPTS = frozenset({"fencing", "electing", "salvaging", "promoting", "confirming", "reverting"})
@@ -177,9 +177,9 @@ OWN_ATTEMPT_S = 120.0
 @click.pass_obj
 def fence(obj: Context, node: str) -> None:
     """Stop NODE, which must not be the primary, and keep it stopped until it rejoins."""
-    obj.confirm(f"About to stop PostgreSQL on {node} of {obj.cluster}, and to keep it out.")
-    said = f"Accepted: {node} is being stopped."
-    _act_between_attempts(obj, "fence", {"node": node}, said)
+    obj.confirm(f"About to stop PostgreSQL on {node} of {obj.cluster} and keep it stopped.")
+    message = f"Accepted: stopping {node}."
+    _act_between_attempts(obj, "fence", {"node": node}, message)
 
     def over(now: Status) -> bool:
         to_be_stopped = now["nodes"][node]["job"] in ("owed_fence", "owed_guard")
@@ -196,9 +196,9 @@ def fence(obj: Context, node: str) -> None:
 @click.pass_obj
 def unfence(obj: Context, node: str) -> None:
     """Abandon a failover and restart NODE, the old primary."""
-    obj.confirm(f"About to start {node} of {obj.cluster} again as the primary.")
-    said = f"Accepted: {node} is to be the primary again."
-    _act_between_attempts(obj, "unfence", {"node": node}, said)
+    obj.confirm(f"About to restart {node} of {obj.cluster} as the primary.")
+    message = f"Accepted: restarting {node} as the primary."
+    _act_between_attempts(obj, "unfence", {"node": node}, message)
     after = obj.follow(was_reverted)
     if after["state"] == "blocked":
         fail(current_state(node, after))
@@ -214,18 +214,18 @@ def unfence(obj: Context, node: str) -> None:
 def adopt(obj: Context, node: str) -> None:
     """Accept the writable NODE as the primary, for example after a restore or an upgrade."""
     obj.confirm(
-        f"From now on {node} is the primary of {obj.cluster}. What only another server has written"
-        " is lost to the cluster.\nIf it was set up anew or upgraded, the cluster before is"
-        " forgotten."
+        f"About to adopt {node} as the primary of {obj.cluster}. Writes that exist only on another"
+        " server will be lost.\nIf it was reinitialized or upgraded, failoverd forgets the previous"
+        " cluster."
     )
-    said = f"{node} is the primary from now on."
-    _act_between_attempts(obj, "adopt", {"node": node}, said)
+    message = f"{node} is now the primary."
+    _act_between_attempts(obj, "adopt", {"node": node}, message)
 
 
 @click.command()
-@click.option("--to", help="The standby that shall take over.")
+@click.option("--to", help="Standby to promote.")
 @click.option("--accept-loss", help="Raise max_data_loss for this failover, such as 64MB.")
-@click.option("--dry-run", is_flag=True, help="Say what would be done, with each command.")
+@click.option("--dry-run", is_flag=True, help="Show each step and command without running it.")
 @follows(120.0)
 @yes_option
 @click.pass_obj
@@ -239,8 +239,8 @@ def failover(obj: Context, *, to: str | None, accept_loss: str | None, dry_run: 
         tell_dry_run(obj, body)
     target = to or "the best standby"
     obj.confirm(f"About to stop {old} of {obj.cluster} and to promote {target}.")
-    accepted_at = time.monotonic()  # noqa: TID251 - a person waits at this end
-    obj.act("failover", body, f"Accepted: {target} is to take over.")
+    accepted_at = time.monotonic()  # noqa: TID251 - CLI timing
+    obj.act("failover", body, f"Accepted: failing over to {target}.")
     _follow(obj, old, over_since(accepted_at))
 
 
@@ -258,21 +258,23 @@ def _bytes_of(accept_loss: str | None) -> int | None:
 def _say_what_would_be_done(status: Status, to: str | None) -> None:
     """Print the primary's state and what a failover would do. Exit with 1 if `to` is invalid."""
     outlook = status["outlook"]
-    said = str(status["diagnosis_sentence"] or "It has not been looked at yet.")
-    click.echo(f"{status['primary']} is the primary. {said}")
-    click.echo(f"A failover would now {outlook['would']}: {as_sentence(outlook['why'])}")
+    diagnosis = status["diagnosis_sentence"] or "It has not been probed yet."
+    click.echo(f"{status['primary']} is the primary. {diagnosis}")
+    if outlook.get("candidate", "") is None:
+        click.echo(f"A failover is not possible now: {as_sentence(outlook['why'])}")
+    else:
+        click.echo(f"A failover would {outlook['would']}: {as_sentence(outlook['why'])}")
     for obstacle in outlook["obstacles"]:
-        click.echo(f"  It would not begin by itself: {as_sentence(obstacle)}")
+        click.echo(f"  It would not start automatically: {as_sentence(obstacle)}")
     if to is None:
         return
     if to not in status["nodes"]:
-        known = listed(sorted(status["nodes"]))
-        fail(f"refused: there is no node {to!r}, only {known}")
+        fail(f"refused: unknown node {to!r}; the nodes are {listed(sorted(status['nodes']))}")
     if to == status["primary"]:
-        fail(f"refused: {to} is the primary already")
+        fail(f"refused: {to} is already the primary")
     # An older daemon does not report the candidate.
     if outlook.get("candidate", to) != to:
-        click.echo(f"  {to} is not the best one: failoverd decides whether it may take over.")
+        click.echo(f"  {to} is not the best candidate. failoverd will check that it is eligible.")
 
 
 def _follow(obj: Context, old: str, over: Callable[[Status], bool]) -> None:
@@ -287,20 +289,20 @@ def _follow(obj: Context, old: str, over: Callable[[Status], bool]) -> None:
 
 def require_redirected(after: Status) -> None:
     """Exit with 1 if any redirect target does not point at the new primary yet."""
-    astray = {name: one for name, one in after.get("targets", {}).items() if one["owed"]}
-    if astray:
-        why = "; ".join(one["sentence"] or "no reason is known" for one in astray.values())
+    pending = {name: target for name, target in after.get("targets", {}).items() if target["owed"]}
+    if pending:
+        why = "; ".join(target["sentence"] or "reason unknown" for target in pending.values())
         fail(
-            f"Applications are not led to {after['primary']} by {listed(sorted(astray))} yet"
-            f" ({why}). failoverd goes on trying: failoverd status --watch"
+            f"Applications are not yet redirected to {after['primary']} by"
+            f" {listed(sorted(pending))} ({why}). To follow the retries: failoverd status --watch"
         )
 
 
 @click.command()
-@click.option("--to", help="The standby that shall take over.")
-@click.option("--at", "at", help="Begin then: 2026-05-01T03:00 (local time, or with an offset).")
-@click.option("--dry-run", is_flag=True, help="Say what would be done, and what is in the way.")
-@click.option("--cancel", is_flag=True, help="Forget what is scheduled; end a drill where it is.")
+@click.option("--to", help="Standby to promote.")
+@click.option("--at", "at", help="Start time, such as 2026-05-01T03:00 (local, or with an offset).")
+@click.option("--dry-run", is_flag=True, help="Show the steps and any obstacles; change nothing.")
+@click.option("--cancel", is_flag=True, help="Cancel a scheduled switchover, or stop a drill.")
 @follows(SWITCHOVER_S)
 @yes_option
 @click.pass_obj
@@ -309,7 +311,7 @@ def switchover(
 ) -> None:
     """Promote a standby without data loss, and make the old primary a standby."""
     if cancel:
-        obj.act("cancel", {}, "Cancelled: nothing is scheduled any more.")
+        obj.act("cancel", {}, "Cancelled: nothing is scheduled now.")
         return
     _, old = obj.with_primary()
     if dry_run:
@@ -318,17 +320,17 @@ def switchover(
     if at is not None:
         body["at"] = _seconds(at)
     target = to or "the best standby"
-    when = "" if at is None else f", to begin at {at}"
+    when = "" if at is None else f", starting at {at}"
     obj.confirm(f"About to stop {old} of {obj.cluster} and promote {target}{when}.")
     if at is not None:
         obj.act("switchover", body, "Scheduled. To cancel it: failoverd switchover --cancel")
         return
-    obj.act("switchover", body, f"Accepted: {target} is to take over.")
+    obj.act("switchover", body, f"Accepted: switching over to {target}.")
     _follow_switchover(obj, old)
 
 
 @click.command()
-@click.option("--to", help="The standby that shall be the primary meanwhile.")
+@click.option("--to", help="Standby to promote during the drill.")
 @follows(1800.0)
 @yes_option
 @click.pass_obj
@@ -339,7 +341,7 @@ def drill(obj: Context, *, to: str | None) -> None:
     obj.act("switchover", {"to": to, "drill": True}, f"Accepted: {home} will be the primary again.")
     after = obj.follow(lambda now: now["scheduled"] is None)
     for number in range(before["epoch"] + 1, after["epoch"] + 1):
-        _tell_figures(obj, number)
+        _print_figures(obj, number)
     if after["primary"] != home:
         fail(f"{after['primary']} is the primary: {after['plan_ended']}")
     click.echo(after["plan_ended"])
@@ -353,11 +355,11 @@ def drill(obj: Context, *, to: str | None) -> None:
 def rejoin(obj: Context, node: str) -> None:
     """Make NODE a standby of the current primary, by pg_rewind or a new base backup."""
     obj.confirm(
-        f"About to make {node} of {obj.cluster} a standby of the present primary.\n"
-        "What only it has written is kept beside its data directory."
+        f"About to make {node} of {obj.cluster} a standby of the current primary.\n"
+        "WAL that only it has is saved next to its data directory."
     )
-    obj.act("rejoin", {"node": node}, f"Accepted: {node} is being brought back.")
-    if not obj.timeout_s:  # as --no-wait was written in the first release
+    obj.act("rejoin", {"node": node}, f"Accepted: rejoining {node}.")
+    if not obj.timeout_s:  # The first release used --timeout 0 for --no-wait.
         return
     after = obj.follow(lambda now: now["nodes"][node]["job"] != "rejoining")
     if after["nodes"][node]["job"] != "ok":
@@ -369,7 +371,7 @@ def _seconds(at: str) -> float:
     try:
         return datetime.fromisoformat(at).astimezone().timestamp()
     except ValueError:
-        fail("--at: write a time such as 2026-05-01T03:00 or 2026-05-01T03:00+02:00", EXIT_USAGE)
+        fail("--at: expected a time such as 2026-05-01T03:00 or 2026-05-01T03:00+02:00", EXIT_USAGE)
 
 
 def switch_over(obj: Context, old: str) -> None:
@@ -387,20 +389,20 @@ def _follow_switchover(obj: Context, old: str, timeout_s: float | None = None) -
 
     after = obj.follow(over, timeout_s)
     if after["primary"] == old:
-        _tell_figures(obj, after["epoch"])
+        _print_figures(obj, after["epoch"])
         fail(current_state(old, after))
     click.echo(result(after))
     job = after["nodes"][old]
     if job["job"] != "ok":
-        fail(f"{old} is no standby yet ({job['job_detail'] or node_state(job)}).")
-    click.echo(f"{old} is a standby of {after['primary']} now.")
+        fail(f"{old} is not a standby yet ({job['job_detail'] or node_state(job)}).")
+    click.echo(f"{old} is now a standby of {after['primary']}.")
     require_redirected(after)
 
 
-def _tell_figures(obj: Context, number: int) -> None:
+def _print_figures(obj: Context, number: int) -> None:
     """Print the result of an incident from the journal: new primary, outage and loss."""
-    found, incident = obj.ask("GET", f"/api/v1/clusters/{obj.cluster}/incidents/{number}")
-    if found != 200:
+    http_status, incident = obj.ask("GET", f"/api/v1/clusters/{obj.cluster}/incidents/{number}")
+    if http_status != 200:
         return
     for entry in incident["entries"]:
         if entry["to_state"] in ("settling", "reverting") and entry["kind"] == "transition":
@@ -414,31 +416,31 @@ def _tell_figures(obj: Context, number: int) -> None:
 def ack(obj: Context) -> None:
     """Acknowledge the last failover, so that another automatic one is allowed immediately."""
     before = obj.status()
-    obj.act("ack", {}, "Accepted: another failover may follow at once.")
+    obj.act("ack", {}, "Accepted: another failover is allowed immediately.")
     if before["blocked"] is None:
         return
-    over = over_since(time.monotonic())  # noqa: TID251 - a person waits at this end
+    over = over_since(time.monotonic())  # noqa: TID251 - CLI timing
     after = obj.follow(lambda now: over(now) and was_reverted(now))
     click.echo(result(after))
 
 
-def tell_dry_run(obj: Context, order: dict[str, Any]) -> NoReturn:
+def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
     """Print what the daemon would do, and exit: with 1 if it would refuse, else with 0."""
-    _, told = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", order)
-    election = told["election"]
+    _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", request)
+    election = plan["election"]
     if election is not None:
         lost = f": {election['loss']}" if election["loss"] else ""
         click.echo(f"{election['candidate'] or 'No standby'} would take over{lost}.")
         for node, why in election["refused"].items():
             click.echo(f"  {node} {why}")
-    for number, step in enumerate(told["steps"], 1):
+    for number, step in enumerate(plan["steps"], 1):
         click.echo(f"{number}. {step['node']} {step['does']}.")
         for command in step["commands"]:
             click.echo(f"     {command}")
-    if told["refused"] is not None:
-        click.echo(f"Now it would be refused: {told['refused']}")
+    if plan["refused"] is not None:
+        click.echo(f"It would be refused now: {plan['refused']}")
     click.echo("Nothing was done.")
-    sys.exit(0 if told["refused"] is None else EXIT_REFUSED)
+    sys.exit(0 if plan["refused"] is None else EXIT_REFUSED)
 
 
 READY_S = 30.0
@@ -448,9 +450,9 @@ READY_S = 30.0
 @click.command()
 @click.argument("on_or_off", type=click.Choice(["on", "off"]))
 @click.argument("node", required=False)
-@click.option("--for", "duration", default="1h", show_default=True, help="Ends by itself then.")
-@click.option("--reason", default="", help="What is done; failoverd status shows it.")
-@click.option("--switchover", is_flag=True, help="If NODE is the primary: move that first.")
+@click.option("--for", "duration", default="1h", show_default=True, help="End after this time.")
+@click.option("--reason", default="", help="Reason to record in the log.")
+@click.option("--switchover", is_flag=True, help="If NODE is the primary, switch over first.")
 @click.pass_obj
 def maintenance(
     obj: Context, on_or_off: str, node: str | None, *, duration: str, reason: str, switchover: bool
@@ -463,10 +465,9 @@ def maintenance(
 
     status = obj.status()
     if node is not None and node not in status["nodes"]:
-        known = ", ".join(status["nodes"])
-        fail(f"refused: no node is called {node!r}: one of {known}")
+        fail(f"refused: unknown node {node!r}; the nodes are {listed(status['nodes'])}")
     if on_or_off == "off":
-        _end(obj, status, node)
+        _end_maintenance(obj, status, node)
         return
     try:
         body = {"on": True, "for_s": in_seconds(duration), "reason": reason}
@@ -476,11 +477,11 @@ def maintenance(
         if switchover or _wants_switchover(status):
             switch_over(obj, node)
         else:
-            click.echo(f"{node} stays the primary: while it is down, nobody can write.")
+            click.echo(f"{node} stays the primary. Writes will be unavailable while it is down.")
             node = None
     if node is None:
         obj.act("maintenance", body)
-        _tell_pause(obj.status())
+        _print_pause(obj.status())
         return
     obj.act("maintenance", {**body, "node": node})
     _wait_until_it_may_stop(obj, node)
@@ -491,42 +492,42 @@ def _wants_switchover(status: Status) -> bool:
     node, obstacles = status["primary"], status["switchover_obstacles"]
     click.echo(f"{node} is the primary.")
     if obstacles:
-        click.echo(f"It can't be moved to another node first: {obstacles[0]}.")
+        click.echo(f"A switchover is not possible: {obstacles[0]}.")
         return False
     if not sys.stdin.isatty():
-        click.echo("To move it to another node first: --switchover.")
+        click.echo("To switch over to another node first, pass --switchover.")
         return False
-    return click.confirm("Move it to another node first, without loss?", default=True)
+    return click.confirm("Switch over to another node first, without data loss?", default=True)
 
 
-def _tell_pause(status: Status) -> None:
-    if status["paused_until"] is None:  # over already, or a failover goes on before it
+def _print_pause(status: Status) -> None:
+    if status["paused_until"] is None:  # The pause has ended, or waits for a running failover.
         click.echo(status["sentence"])
         return
     until = clock_time(status["paused_until"])
-    click.echo(f"Until {until} nobody takes over in {status['cluster']}, whatever happens.")
-    click.echo("To end it before: failoverd maintenance off")
+    click.echo(f"Failovers of {status['cluster']} are suspended until {until}.")
+    click.echo("To end the maintenance sooner: failoverd maintenance off")
 
 
 def _wait_until_it_may_stop(obj: Context, node: str) -> None:
     """Wait until the node can be stopped safely. Exit with 1 if that needs an operator."""
 
     def is_decided(status: Status) -> bool:
-        return not _waits(status, node) or _commits_would_hang(status, node)
+        return not _reason_to_wait(status, node) or _commits_would_hang(status, node)
 
     before = obj.status()
     if not is_decided(before):
-        click.echo(f"Do not stop {node} yet: {_waits(before, node)}. Waiting.")
+        click.echo(f"Do not stop {node} yet: {_reason_to_wait(before, node)}. Waiting.")
     after = before if is_decided(before) else obj.follow(is_decided, READY_S)
     if _commits_would_hang(after, node):
-        fail(f"{node} is in maintenance, but don't stop it yet: {_waits(after, node)}")
+        fail(f"{node} is in maintenance, but don't stop it yet: {_reason_to_wait(after, node)}")
     window = after["nodes"][node]["maintenance"]
     if window is None:
         fail(f"The maintenance of {node} has already ended.")
     until = clock_time(window["until"])
     click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
     click.echo(after["headline"][1])
-    click.echo(f"To end it before: failoverd maintenance off {node}")
+    click.echo(f"To end the maintenance sooner: failoverd maintenance off {node}")
 
 
 def _commits_would_hang(status: Status, node: str) -> bool:
@@ -535,22 +536,22 @@ def _commits_would_hang(status: Status, node: str) -> bool:
     return window is not None and window.get("commits_would_hang", False)
 
 
-def _waits(status: Status, node: str) -> str:
-    found = status["nodes"][node]["maintenance"]
-    return str(found["wait"]) if found else ""
+def _reason_to_wait(status: Status, node: str) -> str:
+    window = status["nodes"][node]["maintenance"]
+    return str(window["wait"]) if window else ""
 
 
-def _end(obj: Context, status: Status, node: str | None) -> None:
+def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
     """End the maintenance of one node or, if `node` is None, of the whole cluster."""
-    named = [name for name, one in status["nodes"].items() if one["maintenance"]]
+    named = [name for name, fields in status["nodes"].items() if fields["maintenance"]]
     nodes = named if node is None else [node]
     if status["paused_by"] is not None and node in (None, status["primary"]):
         obj.act("maintenance", {"on": False})
-        nodes = [one for one in nodes if one != status["primary"]]
+        nodes = [name for name in nodes if name != status["primary"]]
     elif not nodes:
-        click.echo("nothing is in maintenance")
-    for one in nodes:
-        obj.act("maintenance", {"on": False, "node": one})
+        click.echo("No node is in maintenance.")
+    for name in nodes:
+        obj.act("maintenance", {"on": False, "node": name})
     if status["paused_by"] is not None or nodes:
         click.echo("\n".join(obj.status()["headline"]))
 
@@ -568,10 +569,10 @@ def accept(obj: Context, node: str) -> None:
     """Accept the new host key, data directory or system identifier of a rebuilt NODE."""
     nodes = obj.status()["nodes"]
     if node not in nodes:
-        fail(f"refused: there is no node {node!r}, only {', '.join(nodes)}")
+        fail(f"refused: unknown node {node!r}; the nodes are {listed(nodes)}")
     changed = nodes[node]["changed"]
     if not changed:
-        fail(f"refused: {node} is the one that failoverd knows")
+        fail(f"refused: the identity of {node} has not changed")
     while changed:
         click.echo("\n".join(f"{node}: {sentence}." for sentence in changed.values()))
         if HOST_KEY in changed:
@@ -580,8 +581,8 @@ def accept(obj: Context, node: str) -> None:
         else:
             _accept_server(obj, node, changed)
             accepted = set(changed)
-        changed = _what_is_left(obj, node, accepted)
-    click.echo(f"{node} is accepted as it is now. To see whether all is well: failoverd check")
+        changed = _remaining_changes(obj, node, accepted)
+    click.echo(f"Accepted the new identity of {node}. To verify the cluster: failoverd check")
 
 
 def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
@@ -590,12 +591,12 @@ def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
     Adopting also forgets the recorded directories, so they need no separate acceptance.
     """
     if SYSTEM_IDENTIFIER not in changed:
-        obj.confirm(f"From now on that is the data directory of {node}.")
+        obj.confirm(f"About to accept this as the data directory of {node}.")
         obj.act("accept", {"node": node})
         return
     obj.confirm(
-        f"From now on {node} is the primary of {obj.cluster}, and the cluster before is forgotten:"
-        " right after an upgrade, or where all of it was set up anew."
+        f"About to adopt {node} as the primary of {obj.cluster} and forget the previous cluster."
+        " Do this only after an upgrade, or if the whole cluster was reinitialized."
     )
     obj.act("adopt", {"node": node})
 
@@ -604,42 +605,41 @@ def _accept_host_key(obj: Context, node: str) -> None:
     """Replace the node's key in the known hosts file, which is on the daemon's host."""
     if isinstance(obj.daemon, Remote):
         fail(
-            "refused: a host key is accepted on failoverd's own machine. Log in there, then type:"
+            "refused: a host key can only be accepted on the daemon's host. Log in there and run:"
             f" failoverd accept {shell_word(node)}"
         )
     from failoverd.config.policy import node_settings
     from failoverd.transport.ssh import read_host_key, replace_host_key
 
     cluster = obj.configuration(check_files=False).clusters[obj.cluster]
-    there = node_settings(cluster, node)
-    file, port = there.ssh.host_keys, there.ssh.port
+    settings = node_settings(cluster, node)
+    file, port = settings.ssh.host_keys, settings.ssh.port
     try:
-        key = asyncio.run(read_host_key(there.host, port))
+        key = asyncio.run(read_host_key(settings.host, port))
     except ValueError as error:
-        fail(f"refused: {node} shows no host key now: {error}")
+        fail(f"refused: could not read the host key of {node}: {error}")
     obj.confirm(
-        f"Its host key is now {key.get_algorithm()} {key.get_fingerprint()}. Compare it with what"
-        f" `ssh-keygen -l -f FILE` says on the console of {node}, of the file"
-        " /etc/ssh/ssh_host_*_key.pub of that kind."
+        f"The new host key is {key.get_algorithm()} {key.get_fingerprint()}. To verify it, run"
+        f" `ssh-keygen -l -f FILE` on the console of {node}, where FILE is the"
+        " /etc/ssh/ssh_host_*_key.pub of that type."
     )
     try:
-        replace_host_key(file, there.host, port, key)
+        replace_host_key(file, settings.host, port, key)
     except OSError as error:
-        fail(f"refused: {file} can't be written ({error.strerror}): try it as root")
+        fail(f"refused: could not write {file} ({error.strerror}); try again as root")
 
 
-def _what_is_left(obj: Context, node: str, accepted: set[str]) -> dict[str, str]:
+def _remaining_changes(obj: Context, node: str, accepted: set[str]) -> dict[str, str]:
     """Wait until the daemon has seen the accepted change, and return any further changes.
 
     For example, a new data directory only becomes visible once the new host key is accepted.
     """
-    click.echo("Accepted. Waiting until failoverd has seen it ...")
-    deadline = time.monotonic() + SEEN_WITHIN_S  # noqa: TID251 - a person waits at this end
+    click.echo("Accepted. Waiting for failoverd to probe the node ...")
+    deadline = time.monotonic() + SEEN_WITHIN_S  # noqa: TID251 - CLI timing
     while accepted & (now := obj.status()["nodes"][node]["changed"]).keys():
         if time.monotonic() >= deadline:  # noqa: TID251
-            fail(
-                f"Not seen yet. To see why: failoverd check --cluster {obj.cluster}", EXIT_TIMED_OUT
-            )
+            command = f"failoverd check --cluster {obj.cluster}"
+            fail(f"failoverd has not seen the change yet. To see why: {command}", EXIT_TIMED_OUT)
         time.sleep(POLL_S)
     return dict(now)
 

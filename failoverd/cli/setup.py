@@ -24,17 +24,17 @@ END_S = 60
 
 @click.command("setup")
 @click.argument("hosts", nargs=-1, metavar="HOST...")
-@click.option("--yes", is_flag=True, help="Don't ask.")
-@click.option("--applications", type=click.Choice(["direct", "other"]), help="How they find the"
-              " primary: `direct` if their connection strings name all nodes.")  # fmt: skip
-@click.option("--port", type=int, help="PostgreSQL's, where several servers run on a host.")
-@click.option("--data-dir", help="The same, by the data directory.")
-@click.option("--print", "to_print", is_flag=True, help="Change nothing on the hosts: print the"
-              " commands for them.")  # fmt: skip
-@click.option("--undo", is_flag=True, help="Remove what setup made, where it is unchanged.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--applications", type=click.Choice(["direct", "other"]), help="How applications"
+              " find the primary: `direct` if they list all nodes when connecting.")  # fmt: skip
+@click.option("--port", type=int, help="Select the server by port, if a host runs several.")
+@click.option("--data-dir", help="Select the server by data directory, if a host runs several.")
+@click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
+              " of running them.")  # fmt: skip
+@click.option("--undo", is_flag=True, help="Remove what setup created, unless it was modified.")
 @click.option("--from", "before", type=click.Path(path_type=Path, exists=True, dir_okay=False),
-              multiple=True, metavar="FILE", help="A repmgr.conf or a Patroni's YAML: it names a"
-              " host, and says how to hand over.")  # fmt: skip
+              multiple=True, metavar="FILE", help="Migrate from this repmgr.conf or Patroni YAML"
+              " file: read a host from it, and show how to hand over.")  # fmt: skip
 @click.pass_obj
 def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
     """Find the PostgreSQL servers on HOST... and set up everything needed to monitor them.
@@ -46,7 +46,7 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
     from failoverd.setup.hosts import SetupError
 
     if isinstance(obj.daemon, Remote):
-        fail("setup works on the machine where failoverd runs: leave out --url", EXIT_USAGE)
+        fail("setup must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
     file = Path(obj.config).absolute()
     wanted = Wanted(file=file, cluster=obj.wanted, **typed)
     obj.yes = wanted.yes
@@ -68,29 +68,30 @@ def _end_daemon(obj: Context, here: Machine, state_dir: Path) -> None:
     from failoverd.setup.hosts import SetupError
 
     try:
-        _, told = ask(obj.daemon, "GET", "/api/v1/clusters")
+        _, body = ask(obj.daemon, "GET", "/api/v1/clusters")
     except (Unreachable, TimedOut) as error:
         if here.run(f"test -e {shell_word(str(state_dir))}/journal.sqlite3").status != 0:
-            return  # it never ran
+            return  # The daemon has never run.
         raise SetupError(
-            f"{error}\nOnly failoverd knows whether a failover still owes something: start it, then"
-            " try again. Nothing was removed."
+            f"{error}\nThe daemon must be running, so that setup can check for unfinished failover"
+            " work. Nothing was removed."
         ) from None
-    for one in told["clusters"]:
-        owed = [node for node, known in one["nodes"].items() if known["job"] != "ok"]
-        if one["incident"] or owed:
+    for status in body["clusters"]:
+        pending = [node for node, fields in status["nodes"].items() if fields["job"] != "ok"]
+        if status["incident"] or pending:
             raise SetupError(
-                f"The last failover of {one['cluster']} still has something to do"
-                f" ({', '.join(owed) or one['state']}): see failoverd status. Nothing was removed."
+                f"The last failover of {status['cluster']} has unfinished work"
+                f" ({', '.join(pending) or status['state']}): see failoverd status."
+                " Nothing was removed."
             )
     assert isinstance(obj.daemon, str)
-    with socket.socket(socket.AF_UNIX) as asked:
-        asked.connect(obj.daemon)
-        process, _ = peer_of(asked)
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(obj.daemon)
+        process, _ = peer_of(connection)
     # Stop the systemd unit first, if there is one, or it would restart the daemon.
     here.run(f"systemctl disable --now failoverd 2>/dev/null; kill {process} 2>/dev/null")
     for _ in range(END_S * 10):
         if here.run(f"kill -0 {process}").status != 0:
             return
         time.sleep(0.1)
-    raise SetupError(f"failoverd did not end within {END_S} s. Nothing was removed.")
+    raise SetupError(f"failoverd did not stop within {END_S} s. Nothing was removed.")

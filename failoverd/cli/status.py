@@ -26,20 +26,24 @@ from failoverd.text import shell_word, visible
 
 def status_screen(status: Status) -> str:
     """Return the headline, the table of nodes, and then any problems and scheduled work."""
-    several = status["leadership"]["sentence"] if "leadership" in status else ""
+    leadership = status["leadership"]["sentence"] if "leadership" in status else ""
     now, forecast = status.get("headline") or (status["sentence"], "")
     then = _to_do(status["blocked"]) or forecast
-    nodes = table([NODES, *(node_row(*known) for known in status["nodes"].items())])
+    nodes = table([NODES, *(node_row(*item) for item in status["nodes"].items())])
     lines = [f"{status['cluster']}: {now}", *([then] if then else [])]
     lines += ["", *(f"  {line}" for line in nodes)]
-    said = [node["job_detail"] for node in status["nodes"].values()]
-    lines += [*_changed(status), *(f"  {words}" for words in said if words), *_targets(status)]
+    details = [node["job_detail"] for node in status["nodes"].values()]
+    lines += [
+        *_changed(status),
+        *(f"  {detail}" for detail in details if detail),
+        *_targets(status),
+    ]
     lines += [*_trouble(status), *_planned(status)]
     dead_man = status["dead_man"]
     if dead_man and not dead_man["armed"]:
-        lines.append(f"The dead-man is off: {dead_man['why']}.")
+        lines.append(f"The dead-man switch is not armed: {dead_man['why']}.")
     lines += _readiness(status.get("readiness"))
-    return visible("\n".join([*lines, several] if several else lines))
+    return visible("\n".join([*lines, leadership] if leadership else lines))
 
 
 def _to_do(blocked: BlockedStatus | None) -> str:
@@ -59,30 +63,32 @@ def _trouble(status: Status) -> list[str]:
         lines += ["", f"diagnosis: {status['diagnosis']}{f' {detail}' if detail else ''}"]
     blocked = status["blocked"]
     if blocked:
-        lines.append(f"blocked: {blocked['reason']}; tried again in {blocked['retry_in_s']:.0f} s")
-        command = blocked.get("command") or ""  # an older daemon doesn't name it
+        lines.append(f"blocked: {blocked['reason']}; next retry in {blocked['retry_in_s']:.0f} s")
+        command = blocked.get("command") or ""  # An older daemon does not report it.
         if command not in blocked["advice"]:
-            lines.append(f"to go on: {command}")
+            lines.append(f"to continue: {command}")
     return lines
 
 
-def _readiness(known: Readiness | None) -> list[str]:
+def _readiness(readiness: Readiness | None) -> list[str]:
     """Return a line that names the readiness checks that fail or warn, if any do."""
-    if known is None or known["ready"] is None:
+    if readiness is None or readiness["ready"] is None:
         return []
     named = {
-        verdict: sorted({one["check"] for one in known["checks"] if one["verdict"] == verdict})
+        verdict: sorted(
+            {check["check"] for check in readiness["checks"] if check["verdict"] == verdict}
+        )
         for verdict in ("fail", "warn")
     }
-    told = [f"{verdict}: {', '.join(names)}" for verdict, names in named.items() if names]
-    return [f"failoverd check: {'; '.join(told)}"] if told else []
+    parts = [f"{verdict}: {', '.join(names)}" for verdict, names in named.items() if names]
+    return [f"failoverd check: {'; '.join(parts)}"] if parts else []
 
 
 def node_table(statuses: Sequence[Status]) -> list[str]:
     """Return one table with the nodes of all the clusters."""
     rows: list[tuple[str, ...]] = [("CLUSTER", *NODES)]
     for status in statuses:
-        rows += [(status["cluster"], *node_row(*known)) for known in status["nodes"].items()]
+        rows += [(status["cluster"], *node_row(*item)) for item in status["nodes"].items()]
     return table(rows)
 
 
@@ -96,20 +102,21 @@ def table(rows: Sequence[Sequence[str]]) -> list[str]:
 def _targets(status: Status) -> list[str]:
     """Return the state of each redirect target, if any are configured."""
     lines = []
-    for name, one in status.get("targets", {}).items():
-        where = f"leads to {' and '.join(one['leads_to']) or 'nobody'}"
-        lines.append(f"  {name} {where if one['reached'] is not False else 'cannot be asked'}")
-        if one["owed"] or one["reached"] is False:
-            lines.append(f"    {one['sentence']}")
-        if one["owed"] and one["retry_in_s"] is not None:
-            lines.append(f"    tried {one['failures']} times, again in {one['retry_in_s']} s")
+    for name, target in status.get("targets", {}).items():
+        where = f"points at {' and '.join(target['leads_to']) or 'no node'}"
+        lines.append(f"  {name} {where if target['reached'] is not False else 'is unreachable'}")
+        if target["owed"] or target["reached"] is False:
+            lines.append(f"    {target['sentence']}")
+        if target["owed"] and target["retry_in_s"] is not None:
+            retry = f"next retry in {target['retry_in_s']} s"
+            lines.append(f"    failed {target['failures']} times, {retry}")
     return ["", "applications:", *lines] if lines else []
 
 
 def _changed(status: Status) -> list[str]:
     """Return a line for each node whose identity has changed."""
     return [
-        f"  {name}: {' and '.join(changed.values())}. Nothing is done to it until you accept that:"
+        f"  {name}: {' and '.join(changed.values())}. failoverd will not act on it until you run:"
         f" failoverd accept {shell_word(name)}"
         for name, node in status["nodes"].items()
         if (changed := node.get("changed"))
@@ -121,17 +128,17 @@ def _planned(status: Status) -> list[str]:
     if plan is None:
         return [status["plan_ended"]] if status["plan_ended"] else []
     if plan["kind"] == "drill":
-        return [f"a drill is under way, asked for by {plan['by']}: {plan['home']} is home"]
+        return [f"A drill requested by {plan['by']} is running; it returns to {plan['home']}."]
     target = plan["to"] or "the best standby"
-    return [f"a switchover to {target} begins in {plan['in_s']:.0f} s, as {plan['by']} asked"]
+    return [f"A switchover to {target}, requested by {plan['by']}, starts in {plan['in_s']:.0f} s."]
 
 
 EVERY_S = 0.5
 SHOWN_EVENTS = 10
 HOME, CLEAR_LINE, CLEAR_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
-ALONE, BACK = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
+ENTER_FULL_SCREEN, LEAVE_FULL_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 
-RESTLESS = frozenset(
+VOLATILE_KEYS = frozenset(
     {
         "since_s",
         "seen_s_ago",
@@ -165,74 +172,78 @@ def watch(obj: Context, *, as_json: bool) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _look(obj: Context) -> Seen | str:
+def _fetch(obj: Context) -> Seen | str:
     """Return the statuses and recent events, or an error message."""
     try:
         _, body = ask(obj.daemon, "GET", "/api/v1/clusters")
-        _, happened = ask(obj.daemon, "GET", "/api/v1/events", accept="application/json")
+        _, recent = ask(obj.daemon, "GET", "/api/v1/events", accept="application/json")
     except (Unreachable, TimedOut) as error:
         return str(error)
-    found = [one for one in body["clusters"] if obj.wanted in (None, one["cluster"])]
-    if not found:
-        return f"no cluster is called {obj.wanted}"
-    names = {one["cluster"] for one in found}
-    return found, [one for one in happened["events"] if one["cluster"] in names]
+    statuses = [item for item in body["clusters"] if obj.wanted in (None, item["cluster"])]
+    if not statuses:
+        return f"unknown cluster {obj.wanted}"
+    names = {item["cluster"] for item in statuses}
+    return statuses, [item for item in recent["events"] if item["cluster"] in names]
 
 
 def _in_lines(obj: Context, *, as_json: bool) -> None:
-    said: Any = None
+    printed: Any = None
     while True:
-        seen = _look(obj)
-        at_rest = seen if isinstance(seen, str) else [_at_rest(one) for one in seen[0]]
-        if at_rest != said:
-            said = at_rest
-            click.echo(_told(seen, as_json=as_json))
+        seen = _fetch(obj)
+        stable = seen if isinstance(seen, str) else [_without_volatile(item) for item in seen[0]]
+        if stable != printed:
+            printed = stable
+            click.echo(_format_update(seen, as_json=as_json))
             sys.stdout.flush()
         time.sleep(EVERY_S)
 
 
-def _told(seen: Seen | str, *, as_json: bool) -> str:
+def _format_update(seen: Seen | str, *, as_json: bool) -> str:
     if as_json:
         what = {"error": seen} if isinstance(seen, str) else {"clusters": seen[0]}
         return json.dumps(what)
     at = _now()
     if isinstance(seen, str):
         return f"{at}  {seen}\n"
-    return f"{at}\n" + "\n\n".join(status_screen(one) for one in seen[0]) + "\n"
+    return f"{at}\n" + "\n\n".join(status_screen(item) for item in seen[0]) + "\n"
 
 
-def _at_rest(value: Any) -> Any:
+def _without_volatile(value: Any) -> Any:
     """Return the value without the keys that change on every poll."""
     match value:
         case dict():
-            return {k: _at_rest(v) for k, v in value.items() if k not in RESTLESS | {"outlook"}}
+            return {
+                k: _without_volatile(v)
+                for k, v in value.items()
+                if k not in VOLATILE_KEYS | {"outlook"}
+            }
         case list():
-            return [_at_rest(one) for one in value]
+            return [_without_volatile(item) for item in value]
         case _:
             return value
 
 
 def _on_a_terminal(obj: Context) -> None:
     write = sys.stdout.write
-    write(ALONE)
+    write(ENTER_FULL_SCREEN)
     try:
         while True:
             size = shutil.get_terminal_size()
-            write(frame(_look(obj), _now(), size.columns, size.lines))
+            write(frame(_fetch(obj), _now(), size.columns, size.lines))
             sys.stdout.flush()
             time.sleep(EVERY_S)
     finally:
-        write(BACK)
+        write(LEAVE_FULL_SCREEN)
         sys.stdout.flush()
 
 
 def frame(seen: Seen | str, at: str, columns: int, lines: int) -> str:
     """Return one screen: the clusters first, then as many events as fit."""
-    head = f"failoverd  {at}  (Ctrl-C ends it)"
+    head = f"failoverd  {at}  (Ctrl-C to quit)"
     if isinstance(seen, str):
         body = [seen]
     else:
-        body = "\n\n".join(status_screen(one) for one in seen[0]).splitlines()
+        body = "\n\n".join(status_screen(item) for item in seen[0]).splitlines()
         room = max(0, lines - len(body) - 5)
         body += _events(seen[1], min(SHOWN_EVENTS, room))
     text = [head, "", *body][: max(1, lines - 1)]
@@ -243,8 +254,8 @@ def _events(events: Sequence[dict[str, Any]], room: int) -> list[str]:
     if not events or room < 1:
         return []
     shown = [
-        f"  {one['at'][11:23]}  {one['cluster']}  {one['state']:<11} {one['sentence']}"
-        for one in reversed(events[-room:])
+        f"  {event['at'][11:23]}  {event['cluster']}  {event['state']:<11} {event['sentence']}"
+        for event in reversed(events[-room:])
     ]
     return ["", "events, newest first (UTC):", *shown]
 

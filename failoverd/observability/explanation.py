@@ -15,8 +15,8 @@ from failoverd.journal.records import Replayed
 from failoverd.observability.incident_report import Number
 
 NOT_KEPT = (
-    "What it was decided on was not kept here: another failoverd has decided it, and explains it,"
-    " or an older version of this one."
+    "The inputs of this step are not stored here. Either another daemon made the decision and can"
+    " explain it, or an older version of this daemon did."
 )
 
 
@@ -25,16 +25,16 @@ def document(cluster: str, number: Number, replayed: Sequence[Replayed]) -> dict
     return {
         "id": number,
         "cluster": cluster,
-        "same": all(not one.differs for one in replayed),
-        "decisions": [_decision(one) for one in replayed],
+        "same": all(not step.differs for step in replayed),
+        "decisions": [_decision(step) for step in replayed],
     }
 
 
-def _decision(one: Replayed) -> dict[str, Any]:
-    entry, why = one.record.entry, one.explanation
+def _decision(step: Replayed) -> dict[str, Any]:
+    entry, why = step.record.entry, step.explanation
     explained = ("event", "diagnosis", "row", "ruled_out", "calls", "rule")
     return {
-        "at": iso_time(one.record.at),
+        "at": iso_time(step.record.at),
         "from_state": str(entry.from_state),
         "to_state": str(entry.to_state),
         "decided": entry.sentence,
@@ -42,32 +42,32 @@ def _decision(one: Replayed) -> dict[str, Any]:
         "election": None if entry.election is None else encode(entry.election),
         **{name: getattr(why, name, None) for name in explained},
         "replayed": why is not None,
-        "differs": list(one.differs),
+        "differs": list(step.differs),
     }
 
 
 def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
     """Return the explanation as text. Probe results are shown only when they have changed."""
-    lines = [f"Why failoverd did what it did in {cluster}, incident {number}. {_verdict(replayed)}"]
+    lines = [f"Decisions in incident {number} of cluster {cluster}. {_verdict(replayed)}"]
     diagnosis, seen = "", tuple[str, ...]()
-    for one in replayed:
-        entry, why = one.record.entry, one.explanation
+    for step in replayed:
+        entry, why = step.record.entry, step.explanation
         state = f"{entry.from_state} -> {entry.to_state}"
-        lines += ["", f"{iso_time(one.record.at)}  {state}", entry.sentence]
+        lines += ["", f"{iso_time(step.record.at)}  {state}", entry.sentence]
         if why is None:
             lines.append(f"  {NOT_KEPT}")
             continue
         lines.append(f"  why:      {why.rule}")
-        looked = one.record.basis is not None and isinstance(one.record.basis.event, Observed)
+        looked = step.record.basis is not None and isinstance(step.record.basis.event, Observed)
         if looked and why.diagnosis not in (None, diagnosis):
             diagnosis = str(why.diagnosis)
             lines.append(f"  primary:  {why.row} ({diagnosis})")
-        if entry.observations and seen != _observations_without_age(one):
-            seen = _observations_without_age(one)
-            lines += [f"  seen:     {one}" for one in entry.observations]
-        if one.differs:
-            differs = ", ".join(one.differs)
-            lines.append(f"  DIFFERS:  decided now, it comes out otherwise: {differs}")
+        if entry.observations and seen != _observations_without_age(step):
+            seen = _observations_without_age(step)
+            lines += [f"  seen:     {line}" for line in entry.observations]
+        if step.differs:
+            differs = ", ".join(step.differs)
+            lines.append(f"  DIFFERS:  the replay gives a different result for: {differs}")
     return "\n".join(lines)
 
 
@@ -81,9 +81,9 @@ def _observations_without_age(step: Replayed) -> tuple[str, ...]:
 
 
 def _verdict(replayed: Sequence[Replayed]) -> str:
-    again = [one for one in replayed if one.explanation is not None]
-    other = sum(bool(one.differs) for one in again)
-    counted = f"{len(again)} of {len(replayed)} steps were decided again from what was known then"
+    again = [step for step in replayed if step.explanation is not None]
+    other = sum(bool(step.differs) for step in again)
+    counted = f"Replayed {len(again)} of {len(replayed)} steps from their recorded inputs"
     if other:
-        return f"{counted}; {other} of them come out otherwise now."
-    return f"{counted}, and each came out the same."
+        return f"{counted}; {other} of them gave a different result."
+    return f"{counted}; each gave the same result."

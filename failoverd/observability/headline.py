@@ -31,17 +31,14 @@ def _situation(status: Status, now: WallTime) -> str:
         by = f" by {status['paused_by']}" if status["paused_by"] else ""
         until = status["paused_until"]
         ends = "" if until is None else f"for another {span(max(0.0, until - now))}, or "
-        return (
-            f"{fault}failoverd is paused{by}: it watches and does nothing {ends}until"
-            " `failoverd resume`."
-        )
+        return f"{fault}failoverd is paused{by} and takes no action {ends}until `failoverd resume`."
     if primary is None or status["state"] != "watching":
         return as_sentence(str(status["sentence"]))
     if is_well(status):
         return f"All is well: {primary} is the primary."
     if status["diagnosis"] == WELL:
         only_check = _fails(status) and not status["outlook"]["obstacles"]
-        more = " `failoverd check` says what to mend." if only_check else ""
+        more = " A readiness check fails: see `failoverd check`." if only_check else ""
         return f"{primary} is the primary.{more}"
     return f"{primary} is the primary. {status['diagnosis_sentence'] or ''}".rstrip()
 
@@ -56,10 +53,10 @@ def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
     began_s = max(0.0, now - datetime.fromisoformat(incident["began"]).timestamp())
     old = incident["old_primary"] or "another node"
     if incident["outcome"] == "split_brain":
-        return f"{span(began_s)} ago {old} took writes, too: see `failoverd report`."
+        return f"{span(began_s)} ago {old} also accepted writes: see `failoverd report`."
     if incident["outcome"] in ("cancelled", "reverted"):
         kind = "switchover" if incident["trigger"] == "switchover" else "failover"
-        return f"{span(began_s)} ago a {kind} from {old} was taken back: see `failoverd report`."
+        return f"{span(began_s)} ago a {kind} from {old} was rolled back: see `failoverd report`."
     if incident["outcome"] != "succeeded" or not incident["new_primary"]:
         return ""
     done = "Switched over" if incident["trigger"] == "switchover" else "Failed over"
@@ -83,31 +80,33 @@ def what_happened(incident: IncidentSummary) -> str:
 
 
 def cause(incident: IncidentSummary) -> str:
-    return what_happened_to(incident["old_primary"] or "the old primary", incident["diagnosis"])
+    primary = incident["old_primary"] or "the old primary"
+    if incident["diagnosis"] == WELL:
+        return f"an operator asked to replace {primary}"
+    return what_happened_to(primary, incident["diagnosis"])
 
 
 def what_happened_to(primary: str, diagnosis: str) -> str:
-    return f"{primary} {_HAPPENED.get(diagnosis, 'did not answer as it should')}"
+    return f"{primary} {_HAPPENED.get(diagnosis, 'did not respond normally')}"
 
 
-UNPROVEN = "and as far as is known no data was lost"
+UNPROVEN = "and no data is known to be lost"
 _HAPPENED = {
     "crashed": "crashed",
     "stopped": "was shut down",
     "hung": "hung",
-    "half_hung": "took no new connections",
+    "half_hung": "stopped accepting connections",
     "unwritable": "could no longer write",
-    "unreachable": "was lost with its host",
+    "unreachable": "was unreachable, as was its host",
     "recovering": "was recovering",
-    "partitioned": "was out of failoverd's reach",
-    "healthy": "was to be replaced",
+    "partitioned": "was unreachable from failoverd",
 }
 
 
 def _lost(incident: IncidentSummary) -> str:
     lost, proven = incident["lost_bytes"], incident["loss_proven"]
     if lost is None:
-        return "and what was lost isn't known yet"
+        return "and the data loss is not known yet"
     if proven:
         return f"and {size(lost)} of WAL were lost" if lost else "and no data was lost"
     return f"and at most {size(lost)} of WAL may be lost" if lost else UNPROVEN
@@ -152,15 +151,15 @@ def node_state(fields: Mapping[str, Any]) -> str:
     `fields` is a `NodeStatus`. For a node with a pending job, the key `job` alone is enough.
     """
     node = cast("NodeStatus", fields)
-    worked_on = node.get("maintenance")
-    if worked_on:
-        return f"maintenance until {clock_time(worked_on['until'])}"
+    window = node.get("maintenance")
+    if window:
+        return f"maintenance until {clock_time(window['until'])}"
     if node.get("changed"):
-        return "changed: not accepted yet"
+        return "changed, not accepted yet"
     if node.get("role") == "primary" and not node["expected_primary"]:
-        return "takes writes, too"
+        return "also accepts writes"
     if (rejoin_in_s := node.get("rejoin_in_s")) is not None:
-        return f"a standby again in {span(rejoin_in_s)}"
+        return f"rejoins in {span(rejoin_in_s)}"
     silent = node.get("fresh") not in ("ok", None) or node.get("being_replaced")
     if node["job"] != "ok" and not (silent and node["job"] in _WAITING_JOBS):
         return _JOBS.get(node["job"], str(node["job"]))
@@ -179,16 +178,16 @@ _WAITING_JOBS = frozenset({"owed_unguard", "owed_thaw", "equipping"})
 """Jobs that wait for the node to respond. Until it does, the table shows that it is down."""
 
 _JOBS = {
-    "owed_unguard": "gets its settings back",
-    "owed_thaw": "gets its settings back",
-    "owed_fence": "to be stopped",
-    "owed_guard": "to be stopped",
-    "quarantined": "kept out",
+    "owed_unguard": "restoring settings",
+    "owed_thaw": "restoring settings",
+    "owed_fence": "fence pending",
+    "owed_guard": "fence pending",
+    "quarantined": "fenced",
     "superseded": "replaced, but not stopped",
-    "rejoining": "coming back",
-    "frozen": "changing to the new primary",
-    "repointing": "changing to the new primary",
-    "diverged": "must be rejoined",
+    "rejoining": "rejoining",
+    "frozen": "switching to the new primary",
+    "repointing": "switching to the new primary",
+    "diverged": "diverged, needs rejoin",
     "equipping": "running, being prepared",
 }
 
@@ -204,13 +203,13 @@ def node_lag(node: NodeStatus) -> str:
 HISTORY = ("WHEN (UTC)", "WHAT HAPPENED", "OLD PRIMARY", "NEW PRIMARY", "OUTAGE", "LOST", "ID")
 _ENDED = {
     "succeeded": "failover: {cause}",
-    "under_way": "under way: {cause}",
-    "cancelled": "taken back, {old} was left alone",
-    "reverted": "nobody could take over from {old}",
+    "under_way": "in progress: {cause}",
+    "cancelled": "cancelled, {old} was not replaced",
+    "reverted": "no standby could replace {old}",
     "refused": "no failover was possible: {cause}",
     "observed": "only observed: {cause}",
     "false_alarm": "false alarm about {old}",
-    "split_brain": "two primaries: {old} took writes, too",
+    "split_brain": "two primaries: {old} also accepted writes",
 }
 
 
@@ -248,11 +247,11 @@ def lost_text(incident: IncidentSummary) -> str:
 
 def _forecast(status: Status) -> str:
     if status["incident"] or status["blocked"]:
-        return ""  # it has died, or somebody has to see to something first
+        return ""  # The primary has already failed, or an operator must act first.
     outlook = status["outlook"]
     if outlook["expected"]:
         return str(outlook["expected"])
     primary = status["primary"] or "the primary"
     if outlook["obstacles"]:
-        return f"If {primary} died now, nobody would take over: {outlook['obstacles'][0]}."
-    return f"If {primary} died now, {outlook['candidate']} would take over."
+        return f"If {primary} failed now, no standby would take over: {outlook['obstacles'][0]}."
+    return f"If {primary} failed now, {outlook['candidate']} would take over."

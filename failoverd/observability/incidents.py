@@ -32,25 +32,25 @@ class Incidents:
         self._journal = journal
         self._listed: dict[str, tuple[int, list[IncidentWithTimeline]]] = {}
         self._latest: dict[str, IncidentSummary] = {}
-        self._told_of: Counter[str] = Counter()
-        self._guard = threading.Lock()
+        self._versions: Counter[str] = Counter()
+        self._lock = threading.Lock()
 
     def told(self, cluster: str, number: Number) -> Told:
         """Return the records of one incident, or nothing if it does not exist."""
         if isinstance(number, int):
             return self._journal.entries(cluster, number)
-        found = (d.told for d in self._journal.doubts(cluster) if f"s{d.number}" == number)
-        return next(found, ())
+        matches = (d.told for d in self._journal.doubts(cluster) if f"s{d.number}" == number)
+        return next(matches, ())
 
     def listed(self, cluster: str) -> list[IncidentWithTimeline]:
         """Return all incidents of the cluster, newest first."""
-        with self._guard:
-            now = self._told_of[cluster]
-            upto, found = self._listed.get(cluster, (-1, []))
-            if upto != now:
-                found = self._list(cluster)
-                self._listed[cluster] = (now, found)
-            return found
+        with self._lock:
+            version = self._versions[cluster]
+            cached_version, incidents = self._listed.get(cluster, (-1, []))
+            if cached_version != version:
+                incidents = self._list(cluster)
+                self._listed[cluster] = (version, incidents)
+            return incidents
 
     def latest(self, cluster: str) -> IncidentSummary | None:
         """Read the last failover or switchover from the journal. Return None if there is none."""
@@ -67,11 +67,13 @@ class Incidents:
             report.line(cluster, epoch, self.told(cluster, epoch))
             for epoch in self._journal.incidents(cluster)
         ]
-        left = [
+        suspicions = [
             report.line(cluster, f"s{doubt.number}", doubt.told)
             for doubt in self._journal.doubts(cluster)
         ]
-        return sorted([*begun, *left], key=lambda one: str(one["began"]), reverse=True)
+        return sorted(
+            [*begun, *suspicions], key=lambda incident: str(incident["began"]), reverse=True
+        )
 
     def stepped(
         self,
@@ -104,27 +106,27 @@ class Incidents:
 
     def changed(self, cluster: str) -> None:
         """Invalidate the cached list of the cluster. This never blocks."""
-        self._told_of[cluster] += 1
+        self._versions[cluster] += 1
 
     def forget(self, cluster: str) -> None:
         """Drop what is cached for the cluster. Its reports stay on disk."""
-        with self._guard:
+        with self._lock:
             self._listed.pop(cluster, None)
             self._latest.pop(cluster, None)
-            self._told_of.pop(cluster, None)
+            self._versions.pop(cluster, None)
 
     def document(self, cluster: str, number: Number) -> dict[str, Any] | None:
-        told = self.told(cluster, number)
-        return report.document(cluster, number, told) if told else None
+        records = self.told(cluster, number)
+        return report.document(cluster, number, records) if records else None
 
     def text(self, cluster: str, number: Number, form: str) -> str | None:
         """Return the report as `markdown`, as `full` Markdown with the evidence, or as `svg`."""
-        told = self.told(cluster, number)
-        if not told:
+        records = self.told(cluster, number)
+        if not records:
             return None
         if form == "svg":
-            return report.svg(cluster, number, told)
-        return report.markdown(cluster, number, told, full=form == "full")
+            return report.svg(cluster, number, records)
+        return report.markdown(cluster, number, records, full=form == "full")
 
     def explained(self, cluster: str, number: Number) -> dict[str, Any] | None:
         """Return each decision of the incident, replayed from its recorded inputs."""
@@ -154,13 +156,13 @@ class Incidents:
                 if not doubts:
                     return
                 number = f"s{doubts[-1].number}"
-            told = self.told(cluster, number)
+            records = self.told(cluster, number)
             if isinstance(number, int):
-                self._latest[cluster] = report.summary(cluster, number, told)
-            file = report.write(directory, cluster, number, told)
+                self._latest[cluster] = report.summary(cluster, number, records)
+            file = report.write(directory, cluster, number, records)
             report.forget_all_but(directory, cluster, KEPT_REPORTS)
         except (OSError, JournalError) as error:
-            log.logger().error(f"the report could not be written: {error}", cluster=cluster)
+            log.logger().error(f"could not write the report: {error}", cluster=cluster)
             return
         if say:
             what = "incident report" if isinstance(number, int) else "report"

@@ -46,24 +46,24 @@ def message_id(kind: str) -> str:
 
 def fields_of(line: Mapping[str, Any]) -> dict[str, str]:
     """Return the fields of a log line that are searchable in the systemd journal."""
-    found = {
+    fields = {
         f"FAILOVERD_{name.upper()}": str(line[name])
         for name in _FIELDS
         if line.get(name) is not None
     }
     if "kind" in line:
-        found["MESSAGE_ID"] = message_id(str(line["kind"]))
-    return found
+        fields["MESSAGE_ID"] = message_id(str(line["kind"]))
+    return fields
 
 
 def is_behind(descriptor: int) -> bool:
     """Return whether the descriptor is connected to the systemd journal. See systemd.exec(5)."""
     try:
         device, inode = map(int, os.environ.get("JOURNAL_STREAM", "").split(":"))
-        found = os.fstat(descriptor)
+        stat = os.fstat(descriptor)
     except (ValueError, OSError):
         return False
-    return (found.st_dev, found.st_ino) == (device, inode)
+    return (stat.st_dev, stat.st_ino) == (device, inode)
 
 
 def _field(key: str, value: str) -> bytes:
@@ -87,7 +87,7 @@ def without_repeats(monotonic: Callable[[], float]) -> Processor:
     Messages that differ only in their numbers count as repeats. State changes and operator commands
     are always written.
     """
-    said: OrderedDict[tuple[Any, ...], tuple[float, int]] = OrderedDict()
+    recent: OrderedDict[tuple[Any, ...], tuple[float, int]] = OrderedDict()
 
     def once(_: Any, level: str, fields: Fields) -> Fields:
         if "from_state" in fields or "act" in fields:
@@ -95,15 +95,15 @@ def without_repeats(monotonic: Callable[[], float]) -> Processor:
         sentence = _FIGURE.sub("#", str(fields.get("event")))
         key = (level, sentence, fields.get("cluster"), fields.get("incident"))
         now = monotonic()
-        at, left_out = said.pop(key, (None, 0))
+        at, suppressed = recent.pop(key, (None, 0))
         if at is not None and now - at < AGAIN_AFTER_S:
-            said[key] = (at, left_out + 1)
+            recent[key] = (at, suppressed + 1)
             raise structlog.DropEvent
-        said[key] = (now, 0)
-        while len(said) > REMEMBERED:
-            said.popitem(last=False)
-        if left_out:
-            fields["repeated"] = left_out
+        recent[key] = (now, 0)
+        while len(recent) > REMEMBERED:
+            recent.popitem(last=False)
+        if suppressed:
+            fields["repeated"] = suppressed
         return fields
 
     return once
@@ -139,7 +139,7 @@ _ALERTING = frozenset({StateName.SUSPECT, StateName.REVERTING, StateName.FENCING
 
 DROPPED = Counter(
     "failoverd_log_lines_dropped",
-    "Log lines that were dropped because their reader was too slow.",
+    "Log lines dropped because their reader was too slow.",
     registry=None,
 )
 """Counts dropped lines for the life of the process. It is never reset."""
@@ -148,18 +148,18 @@ DROPPED = Counter(
 class _Queue(QueueHandler):
     """A handler that drops lines instead of waiting for the writer thread."""
 
-    _unsaid = 0
+    _unreported_drops = 0
 
     def enqueue(self, record: logging.LogRecord) -> None:
         try:
             super().enqueue(record)
         except queue.Full:
-            self._unsaid += 1
+            self._unreported_drops += 1
             DROPPED.inc()
             return
-        if self._unsaid:
-            count, self._unsaid = self._unsaid, 0
-            logger().warning("log lines were dropped: their reader is too slow", count=count)
+        if self._unreported_drops:
+            count, self._unreported_drops = self._unreported_drops, 0
+            logger().warning("dropped log lines because their reader is too slow", count=count)
 
 
 class _Writer(QueueListener):
@@ -178,17 +178,17 @@ class _Writer(QueueListener):
             else None
         )
         self._priorities = "JOURNAL_STREAM" in os.environ
-        self._over = False
+        self._stopped = False
 
     def handle(self, record: logging.LogRecord) -> None:
-        if self._over:
+        if self._stopped:
             return
         priority, text = _PRIORITY[record.levelno], visible(record.getMessage())
         if self._journald is not None:
             own = {"MESSAGE": text, "PRIORITY": str(priority), "SYSLOG_IDENTIFIER": "failoverd"}
             fields = own | record.__dict__["fields"]
             with contextlib.suppress(OSError):
-                self._journald.sendto(b"".join(_field(*one) for one in fields.items()), SOCKET)
+                self._journald.sendto(b"".join(_field(*field) for field in fields.items()), SOCKET)
                 return
         prefix = f"<{priority}>" if self._priorities else ""
         lines = "".join(f"{prefix}{line}\n" for line in text.splitlines() or [""])
@@ -208,7 +208,7 @@ class _Writer(QueueListener):
         stopping = threading.Thread(target=self._stop, daemon=True)
         stopping.start()
         stopping.join(STOP_S)
-        self._over = True
+        self._stopped = True
 
     def _stop(self) -> None:
         super().stop()
@@ -222,7 +222,7 @@ class _FromLibraries(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         level = record.levelno if record.levelno in _PRIORITY else logging.WARNING
         if record.exc_info and isinstance(record.exc_info[1], ConnectionError):
-            level = logging.DEBUG  # of one that was given up: whoever wanted it has said so
+            level = logging.DEBUG  # The connection was abandoned, and its user has logged that.
         fields = {"library": record.name, "exc_info": record.exc_info}
         logger().log(level, record.getMessage(), **fields)
 
@@ -254,7 +254,7 @@ def start_logging(
     )
 
     def rendered(lines: Any, name: str, line: MutableMapping[str, Any]) -> Any:
-        fields = fields_of(line)  # the rendering empties it
+        fields = fields_of(line)  # Rendering empties `line`.
         return (render(lines, name, line),), {"extra": {"fields": fields}}
 
     tracebacks = [structlog.processors.format_exc_info] if form == "json" else []
@@ -278,7 +278,9 @@ def stop_logging() -> None:
     while _writers:
         _writers.pop().stop()
     root = logging.getLogger()
-    root.handlers = [one for one in root.handlers if not isinstance(one, _FromLibraries)]
+    root.handlers = [
+        handler for handler in root.handlers if not isinstance(handler, _FromLibraries)
+    ]
     structlog.reset_defaults()
 
 
@@ -297,13 +299,13 @@ def becomes_blocked(before: Machine, after: Machine) -> bool:
     return isinstance(now, Blocked) and not (isinstance(was, Blocked) and was.reason is now.reason)
 
 
-def _needs_somebody(before: Machine, after: Machine) -> bool:
+def _needs_operator(before: Machine, after: Machine) -> bool:
     """Return whether this step created a situation that needs an operator."""
     split = after.split_brain > before.split_brain or (
         after.diagnosis is Diagnosis.SPLIT_BRAIN and before.diagnosis is not after.diagnosis
     )
     was_overdue, overdue = (
-        isinstance(one.state, Suspect) and one.state.overdue for one in (before, after)
+        isinstance(machine.state, Suspect) and machine.state.overdue for machine in (before, after)
     )
     return becomes_blocked(before, after) or split or (overdue and not was_overdue)
 
@@ -355,7 +357,7 @@ def step_logged(
         del fields["trigger"]
     late = moved and isinstance(before.state, Settling) and after.targets_to_redirect
     failed = isinstance(event, Replied) and isinstance(event.result, EffectFailed)
-    if late or _needs_somebody(before, after):
+    if late or _needs_operator(before, after):
         level = logging.ERROR
     elif failed or (moved and entry.to_state in _ALERTING):
         level = logging.WARNING
@@ -363,5 +365,5 @@ def step_logged(
         level = logging.DEBUG
     else:
         level = logging.INFO if _is_calm(event, after, entry) else logging.WARNING
-    known = {name: value for name, value in fields.items() if value is not None}
-    logger().log(level, entry.sentence, **known)
+    present = {name: value for name, value in fields.items() if value is not None}
+    logger().log(level, entry.sentence, **present)

@@ -248,38 +248,37 @@ class Metrics:
         ).labels(__version__, platform.python_version()).set(1)
         self.loop_lag = prometheus.Gauge(
             "failoverd_event_loop_lag_seconds",
-            "The longest time in the last second in which the daemon did not get to its work.",
+            "Longest delay of the daemon's event loop in the last second.",
             registry=own,
         )
         self.round_late = prometheus.Histogram(
             "failoverd_round_late_seconds",
-            "How late rounds of looks began, of all clusters. Above 0.05 the daemon has too much to"
-            " do.",
+            "Delay in starting polls, across all clusters. Above 0.05 s the daemon is overloaded.",
             buckets=BUCKETS,
             registry=own,
         )
         self.notifications = prometheus.Counter(
             "failoverd_notifications",
-            "Notices: `told`, `failed` (an attempt; it is tried again), `given_up` (after a day),"
-            " `dropped` (too many waited).",
+            "Notifications by outcome: `told` (delivered), `failed` (one attempt; it is retried),"
+            " `given_up` (after a day), `dropped` (the queue was full).",
             ("target", "outcome"),
             registry=own,
         )
         self.notices_queued = prometheus.Gauge(
             "failoverd_notices_queued",
-            "Notices that are still to be told, when somebody was told last.",
+            "Notifications waiting to be delivered, as of the last delivery attempt.",
             ("target",),
             registry=own,
         )
         self._reloads = prometheus.Counter(
             "failoverd_config_reloads",
-            "Reloads of the configuration; `refused`: nothing was changed.",
+            "Configuration reloads. `refused` means that nothing was changed.",
             ("outcome",),
             registry=own,
         )
         self._reloaded_at = prometheus.Gauge(
             "failoverd_last_config_reload_success_timestamp_seconds",
-            "When a reload was last taken up (Unix time); 0: not since the start.",
+            "Unix time of the last successful reload; 0 if there was none since the start.",
             registry=own,
         )
         for outcome in ("ok", "refused"):
@@ -326,7 +325,7 @@ class Metric:
     """Returns the label values and the value of each series."""
 
 
-def _one(value: Value) -> Samples:
+def _single(value: Value) -> Samples:
     return (((), value),)
 
 
@@ -348,118 +347,123 @@ _TRANSITIONS = dict.fromkeys(declared_transitions(), 0)
 _FAILOVERS: dict[tuple[str, str], int] = dict.fromkeys(
     itertools.product(Trigger, IncidentOutcome), 0
 )
-_FAILED = tuple(one for one in Outcome if one not in (Outcome.OK, Outcome.NOT_TRIED))
+_FAILED = tuple(outcome for outcome in Outcome if outcome not in (Outcome.OK, Outcome.NOT_TRIED))
 
 
-def _ready(of: ClusterMetrics) -> bool:
+def _ready(cluster: ClusterMetrics) -> bool:
     """Return whether a failover would work now.
 
     A single late probe, perhaps because this daemon was delayed, does not change the answer.
     """
-    found = of.preview
-    if failing(of.checks) or len(found.obstacles) > len(found.by_looks):
+    preview = cluster.preview
+    if failing(cluster.checks) or len(preview.obstacles) > len(preview.by_looks):
         return False
-    if not found.by_looks or len(of.earlier) < 2:
+    if not preview.by_looks or len(cluster.earlier) < 2:
         return True
-    return not preview_failover(*of.earlier[0], of.policy).by_looks
+    return not preview_failover(*cluster.earlier[0], cluster.policy).by_looks
 
 
-def _ready_but_for_maintenance(of: ClusterMetrics) -> bool:
+def _ready_but_for_maintenance(cluster: ClusterMetrics) -> bool:
     """Return whether a failover would work if the standbys were not in maintenance."""
-    found = of.preview
-    memory, nodes = of.machine.memory, of.policy.nodes
-    able = {name for name, node in nodes.items() if name != memory.primary and not node.never}
-    if found.candidate is not None or not able or not able <= memory.maintenance.keys():
-        return _ready(of)
-    return len(found.obstacles) == 1 and failing(of.checks) <= {"failover_possible"}
+    preview = cluster.preview
+    memory, nodes = cluster.machine.memory, cluster.policy.nodes
+    eligible = {name for name, node in nodes.items() if name != memory.primary and not node.never}
+    if preview.candidate is not None or not eligible or not eligible <= memory.maintenance.keys():
+        return _ready(cluster)
+    return len(preview.obstacles) == 1 and failing(cluster.checks) <= {"failover_possible"}
 
 
-def _diagnosis(of: ClusterMetrics) -> Diagnosis | None:
-    machine = of.machine
-    return diagnose(machine.view, machine.memory, of.policy) if machine.looked_at else None
+def _diagnosis(cluster: ClusterMetrics) -> Diagnosis | None:
+    machine = cluster.machine
+    return diagnose(machine.view, machine.memory, cluster.policy) if machine.looked_at else None
 
 
-def _reports(of: ClusterMetrics) -> Iterator[NodeReport]:
+def _reports(cluster: ClusterMetrics) -> Iterator[NodeReport]:
     """Return the latest report of each node."""
-    return (of.looks[node][0] if node in of.looks else NodeReport(node) for node in of.policy.nodes)
+    return (
+        cluster.looks[node][0] if node in cluster.looks else NodeReport(node)
+        for node in cluster.policy.nodes
+    )
 
 
-def _roles(of: ClusterMetrics) -> Samples:
-    for report in _reports(of):
-        for one in ("primary", "standby", "unknown"):
-            yield (report.name, one), one == role_of(report)
+def _roles(cluster: ClusterMetrics) -> Samples:
+    for report in _reports(cluster):
+        for role in ("primary", "standby", "unknown"):
+            yield (report.name, role), role == role_of(report)
 
 
-def _jobs(of: ClusterMetrics) -> Samples:
-    for node in of.policy.nodes:
-        job = of.machine.jobs[node].job if node in of.machine.jobs else _NO_JOB
-        for one in (_NO_JOB, *Job):
-            yield (node, one), one == job
+def _jobs(cluster: ClusterMetrics) -> Samples:
+    for node in cluster.policy.nodes:
+        job = cluster.machine.jobs[node].job if node in cluster.machine.jobs else _NO_JOB
+        for kind in (_NO_JOB, *Job):
+            yield (node, kind), kind == job
 
 
-def _lagging(of: ClusterMetrics) -> Iterator[tuple[Labels, int, ServerFacts, int]]:
+def _lagging(cluster: ClusterMetrics) -> Iterator[tuple[Labels, int, ServerFacts, int]]:
     """Yield each standby whose lag is known, with its lag, its facts and its potential loss."""
-    for node in of.policy.nodes:
-        if node not in of.looks:
+    for node in cluster.policy.nodes:
+        if node not in cluster.looks:
             continue
-        report, machine = of.looks[node]
+        report, machine = cluster.looks[node]
         lag, server = lag_bytes(report, machine), report.server
         if lag is not None and server is not None and server.received_lsn is not None:
             loss = wal_loss(server.received_lsn, machine.memory, None)
             yield (node,), lag, server, loss.lost_bytes
 
 
-def _lag_seconds(of: ClusterMetrics) -> Samples:
-    for node, _, server, _ in _lagging(of):
+def _lag_seconds(cluster: ClusterMetrics) -> Samples:
+    for node, _, server, _ in _lagging(cluster):
         if server.replay_lag_s is not None:
             yield node, server.replay_lag_s
 
 
-def _diverged(of: ClusterMetrics, value: Callable[[Divergence], int]) -> Samples:
-    for node in of.policy.nodes:
-        known = of.machine.divergences.get(node)
-        if known is not None and known.divergence is not None:
-            yield (node,), value(known.divergence)
+def _diverged(cluster: ClusterMetrics, value: Callable[[Divergence], int]) -> Samples:
+    for node in cluster.policy.nodes:
+        count = cluster.machine.divergences.get(node)
+        if count is not None and count.divergence is not None:
+            yield (node,), value(count.divergence)
 
 
-def _targets(of: ClusterMetrics) -> Samples:
-    machine = of.machine
-    for target in of.policy.targets:
+def _targets(cluster: ClusterMetrics) -> Samples:
+    machine = cluster.machine
+    for target in cluster.policy.targets:
         job, seen = machine.targets.get(target, TargetJob()), machine.targets_seen.get(target)
         yield (target,), leads_to_primary(job, seen, machine.memory.primary)
 
 
-def _checks(of: ClusterMetrics) -> Samples:
-    failed = failing(of.checks)
+def _checks(cluster: ClusterMetrics) -> Samples:
+    failed = failing(cluster.checks)
     return (((name,), name not in failed) for name in NAMES)
 
 
-def _warnings(of: ClusterMetrics) -> Samples:
-    warns = {one.name for one in of.checks if one.verdict in (Verdict.WARN, Verdict.FAIL)}
+def _warnings(cluster: ClusterMetrics) -> Samples:
+    warns = {
+        check.name for check in cluster.checks if check.verdict in (Verdict.WARN, Verdict.FAIL)
+    }
     return (((name,), name in warns) for name in NAMES)
 
 
-def _objectives(of: ClusterMetrics) -> Samples:
-    worst = {one.fault: one.worst_s for one in of.objectives}
+def _objectives(cluster: ClusterMetrics) -> Samples:
+    worst = {objective.fault: objective.worst_s for objective in cluster.objectives}
     for fault in Fault:
         worst_s = worst.get(fault)
         yield (fault,), math.inf if worst_s is None else worst_s
 
 
-def _maintenance(of: ClusterMetrics) -> Samples:
-    if of.machine.paused_until is not None:
-        yield ("",), of.machine.paused_until
-    for node, one in of.machine.memory.maintenance.items():
-        yield (node,), one.until
+def _maintenance(cluster: ClusterMetrics) -> Samples:
+    if cluster.machine.paused_until is not None:
+        yield ("",), cluster.machine.paused_until
+    for node, window in cluster.machine.memory.maintenance.items():
+        yield (node,), window.until
 
 
-def _blocked(of: ClusterMetrics) -> Samples:
-    state = of.machine.state
+def _blocked(cluster: ClusterMetrics) -> Samples:
+    state = cluster.machine.state
     return _one_of(BlockReason, state.reason if isinstance(state, Blocked) else None)
 
 
-def _dead_man_armed(of: ClusterMetrics) -> bool:
-    dead_man = of.machine.dead_man
+def _dead_man_armed(cluster: ClusterMetrics) -> bool:
+    dead_man = cluster.machine.dead_man
     return dead_man is not None and dead_man.phase is Phase.ARMED
 
 
@@ -467,95 +471,95 @@ METRICS = (
     # Monitoring.
     Metric(
         "failoverd_state", "gauge", ("state",),
-        "1 for the present state (docs/design.md#states).",
-        lambda of: _one_of(StateName, name_of(of.machine.state)),
+        "1 for the current state (docs/design.md#states).",
+        lambda cluster: _one_of(StateName, name_of(cluster.machine.state)),
     ),
     Metric(
         "failoverd_state_transitions_total", "counter", ("from_state", "to_state", "trigger"),
-        "Changes of state, since the journal began. `trigger`: what set the failover off, or the"
-        " command; else `automatic`.",
-        lambda of: {**_TRANSITIONS, **of.transitions}.items(),
+        "State changes since the journal was created. `trigger` is what started the failover, or"
+        " the command; otherwise `automatic`.",
+        lambda cluster: {**_TRANSITIONS, **cluster.transitions}.items(),
     ),
     Metric(
         "failoverd_state_entered_timestamp_seconds", "gauge", (),
-        "When the present state began (Unix time).",
-        lambda of: _one(of.entered_at),
+        "Unix time at which the current state began.",
+        lambda cluster: _single(cluster.entered_at),
     ),
     Metric(
         "failoverd_diagnosis", "gauge", ("diagnosis",),
-        "1 for the present diagnosis of the primary (docs/detection.md).",
-        lambda of: _one_of(Diagnosis, _diagnosis(of)),
+        "1 for the current diagnosis of the primary (docs/detection.md).",
+        lambda cluster: _one_of(Diagnosis, _diagnosis(cluster)),
     ),
     Metric(
         "failoverd_timeline", "gauge", (),
-        "The highest timeline of a primary.",
-        lambda of: _one(of.machine.memory.timeline),
+        "Highest timeline seen on a primary.",
+        lambda cluster: _single(cluster.machine.memory.timeline),
     ),
     Metric(
         "failoverd_consecutive_failures", "gauge", (),
-        "Failed rounds since the primary was last heard.",
-        lambda of: _one(of.machine.memory.failed_rounds),
+        "Failed polls since the primary last responded.",
+        lambda cluster: _single(cluster.machine.memory.failed_rounds),
     ),
     Metric(
         "failoverd_ready", "gauge", (),
-        "1 if a failover would work now, as far as that is checked (docs/readiness.md).",
-        lambda of: _one(_ready(of)),
+        "1 if a failover would work now, according to the readiness checks (docs/readiness.md).",
+        lambda cluster: _single(_ready(cluster)),
     ),
     Metric(
         "failoverd_ready_but_for_maintenance", "gauge", (),
-        "1 also where a failover would not work only because the standbys are in maintenance.",
-        lambda of: _one(_ready_but_for_maintenance(of)),
+        "1 if a failover would work now, or is prevented only by standbys in maintenance.",
+        lambda cluster: _single(_ready_but_for_maintenance(cluster)),
     ),
     Metric(
         "failoverd_paused", "gauge", (),
         "1 while paused.",
-        lambda of: _one(of.machine.paused_by is not None),
+        lambda cluster: _single(cluster.machine.paused_by is not None),
     ),
     Metric(
         "failoverd_maintenance_end_timestamp_seconds", "gauge", ("node",),
-        "When a node's maintenance ends (Unix time); empty `node`: the whole cluster is paused."
-        " Absent without one.",
+        "Unix time at which a node's maintenance ends; absent outside maintenance. An empty"
+        " `node` means that the whole cluster is paused.",
         _maintenance,
     ),
     Metric(
         "failoverd_cooldown_remaining_seconds", "gauge", (),
-        "Until the next automatic failover is allowed.",
-        lambda of: _one(cooldown_remaining_s(of.machine, of.now, of.policy)),
+        "Seconds until the next automatic failover is allowed.",
+        lambda cluster: _single(cooldown_remaining_s(cluster.machine, cluster.now, cluster.policy)),
     ),
     Metric(
         "failoverd_dead_man_armed", "gauge", (),
-        "1 while a dead-man is armed on the primary's host.",
-        lambda of: _one(_dead_man_armed(of)),
+        "1 while the dead-man switch is armed on the primary's host.",
+        lambda cluster: _single(_dead_man_armed(cluster)),
     ),
     Metric(
         "failoverd_dead_man_renewals_total", "counter", ("outcome",),
-        "Renewals of the dead-man: `acknowledged`, `unanswered`, `refused` (it has stopped"
-        " watching).",
-        lambda of: (((one,), of.renewals[one]) for one in _RENEWALS),
+        "Renewals of the dead-man switch: `acknowledged`, `unanswered`, `refused` (it is no longer"
+        " running).",
+        lambda cluster: (((outcome,), cluster.renewals[outcome]) for outcome in _RENEWALS),
     ),
     Metric(
         "failoverd_leader", "gauge", (),
-        "1 if this daemon may act.",
-        lambda of: _one(of.leads),
+        "1 if this daemon is the leader and may take action.",
+        lambda cluster: _single(cluster.leads),
     ),
     # Failovers.
     Metric(
         "failoverd_failovers_total", "counter", ("trigger", "outcome"),
-        "Failovers, since the journal began: `succeeded`, `cancelled` (the primary was alive, or"
-        " somebody else acted), `reverted` (nobody could take over after the fence), `refused` (not"
-        " begun), `observed` (what it would have done, in another mode than automatic).",
-        lambda of: {**_FAILOVERS, **of.failovers}.items(),
+        "Failovers since the journal was created: `succeeded`, `cancelled` (the primary was alive,"
+        " or something else intervened), `reverted` (no standby could be promoted after fencing),"
+        " `refused` (not started), `observed` (only reported, because the mode is not automatic).",
+        lambda cluster: {**_FAILOVERS, **cluster.failovers}.items(),
     ),
     Metric(
         "failoverd_failover_duration_seconds", "histogram", (),
-        "From the first failed look, or the command, until the new primary was confirmed. Without"
-        " failovers that a restart interrupted.",
-        lambda of: _one(of.failover_took),
+        "Time from the first failed probe, or the command, until the new primary was confirmed."
+        " Excludes failovers that a daemon restart interrupted.",
+        lambda cluster: _single(cluster.failover_took),
     ),
     Metric(
         "failoverd_step_duration_seconds", "histogram", ("step",),
-        "Time that a step took.",
-        lambda of: (((step,), of.step_took.get(step, _NEVER)) for step in STEPS.values()),
+        "Duration of each failover step.",
+        lambda cluster: (((s,), cluster.step_took.get(s, _NEVER)) for s in STEPS.values()),
     ),
     Metric(
         "failoverd_blocked", "gauge", ("reason",),
@@ -564,115 +568,114 @@ METRICS = (
     ),
     Metric(
         "failoverd_last_failover_timestamp_seconds", "gauge", (),
-        "When the last failover was confirmed (Unix time); 0: never.",
-        lambda of: _one(of.last_failover),
+        "Unix time at which the last failover was confirmed; 0 if there was none.",
+        lambda cluster: _single(cluster.last_failover),
     ),
     Metric(
         "failoverd_last_incident_info", "gauge", ("incident", "trigger", "outcome"),
-        "1 for the latest incident: its number, for `failoverd report`, and its outcome"
-        " (`under_way`: not yet). Absent before the first.",
-        lambda of: () if of.last_incident is None else ((of.last_incident, 1),),
+        "1 for the latest incident, labelled with its ID for `failoverd report` and its outcome"
+        " (`under_way` until it ends). Absent before the first incident.",
+        lambda cluster: () if cluster.last_incident is None else ((cluster.last_incident, 1),),
     ),
     Metric(
         "failoverd_wal_lost_bytes", "gauge", (),
-        "WAL lost by the last failover; how sure that is, `failoverd_wal_lost_exact` says.",
-        lambda of: _one(of.wal_lost_bytes),
+        "WAL lost in the last failover. See `failoverd_wal_lost_exact` for its accuracy.",
+        lambda cluster: _single(cluster.wal_lost_bytes),
     ),
     Metric(
         "failoverd_wal_lost_exact", "gauge", (),
-        "1 if that figure was read from the old primary's disk, 0 if it is an estimate"
-        " (docs/data-loss.md).",
-        lambda of: _one(of.wal_lost_exact),
+        "1 if `failoverd_wal_lost_bytes` was read from the old primary's disk, 0 if it is an"
+        " estimate (docs/data-loss.md).",
+        lambda cluster: _single(cluster.wal_lost_exact),
     ),
     Metric(
         "failoverd_wal_salvaged_bytes_total", "counter", (),
-        "WAL brought over from another disk before a promotion.",
-        lambda of: _one(of.wal_salvaged_bytes),
+        "WAL copied to a candidate from another node's disk before a promotion.",
+        lambda cluster: _single(cluster.wal_salvaged_bytes),
     ),
     Metric(
         "failoverd_split_brains_total", "counter", (),
-        "How often two nodes were seen taking writes at once.",
-        lambda of: _one(of.split_brains),
+        "Number of times that two nodes were seen accepting writes at once.",
+        lambda cluster: _single(cluster.split_brains),
     ),
     Metric(
         "failoverd_diverged_commits", "gauge", ("node",),
-        "Transactions that only this old node has; absent if not counted.",
-        lambda of: _diverged(of, lambda found: found.commits),
+        "Transactions that exist only on this former primary; absent if not measured.",
+        lambda cluster: _diverged(cluster, lambda divergence: divergence.commits),
     ),
     Metric(
         "failoverd_diverged_wal_bytes", "gauge", ("node",),
-        "WAL that this old node wrote after the fork; absent if not counted.",
-        lambda of: _diverged(of, lambda found: found.wal_bytes),
+        "WAL that this former primary wrote after the timelines forked; absent if not measured.",
+        lambda cluster: _diverged(cluster, lambda divergence: divergence.wal_bytes),
     ),
     # Nodes.
     Metric(
         "failoverd_primary", "gauge", ("node",),
         "1 for the primary.",
-        lambda of: _one_of(of.policy.nodes, of.machine.memory.primary),
+        lambda cluster: _one_of(cluster.policy.nodes, cluster.machine.memory.primary),
     ),
     Metric(
         "failoverd_node_up", "gauge", ("node",),
-        "1 if PostgreSQL answered in the last round, even with a refusal.",
-        lambda of: (((report.name,), report.heard) for report in _reports(of)),
+        "1 if PostgreSQL responded in the last poll, even with an error.",
+        lambda cluster: (((report.name,), report.heard) for report in _reports(cluster)),
     ),
     Metric(
         "failoverd_node_role", "gauge", ("node", "role"),
-        "1 for the role last seen.",
+        "1 for the node's last known role.",
         _roles,
     ),
     Metric(
         "failoverd_node_job", "gauge", ("node", "job"),
-        "1 for what the node waits for (docs/recovery.md); `ok`: nothing.",
+        "1 for the node's pending job (docs/recovery.md); `ok` if it has none.",
         _jobs,
     ),
     Metric(
         "failoverd_probe_duration_seconds", "histogram", ("node", "kind"),
-        "Duration of a look: `held` session, `fresh` connection, `write` check, `host`, its"
-        " `local_socket`, `reach_primary` from there.",
-        lambda of: _counted(of.look_took, of.policy.nodes, LOOKS, never=_NEVER),
+        "Probe duration by kind: `held` (persistent session), `fresh` (new connection), `write`,"
+        " `host`, `local_socket` (on the host), `reach_primary` (from the host to the primary).",
+        lambda cluster: _counted(cluster.look_took, cluster.policy.nodes, LOOKS, never=_NEVER),
     ),
     Metric(
         "failoverd_probe_failures_total", "counter", ("node", "kind", "outcome"),
-        "Looks that failed.",
-        lambda of: _counted(of.failed_looks, of.policy.nodes, LOOKS, _FAILED),
+        "Failed probes.",
+        lambda cluster: _counted(cluster.failed_looks, cluster.policy.nodes, LOOKS, _FAILED),
     ),
     Metric(
         "failoverd_fence_attempts_total", "counter", ("node", "rung", "outcome"),
-        "Fences tried: `fenced` (proved), `still_alive` (refused), `failed`.",
-        lambda of: _counted(
-            of.fences,
-            of.policy.nodes,
+        "Fence attempts: `fenced` (proven), `still_alive` (refused), `failed`.",
+        lambda cluster: _counted(
+            cluster.fences,
+            cluster.policy.nodes,
             ("stop", "agent", "command", "dead_man"),
             ("fenced", "still_alive", "failed"),
         ),
     ),
     Metric(
         "failoverd_replication_lag_bytes", "gauge", ("node",),
-        "WAL that the standby hasn't received; absent if unknown.",
-        lambda of: ((node, lag) for node, lag, _, _ in _lagging(of)),
+        "WAL that the standby has not received yet; absent if unknown.",
+        lambda cluster: ((node, lag) for node, lag, _, _ in _lagging(cluster)),
     ),
     Metric(
         "failoverd_replication_lag_seconds", "gauge", ("node",),
-        "Age of the last transaction that the standby replayed; it grows while the primary writes"
-        " nothing. Absent if unknown.",
+        "Age of the last transaction that the standby replayed, which also grows while the"
+        " primary is idle. Absent if unknown.",
         _lag_seconds,
     ),
     Metric(
         "failoverd_wal_at_risk_bytes", "gauge", ("node",),
-        "WAL that a failover to this standby would lose now (estimate); absent if unknown.",
-        lambda of: ((node, lost) for node, _, _, lost in _lagging(of)),
+        "Estimated WAL that a failover to this standby would lose now; absent if unknown.",
+        lambda cluster: ((node, lost) for node, _, _, lost in _lagging(cluster)),
     ),
     # Redirect targets.
     Metric(
         "failoverd_redirect_leads_to_primary", "gauge", ("target",),
-        "1 if this way of the applications leads to the primary alone; 0 also if it doesn't"
-        " answer.",
+        "1 if the redirect target points only at the primary; 0 if not, or if it is unreachable.",
         _targets,
     ),
     Metric(
         "failoverd_redirects_total", "counter", ("target", "outcome"),
-        "Attempts to lead applications to the primary: `led` (verified), `failed`.",
-        lambda of: _counted(of.redirects, of.policy.targets, ("led", "failed")),
+        "Attempts to redirect applications to the primary: `led` (verified), `failed`.",
+        lambda cluster: _counted(cluster.redirects, cluster.policy.targets, ("led", "failed")),
     ),
     # Readiness.
     Metric(
@@ -687,7 +690,7 @@ METRICS = (
     ),
     Metric(
         "failoverd_recovery_time_objective_seconds", "gauge", ("fault",),
-        "The longest outage to expect for a kind of fault; +Inf: not covered.",
+        "Worst-case outage for each kind of fault; +Inf if the fault is not covered.",
         _objectives,
     ),
 )  # fmt: skip
@@ -758,7 +761,7 @@ def _histogram_lines(name: str, counts: tuple[int, ...], total_s: float) -> list
 
 @lru_cache(4096)
 def _labels(names: Labels, values: Labels) -> str:
-    return "".join(f',{name}="{_escaped(one)}"' for name, one in zip(names, values, strict=True))
+    return "".join(f',{name}="{_escaped(text)}"' for name, text in zip(names, values, strict=True))
 
 
 @lru_cache(4096)

@@ -43,15 +43,15 @@ class RecentHours:
             self._forget(minute)
         if name not in self._series:
             self._series[name] = array("f", [math.nan]) * MINUTES
-        line = self._series[name]
-        known = line[minute % MINUTES]
-        line[minute % MINUTES] = value if math.isnan(known) else max(known, value)
+        series = self._series[name]
+        worst = series[minute % MINUTES]
+        series[minute % MINUTES] = value if math.isnan(worst) else max(worst, value)
 
     def _forget(self, minute: int) -> None:
         """Clear the buffer slots of the minutes that have passed since the last value."""
         for passed in range(max(self._last + 1, minute - MINUTES + 1), minute + 1):
-            for line in self._series.values():
-                line[passed % MINUTES] = math.nan
+            for series in self._series.values():
+                series[passed % MINUTES] = math.nan
         self._last = max(self._last, minute)
 
     def document(self, now: Now) -> dict[str, Any]:
@@ -68,8 +68,8 @@ class RecentHours:
             "minutes": shown,
             "whole": last - self._first >= MINUTES,
             "series": {
-                name: [None if math.isnan(line[at]) else line[at] for at in minutes]
-                for name, line in self._series.items()
+                name: [None if math.isnan(series[at]) else series[at] for at in minutes]
+                for name, series in self._series.items()
             },
         }
         return dict(document)

@@ -53,17 +53,17 @@ def readiness_document(
         "seen_s_ago": seen_s_ago,
         "checks": [
             {
-                "check": one.name,
-                "node": one.node,
-                "verdict": one.verdict,
-                "sentence": one.sentence,
-                "fix": one.fix,
+                "check": item.name,
+                "node": item.node,
+                "verdict": item.verdict,
+                "sentence": item.sentence,
+                "fix": item.fix,
             }
-            for one in checks
+            for item in checks
         ],
         "objectives": [
-            {"fault": one.fault, "worst_s": one.worst_s, "by": one.by, "sentence": one.sentence}
-            for one in objectives
+            {"fault": item.fault, "worst_s": item.worst_s, "by": item.by, "sentence": item.sentence}
+            for item in objectives
         ],
     }
     return dict(readiness)
@@ -71,18 +71,21 @@ def readiness_document(
 
 def changes(before: tuple[Check, ...], after: tuple[Check, ...]) -> list[tuple[Verdict, str]]:
     """Return a log message for each readiness check whose verdict has changed."""
-    known = {(one.name, one.node): one.verdict for one in before}
-    told: list[tuple[Verdict, str]] = []
-    for one in after:
-        was = known.get((one.name, one.node), Verdict.PASS)
-        if was is one.verdict or Verdict.UNKNOWN in (was, one.verdict):
+    previous = {(check.name, check.node): check.verdict for check in before}
+    messages: list[tuple[Verdict, str]] = []
+    for check in after:
+        was = previous.get((check.name, check.node), Verdict.PASS)
+        if was is check.verdict or Verdict.UNKNOWN in (was, check.verdict):
             continue
-        where = f"{one.node}: " if one.node else ""
-        fix = f"; to mend it: {one.fix}" if one.fix else ""
-        told.append(
-            (one.verdict, f"readiness: {where}{one.name} {one.verdict}: {one.sentence}{fix}")
+        where = f"{check.node}: " if check.node else ""
+        fix = f"; fix: {check.fix}" if check.fix else ""
+        messages.append(
+            (
+                check.verdict,
+                f"readiness: {where}{check.name} {check.verdict}: {check.sentence}{fix}",
+            )
         )
-    return told
+    return messages
 
 
 def status_document(
@@ -101,7 +104,7 @@ def status_document(
     the results of the latest checks.
     """
     diagnosis = diagnose(machine.view, machine.memory, policy) if machine.looked_at else None
-    view = preview_failover(machine, now, policy)
+    preview = preview_failover(machine, now, policy)
     document: Status = {
         "cluster": name,
         "state": str(name_of(machine.state)),
@@ -129,11 +132,11 @@ def status_document(
         "plan_ended": machine.plan_ended,
         "switchover_obstacles": list(obstacles(machine, None, policy)),
         "outlook": {
-            "would": view.would,
-            "why": view.why,
-            "obstacles": view.obstacles,
-            "candidate": view.candidate,
-            "expected": expectation(machine, view, policy),
+            "would": preview.would,
+            "why": preview.why,
+            "obstacles": preview.obstacles,
+            "candidate": preview.candidate,
+            "expected": expectation(machine, preview, policy),
         },
         "dead_man": _dead_man(machine, now, policy),
         "nodes": {n: _node(n, machine, now, policy) for n in sorted(policy.nodes)},
@@ -292,13 +295,13 @@ def _rejoin_in_s(job: NodeJob | None, machine: Machine, now: Now) -> float | Non
 
 
 def _maintenance(node: NodeName, machine: Machine, policy: Policy) -> MaintenanceStatus | None:
-    known = machine.memory.maintenance.get(node)
-    if known is None:
+    window = machine.memory.maintenance.get(node)
+    if window is None:
         return None
     return {
-        "by": known.by,
-        "reason": known.reason,
-        "until": known.until,
+        "by": window.by,
+        "reason": window.reason,
+        "until": window.until,
         "wait": why_not_to_stop_yet(machine, node, policy),
         "commits_would_hang": commits_would_hang(machine, node, policy),
     }
@@ -309,10 +312,10 @@ def _is_synchronous(name: NodeName, machine: Machine) -> bool:
     if machine.memory.primary is None:
         return False
     primary = machine.view.server(machine.memory.primary)
-    called = machine.memory.name_on_primary(name)
+    application_name = machine.memory.name_on_primary(name)
     return primary is not None and any(
-        one.sync_state in ("sync", "quorum") and one.application_name == called
-        for one in primary.senders
+        sender.sync_state in ("sync", "quorum") and sender.application_name == application_name
+        for sender in primary.senders
     )
 
 
@@ -328,20 +331,20 @@ def _follows(server: ServerFacts | None, policy: Policy) -> str | None:
 
 def _divergence(machine: Machine, node: NodeName) -> DivergenceStatus | None:
     """Return the WAL that only this node has, if it has been measured."""
-    known = machine.divergences.get(node)
-    if known is None or known.divergence is None:
+    count = machine.divergences.get(node)
+    if count is None or count.divergence is None:
         return None
-    found = known.divergence
+    divergence = count.divergence
     return {
-        "against": found.against,
-        "timeline": found.timeline,
-        "commits": found.commits,
-        "wal_bytes": found.wal_bytes,
-        "complete": found.complete,
-        "running": found.running,
-        "sentence": found.sentence,
-        "fork": str(found.fork),
-        "commands": list(found.commands),
+        "against": divergence.against,
+        "timeline": divergence.timeline,
+        "commits": divergence.commits,
+        "wal_bytes": divergence.wal_bytes,
+        "complete": divergence.complete,
+        "running": divergence.running,
+        "sentence": divergence.sentence,
+        "fork": str(divergence.fork),
+        "commands": list(divergence.commands),
     }
 
 

@@ -47,25 +47,25 @@ class _Band:
     width: float
 
 
-def timeline_svg(title: str, told: Told, steps: Sequence[Milestone]) -> str:
+def timeline_svg(title: str, records: Told, steps: Sequence[Milestone]) -> str:
     """Return the SVG document, from the first suspicion to the end of the failover.
 
     `steps` are the milestones of the incident's timeline.
     """
-    drawn = _procedure_of(told)
+    drawn = _procedure_of(records)
     bands = _bands(drawn)
     lasted_s = round(drawn[-1][0] - drawn[0][0], 3)
-    marks = [one for one in steps if one["after_s"] <= lasted_s]
+    marks = [step for step in steps if step["after_s"] <= lasted_s]
     nodes = sorted({run.node for _, entry in drawn for run in entry.runs})
     lanes_top = BAND_TOP + BAND + 26
     words_top = lanes_top + LANE * len(nodes) + 26
     height = words_top + 18 * len(marks) + 10
-    said = f"{title}: " + ", ".join(f"{b.state} {_lasted(b.ended - b.began)}" for b in bands)
+    description = f"{title}: " + ", ".join(f"{b.state} {_lasted(b.ended - b.began)}" for b in bands)
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}"'
         f' width="{WIDTH}" height="{height}" role="img" aria-labelledby="title description">',
         f'<title id="title">{escape(title)}</title>',
-        f'<desc id="description">{escape(said)}</desc>',
+        f'<desc id="description">{escape(description)}</desc>',
         f"<style>{STYLE}</style>",
         f'<rect class="paper" width="{WIDTH}" height="{height}"/>',
         f'<text class="title" x="16" y="24">{escape(title)}</text>',
@@ -77,22 +77,22 @@ def timeline_svg(title: str, told: Told, steps: Sequence[Milestone]) -> str:
     return "\n".join(parts) + "\n"
 
 
-def _procedure_of(told: Told) -> Told:
+def _procedure_of(records: Told) -> Told:
     """Return the records up to the end of settling. A rejoin of hours would dwarf the rest."""
-    ends = [n for n, (_, entry) in enumerate(told) if entry.outcome is not None]
+    ends = [n for n, (_, entry) in enumerate(records) if entry.outcome is not None]
     if not ends:
-        return told
+        return records
     last = ends[-1]
-    while last + 1 < len(told) and told[last][1].to_state is StateName.SETTLING:
+    while last + 1 < len(records) and records[last][1].to_state is StateName.SETTLING:
         last += 1
-    return told[: last + 1]
+    return records[: last + 1]
 
 
-def _bands(told: Told) -> list[_Band]:
+def _bands(records: Told) -> list[_Band]:
     """Return one band for each run of consecutive records in the same state."""
     spans: list[tuple[StateName, float, float]] = []
-    for n, (at, entry) in enumerate(told):
-        until = told[n + 1][0] if n + 1 < len(told) else at
+    for n, (at, entry) in enumerate(records):
+        until = records[n + 1][0] if n + 1 < len(records) else at
         if spans and spans[-1][0] is entry.to_state:
             spans[-1] = (entry.to_state, spans[-1][1], until)
         else:
@@ -134,7 +134,7 @@ def _drawn_bands(bands: Sequence[_Band]) -> Iterator[str]:
 
 
 def _drawn_lanes(
-    told: Told, bands: Sequence[_Band], nodes: Sequence[str], top: int
+    records: Told, bands: Sequence[_Band], nodes: Sequence[str], top: int
 ) -> Iterator[str]:
     """Yield a bar for each command, assuming that it ended when its result was journaled."""
     for row, node in enumerate(nodes):
@@ -143,7 +143,7 @@ def _drawn_lanes(
             f'<line class="line" x1="{LEFT}" x2="{WIDTH - RIGHT}" y1="{y + 20}" y2="{y + 20}"/>'
             f'<text x="16" y="{y + 14}">{escape(node[:10])}</text>'
         )
-        for at, entry in told:
+        for at, entry in records:
             until = float(at)
             for run in reversed(entry.runs):
                 began = until - run.duration_s

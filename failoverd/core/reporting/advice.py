@@ -38,23 +38,23 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
 
     Return "" if the primary is healthy or a failover is in progress.
     """
-    calls = _called_for(machine)
-    if calls is None:
+    condition = _failover_condition(machine)
+    if condition is None:
         return ""
-    if calls in _NO_REASON:
-        return "That alone is no reason for a failover."
-    left = _left_to_people(calls, machine, policy)
-    if left:
+    if condition in _NO_FAILOVER:
+        return "This alone does not trigger a failover."
+    manual_reason = _why_not_automatic(condition, machine, policy)
+    if manual_reason:
         command = command_by_hand(machine, policy)
-        by_hand = f" To replace it: {command}" if command else ""
-        return f"Nobody takes over by itself, since {left}.{by_hand}"
+        by_hand = f" To fail over manually: {command}" if command else ""
+        return f"There will be no automatic failover, because {manual_reason}.{by_hand}"
     if preview.obstacles:
-        return f"Nobody takes over now: {preview.obstacles[0]}."
+        return f"A failover is not possible now: {preview.obstacles[0]}."
     after_s = {
         FailsOver.BY_HALF_HUNG_POLICY: policy.half_hung_after_s,
         FailsOver.AFTER_RECOVERY_LIMIT: policy.recovery_limit_s,
-    }.get(calls, policy.threshold_s)
-    return f"If that lasts for {span(after_s)}, {preview.candidate} takes over."
+    }.get(condition, policy.threshold_s)
+    return f"If this lasts for {span(after_s)}, {preview.candidate} will be promoted."
 
 
 def command_by_hand(machine: Machine, policy: Policy) -> str:
@@ -62,28 +62,32 @@ def command_by_hand(machine: Machine, policy: Policy) -> str:
 
     Return "" if that is not the situation, or if the command would be refused now.
     """
-    calls = _called_for(machine)
-    if calls is None or calls in _NO_REASON or not _left_to_people(calls, machine, policy):
+    condition = _failover_condition(machine)
+    if (
+        condition is None
+        or condition in _NO_FAILOVER
+        or not _why_not_automatic(condition, machine, policy)
+    ):
         return ""
-    order = events.OperatorFailover(events.Trigger.COMMAND, "")
-    return as_command(order) if command_refusal(machine, order, policy) is None else ""
+    command = events.OperatorFailover(events.Trigger.COMMAND, "")
+    return as_command(command) if command_refusal(machine, command, policy) is None else ""
 
 
-_NO_REASON = (FailsOver.NEVER, FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER)
+_NO_FAILOVER = (FailsOver.NEVER, FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER)
 
 
-def _called_for(machine: Machine) -> FailsOver | None:
+def _failover_condition(machine: Machine) -> FailsOver | None:
     """Return the condition under which the current diagnosis triggers a failover.
 
     Return None if the primary is healthy or a failover is in progress.
     """
-    well = machine.diagnosis is None or machine.diagnosis in FINE
-    if not machine.looked_at or machine.diagnosis is None or well or machine.in_procedure:
+    healthy = machine.diagnosis is None or machine.diagnosis in FINE
+    if not machine.looked_at or machine.diagnosis is None or healthy or machine.in_procedure:
         return None
     return ROW_OF[machine.diagnosis].fails_over
 
 
-def _left_to_people(calls: FailsOver, machine: Machine, policy: Policy) -> str:
+def _why_not_automatic(condition: FailsOver, machine: Machine, policy: Policy) -> str:
     """Return the setting or other failover manager that prevents an automatic failover, or ""."""
     if isinstance(machine.state, Suspect) and machine.state.would:
         return machine.other_managers_text or f"failover.mode is {policy.mode}"
@@ -92,7 +96,7 @@ def _left_to_people(calls: FailsOver, machine: Machine, policy: Policy) -> str:
         FailsOver.BY_HALF_HUNG_POLICY: ("on_half_hung", policy.on_half_hung),
         FailsOver.BY_UNWRITABLE_POLICY: ("on_unwritable", policy.on_unwritable),
     }
-    key, choice = keys.get(calls, ("", Choice.FAILOVER))
+    key, choice = keys.get(condition, ("", Choice.FAILOVER))
     return f"failover.{key} is wait" if choice is Choice.WAIT else ""
 
 
@@ -211,8 +215,8 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     comes_first = confirms and not _OPERATOR_COMMAND.search(state.advice)
     if machine.frozen_elsewhere or (comes_first and state.reason is BlockReason.NO_FENCE_PROOF):
         return f"{state.advice}, then: {command}"
-    way = "or make sure that it is off for good, then" if confirms else "or"
-    return f"{state.advice}; {way}: {command}"
+    alternative = "or make sure that it is off and stays off, then" if confirms else "or"
+    return f"{state.advice}; {alternative}: {command}"
 
 
 def _commands(state: Blocked, machine: Machine, policy: Policy) -> Iterator[events.Command]:
@@ -240,11 +244,11 @@ def _during_failover(machine: Machine, policy: Policy) -> Iterator[events.Comman
     primary = machine.memory.primary
     if primary is None:
         return
-    word = events.OperatorVouches("", primary, "...")
+    confirmation = events.OperatorVouches("", primary, "...")
     if not machine.promotion_requested:
-        size = size_to_accept(loss_by_confirming(machine, word, policy).loss)
-        word = replace(word, accept_loss_bytes=size)
-    yield word
+        size = size_to_accept(loss_by_confirming(machine, confirmation, policy).loss)
+        confirmation = replace(confirmation, accept_loss_bytes=size)
+    yield confirmation
     for node in sorted(machine.promotion_requested):
         yield events.OperatorVouches("", node, "...")
         yield events.OperatorFences("", node)
@@ -262,18 +266,18 @@ def _before_failover(machine: Machine, policy: Policy) -> Iterator[events.Comman
     for node in sorted(machine.memory.maintenance):
         if _could_take_over(machine, node, policy):
             yield events.OperatorMaintains("", node, None)
-    order = events.OperatorFailover(events.Trigger.COMMAND, "")
-    loss = loss_by_order(machine, order, policy).loss
+    failover = events.OperatorFailover(events.Trigger.COMMAND, "")
+    loss = loss_by_order(machine, failover, policy).loss
     if loss is None or loss.lost_bytes <= policy.max_data_loss_bytes:
-        yield order
-    yield replace(order, accept_loss_bytes=size_to_accept(loss))
+        yield failover
+    yield replace(failover, accept_loss_bytes=size_to_accept(loss))
     if machine.primary_report.host.look.ok:
         yield events.OperatorUnfences("", machine.memory.primary)
 
 
 def _could_take_over(machine: Machine, node: NodeName, policy: Policy) -> bool:
     """Return whether the node would be elected if it were not in maintenance."""
-    others = {n: one for n, one in machine.memory.maintenance.items() if n != node}
+    others = {n: window for n, window in machine.memory.maintenance.items() if n != node}
     without = replace(machine, memory=replace(machine.memory, maintenance=others))
     return trial_election(None, without, policy).candidate == node
 
@@ -291,4 +295,4 @@ def _on_a_server(machine: Machine, policy: Policy) -> str:
 
 
 def _psql(node: NodeName, statements: str) -> str:
-    return f"psql {statements}   # on {node} as the owner of its data"
+    return f"psql {statements}   # on {node}, as the owner of the data directory"

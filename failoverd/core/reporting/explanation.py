@@ -36,35 +36,37 @@ from failoverd.core.transitions import TWO_LOOKS_APART_S
 from failoverd.text import as_sentence, span
 
 RULES: Mapping[StateName, str] = {
-    StateName.STARTING: "Nothing is done before every node has been looked at.",
-    StateName.WATCHING: "Nothing is done as long as the primary answers anybody.",
-    StateName.SUSPECT: (
-        "A failover begins once two looks show that the primary is dead, or it has been silent for"
-        " the threshold."
+    StateName.STARTING: "No action is taken until every node has been probed.",
+    StateName.WATCHING: (
+        "There is no automatic failover while the primary responds to failoverd or to a standby."
     ),
-    StateName.FENCING: "No standby is promoted before the old primary is proved stopped.",
+    StateName.SUSPECT: (
+        "A failover starts when two probes show that the primary is dead, or when it has not"
+        " responded for the threshold."
+    ),
+    StateName.FENCING: "No standby is promoted until the old primary is proven to be stopped.",
     StateName.ELECTING: (
-        "The standby with the most WAL takes over; none receives any while they are compared."
+        "The standby with the most WAL is elected. Replication is paused while they are compared."
     ),
     StateName.SALVAGING: (
-        "The WAL that it lacks is copied from the old primary's disk, or the loss is within"
-        " `max_data_loss`."
+        "The candidate's missing WAL is copied from the old primary's disk. Otherwise the loss must"
+        " be within `max_data_loss`."
     ),
     StateName.PROMOTING: (
-        "A promotion can't be taken back: no other standby is asked before this one is proved"
-        " stopped."
+        "A promotion cannot be undone, so no other standby is promoted until this one is proven to"
+        " be stopped."
     ),
     StateName.CONFIRMING: (
-        "Applications are led to the new primary only once it has committed a test write."
+        "Applications are redirected only after the new primary has committed a test write."
     ),
     StateName.SETTLING: (
-        "The failover is done; applications and standbys are led to the new primary."
+        "The new primary is confirmed. Applications and standbys are redirected to it."
     ),
-    StateName.REVERTING: "Nobody could take over, so whatever was changed is undone.",
-    StateName.PAUSED: "While paused, failoverd watches and does nothing.",
+    StateName.REVERTING: "No standby could be promoted, so every change is undone.",
+    StateName.PAUSED: "While paused, failoverd monitors the cluster but takes no action.",
     StateName.BLOCKED: (
-        "It goes on once you have done what it asks for, the primary is well again, or the reason"
-        " is gone."
+        "failoverd continues when you follow its advice, the primary recovers, or the cause goes"
+        " away."
     ),
 }
 """The rule that applies in each state, as shown by `failoverd explain` and in the docs."""
@@ -89,14 +91,14 @@ class Explanation:
 def explain(before: Machine, event: Event, after: Machine, now: Now, policy: Policy) -> Explanation:
     """Explain the step from `before` to `after`."""
     seen = before.with_view(event, policy)
-    found = diagnose(seen.view, seen.memory, policy) if seen.looked_at else None
+    diagnosis = diagnose(seen.view, seen.memory, policy) if seen.looked_at else None
     order = [row.diagnosis for row in ROWS]
     return Explanation(
         event=_event_sentence(event),
-        diagnosis=found,
-        row="" if found is None else ROW_OF[found].sentence,
-        ruled_out=() if found is None else tuple(order[: order.index(found)]),
-        calls=None if found is None else ROW_OF[found].fails_over,
+        diagnosis=diagnosis,
+        row="" if diagnosis is None else ROW_OF[diagnosis].sentence,
+        ruled_out=() if diagnosis is None else tuple(order[: order.index(diagnosis)]),
+        calls=None if diagnosis is None else ROW_OF[diagnosis].fails_over,
         rule=_rule_sentence(seen, event, after, now, policy),
     )
 
@@ -104,11 +106,11 @@ def explain(before: Machine, event: Event, after: Machine, now: Now, policy: Pol
 def _event_sentence(event: Event) -> str:
     match event:
         case Observed():
-            return "a look at the cluster"
+            return "a poll of the cluster"
         case DeadlinePassed():
             return "a deadline passed"
         case _:
-            return event_text(event) or "nothing was to be done"
+            return event_text(event) or "no action was needed"
 
 
 def _rule_sentence(seen: Machine, event: Event, after: Machine, now: Now, policy: Policy) -> str:
@@ -118,7 +120,7 @@ def _rule_sentence(seen: Machine, event: Event, after: Machine, now: Now, policy
             (Suspect() | Blocked(returns_to=None)),
             Fencing(incident=Incident(trigger=Trigger.AUTOMATIC)),
         ) | (Suspect(), Blocked()):
-            return as_sentence(_why_called_for(seen, now, policy))
+            return as_sentence(_why_triggered(seen, now, policy))
         case Watching(), Suspect():
             return _state_rule(after)
         case (Suspect(diagnosis=diagnosis), Suspect()) if not isinstance(event, Replied):
@@ -131,29 +133,29 @@ def _state_rule(machine: Machine) -> str:
     return RULES[name_of(machine.state)]
 
 
-def _why_called_for(machine: Machine, now: Now, policy: Policy) -> str:
+def _why_triggered(machine: Machine, now: Now, policy: Policy) -> str:
     """Return why an automatic failover was triggered at this moment."""
     state = machine.state
     if isinstance(state, Suspect) and not calls_for_failover(
         state.diagnosis, machine.memory, policy, state.since, now.monotonic
     ):
         apart = machine.primary_report.began_at - state.looked_at
-        return f"Two looks showed it, {apart:.2f} s apart ({TWO_LOOKS_APART_S:g} s are enough)"
-    found = state.diagnosis if isinstance(state, (Suspect, Blocked)) else None
-    return _state_rule(machine) if found is None else _figures(found, machine, now, policy)
+        return f"Two probes confirmed it, {apart:.2f} s apart (minimum {TWO_LOOKS_APART_S:g} s)"
+    diagnosis = state.diagnosis if isinstance(state, (Suspect, Blocked)) else None
+    return _state_rule(machine) if diagnosis is None else _figures(diagnosis, machine, now, policy)
 
 
 def _threshold(machine: Machine, now: Now, policy: Policy) -> str:
     last = machine.memory.last_alive_at
     silent_s = None if last is None else now.monotonic - last
-    silent = "it has never answered"
+    silent = "the primary has never responded"
     if silent_s is not None:
-        silent = f"nobody has heard it for {silent_s:.1f} s ({policy.threshold_s:g} s are enough)"
-    enough = past_threshold(machine.memory, policy, now.monotonic)
-    rounds = f"{machine.memory.failed_rounds} looks in a row failed ({policy.failures} are enough)"
+        silent = f"there was no response for {silent_s:.1f} s (threshold {policy.threshold_s:g} s)"
+    reached = past_threshold(machine.memory, policy, now.monotonic)
+    polls = f"{machine.memory.failed_rounds} polls in a row failed (threshold {policy.failures})"
     if stopped_long_enough_at(machine.memory, policy) is not None:
-        rounds = "two looks saw every process of it stopped by a signal"
-    return f"{'Long enough' if enough else 'Not long enough yet'}: {rounds}, and {silent}"
+        polls = "two probes found all of its processes suspended by a signal"
+    return f"Threshold {'reached' if reached else 'not reached yet'}: {polls}, and {silent}"
 
 
 def _figures(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -> str:
@@ -163,7 +165,7 @@ def _figures(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -
     limit = f"may last {span(policy.recovery_limit_s)} (detection.recovery_limit)"
     match ROW_OF[diagnosis].fails_over:
         case FailsOver.NEVER:
-            return "That alone is no reason for a failover"
+            return "This alone does not trigger a failover"
         case FailsOver.AFTER_TWO_LOOKS | FailsOver.AFTER_THRESHOLD:
             return _threshold(machine, now, policy)
         case FailsOver.AFTER_RECOVERY_LIMIT:
@@ -172,10 +174,10 @@ def _figures(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -
             choice = f"failover.on_clean_stop is {policy.on_clean_stop}"
             return f"{choice}. {_threshold(machine, now, policy)}"
         case FailsOver.BY_HALF_HUNG_POLICY:
-            enough = f"{span(policy.half_hung_after_s)} are enough"
-            return f"failover.on_half_hung is {policy.on_half_hung}. {lasted} ({enough})"
+            threshold = f"threshold {span(policy.half_hung_after_s)}"
+            return f"failover.on_half_hung is {policy.on_half_hung}. {lasted} ({threshold})"
         case FailsOver.BY_UNWRITABLE_POLICY:
-            enough = f"{span(policy.threshold_s)} are enough"
-            return f"failover.on_unwritable is {policy.on_unwritable}. {lasted} ({enough})"
+            threshold = f"threshold {span(policy.threshold_s)}"
+            return f"failover.on_unwritable is {policy.on_unwritable}. {lasted} ({threshold})"
         case FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER:
             return f"failover.on_clean_stop is {policy.on_clean_stop}. A shutdown {limit}"

@@ -35,6 +35,7 @@ from failoverd.core.reporting.sentences import (
     learnt_text,
     misdirected_text,
     observation_lines,
+    shows_reason,
     state_change_text,
     with_advice,
 )
@@ -49,9 +50,9 @@ TOLD_ATTEMPTS = 3
 
 def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Epoch | None:
     """Return the number of the incident or split brain that a step belongs to, if any."""
-    told_later = earlier_incident(event)
-    if told_later is not None:
-        return told_later
+    earlier = earlier_incident(event)
+    if earlier is not None:
+        return earlier
     incident = after.incident or before.incident
     if incident is not None:
         return incident.epoch
@@ -180,12 +181,12 @@ def journal_entry(
 
     `owed` means that an earlier record is missing, so an entry is always returned.
     """
-    asked_or_answered = not isinstance(event, (events.Observed, events.DeadlinePassed))
-    if not asked_or_answered and not owed and not durable_change(before, after):
+    is_command_or_reply = not isinstance(event, (events.Observed, events.DeadlinePassed))
+    if not is_command_or_reply and not owed and not durable_change(before, after):
         return None
     election = _election_of_step(before, after, policy)
-    come_on = isinstance(event, events.Progressed)
-    moved = not come_on and (before.visit != after.visit or before.state != after.state)
+    is_progress = isinstance(event, events.Progressed)
+    moved = not is_progress and (before.visit != after.visit or before.state != after.state)
     if isinstance(before.state, states.Blocked) and isinstance(after.state, states.Blocked):
         # A command may only move the next retry forward, which is not a state change.
         commanded = not isinstance(event, (events.Observed, events.DeadlinePassed, events.Replied))
@@ -202,15 +203,15 @@ def journal_entry(
     if after.plan_ended != before.plan_ended:
         parts.append(after.plan_ended)
     if before.split_brain and not after.split_brain:
-        parts.append("The split brain is over: only one node takes writes.")
+        parts.append("The split brain is over: only one node accepts writes.")
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         parts.append(_maintenance_over(before, after))
     parts.append(dead_man_change_text(before, after))
     parts.append(_synchronous_text(before, after))
     if not any(parts):
-        names = (*_REMEMBERED, "peak_wal_rate")
+        names = (*_DURABLE_MEMORY, "peak_wal_rate")
         was, now = before.memory, after.memory
-        parts = [learnt_text([one for one in names if getattr(was, one) != getattr(now, one)])]
+        parts = [learnt_text([name for name in names if getattr(was, name) != getattr(now, name)])]
     result = event.result if isinstance(event, events.Replied) else None
     confirmed = result if isinstance(result, results.Confirmed) else None
     effect = event.effect if isinstance(event, events.Replied) else None
@@ -260,7 +261,7 @@ def _maintenance_over(before: Machine, after: Machine) -> str:
     if not over:
         return ""
     nodes = " and ".join(sorted(over))
-    return f"the maintenance of {nodes} is over"
+    return f"The maintenance of {nodes} has ended."
 
 
 def _synchronous_text(before: Machine, after: Machine) -> str:
@@ -268,17 +269,19 @@ def _synchronous_text(before: Machine, after: Machine) -> str:
     was, now = before.synchronous, after.synchronous
     if now is None or (was is not None and was.names == now.names):
         return ""
-    to = f"Commits wait for {now.names}" if now.names else "Commits wait for no standby"
+    change = f"Commits now wait for {now.names}" if now.names else "Commits now wait for no standby"
     if not now.lowers:
-        return f"{to} from now on."
+        return f"{change}."
     return (
-        f"{to} from now on, since a synchronous standby is gone. If the primary fails before"
-        " another one has caught up, acknowledged commits may be lost."
+        f"{change}, because a synchronous standby is unavailable. If the primary fails before"
+        " another standby has caught up, acknowledged commits may be lost."
     )
 
 
 def _reason_is_answer(event: events.Event, after: Machine) -> bool:
     """Return whether the text of the new state already includes the effect's result."""
+    if isinstance(after.state, states.Fencing) and not shows_reason(after.state):
+        return False
     decisive = (effects.Fence, effects.Promote, effects.Confirm, effects.Retire, effects.Checkpoint)
     return (
         isinstance(event, events.Replied)
@@ -312,24 +315,26 @@ def _kind(before: Machine, event: events.Event, after: Machine) -> EntryKind:
             return EntryKind.COMMAND
 
 
-_OF_NOW = ("view", "memory", "entered_at", "targets_seen", "dead_man_unlike_since")
-_CARRIED = operator.attrgetter(*(f.name for f in fields(Machine) if f.name not in _OF_NOW))
+_NOT_COMPARED = ("view", "memory", "entered_at", "targets_seen", "dead_man_unlike_since")
+_durable_machine_fields = operator.attrgetter(
+    *(f.name for f in fields(Machine) if f.name not in _NOT_COMPARED)
+)
 
-_REMEMBERED = tuple(
+_DURABLE_MEMORY = tuple(
     f.name for f in fields(Memory) if f.name not in (*OF_ONE_PROCESS, "peak_wal_rate")
 )
 
-_OF_MEMORY = operator.attrgetter(*_REMEMBERED)
+_durable_memory_fields = operator.attrgetter(*_DURABLE_MEMORY)
 
 
 def durable_change(before: Machine, after: Machine) -> bool:
     """Return whether the step changed anything that must survive a restart."""
-    if _CARRIED(before) != _CARRIED(after):
+    if _durable_machine_fields(before) != _durable_machine_fields(after):
         return True
     rate = capped_wal_rate(max(before.memory.peak_wal_rate, NO_MATTER))
     if rate < capped_wal_rate(after.memory.peak_wal_rate):
         return True
-    return bool(_OF_MEMORY(before.memory) != _OF_MEMORY(after.memory))
+    return bool(_durable_memory_fields(before.memory) != _durable_memory_fields(after.memory))
 
 
 def trigger_of(before: Machine, event: events.Event, after: Machine) -> events.Trigger:
@@ -390,14 +395,14 @@ def _observed(before: Machine, after: Machine) -> bool:
     return bool(now.would) and not was.would
 
 
-_NOT_CALLED_FOR = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
+_NOT_A_REFUSAL = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
 
 
 def _is_refusal(before: Machine, event: events.Event, after: Machine) -> bool:
     """Return whether a failover was triggered but not started. Retries are not counted again."""
     if before.incident is not None or not isinstance(after.state, states.Blocked):
         return False
-    if after.state.reason in _NOT_CALLED_FOR or before.visit == after.visit:
+    if after.state.reason in _NOT_A_REFUSAL or before.visit == after.visit:
         return False
     return isinstance(event, events.OperatorFailover) or not isinstance(
         before.state, states.Blocked

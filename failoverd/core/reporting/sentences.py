@@ -46,86 +46,81 @@ def event_text(event: events.Event) -> str:
     """Describe an effect's result or an operator's command. Return "" for a plain poll."""
     match event:
         case events.Replied():
-            return _answered(event)
+            return _result_text(event)
         case events.DaemonStops():
-            return "failoverd is being stopped."
+            return "failoverd is stopping."
         case events.ClockSet(by_s=by_s):
             jumped = f"jumped {'forward' if by_s > 0 else 'back'} by {span(abs(by_s))}"
-            cause = "it was set, or the machine slept" if by_s > 0 else "it was set"
+            cause = "it was set, or the host was suspended" if by_s > 0 else "it was set"
             return (
-                f"The clock of failoverd's machine {jumped}: {cause}. Pauses, maintenance and the"
-                " cooldown last as long as before."
+                f"The clock of the failoverd host {jumped} ({cause}). The remaining time of pauses,"
+                " maintenance and the cooldown is unchanged."
             )
         case events.Progressed(done_bytes=done, of_bytes=of):
             return f"Copying the missing WAL: {size(done)} of {size(of)}."
         case events.Observed() | events.DeadlinePassed() | events.DeadManLost():
             return ""
         case _:
-            return _asked_for(event)
+            return _command_text(event)
 
 
-def _asked_for(command: events.Command) -> str:
+def _command_text(command: events.Command) -> str:
     match command:
         case events.OperatorFailover(trigger=trigger, by=by, to=to, accept_loss_bytes=accepted):
-            loss = f", and accepts that {size(accepted)} of WAL may be lost" if accepted else ""
+            loss = f", accepting the loss of up to {size(accepted)} of WAL" if accepted else ""
             kind = "switchover" if trigger is events.Trigger.SWITCHOVER else "failover"
-            return f"{by} asked for a {kind}{f' to {to}' if to else ''}{loss}."
+            return f"{by} requested a {kind}{f' to {to}' if to else ''}{loss}."
         case events.OperatorPause():
-            return f"{command.by_and_why} asked failoverd to pause."
+            return f"{command.by_and_why} requested a pause."
         case events.OperatorMaintains(by=by, node=node, until=None):
             return f"{by} ended the maintenance of {node}."
         case events.OperatorMaintains(by=by, node=node, reason=reason):
-            return (
-                f"{by} works on {node}, which is in maintenance{f': {reason}' if reason else ''}."
-            )
+            return f"{by} put {node} into maintenance{f': {reason}' if reason else ''}."
         case events.OperatorResume(by=by):
-            return f"{by} asked failoverd to go on."
+            return f"{by} resumed failoverd."
         case events.OperatorVouches(by=by, node=node, reason=reason):
-            return f"{by} confirms that {node} is off: {as_sentence(reason)}"
+            return f"{by} confirmed that {node} is off: {as_sentence(reason)}"
         case events.OperatorFences(by=by, node=node):
-            return f"{by} asked to stop {node} and keep it out."
+            return f"{by} requested that {node} be fenced."
         case events.OperatorUnfences(by=by, node=node):
-            return f"{by} asked to start {node} again as the primary."
+            return f"{by} requested that {node} be restarted as the primary."
         case events.OperatorAdopts(by=by, node=node) | events.OperatorAccepts(by=by, node=node):
             adopted = isinstance(command, events.OperatorAdopts)
-            said = f"{node} is the primary" if adopted else f"{node} lies where it should"
-            return f"{by} says that {said}."
+            what = f"{node} as the primary" if adopted else f"the new data directory of {node}"
+            return f"{by} accepted {what}."
         case events.OperatorRejoins(by=by, node=node):
-            return f"{by} asked to bring {node} back as a standby."
+            return f"{by} requested that {node} rejoin as a standby."
         case events.OperatorSwitchover(by=by, to=to, at=at, drill=drill):
-            kind = "a drill (a switchover there and back)" if drill else "a switchover"
-            later = "" if at is None else ", at a time to come"
-            return f"{by} asked for {kind}{f' to {to}' if to else ''}{later}."
+            kind = "a drill (a switchover and back)" if drill else "a switchover"
+            verb = "requested" if at is None else "scheduled"
+            return f"{by} {verb} {kind}{f' to {to}' if to else ''}."
         case events.OperatorCancels(by=by):
-            return f"{by} cancelled what was scheduled."
+            return f"{by} cancelled the scheduled switchover or drill."
         case events.OperatorAcknowledges(by=by):
-            return f"{by} has seen the last failover: another one may follow at once."
+            return f"{by} acknowledged the last failover, so another one is allowed immediately."
 
 
-def _answered(reply: events.Replied) -> str:
-    node, said = effects.node_of(reply.effect), reply.result.evidence.sentence
+def _result_text(reply: events.Replied) -> str:
+    node, evidence = effects.node_of(reply.effect), reply.result.evidence.sentence
     match reply.result:
         case results.Fenced(proof) if proof.kind is not ProofKind.VOUCHED:
-            return f"{proof.node} can't take writes any more: {as_sentence(said)}"
+            return f"Fenced {proof.node}: {as_sentence(evidence)}"
         case results.SettingsRead():
             return f"Saved the replication settings of {node}."
         case results.FrozenAt(frozen):
             return f"{node} has WAL up to {frozen.position}."
-        case results.Salvaged(loss):
-            lost = "" if loss.nothing else f" {capital(loss.sentence)}."
-            return f"{as_sentence(said)}{lost}"
         case results.Confirmed() as confirmed:
             waits = " Commits wait for a synchronous standby." if confirmed.sync_blocked else ""
-            return f"{node} is the primary now, on timeline {confirmed.timeline}.{waits}"
+            return f"{node} is now the primary, on timeline {confirmed.timeline}.{waits}"
         case results.DivergenceMeasured(divergence):
             return f"{divergence.sentence}."
         case results.DeadManArmed() | results.DeadManDisarmed():
-            return ""  # dead_man_change_text says it
+            return ""  # dead_man_change_text reports these.
         case results.EffectFailed(advice=advice):
             wanted = effects.WANTED[type(reply.effect)].format(node=node)
-            return with_advice(f"Could not {wanted}: {as_sentence(said)}", as_sentence(advice))
+            return with_advice(f"Could not {wanted}: {as_sentence(evidence)}", as_sentence(advice))
         case _:
-            return as_sentence(said)
+            return as_sentence(evidence)
 
 
 # States.
@@ -133,60 +128,69 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
     """Describe the state that was entered. `election` is the one held in this step, if any."""
     match after.state:
         case states.Starting(resuming=True):
-            return "A failover was cut short: looking at every server before it goes on."
+            return "A failover was interrupted. Probing every node before resuming it."
         case states.Starting():
-            return "Looking at every server first."
+            return "Probing every node."
         case states.Watching():
             return _watching(before, after)
         case states.Suspect(diagnosis=diagnosis, would=would, overdue=overdue):
             primary = after.memory.primary or "the primary"
-            said = f"{describe(primary, diagnosis)}{primary_message(after)}."
-            said += " It has refused for longer than busy_limit." if overdue else ""
-            but = after.other_managers_text or "failover.mode leaves that to you"
-            return f"{said} failoverd would {would}, but {but}." if would else said
+            text = f"{describe(primary, diagnosis)}{primary_message(after)}."
+            text += " It has refused connections for longer than busy_limit." if overdue else ""
+            but = after.other_managers_text or "failover.mode is not automatic"
+            return f"{text} failoverd would {would}, but {but}." if would else text
         case states.Fencing() as state:
             return _fencing(state)
         case states.Electing() as state:
             return _electing(before, state)
         case states.Salvaging() as state:
-            who = f"{state.candidate} can take over" if election is None else election.sentence
-            return f"{who}. {capital(state.loss.sentence)}."
+            return _salvaging(state, election)
         case states.Promoting() as state:
-            return f"Promoting {state.candidate}. {capital(state.loss.sentence)}."
+            loss = "No data is lost" if state.loss.nothing else capital(state.loss.sentence)
+            return f"Promoting {state.candidate}. {loss}."
         case states.Confirming() as state:
-            return f"{state.candidate} was promoted: checking that it takes writes."
+            return f"Checking that {state.candidate} accepts writes."
         case states.Settling() as state:
-            said = f"Leading applications and standbys to {state.primary}."
-            return said + _outage(before, after)
+            text = f"Redirecting applications and standbys to {state.primary}."
+            return text + _outage(before, after)
         case states.Reverting() as state:
             return _reverting(state)
         case states.Paused(by=by):
-            return f"{by} has paused failoverd: it watches, and does nothing."
+            return f"Paused by {by}: failoverd monitors the cluster but takes no action."
         case states.Blocked() as state:
             fault = fault_text(after.memory.primary, after.diagnosis)
             return f"Needs you: {f'{fault}; ' if fault else ''}{as_sentence(state.why)}"
+
+
+def _salvaging(state: states.Salvaging, election: Election | None) -> str:
+    """Name the candidate and its lag. The lag is not called a loss, since it may be recovered."""
+    elected = f"{state.candidate} can take over." if election is None else f"{election.sentence}."
+    if not state.loss.lost_bytes:
+        return elected
+    behind = "is" if state.loss.proven else "may be up to"
+    return f"{elected} It {behind} {size(state.loss.lost_bytes)} of WAL behind the old primary."
 
 
 def _outage(before: Machine, after: Machine) -> str:
     """Describe a switchover's outage, from the stop request to the new primary's first commit."""
     if before.stopping_since is None or isinstance(before.state, states.Settling):
         return ""
-    return f" Nobody could write for {span(after.entered_at - before.stopping_since)}."
+    return f" Writes were unavailable for {span(after.entered_at - before.stopping_since)}."
 
 
 def state_sentence(machine: Machine) -> str:
     """Describe the current state, for the status."""
     match machine.state:
         case states.Salvaging() as state:
-            come = f" ({size(state.done_bytes)} of {size(state.of_bytes)})"
-            come = come if state.of_bytes else ""
-            copying = f"Copying the WAL that {state.candidate} may lack{come}."
+            progress = f" ({size(state.done_bytes)} of {size(state.of_bytes)})"
+            progress = progress if state.of_bytes else ""
+            copying = f"Copying the WAL that {state.candidate} may lack{progress}."
             lost = state.loss.sentence
-            return copying if state.loss.lost_bytes == 0 else f"{copying} Without it: {lost}."
+            return copying if state.loss.lost_bytes == 0 else f"{copying} If that fails: {lost}."
         case states.Promoting(candidate=candidate):
             replay = machine.memory.replay_stands.get(candidate)
-            left = backlog_sentence(machine.view.server(candidate), replay)
-            return state_change_text(machine, machine, None) + (f" {left}." if left else "")
+            backlog = backlog_sentence(machine.view.server(candidate), replay)
+            return state_change_text(machine, machine, None) + (f" {backlog}." if backlog else "")
         case _:
             return state_change_text(machine, machine, None)
 
@@ -197,7 +201,7 @@ def diagnosis_text(machine: Machine) -> str:
     if primary is None:
         return ""
     if machine.diagnosis is None:
-        return f"Looking at {primary}, the new primary."
+        return f"Probing {primary}, the new primary."
     return f"{describe(primary, machine.diagnosis)}{primary_message(machine)}."
 
 
@@ -205,57 +209,71 @@ def primary_message(machine: Machine) -> str:
     """Return the latest error from the primary or from our journal, in parentheses, or ""."""
     report = machine.primary_report
     looks = (report.fresh, report.held, report.write)
-    said = next((f"it said: {one.detail}" for one in looks if not one.ok and one.detail), "")
+    message = next((_error_text(look) for look in looks if not look.ok and look.detail), "")
     facts = report.host.facts
     if machine.diagnosis is Diagnosis.CRASHED and facts is not None and facts.dead_man == FIRED:
-        said = "its dead-man has stopped it"
+        message = "its dead-man switch stopped it"
     elif machine.diagnosis is Diagnosis.RECOVERING and facts is not None and facts.recovering:
-        said = f"it reads {facts.recovering}"
-    said = machine.view.journal_failing or said
-    return f" ({' '.join(said.split())})" if said else ""
+        message = f"replaying {facts.recovering}"
+    message = machine.view.journal_failing or message
+    return f" ({' '.join(message.split())})" if message else ""
+
+
+_SHORT_ERRORS = {Outcome.REFUSED: "connection refused", Outcome.TIMED_OUT: "timeout"}
+"""The usual names of outcomes whose detail adds nothing to them."""
+
+
+def _error_text(look: Look) -> str:
+    return _SHORT_ERRORS.get(look.outcome, look.detail)
+
+
+def shows_reason(state: states.Fencing) -> bool:
+    """Return whether the state's text gives its reason. An ordinary switchover needs none."""
+    return state.incident.trigger is not events.Trigger.SWITCHOVER or state.retires is not None
 
 
 def _fencing(state: states.Fencing) -> str:
     planned = state.incident.trigger is events.Trigger.SWITCHOVER
-    begins = "Switching over" if planned else "Failing over"
-    does = f"making sure that {state.primary} is stopped"
+    kind = "Switching over" if planned else "Failing over"
+    action = f"{'stopping' if planned else 'fencing'} {state.primary}"
     if state.retires is not None:
-        does = f"stopping {state.retires}, before another one is told to take over"
+        action = f"stopping {state.retires} before another standby is promoted"
     elif state.preparation is not states.Preparation.DONE:
-        does = f"{state.primary} still serves, until all is ready"
-    return f"{begins}: {does}. {as_sentence(state.why)}"
+        action = f"preparing, while {state.primary} still accepts writes"
+    reason = f" {as_sentence(state.why)}" if shows_reason(state) else ""
+    return f"{kind}: {action}.{reason}"
 
 
 def misdirected_text(before: Machine, after: Machine) -> str:
     """Describe the redirect targets that were found to no longer point at the primary."""
-    said = [
-        f"{name} does not lead to {job.points_at} any more: {after.targets_seen[name].sentence}."
+    sentences = [
+        f"{name} no longer points at {job.points_at}: {after.targets_seen[name].sentence}."
         for name, job in sorted(before.targets.items())
         if job.points_at is not None
         and name in after.targets
         and name in after.targets_seen
         and after.targets[name].points_at is None
     ]
-    return " ".join(said)
+    return " ".join(sentences)
 
 
 def _watching(before: Machine, after: Machine) -> str:
     primary = after.memory.primary
     if primary is None:
-        return "It is not known yet which server is the primary."
+        return "The primary is not known yet."
     match before.state:
         case states.Reverting() as state:
-            return _taken_back(state, after)
+            return _reverted(state, after)
         case states.Suspect():
-            return f"{primary} is well again."
+            return f"{primary} has recovered."
         case states.Settling() if after.targets_to_redirect:
             late = they(after.targets_to_redirect, "does", "do")
-            return f"{primary} is the primary, but {late} not lead there yet. That is tried again."
+            return f"{primary} is the primary, but {late} not point at it yet. Retrying."
         case _:
             return f"{primary} is the primary, on timeline {after.memory.timeline}."
 
 
-def _taken_back(state: states.Reverting, after: Machine) -> str:
+def _reverted(state: states.Reverting, after: Machine) -> str:
     """Describe the end of a revert, including what could not be undone.
 
     An old primary that does not start needs an operator. Everything else is retried.
@@ -264,65 +282,63 @@ def _taken_back(state: states.Reverting, after: Machine) -> str:
         advice = start_by_hand_advice(state.primary)
         return with_advice(f"{state.primary} could not be started again.", advice)
     job = after.jobs.get(state.primary)
-    left = [state.primary] if job is not None and job.job is Job.OWED_UNGUARD else []
-    left += sorted(after.saved)
-    if left:
-        later = they(left, "gets its", "get their")
+    pending = [state.primary] if job is not None and job.job is Job.OWED_UNGUARD else []
+    pending += sorted(after.saved)
+    if pending:
         return (
-            f"{state.primary} is the primary as before. {later} own settings back as soon"
-            " as that works."
+            f"{state.primary} is still the primary. The settings of {listed(pending)} will be"
+            " restored as soon as possible."
         )
-    return f"{state.primary} is the primary as before: everything was taken back."
+    return f"{state.primary} is still the primary. All changes were undone."
 
 
 def _electing(before: Machine, state: states.Electing) -> str:
     """Describe the election, in which each standby is frozen so that positions can be compared."""
     waits_for = sorted({*state.standbys} - {*state.frozen} - {*state.failed})
     if not isinstance(before.state, states.Electing) or before.state is state:
-        has = "it has" if len(waits_for) == 1 else "they have"
-        asks = f"Asking {listed(waits_for)} how much WAL {has}."
-        return asks if waits_for else "Comparing the standbys."
+        reading = f"Reading the WAL position of {listed(waits_for)}."
+        return reading if waits_for else "Comparing the standbys."
     if not waits_for or state.attempt == before.state.attempt:
         return ""
-    return f"Asking {listed(waits_for)} once more how much WAL it has: it had more than the others."
+    return f"Reading the WAL position of {listed(waits_for)} again, because it was the furthest."
 
 
 def _reverting(state: states.Reverting) -> str:
     if state.has_successor:
         return (
-            f"{state.primary} stays down, since somebody else has promoted a node, which is down"
-            f" now: {as_sentence(state.why)}"
+            f"{state.primary} stays stopped, because a node that is now down was promoted by"
+            f" something else: {as_sentence(state.why)}"
         )
     if state.lacks_wal:
         return (
-            f"{state.primary} stays down, since WAL that it had written is missing on its disk:"
+            f"{state.primary} stays stopped, because WAL that it wrote is missing from its disk:"
             f" {as_sentence(state.why)}"
         )
-    said = f"Going back to {state.primary}: {as_sentence(state.why)}"
+    text = f"Reverting to {state.primary}: {as_sentence(state.why)}"
     if not state.guard_owed:
-        return f"{said} Its standbys get their own settings back."
-    return f"{said} It is started again." if state.restart else said
+        return f"{text} Restoring the settings of its standbys."
+    return f"{text} Restarting it." if state.restart else text
 
 
 # Changes to the memory.
-_WORDS: Mapping[str, str] = {
-    "primary": "who the primary is",
+_MEMORY_FIELDS: Mapping[str, str] = {
+    "primary": "which node is the primary",
     "system_identifier": "the system identifier",
     "timeline": "the timeline",
-    "version": "the server's version",
-    "seen_healthy": "the primary was seen healthy",
+    "version": "the server version",
+    "seen_healthy": "that the primary was healthy",
     "highest_epoch": "the highest incident number on the hosts",
-    "calibrations": "that a host can show its server",
-    "standby_timelines": "which timeline a standby follows",
-    "promise": "what synchronous replication promises",
-    "upstreams": "which standby streams from another one",
-    "required": "the primary's settings that a standby must not be below",
+    "calibrations": "that a host probe can see its server",
+    "standby_timelines": "a standby's timeline",
+    "promise": "the synchronous replication guarantee",
+    "upstreams": "which standbys are cascaded",
+    "required": "the primary's settings that a standby must match or exceed",
     "slots": "the primary's replication slots",
-    "other_managers": "which other managers run there",
-    "application_names": "what a standby calls itself",
+    "other_managers": "which other failover managers are running",
+    "application_names": "a standby's application_name",
     "maintenance": "which nodes are in maintenance",
-    "installations": "where the servers lie",
-    "moved": "a server has another data directory than before",
+    "installations": "the servers' directories",
+    "moved": "that a server's data directory has changed",
     "slots_owed": "which replication slots the new primary lacks",
     "peak_wal_rate": "how fast the primary writes WAL",
 }
@@ -330,63 +346,74 @@ _WORDS: Mapping[str, str] = {
 
 def learnt_text(names: list[str]) -> str:
     """Describe a change to the named fields of the memory."""
-    known = ", ".join(_WORDS.get(name, name) for name in names)
-    return f"Noted: {known}." if known else "Nothing has changed."
+    facts = ", ".join(_MEMORY_FIELDS.get(name, name) for name in names)
+    return f"Recorded {facts}." if facts else "Nothing has changed."
 
 
 def observation_lines(view: ClusterView, at: Instant) -> tuple[str, ...]:
     """Return one line for each probe of each node, with its age in seconds at the instant `at`."""
     nodes = [
-        f"{name}: {line}" for name, report in sorted(view.nodes.items()) for line in _of(report, at)
+        f"{name}: {line}"
+        for name, report in sorted(view.nodes.items())
+        for line in _node_lines(report, at)
     ]
-    for _, one in sorted(view.daemons.items()):
-        reaches = "reaches" if one.heard else "does not reach"
-        nodes.append(f"the daemon {one.name} {reaches} {one.primary}, {_age(one.looked_at, at)}")
+    for _, daemon in sorted(view.daemons.items()):
+        reaches = "reaches" if daemon.heard else "does not reach"
+        nodes.append(
+            f"the daemon {daemon.name} {reaches} {daemon.primary}, {_age(daemon.looked_at, at)}"
+        )
     return tuple(nodes)
 
 
-def _of(report: NodeReport, at: Instant) -> list[str]:
+def _node_lines(report: NodeReport, at: Instant) -> list[str]:
     looks = [
-        ("the open session", report.held),
-        ("a new connection", report.fresh),
-        ("a test write", report.write),
-        ("its own Unix socket", report.host.local_socket),
-        ("from its host to the primary", report.reach_primary),
+        ("persistent session", report.held),
+        ("new connection", report.fresh),
+        ("test write", report.write),
+        ("local Unix socket", report.host.local_socket),
+        ("connection from its host to the primary", report.reach_primary),
     ]
-    lines = [_look(what, look, at) for what, look in looks if look.outcome is not _UNTRIED]
+    lines = [_probe_line(what, look, at) for what, look in looks if look.outcome is not _UNTRIED]
     if report.server is not None:
         lines.append(f"{_server(report.server)}, {_age(report.server.seen_at, at)}")
     lines += _host(report.host, at)
     if report.cause is not Cause.BEAT:
-        lines.append(f"was looked at because {report.cause}")
+        lines.append(f"probed {_CAUSES[report.cause]}")
     if report.our_fault:
-        lines.append("failoverd was held up itself, so this look proves nothing")
+        lines.append("failoverd itself was delayed, so this probe proves nothing")
     return lines
 
 
+_CAUSES: Mapping[Cause, str] = {
+    Cause.SESSION_DIED: "because the persistent session ended",
+    Cause.SECOND_LOOK: "a second time to confirm the failure",
+    Cause.DOUBT: "because the primary is suspect",
+    Cause.NEW_PRIMARY: "because the primary changed",
+}
 _UNTRIED = Outcome.NOT_TRIED
 
 
-def _look(what: str, look: Look, at: Instant) -> str:
+def _probe_line(what: str, look: Look, at: Instant) -> str:
     detail = on_one_line(look.detail)
-    said = f" ({detail})" if detail and not look.ok else ""
-    return f"{what}: {look.outcome.words}{said}, {_age(look.ended_at, at)}"
+    error = f" ({detail})" if detail and not look.ok else ""
+    outcome = _SHORT_ERRORS.get(look.outcome, f"{look.outcome.words}{error}")
+    return f"{what}: {outcome}, {_age(look.ended_at, at)}"
 
 
 def _age(seen_at: Instant, at: Instant) -> str:
-    return f"{max(0.0, at - seen_at):.2f} s before"
+    return f"{max(0.0, at - seen_at):.2f} s earlier"
 
 
 def _server(server: ServerFacts) -> str:
     if not server.in_recovery:
-        return f"takes writes on timeline {server.timeline}, at {server.written_lsn}"
-    upstream = "receives from nobody"
+        return f"accepts writes on timeline {server.timeline}, at {server.written_lsn}"
+    upstream = "not streaming"
     if server.receiver is not None:
         receiver = server.receiver
         upstream = f"{receiver.status} from {receiver.sender_host}:{receiver.sender_port}"
     elif not server.receiver_readable:
-        upstream = "does not say from whom it receives (failoverd's role lacks pg_monitor)"
-    return f"a standby that has received {server.received_lsn}, {upstream}"
+        upstream = "upstream unknown (the monitoring role lacks pg_monitor)"
+    return f"standby, received up to {server.received_lsn}, {upstream}"
 
 
 def _host(host: HostReport, at: Instant) -> list[str]:
@@ -394,11 +421,11 @@ def _host(host: HostReport, at: Instant) -> list[str]:
         return []
     facts = host.facts
     if facts is None:
-        return [_look("its host", host.look, at)]
-    running = f"{len(facts.processes)} processes" if facts.processes else "no process"
-    listening = "listens" if facts.listener else "does not listen"
-    control = f"the control file says {facts.control_state.value!r}"
+        return [_probe_line("host", host.look, at)]
+    running = f"{len(facts.processes)} PostgreSQL processes"
+    listening = "listening" if facts.listener else "not listening"
+    control = f"control file state {facts.control_state.value!r}"
     if facts.recovering:
         control += f", recovering {facts.recovering}"
     age = _age(facts.seen_at, at)
-    return [f"its host: {running} of the data directory, {listening}, {control}, {age}"]
+    return [f"host: {running}, {listening}, {control}, {age}"]
