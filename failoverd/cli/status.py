@@ -190,7 +190,7 @@ def _in_lines(obj: Context, *, as_json: bool) -> None:
     printed: Any = None
     while True:
         seen = _fetch(obj)
-        stable = seen if isinstance(seen, str) else [_without_volatile(item) for item in seen[0]]
+        stable = seen if isinstance(seen, str) else [_at_rest(item) for item in seen[0]]
         if stable != printed:
             printed = stable
             click.echo(_format_update(seen, as_json=as_json))
@@ -208,17 +208,17 @@ def _format_update(seen: Seen | str, *, as_json: bool) -> str:
     return f"{at}\n" + "\n\n".join(status_screen(item) for item in seen[0]) + "\n"
 
 
-def _without_volatile(value: Any) -> Any:
+def _at_rest(value: Any) -> Any:
     """Return the value without the keys that change on every poll."""
     match value:
         case dict():
             return {
-                k: _without_volatile(v)
+                k: _at_rest(v)
                 for k, v in value.items()
                 if k not in VOLATILE_KEYS | {"outlook"}
             }
         case list():
-            return [_without_volatile(item) for item in value]
+            return [_at_rest(item) for item in value]
         case _:
             return value
 

@@ -511,7 +511,9 @@ def salvaged_bytes(records: Told) -> int:
 def title(cluster: str, number: Number, records: Told) -> str:
     """Return the title of the report."""
     head = summary(cluster, number, records)
-    called = _TITLES.get(head["outcome"]) or _TITLES.get(head["trigger"]) or "Incident"
+    if head["outcome"] in _TITLES:
+        return f"{_TITLES[head['outcome']]} {number} of cluster {cluster}"
+    called = _TITLES.get(head["trigger"], "Incident")
     return f"{called} {number} of cluster {cluster}: {head['outcome'].replace('_', ' ')}"
 
 

@@ -159,7 +159,7 @@ class _Queue(QueueHandler):
             return
         if self._unreported_drops:
             count, self._unreported_drops = self._unreported_drops, 0
-            logger().warning("dropped log lines because their reader is too slow", count=count)
+            logger().warning("log lines were dropped: their reader is too slow", count=count)
 
 
 class _Writer(QueueListener):

@@ -156,7 +156,9 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
         case states.Reverting() as state:
             return _reverting(state)
         case states.Paused(by=by):
-            return f"Paused by {by}: failoverd monitors the cluster but takes no action."
+            # If this step requested the pause, the same line has already named the operator.
+            paused = "Paused" if before.paused_by is None else f"Paused by {by}"
+            return f"{paused}: failoverd monitors the cluster but takes no action."
         case states.Blocked() as state:
             fault = fault_text(after.memory.primary, after.diagnosis)
             return f"Needs you: {f'{fault}; ' if fault else ''}{as_sentence(state.why)}"
