@@ -1,9 +1,11 @@
-"""The Debian package on a machine that has nothing but the distribution."""
+"""The Debian package on a minimal Debian, the RPM under Debian's rpm, and the other installs."""
 
 from __future__ import annotations
 
 import json
 import os
+import re
+import shutil
 import subprocess
 import sys
 import venv
@@ -110,6 +112,107 @@ def test_the_package_carries_a_failover_through_survives_its_watchdog_and_upgrad
     monitor.dpkg("--purge", "failoverd")
     assert monitor.run(["ls", "-A", "/etc/failoverd"]).stdout == ""
     assert monitor.run(["test", "-e", "/var/lib/failoverd"], check=False).returncode == 1
+
+
+class RpmMonitor(PackagedMonitor):
+    """Runs on a copy of this machine's system, which has rpm but an empty RPM database."""
+
+    @property
+    def lower(self):
+        return "/"
+
+    def rpm(self, *words):
+        result = self.run(["rpm", *words], timeout_s=300)
+        assert "scriptlet failed" not in result.stderr, result.stderr
+        return result.stdout
+
+    def exists(self, path):
+        return self.run(["test", "-e", path], check=False).returncode == 0
+
+
+def output_of(*command):
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+@pytest.fixture(scope="module")
+def tree(built, tmp_path_factory):
+    """The files of the Debian package. The RPM is built from the same ones."""
+    (package,) = built.glob("*.deb")
+    directory = tmp_path_factory.mktemp("tree")
+    output_of("dpkg-deb", "-x", package, directory)
+    return directory
+
+
+def test_rpm_installs_fails_over_upgrades_and_keeps_data_on_removal(lab, built, tree, tmp_path):
+    (package,) = built.glob("*.rpm")
+    monitor = lab.watched_from(RpmMonitor)
+    monitor.rpm("--install", "--nodeps", monitor.bring(package))
+    assert monitor.failoverd("--version").stdout == f"failoverd, version {__version__}\n"
+    assert monitor.show("ActiveState") == "inactive"
+    assert monitor.rpm("--verify", "--nodeps", "failoverd") == ""
+    cluster = watched(lab)
+    monitor.systemctl("enable", "failoverd")
+    cluster.pg1.kill9_all()
+    cluster.wait_until_failed_over(90)
+
+    dropped = "usr/lib/failoverd/lib/python3.11/site-packages/failoverd/demo"
+    assert monitor.exists(f"/{dropped}/__pycache__")
+    shutil.copytree(tree, tmp_path / "tree", symlinks=True)
+    (tmp_path / "tree" / dropped).rename(tmp_path / "dropped")
+    output_of(CHECKOUT / "packaging/rpm/build", tmp_path / "tree", f"{__version__}.1", tmp_path)
+    (upgrade,) = tmp_path.glob("*.rpm")
+    incidents, old_pid = monitor.failoverd("history").stdout, monitor.show("MainPID")
+    monitor.rpm("--upgrade", "--nodeps", monitor.bring(upgrade))
+    assert (monitor.show("ActiveState"), monitor.show("UnitFileState")) == ("active", "enabled")
+    assert monitor.show("MainPID") != old_pid
+    assert not monitor.exists(f"/{dropped}")
+    lab.monitor.wait_ready()
+    assert monitor.failoverd("history").stdout == incidents
+    owners = monitor.run(["stat", "-c", "%U:%G %a", "/etc/failoverd", "/var/lib/failoverd"]).stdout
+    assert owners == "root:failoverd 750\nfailoverd:failoverd 700\n"
+
+    monitor.rpm("--erase", "failoverd")
+    assert monitor.show("ActiveState") == "inactive"
+    assert monitor.run(["find", "/etc/systemd", "-lname", "*failoverd*"]).stdout == ""
+    assert not monitor.exists("/usr/lib/failoverd")
+    assert monitor.exists("/etc/failoverd/config.yaml")
+    assert monitor.exists("/var/lib/failoverd/journal.sqlite3")
+
+
+def test_rpm_has_the_same_files_as_the_debian_package(built, tree):
+    (package,) = built.glob("*.rpm")
+    listing = output_of("rpm", "-qp", "--qf", "[%{FILEMODES:perms} %{FILENAMES}\n]", package)
+    in_rpm = {line.partition(" /")[2] for line in listing.splitlines() if line[0] != "d"}
+    in_deb = {
+        re.sub("^lib/", "usr/lib/", path).replace("zsh/vendor-completions", "zsh/site-functions")
+        for path in output_of("find", tree, "!", "-type", "d", "-printf", "%P\n").splitlines()
+    }
+    assert in_rpm == in_deb
+    pages = list((tree / "usr/share/doc/failoverd").rglob("*.md"))
+    assert "install.md" in {page.name for page in pages}
+    assert [page.name for page in pages if page.read_text().startswith("Moved:")] == []
+
+
+def test_bundled_extensions_need_only_libraries_of_rhel_8(tree):
+    headers = output_of("objdump", "--private-headers", *tree.rglob("*.so"))
+    assert max(int(minor) for minor in re.findall(r"GLIBC_2\.(\d+)", headers)) <= 28
+    of_glibc = {"libc", "libdl", "libm", "libpthread", "librt"}
+    assert set(re.findall(r"NEEDED +(lib[^.]+)", headers)) <= {*of_glibc, "libgcc_s", "libstdc++"}
+
+
+def test_build_without_rpmbuild_makes_the_debian_package_and_says_so(tmp_path):
+    for program in Path("/usr/bin").iterdir():
+        if not program.name.startswith("rpm"):
+            (tmp_path / program.name).symlink_to(program)
+    result = subprocess.run(
+        [CHECKOUT / "packaging/build", tmp_path / "dist"],
+        env={**os.environ, "PYTHON": sys.executable, "PATH": str(tmp_path)},
+        capture_output=True, text=True, timeout=600, check=True,
+    )  # fmt: skip
+    assert "skipping the RPM because rpmbuild is not installed" in result.stderr
+    assert {path.suffix for path in (tmp_path / "dist").iterdir()} == {".deb", ".gz", ".whl"}
+    (package,) = (tmp_path / "dist").glob("*.deb")
+    assert output_of("dpkg-deb", "--field", package, "Recommends") == "openssh-client\n"
 
 
 def test_two_builds_of_the_package_have_the_same_bytes(built, tmp_path):
