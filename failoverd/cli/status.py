@@ -213,9 +213,7 @@ def _at_rest(value: Any) -> Any:
     match value:
         case dict():
             return {
-                k: _at_rest(v)
-                for k, v in value.items()
-                if k not in VOLATILE_KEYS | {"outlook"}
+                k: _at_rest(v) for k, v in value.items() if k not in VOLATILE_KEYS | {"outlook"}
             }
         case list():
             return [_at_rest(item) for item in value]
