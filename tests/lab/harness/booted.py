@@ -62,15 +62,19 @@ class BootedHost(Host):
         """What it has beyond, before it boots."""
 
     def _power_on(self) -> int:
+        self._start_container("--private-network")
+        return self._booted()
+
+    def _start_container(self, network_option: str, wrapper: Sequence[str] = ()) -> None:
         """In a control group of its own: two containers in one would end each other."""
         self._groups = [Path(group, self._container) for group in CGROUPS if Path(group).is_dir()]
         for group in self._groups:
             group.mkdir(exist_ok=True)
         enter = "".join(f"echo $$ >{group}/cgroup.procs; " for group in self._groups)
         command = [
-            "sh", "-c", f'{enter}exec "$@"', "sh",
+            "sh", "-c", f'{enter}exec "$@"', "sh", *wrapper,
             "systemd-nspawn", "--register=no", "--keep-unit", "--settings=no", "-D", self._root,
-            "-M", self._container, "--private-network", "--console=pipe", "--link-journal=no",
+            "-M", self._container, network_option, "--console=pipe", "--link-journal=no",
             *self._binds, "--boot", "--", "systemd.unit=lab.target", "systemd.firstboot=off",
         ]  # fmt: skip
         with (self.directory / "boot.log").open("wb") as output:
@@ -79,10 +83,8 @@ class BootedHost(Host):
                 env=dict(ENVIRONMENT),
             )  # fmt: skip
 
-        return self._booted()
-
-    def _booted(self) -> int:
-        """Its PID 1, once its target is reached."""
+    def _enter_systemd(self) -> int:
+        """Wait until systemd runs, direct commands to its namespaces and return its pid."""
         log = self.directory / "boot.log"
         children = Path(f"/proc/{self._init.pid}/task/{self._init.pid}/children")
 
@@ -93,6 +95,12 @@ class BootedHost(Host):
 
         pid = wait_until(found, 30, "systemd is started", evidence=log.read_text)
         self._enter_as(pid)
+        return pid
+
+    def _booted(self) -> int:
+        """Wait until the boot target is reached, and return the pid of systemd."""
+        log = self.directory / "boot.log"
+        pid = self._enter_systemd()
         wait_until(
             lambda: self._systemctl("is-active", "lab.target").stdout.strip() == "active",
             60,
@@ -127,7 +135,7 @@ class BootedHost(Host):
         self._enter_as(self._power_on())
         network.connect(self)
 
-    def stop(self) -> None:
+    def _kill_container(self) -> None:
         if self._init.poll() is None:
             subprocess.run(["kill", "-9", str(self.init_pid)], check=False, capture_output=True)
             try:
@@ -135,14 +143,17 @@ class BootedHost(Host):
             except subprocess.TimeoutExpired:
                 self._init.kill()
                 self._init.wait()
-        for mounted in (self._root, self._place):
-            subprocess.run(["umount", "-q", "-l", str(mounted)], check=False)
         _remove(Path("/run/systemd/nspawn/propagate", self._container))
         for group in self._groups:
             for folder in sorted(group.rglob("*"), reverse=True):
                 if folder.is_dir():
                     _remove(folder)
             _remove(group)
+
+    def stop(self) -> None:
+        self._kill_container()
+        for mounted in (self._root, self._place):
+            subprocess.run(["umount", "-q", "-l", str(mounted)], check=False)
 
 
 def _remove(group: Path) -> None:

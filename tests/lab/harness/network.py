@@ -50,6 +50,11 @@ class Network:
         if host not in self._hosts:
             self._hosts.append(host)
 
+    def disconnect(self, host: Host) -> None:
+        """Remove the host's cable. No packet tells its peers."""
+        self._ip(f"link del {_cable(host)}")
+        self._hosts.remove(host)
+
     def cable_command(self, host: Host) -> list[str]:
         """What, followed by up or down, pulls the host's cable or puts it in."""
         enter = ["nsenter", "--target", str(self._init.pid), "--net", "--"]
