@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol, Self, TypeVar
 
@@ -37,6 +38,7 @@ class Lab:
         self._hosts = contextlib.ExitStack()
         self._hosts.callback(network.stop)
         self.servers: list[DatabaseHost] = []
+        self._evidence: list[Callable[[], str]] = []
 
     @classmethod
     def start(cls, directory: Path) -> Self:
@@ -122,6 +124,10 @@ class Lab:
 
     # The end
 
+    def add_evidence(self, source: Callable[[], str]) -> None:
+        """Also show what `source` returns when a test fails."""
+        self._evidence.append(source)
+
     def evidence(self) -> str:
         """What a failed test shows."""
         parts = [
@@ -131,7 +137,7 @@ class Lab:
         ]
         if "monitor" in self.__dict__:
             parts.append(self.monitor.evidence())
-        return "\n".join(parts)
+        return "\n".join([*parts, *(source() for source in self._evidence)])
 
     def stop(self) -> None:
         """End everything. Logs, configuration and state stay; data directories do not."""

@@ -6,6 +6,8 @@ Faults are laid in the receiving host's packet filter, so nobody can tell them f
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from tests.lab.harness.host import Host, start_init, stop_init
 from tests.lab.harness.machine import run
 
@@ -50,10 +52,21 @@ class Network:
         if host not in self._hosts:
             self._hosts.append(host)
 
-    def disconnect(self, host: Host) -> None:
-        """Remove the host's cable. No packet tells its peers."""
-        self._ip(f"link del {_cable(host)}")
-        self._hosts.remove(host)
+    def disconnect(self, *hosts: Host) -> None:
+        """Remove the cables of these hosts at once. No packet tells their peers."""
+        self._ip(
+            *(f"link set {_cable(host)} nomaster" for host in hosts),
+            *(f"link del {_cable(host)}" for host in hosts),
+        )
+        self._hosts = [host for host in self._hosts if host not in hosts]
+
+    def isolate(self, host: Host, others: Sequence[Host]) -> None:
+        """Drop all packets between `host` and `others`, in both directions."""
+        addresses = ", ".join(other.address for other in others)
+        rule = f"add rule inet lab input ip saddr {{ {addresses} }} counter drop\n"
+        host.run_in_network(["nft", "-f", "-"], input=rule)
+        for other in others:
+            self.drop(host, other)
 
     def cable_command(self, host: Host) -> list[str]:
         """What, followed by up or down, pulls the host's cable or puts it in."""
