@@ -43,6 +43,8 @@ LONGEST = 4 << 20
 """Maximum file size in bytes. A thousand clusters take about half a megabyte."""
 
 _MAX_VALUES = 100_000
+_MERGE = "<<"
+_CONTAINS_ITSELF = "contains itself through an alias; write the value without the alias"
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]{0,17})")
 _FRACTION = re.compile(r"-?[0-9]{1,18}\.[0-9]{1,18}")
 _YAML = "tag:yaml.org,2002:"
@@ -153,18 +155,23 @@ def _problem(error: yaml.MarkedYAMLError) -> str:
 def _value(node: yaml.Node, place: Place, document: Document) -> Any:
     position = _position(node)
     document.positions.setdefault(place, position)
-    document.values += 1
-    if document.values > _MAX_VALUES:
-        message = f"has more than {_MAX_VALUES} values after expanding aliases; write fewer"
-        raise _fatal_error(document.file, position, message)
+    _count_values(1, position, document)
     if id(node) in document.open_nodes:
-        document.add(place, "contains itself through an alias; write the value without the alias")
+        document.add(place, _CONTAINS_ITSELF)
         return None
     document.open_nodes.add(id(node))
     try:
         return _content(node, place, document)
     finally:
         document.open_nodes.discard(id(node))
+
+
+def _count_values(count: int, position: tuple[int, int], document: Document) -> None:
+    """Count values against the limit that stops aliases from expanding exponentially."""
+    document.values += count
+    if document.values > _MAX_VALUES:
+        message = f"has more than {_MAX_VALUES} values after expanding aliases; write fewer"
+        raise _fatal_error(document.file, position, message)
 
 
 def _content(node: yaml.Node, place: Place, document: Document) -> Any:
@@ -183,7 +190,21 @@ def _content(node: yaml.Node, place: Place, document: Document) -> Any:
 
 def _mapping(node: yaml.MappingNode, place: Place, document: Document) -> dict[str, Any]:
     mapping: dict[str, Any] = {}
+    for key, (position, value_node) in _entries(node, place, document).items():
+        document.positions[(*place, key)] = position
+        mapping[key] = _value(value_node, (*place, key), document)
+    return mapping
+
+
+_Entries = dict[str, tuple[tuple[int, int], yaml.Node]]
+"""The keys of a mapping, each with the position where it is written and its value."""
+
+
+def _entries(node: yaml.MappingNode, place: Place, document: Document) -> _Entries:
+    """Return a mapping's entries, including merged ones (`<<`), which its own keys override."""
+    entries: _Entries = {}
     pairs: list[tuple[yaml.Node, yaml.Node]] = node.value
+    merges = False
     for key_node, written in pairs:
         value_node = written
         position = _position(key_node)
@@ -195,19 +216,42 @@ def _mapping(node: yaml.MappingNode, place: Place, document: Document) -> dict[s
         if _KEY_WITHOUT_SPACE.match(key) and value_node.tag == _YAML + "null":  # {port:5432}
             key, _, value = key.partition(":")
             value_node = yaml.compose(value, Loader=yaml.SafeLoader) or value_node
-        here = (*place, key)
-        if key_node.tag == _YAML + "merge":
-            document.add(here, "merge keys are not supported; write each key explicitly", position)
+        if key in entries:
+            first_line = entries[key][0][0]
+            fix = "write <<: [*FIRST, *SECOND]" if key == _MERGE else "write it once"
+            message = f"is written twice (first on line {first_line}); {fix}"
+            document.add((*place, key), message, position)
             continue
-        if key in mapping:
-            message = (
-                f"is written twice (first on line {document.positions[here][0]}); write it once"
-            )
-            document.add(here, message, position)
-            continue
-        document.positions[here] = position
-        mapping[key] = _value(value_node, here, document)
-    return mapping
+        entries[key] = position, value_node
+        merges |= key == _MERGE and key_node.tag == _YAML + "merge"  # false if it is quoted
+    if not merges:
+        return entries
+    position, sources = entries.pop(_MERGE)
+    return _merged_entries(sources, position, place, document) | entries
+
+
+def _merged_entries(
+    node: yaml.Node, position: tuple[int, int], place: Place, document: Document
+) -> _Entries:
+    """Return the entries that a merge key's value supplies. Of several mappings, the first wins."""
+    merged: _Entries = {}
+    sources: list[yaml.Node] = node.value if isinstance(node, yaml.SequenceNode) else [node]
+    for source in sources:
+        _count_values(1, position, document)
+        if not isinstance(source, yaml.MappingNode) or source.tag != _YAML + "map":
+            message = "can only merge mappings; write <<: *NAME, where &NAME marks a mapping"
+            document.add((*place, _MERGE), message, position)
+        elif id(source) in document.open_nodes:
+            document.add((*place, _MERGE), _CONTAINS_ITSELF, position)
+        else:
+            document.open_nodes.add(id(source))
+            entries = _entries(source, place, document)
+            document.open_nodes.discard(id(source))
+            # Overridden and duplicate keys never become values, but reading them takes time.
+            _count_values(max(len(entries), len(source.value)), position, document)
+            for key, entry in entries.items():
+                merged.setdefault(key, entry)
+    return merged
 
 
 def _scalar(node: yaml.Node) -> Any:

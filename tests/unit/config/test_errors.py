@@ -220,7 +220,6 @@ def test_a_mistake_is_named(tmp_path, text, said):
         ("[" * 500, "is nested too deeply"),
         ("clusters: &x [*x]\n", "clusters.0: contains itself"),
         ("? [a, b]\n: 1\n", "config.yaml:1:3: has a key that is a list"),
-        ("<<: {a: 1}\n", "merges keys"),
         ("clusters: !!python/object:os.system x\n", "has a tag (!)"),
         ("a: &a [1,1,1,1,1,1,1,1,1,1]\n"
          + "".join(f"{k}: &{k} [{','.join([f'*{j}'] * 10)}]\n"
