@@ -1,4 +1,4 @@
-"""What effects do: the world after, and what is answered. A new effect is given its act here."""
+"""Maps each effect to its change to the explorer's world and to its result."""
 
 from __future__ import annotations
 
@@ -56,12 +56,16 @@ Done = tuple[World, Result]
 def performed(
     world: World, effect: Effect, now: Instant, armed: Arming | None = None, owner: int = 0
 ) -> Done:
-    """`armed`: what this daemon process knows of its dead-man. `owner`: which of two daemons."""
+    """Perform an effect and return the new world and the result.
+
+    `armed` is the daemon's record of its dead-man switch. `owner` is the daemon's number if there
+    are two.
+    """
     elsewhere = BESIDE_HOSTS.get(type(effect))
     if elsewhere is not None:
         return elsewhere(world, effect)
     if isinstance(effect, Promote | Unfence) and owner:
-        # Of a single daemon that look is taken to be blind: the worst case.
+        # With a single daemon the last probe is assumed to see nothing, which is the worst case.
         node = effect.candidate if isinstance(effect, Promote) else effect.node
         if _others_serve(world, node):
             return world, StillAlive(SAID) if isinstance(effect, Promote) else FAILED
@@ -81,7 +85,7 @@ def performed(
 
 
 def _by_right(world: World, effect: Any, now: Instant, owner: int) -> Done:
-    """On its host, which takes no act of an older epoch, nor of another daemon's."""
+    """Perform an effect on a host, which refuses an older epoch and another daemon's epoch."""
     server = world[effect.node]
     of_another = effect.epoch == server.epoch and server.owner not in (0, owner)
     if effect.epoch < server.epoch or of_another:
@@ -93,11 +97,11 @@ def _by_right(world: World, effect: Any, now: Instant, owner: int) -> Done:
 
 
 def _others_serve(world: World, but: NodeName) -> bool:
-    """The last look, at every node."""
+    """Return whether a last probe of the other nodes finds a primary."""
     return any(world[n].answers and not world[n].recovery for n in world.names if n != but)
 
 
-# Nothing of a host is changed.
+# Effects that change nothing on a host.
 
 
 def _salvage(world: World, effect: Salvage) -> Done:
@@ -163,6 +167,6 @@ AT_A_TIME: dict[type, Callable[[World, Any, Instant], Done]] = {
     effects.ArmDeadMan: armed_on,
 }
 BY_THEMSELVES = (effects.Promote, effects.ReadSettings)
-"""What `performed` does at once: no epoch is taken by them."""
+"""The effects that `performed` handles itself, because they do not take an epoch."""
 NOT_OF_THIS_WORLD = (effects.SetSynchronous,)
-"""Replication is asynchronous here."""
+"""The effects that never occur, because replication is asynchronous here."""

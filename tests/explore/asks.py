@@ -1,4 +1,4 @@
-"""What a machine may ask for, by itself alone: whatever world it is asked in (also tests/sim)."""
+"""Checks an effect against the machine that requests it. The simulator uses this too."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from failoverd.core.state.states import Confirming, Electing, Fencing, Promoting
 
 
 def wrongly_asked(m: Machine, effect: Effect, now: float) -> str | None:
-    """What speaks against asking for that now; None: nothing."""
+    """Return the reason why the machine must not request this effect now, or None."""
     match effect:
         case Promote(proof=proof, candidate=name):
             if proof.epoch != m.epoch:

@@ -1,8 +1,7 @@
-"""Breadth first through everything that can happen to a small cluster and its daemon.
+"""A breadth-first search of everything that can happen to a small cluster and its daemon.
 
-A state is the machine, the world, what was last seen of it, the effects under way and
-what may still go wrong. Two states that differ only in when they are reached, or in how
-often something was tried, are one.
+A state consists of the machine, the world, the last view of it, the pending effects and the
+remaining fault budget. States that differ only in absolute time or in retry counts are merged.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ def explore(
 
 
 _KEPT: list[Node] = []
-"""Identities stay unique while their owners live."""
+"""Keeps visited states alive, so that their `id()` values stay unique."""
 
 
 def story(came_from: Mapping[int, tuple[int, str]], at: int, last: str) -> str:

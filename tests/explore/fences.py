@@ -1,4 +1,4 @@
-"""What stops a node and keeps it down, and what proves that: by its host, an agent, a dead-man."""
+"""Fencing in the explorer's world: by the host program, an agent or the dead-man switch."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
 
 
 def powered_off(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
-    """No guard is left behind: whoever turns it on again has a primary."""
+    """Power the host off. It has no guard, so it would boot as a primary."""
     off = replace(world[effect.node], process=DEAD)
     unknown = ControlState.UNKNOWN
     proof = FenceProof(ProofKind.POWERED_OFF, effect.node, effect.epoch, now, unknown, None, SAID)
@@ -61,7 +61,7 @@ def powered_off(world: World, effect: Fence, now: Instant) -> tuple[World, Resul
 
 
 def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[World, Result]:
-    """Waited for: by then whoever is armed, and cannot be answered, has ended it."""
+    """Wait for the dead-man switch, which fires once every named standby is frozen."""
     counts = armed.phase is Phase.ARMED and armed.node == effect.node
     if not counts:
         return world, EffectFailed(DEAD_MAN_VOID, SAID)
@@ -77,7 +77,7 @@ def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[W
 
 
 def half_fenced(world: World, effect: Fence) -> World:
-    """The guard is laid and the server was not stopped."""
+    """Lay the guard without stopping the server."""
     server = world[effect.node]
     if not server.host or effect.epoch < server.epoch:
         return world
@@ -120,7 +120,7 @@ def disarmed(world: World, effect: DisarmDeadMan) -> tuple[World, Result]:
 
 
 def _everything_sent(world: World, name: NodeName) -> World:
-    """A clean stop sends its shutdown checkpoint to whoever streams."""
+    """Send the shutdown checkpoint of a clean stop to every streaming standby."""
     beyond = world[name].position + 1
     for standby in world.names:
         if world.streams(standby):

@@ -1,4 +1,4 @@
-"""Everything that can happen next: answers, misfortunes, orders, a daemon that dies."""
+"""Generates the possible next events: replies, faults, commands and a killed daemon."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from tests.explore.node import (
 from tests.explore.world import CLEAN, DEAD, FAILED, HUNG, SAID, UP
 
 PATIENCE_S = 2.0
-"""By then an effect has answered, be it that it does not know."""
+"""Every effect is answered within this time, if only with a failure."""
 
 
 def moves(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
@@ -129,7 +129,7 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
             spent = replace(budget, restarts=budget.restarts - 1)
             recovery = server.recovery or (bool(server.guard) and server.process != HUNG)
             back = to(spent, process=UP, host=True, recovery=recovery)
-            # Only somebody's hand turns on again what was turned off.
+            # Only a person powers a fenced host on again.
             turned_on = world.agent and not server.host and server.process == DEAD
             yield f"{name} is back", replace(back, hands_used=node.hands_used or turned_on)
         if server.guard and server.process in (DEAD, CLEAN) and budget.hands:
@@ -148,7 +148,7 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
 
 
 def expiries(node: Node) -> Iterator[tuple[str, Node]]:
-    """A dead-man that nobody renews and nobody answers fires: when, nobody says beforehand."""
+    """Fire a dead-man switch that is neither renewed nor answered, which can happen any time."""
     for name in node.world.names:
         server = node.world[name]
         kept = arming_to_renew(node.machine)
@@ -183,7 +183,7 @@ def orders(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
         left = node.budget.orders - {word}
         spent = replace(node, budget=replace(node.budget, orders=left))
         if word == "vouch":
-            # A human's word is true in this world: false ones are what no machine can catch.
+            # A confirmation is always true here, because no daemon could detect a false one.
             if primary is None or node.world[primary].writable:
                 continue
             spent = replace(spent, vouched=True)
@@ -191,7 +191,7 @@ def orders(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
 
 
 def kills(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
-    """The daemon dies, before or after something it had asked for was done."""
+    """Kill the daemon, before or after one of its pending effects takes place."""
     budget = replace(node.budget, kills=node.budget.kills - 1)
     worlds = {node.world}
     for _, effect, _ in node.under_way:

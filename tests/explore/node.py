@@ -1,4 +1,4 @@
-"""A state of everything, and how one event takes it to the next: the supervisor in a few lines."""
+"""A state of the search, and a minimal supervisor that applies one event to it."""
 
 from __future__ import annotations
 
@@ -39,38 +39,38 @@ LONG = 31
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """How often each kind of misfortune or order may still come."""
+    """How many more faults of each kind may occur, and which commands may be given."""
 
     crashes: int = 0
     hangs: int = 0
     cuts: int = 0
-    """A node that we cannot reach any more, and that lives."""
+    """The daemon loses contact with a primary that keeps running."""
     losses: int = 0
-    """A node that nobody reaches any more, and that may go on for whoever is on its host."""
+    """Daemon and standbys lose contact with a primary, which may still serve local clients."""
     restarts: int = 0
-    """A dead, hung or cut-off node comes back by somebody else's hand."""
+    """A dead, hung or unreachable node comes back without failoverd's help."""
     standbys_lost: int = 0
     lost_answers: int = 0
     failures: int = 0
     kills: int = 0
     orders: frozenset[str] = frozenset()
     pauses: int = 0
-    """Half a minute in which nothing is seen and nothing answers."""
+    """The daemon stalls for half a minute."""
     hands: int = 0
-    """Somebody promotes or demotes a node behind our back."""
+    """A person promotes or demotes a node without failoverd."""
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A state of everything."""
+    """A state of the search: the daemon, the world and the remaining budget."""
 
     machine: Machine
     world: World
     seen: World
-    """As of the last round of the primary."""
+    """The world as it was at the last probe of the primary."""
     seen_at: float
     under_way: tuple[tuple[int, Effect, float], ...]
-    """What was asked for and not answered: at which visit, what, when."""
+    """The pending effects, each with its visit and the time when it was requested."""
     answered: tuple[tuple[int, Effect], ...]
     now: float
     budget: Budget
@@ -78,7 +78,7 @@ class Node:
     hands_used: bool = False
     vouched: bool = False
     owner: int = 0
-    """Which daemon this is, where there are two."""
+    """The daemon's number if there are two, and otherwise 0."""
 
     @property
     def clock(self) -> Now:
@@ -88,7 +88,7 @@ class Node:
 def first(
     policy: Policy, budget: Budget, standbys: int, *, known: bool = True, agent: bool = False
 ) -> Node:
-    """Everybody healthy, looked at and calibrated; or, not `known`, never looked at."""
+    """Return a healthy initial state, already probed and calibrated unless `known` is false."""
     world = beginning(standbys, agent=agent)
     node = Node(Machine(), world, world, BEGAN_AT, (), (), BEGAN_AT, budget, 1)
     if not known:
@@ -100,7 +100,7 @@ def first(
 
 
 def tick(node: Node, policy: Policy) -> tuple[str, Node]:
-    """Time passes, to the next deadline or a second, and every node is looked at."""
+    """Advance by a second, or to the next deadline while blocked, and probe every node."""
     later = node.now + 1.0
     if isinstance(node.machine.state, Blocked):
         later = max(later, wakes_at(node, policy) or later)
@@ -117,7 +117,7 @@ def wakes_at(node: Node, policy: Policy) -> float | None:
 
 
 def stale(node: Node, policy: Policy) -> Node:
-    """The standbys are looked at, while the primary's look is still under way."""
+    """Probe the standbys while the probe of the primary is still in progress."""
     seen = replace(node, now=node.now + 0.1)
     fresh = view_of(seen.world, Instant(seen.now), seen.machine.memory.primary, seen.round)
     primary = seen.machine.memory.primary
@@ -132,20 +132,20 @@ def view(node: Node) -> ClusterView:
 
 
 def ways(node: Node) -> dict[TargetName, TargetReport]:
-    """Where the applications' way leads, looked at as often as the nodes."""
+    """Report where the redirect targets point. They are probed together with the nodes."""
     look = Look(Outcome.OK, Instant(node.now), Instant(node.now))
     nodes = frozenset({NodeName(node.seen.leads_to)} if node.seen.leads_to else ())
     return {name: TargetReport(name, look, nodes) for name in node.machine.targets}
 
 
 def happens(node: Node, event: Event, policy: Policy) -> Node:
-    """The supervisor in a few lines: step, forget what was asked and is not wanted any more, ask.
+    """Step the machine, drop the answers that it no longer needs, and start new effects.
 
-    What is under way on a standby's settings is not asked for twice.
+    An effect that is already queued on a standby's settings is not started twice.
     """
     decided = step(node.machine, event, node.clock, policy)
     while counts := [e for e in decided.effects if isinstance(e, MeasureDivergence)]:
-        # It reads what no act changes, and commutes with everything: answered at once.
+        # This only reads and commutes with every other event, so it is answered at once.
         _, result = performed(node.world, counts[0], Instant(node.now))
         counted = Replied(decided.machine.visit, counts[0], result)
         decided = step(decided.machine, counted, node.clock, policy)
@@ -168,11 +168,10 @@ FIRST = (ReadSettings, PreparePrimary)
 
 
 def first_in_line(node: Node) -> list[tuple[int, Effect]]:
-    """What may be answered next.
+    """Return the pending effects that may be answered next.
 
-    A reading changes nothing, and only what comes after it on that node changes what it reads:
-    it commutes with everything, and is answered first; so is what changes nothing here.
-    (The one cut of the state space.)
+    Effects that change nothing in this world commute with all others, so they are answered first.
+    This is the search's only partial-order reduction.
     """
     taken: set[str] = set()
     found: list[tuple[int, Effect]] = []

@@ -1,24 +1,24 @@
-"""Two daemons that know nothing of each other, over one world: every order of what they do.
+"""Explores every interleaving of two independent daemons that manage one cluster.
 
-Each is the explorer's daemon; what they share is the world, the time and the misfortune that is
-left. The space is cut by what is said here, and never by a sample:
+The daemons share the world, the clock and the fault budget. The search never samples. It is reduced
+only by these rules:
 
-- Both look once a second, `a` first: looks change nothing, so that their order is nothing either.
-  A daemon that lags by more than one look has stalled: a fault, taken from the budget as such.
-- A look that comes late sees what is there then, and takes no time.
-- What was asked for is answered before its daemon looks twice; what takes longer has failed, or its
-  answer is lost, and that is a fault of the budget, too. While it is not the turn of one that waits
-  for an answer, nobody looks: the other one has what it has asked for answered, and that is all.
-- Passes: how often the turn goes from one daemon to the other. With 0 one of them
-  does all that is done, beside one that looks; looks are nobody's turn.
-- Or a depth: every order of that many events, from a healthy cluster on.
-- An answer that nobody else can tell from its absence (settings read, nothing to redirect, nothing
-  to salvage) comes at once.
-- Any `total` faults of any kinds, and any one order: which is part of the search. Of a kind, no
-  more is told apart than can still come of all together: each takes one of the total.
-- The two are alike: a state and its mirror image are one.
+- Both daemons probe once a second, `a` first. Probes change nothing, so their order does not
+  matter. Falling behind by more than one probe is a stall, which counts as a fault.
+- A late probe sees the current world and takes no time.
+- An effect is answered before its daemon has probed twice. A slower one counts as a fault: it
+  failed or its answer was lost. While a daemon waits for an answer and it is not its turn, neither
+  daemon probes, and only the other daemon's effects are answered.
+- `passes` limits how often the turn passes between the daemons. With 0, one acts while the other
+  only probes. Probing does not take a turn.
+- `deep` instead limits the number of events, starting from a healthy cluster.
+- An answer that the other daemon cannot observe (settings read, nothing to redirect, nothing to
+  salvage) arrives at once.
+- Any `total` faults and any one command may occur. The budget for each kind of fault is capped at
+  the remaining total, which merges equivalent states.
+- The daemons are identical, so a state and its mirror image are merged.
 
-What one daemon does next is found out once for its side and the world (tests/explore/sides.py).
+Each daemon's moves are computed once per side and world (tests/explore/sides.py).
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ from tests.explore.sides import KINDS, Excuses, Move, Numbers, Side, Sides
 from tests.explore.world import policy_of
 
 EVERY = 1_000
-"""Passes: nothing is cut by them."""
+"""A number of passes that means no limit."""
 
 
 class Luck(NamedTuple):
-    """What may still come."""
+    """The faults and commands that may still occur."""
 
     budget: Budget
     total: int
-    """Faults of any kinds."""
+    """The limit on faults of all kinds together."""
 
 
 class Pair(NamedTuple):
@@ -57,9 +57,9 @@ class Pair(NamedTuple):
     luck: int
     excuses: Excuses
     turn: int = 0
-    """Whose turn it is: the one (1, 2) that was answered, ordered or killed last."""
+    """The daemon (1 or 2) that most recently got an answer or a command, or was killed."""
     passes: int = EVERY
-    """How often the turn may still pass to the other one."""
+    """How many more times the turn may pass to the other daemon."""
 
 
 @dataclass(slots=True)
@@ -69,7 +69,7 @@ class Found:
     depth: int = 0
     seconds: float = 0.0
     whole: bool = True
-    """There is nothing beyond the depth that was asked for."""
+    """Whether the search ended without reaching a limit."""
     kinds: set[tuple[type[State], type[State]]] = field(
         default_factory=set[tuple[type[State], type[State]]]
     )
@@ -84,7 +84,7 @@ class Found:
 
 
 class Two:
-    """Two daemons over one world: what can happen next to both."""
+    """Generates the moves of two daemons that share one world."""
 
     def __init__(self, policy: Policy) -> None:
         self.sides = Sides(policy)
@@ -100,7 +100,7 @@ class Two:
         return Pair(a, b, world, luck, Excuses(), 0, passes)
 
     def moves(self, pair: Pair) -> Iterator[tuple[int, Move, Pair]]:
-        """Whose, what, and what comes of it; the world's own are nobody's: 0."""
+        """Yield each move with its daemon (0 for a fault in the world) and the resulting state."""
         sides, world, excuses = self.sides, pair.world, pair.excuses
         for who, me in ((1, pair.a), (2, pair.b)):
             private = sides.private(me, world, excuses)
@@ -149,7 +149,7 @@ class Two:
         return self._spent[at]
 
     def key_of(self, pair: Pair) -> int:
-        """The same for a state and its mirror image."""
+        """Return a key that is equal for a state and its mirror image."""
         turn = pair.turn
         straight = (pair.a.same, pair.b.same, pair.world, turn)
         there = (0, 2, 1)[turn]
@@ -168,7 +168,7 @@ def _less(luck: Luck, spent: str) -> Luck | None:
     if not total:
         return None
     counts = {kind: getattr(budget, kind) - (kind == spent) for kind in KINDS}
-    # More of a kind than of all together cannot come, and is not told apart.
+    # Cap each kind at the remaining total, so that equivalent budgets compare equal.
     least = {kind: min(count, total - 1) for kind, count in counts.items()}
     left = Budget(**least, orders=budget.orders)
     return Luck(left, total - 1)
@@ -232,7 +232,7 @@ ORDERS = frozenset({"failover", "pause", "resume", "ack", "adopt", "fence", "unf
 
 
 def any_of(total: int, *, orders: bool) -> Budget:
-    """Faults of every kind, of which `total` come, and one order of any kind."""
+    """Return a budget for `total` faults of any kind, and optionally one command."""
     counts = dict.fromkeys(KINDS, total)
     return Budget(**counts, orders=ORDERS if orders else frozenset())
 

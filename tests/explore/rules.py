@@ -1,4 +1,4 @@
-"""What must always hold, and what must come in the end."""
+"""The explorer's invariants, and its check that a repaired cluster recovers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PROCEDURE = (Fencing, Electing, Salvaging, Promoting, Confirming)
 
 
 class Broken(AssertionError):  # noqa: N818 - what happened
-    """An invariant does not hold; says how it came to that."""
+    """An invariant was violated. The message lists the events that led there."""
 
 
 def invariants(before: Node, after: Node) -> None:
@@ -56,7 +56,7 @@ def invariants(before: Node, after: Node) -> None:
 
 
 def asked_for(effect: Effect, node: Node) -> None:
-    """At the moment an act is asked for."""
+    """Check an effect at the moment when it is requested."""
     m = node.machine
     wrong = wrongly_asked(m, effect, node.now)
     assert wrong is None, wrong
@@ -65,7 +65,7 @@ def asked_for(effect: Effect, node: Node) -> None:
             for gone in m.incident.given_up if m.incident is not None else ():
                 assert node.world[gone].process != UP or node.world[gone].recovery, gone
             old = node.world[proof.node]
-            # A hand that took our guard away a moment ago is seen by the act's own last look.
+            # If a person just removed the guard, the effect's own last probe catches that.
             seen = node.seen[proof.node].writable and node.seen_at > proof.proved_at
             turned_on = proof.kind is ProofKind.POWERED_OFF
             unseen = (node.hands_used or turned_on) and not seen
@@ -83,7 +83,7 @@ def asked_for(effect: Effect, node: Node) -> None:
 
 
 def healed(node: Node) -> Node:
-    """Every server runs again where it was left, no more faults, and an operator who looks."""
+    """Return the state with every host and server running again, and no faults left."""
     world = node.world
     for name in world.names:
         server = world[name]
@@ -95,7 +95,7 @@ def healed(node: Node) -> Node:
 
 
 def settles(node: Node, policy: Policy, *, rounds: int = 60) -> Node:
-    """Answers come at once, the nodes are looked at, and time passes."""
+    """Answer every effect at once and keep probing, until the daemon is idle."""
     for _ in range(rounds):
         for _ in range(20):
             if not node.under_way:
@@ -110,14 +110,14 @@ def settles(node: Node, policy: Policy, *, rounds: int = 60) -> Node:
 
 
 def in_order(node: Node) -> str | None:
-    """What is wrong with a cluster that is watched again; None: nothing."""
+    """Return what is wrong with a cluster whose daemon is watching again, or None."""
     m, world = node.machine, node.world
     if world.writable() != [m.memory.primary]:
         return f"{m.memory.primary} is watched, {world.writable()} take writes"
     for name in world.names:
         job = m.jobs[name].job if name in m.jobs else None
         if world[name].process != UP and job is Job.OWED_THAW:
-            # It was asked to promote in vain, and stopped: it stays down, and that must be said.
+            # It was stopped after a failed promotion. It stays down, which must be reported.
             if name not in m.jobs[name].said:
                 return f"{name} is down, and nobody is told why"
             continue

@@ -1,4 +1,4 @@
-"""Which states are the same: those that differ in when alone, or in how often it was tried."""
+"""Builds keys that are equal for states that differ only in absolute time or retry counts."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SKIPPED = frozenset(
     }
 )  # fmt: skip
 ENOUGH = 3
-"""Of attempts: from then on they are alike."""
+"""Attempt counts from this number on are treated as equal."""
 
 Shape = Callable[[Any, float, int | None], Hashable]
 
@@ -36,7 +36,7 @@ def key(node: Node) -> int:
 
 
 def key_beside_the_world(node: Node, digits: int | None = None) -> Hashable:
-    """Of the daemon alone: what it knows, and what it has under way. `digits` of seconds."""
+    """Return a key for the daemon's machine and pending effects, with times cut to `digits`."""
     m, now = node.machine, node.now
     visit = m.visit
     return (
@@ -65,7 +65,7 @@ def shape(value: object, now: float, digits: int | None = None) -> Hashable:
 
 
 def _shape_of(kind: type) -> Shape:
-    """How values of that type are compared, found out once."""
+    """Return the function that builds keys for values of this type."""
     if issubclass(kind, (enum.Enum, str, int, frozenset, Lsn, SavedSettings, type(None))):
         PLAIN.add(kind)
         return _itself
@@ -80,7 +80,7 @@ def _itself(value: Any, now: float, digits: int | None) -> Hashable:
 
 
 def _moment(value: float, now: float, digits: int | None) -> Hashable:
-    """Never negative: Python gives -1 and -2 the same hash, and so all that holds them."""
+    """Return a time relative to now. It is never negative, because hash(-1) == hash(-2)."""
     return max(0, min(2 * LONG, LONG + round(value - now, digits)))
 
 
@@ -96,7 +96,7 @@ def _memory(value: Memory, now: float, digits: int | None) -> Hashable:
 
 
 def _node_job(value: NodeJob, now: float, digits: int | None) -> Hashable:
-    """How often it was tried, and how long it rests, is when and not what."""
+    """Return a job's key without its attempt count and its retry time."""
     return value.job, value.epoch, value.told, value.retry_at is not None
 
 
@@ -128,7 +128,7 @@ _BY_BASE: tuple[tuple[type, Shape], ...] = (
 )
 _SHAPES: dict[type, Shape] = {}
 PLAIN: set[type] = set()
-"""Types without a moment in them, and without anything that is skipped."""
+"""The types that are their own key, because they hold no time and no skipped field."""
 
 
 def _of_fields(kind: type) -> Shape:

@@ -1,4 +1,4 @@
-"""The small worlds that are explored whole: what may go wrong in each, and what is asked for."""
+"""The scenarios that are explored exhaustively, each with its fault budget and settings."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ class Scenario:
     cooldown_s: float = 5.0
     known: bool = True
     agent: bool = False
-    """A fence agent turns off what nobody reaches."""
+    """Whether a fence agent can power off an unreachable host."""
     service: bool = False
-    """Something starts the servers, and is told to keep an old primary down."""
+    """Whether a service manager starts the servers and can keep an old primary down."""
     way: bool = False
-    """Applications come by a way that is closed beside a fence and led to the new primary."""
+    """Whether a redirect target is closed during the fence and pointed at the new primary."""
     dead_man: bool = False
 
     rejoin: bool = False
-    """There are credentials for a way back, and it is taken by itself."""
+    """Whether an old primary rejoins automatically."""
 
     @property
     def policy(self) -> Policy:

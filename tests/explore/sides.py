@@ -1,8 +1,8 @@
-"""One daemon's side of a pair, numbered: what it is, and what it does next, is found out once.
+"""Caches the moves of one daemon in a pair, so that each is computed once.
 
-A pair of daemons is two sides, a world that they share and the misfortune that is left. Of these
-there are far fewer than there are pairs of them, and what one daemon does next depends on its own
-side and the world alone. Each side keeps a time of its own: what counts is how long ago.
+A state of the pair is two sides, a shared world and a fault budget. There are far fewer sides than
+pairs, and a daemon's moves depend only on its own side and the world. Each side has its own clock,
+because only elapsed time matters.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ T = TypeVar("T", bound=Hashable)
 
 
 class Numbers(Generic[T]):
-    """The same number for what is the same."""
+    """Assigns consecutive numbers to distinct values."""
 
     def __init__(self) -> None:
         self.of: dict[T, int] = {}
@@ -44,18 +44,18 @@ class Numbers(Generic[T]):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Side:
-    """Its `node` holds a world, a budget and excuses of no account: whoever asks brings them."""
+    """One daemon's state. The world, budget and excuses in `node` are replaced before use."""
 
     node: Node
     number: int
     same: int
-    """Of all that count as the same."""
+    """The number shared by all equivalent sides."""
     mirrored: int
-    """Of what counts as its mirror image: the two daemons with each other's names."""
+    """The same number for this side with the two daemons' names swapped."""
     late: bool
-    """It has not looked since time passed."""
+    """Whether time has passed since the daemon's last probe."""
     waits: bool
-    """An answer must come before it looks again."""
+    """Whether a pending effect must be answered before the next probe."""
 
     @property
     def kind(self) -> type[State]:
@@ -68,7 +68,7 @@ class Excuses(NamedTuple):
 
 
 class Move(NamedTuple):
-    """What one daemon does, or what befalls the world, whatever the other one is."""
+    """An event of one daemon or of the world, independent of the other daemon's state."""
 
     what: str
     side: Side
@@ -76,7 +76,7 @@ class Move(NamedTuple):
     excuses: Excuses
     passed_s: float
     spent: str
-    """The kind of misfortune, `orders`, or nothing."""
+    """The budget field that the move uses up, or an empty string."""
 
 
 Ask = Callable[[Node, Policy], Iterable[tuple[str, Node]]]
@@ -116,7 +116,7 @@ class Sides:
         return known
 
     def later(self, side: Side, passed_s: float) -> Side:
-        """What time does to it, when the other one has moved."""
+        """Return the side after the other daemon's move has advanced the clock."""
         if not passed_s:
             return side
         at = (side.number, round(passed_s, 3))
@@ -131,7 +131,7 @@ class Sides:
         return self._found("looks", _looks, side, world, excuses, NOTHING)
 
     def acts(self, side: Side, world: int, excuses: Excuses, left: Budget) -> tuple[Move, ...]:
-        """Answers, orders, its death."""
+        """Return the moves in which the daemon gets an answer or a command, or is killed."""
         budget = Budget(
             lost_answers=min(1, left.lost_answers),
             failures=min(1, left.failures),
@@ -185,7 +185,7 @@ def _spent(before: Budget, after: Budget) -> str:
 
 
 def _private(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
-    """The first answer that nobody else can tell from its absence."""
+    """Deliver the first pending answer that the other daemon cannot observe."""
     private = [(v, e) for v, e in first_in_line(node) if _is_private(e)]
     if not private:
         return
@@ -202,7 +202,7 @@ def _is_private(effect: Effect) -> bool:
 
 
 def _looks(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
-    """Now, where it has not looked since time passed; else a second later, or when it is due."""
+    """Probe now if a probe is overdue, and otherwise at the next tick."""
     late = node.seen_at < node.now
     yield looked(node, node.now, policy) if late else tick(node, policy)
 

@@ -1,4 +1,4 @@
-"""How the world is seen: what a round of looks finds in it."""
+"""Builds the probe reports that a daemon would get from the explorer's world."""
 
 from __future__ import annotations
 

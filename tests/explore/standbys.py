@@ -1,4 +1,4 @@
-"""What is done to standbys: frozen, thawed, led over, carried to, promoted, brought back."""
+"""Freezing, thawing, repointing, salvage, promotion and rejoin in the explorer's world."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def repoint(world: World, effect: Repoint) -> Done:
     server, upstream = world[effect.node], effect.upstream
     if server.process != UP or not server.recovery:
         return world, FAILED
-    # What it holds of the old timeline was received before that forked off.
+    # Its WAL on the old timeline was received before the fork.
     timeline = max(server.timeline, world[upstream].timeline)
     told = replace(server, frozen=0, follows=upstream, timeline=timeline)
     return world.having(effect.node, told), Repointed(SAID)
@@ -111,7 +111,7 @@ def measured(world: World, effect: MeasureDivergence) -> Done:
 
 
 def salvaged(world: World, effect: Salvage) -> Done:
-    """Over both hosts, and only into a standby that is frozen by this epoch."""
+    """Copy the missing WAL, if both hosts answer and the standby is frozen in this epoch."""
     assert effect.source is not None
     source, server = world[effect.source], world[effect.candidate]
     if not source.host or not server.answers or not server.recovery:
@@ -140,7 +140,7 @@ def promoted(world: World, effect: Promote, now: Instant) -> Done:
 
 
 def rejoined(world: World, effect: Rejoin) -> Done:
-    """It starts as a standby or not at all; of what it had written alone nothing is left."""
+    """Rewind the node and start it as a standby, discarding what it alone had written."""
     server, source = world[effect.node], world[effect.primary]
     if server.process in (UP, HUNG) and not server.recovery:
         return world, EffectFailed(REJOIN_FAILED, SAID)

@@ -1,4 +1,4 @@
-"""Every event in every state that a small cluster can come to (run with -s for the figures)."""
+"""Explores every event in every reachable state of a small cluster (-s prints figures)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two daemons over one small world: every order of the first events, none left out."""
+"""Explores every interleaving of the first events of two independent daemons."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_while_the_turn_never_passes_one_fault_is_gone_through_to_its_end():
 
 
 def after(two, pair, *told):
-    """The pair after these, of which each is whose move it is and what it begins with."""
+    """Return the state after the given moves, each a daemon number and a label prefix."""
     for who, what in told:
         pair = next(p for by, m, p in two.moves(pair) if by == who and m.what.startswith(what))
     return pair

@@ -1,8 +1,8 @@
-"""A small world: one primary and its standbys, and what each effect does to them.
+"""The explorer's world: one primary and its standbys.
 
-Everything is a value, so that a state of the world can be compared and returned to. An
-effect keeps the promises of the real one: it looks before it acts, carries its epoch,
-and may be done although its answer is lost.
+Everything is immutable, so that states can be compared and revisited. A modelled effect behaves
+like the real one: it probes before it acts, carries its epoch, and may take place although its
+answer is lost.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from failoverd.core.state.results import EffectFailed
 SYSTEM = SystemIdentifier("7000000000000000001")
 OWN = SavedSettings((("primary_conninfo", "host=upstream"),))
 FREEZE = SavedSettings((("primary_conninfo", ""),))
-"""What `ReadSettings` finds on a standby that is frozen already: must never be kept."""
+"""What `ReadSettings` finds on a frozen standby. The daemon must never save it."""
 SAID = Evidence("said by the world")
 FAILED = EffectFailed("unknown", Evidence("no answer"))
 UP, HUNG, DEAD, CLEAN = "up", "hung", "dead", "clean"
@@ -37,19 +37,19 @@ class Server:
     host: bool = True
     recovery: bool = True
     guard: int = 0
-    """The epoch of our guard; 0: none."""
+    """The epoch of failoverd's guard, or 0 if there is none."""
     frozen: int = 0
-    """The epoch of the freeze; 0: it follows its upstream."""
+    """The epoch of the freeze, or 0 if the standby is not frozen."""
     epoch: int = 0
     """The highest epoch that its host has seen."""
     owner: int = 0
-    """Of that epoch: which daemon has taken it; 0 where there is but one daemon."""
+    """The daemon that owns that epoch, or 0 if there is only one daemon."""
     timeline: int = 1
     position: int = 100
     follows: str = "pg1"
-    """Whom its own settings lead to."""
+    """The upstream in the standby's own settings."""
     dead_man: int = 0
-    """The epoch of the dead-man that watches it; 0: none."""
+    """The epoch of the armed dead-man switch, or 0 if there is none."""
     fired: bool = False
 
     @property
@@ -58,7 +58,7 @@ class Server:
 
     @property
     def writable(self) -> bool:
-        """Clients that still reach it could commit there, whether we see it or not."""
+        """Whether clients that reach the server could commit, even if failoverd cannot see it."""
         return self.process in (UP, HUNG) and not self.recovery
 
 
@@ -66,9 +66,9 @@ class Server:
 class World:
     servers: tuple[Server, ...]
     agent: bool = False
-    """Whether a fence agent can turn hosts off that nobody reaches."""
+    """Whether a fence agent can power off an unreachable host."""
     leads_to: str = ""
-    """Where the applications' way leads; empty: it is closed."""
+    """The node that the redirect target points at, or an empty string if it is closed."""
 
     def __getitem__(self, name: NodeName) -> Server:
         return self.servers[NAMES.index(name)]
@@ -82,7 +82,7 @@ class World:
         return NAMES[: len(self.servers)]
 
     def fires(self, name: NodeName) -> World:
-        """Its dead-man ends it, with a guard of its own epoch."""
+        """Return the world after the node's dead-man switch has guarded and killed it."""
         server = self[name]
         guard = server.guard or server.dead_man
         process = DEAD if server.process in (UP, HUNG) else server.process
@@ -91,14 +91,14 @@ class World:
         )
 
     def somebody_answers(self, name: NodeName) -> bool:
-        """Some standby still streams from it, so that its dead-man is answered."""
+        """Return whether a standby streams from the node, which keeps its switch from firing."""
         return self.upstream() == name and any(self.streams(other) for other in self.names)
 
     def writable(self) -> list[NodeName]:
         return [name for name in self.names if self[name].writable]
 
     def upstream(self) -> NodeName | None:
-        """Where standbys stream from: the running server of the highest timeline, not frozen."""
+        """Return the running primary with the highest timeline, which standbys stream from."""
         running = [n for n in self.names if self[n].process == UP and not self[n].recovery]
         return max(running, key=lambda n: self[n].timeline, default=None)
 

@@ -1,6 +1,7 @@
-"""`python -m tests.sim SEED [COUNT]`: run seeds; the first that fails is shrunk and told.
+"""`python -m tests.sim SEED [COUNT]` runs seeds. A single seed prints its timeline.
 
-Whoever changes the simulator compares the digest of the stories: the same seeds are the same runs.
+A failing seed is first shrunk to its fewest faults. The digest in the summary covers all timelines,
+so it shows whether a change to the simulator altered any run.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Many runs at once, and what they came to: `make sim` in short, `make sim-long` for the record.
+"""Run many simulations in parallel and summarize them (`make sim` and `make sim-long`).
 
-A run that breaks a rule is shrunk and told.
+A run that violates an invariant is shrunk, and its timeline is printed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.sim.telling import shrunk, told
 from tests.sim.thawed import thaw
 
 SMALLEST = "a failover by order from a primary with a dead-man"
-"""The explorer's world that is gone through whole in the short form."""
+"""The explorer scenario that `make sim` explores exhaustively."""
 AT_A_TIME = 25
 ONCE_BROKEN = (
     452, 480, 652, 1144, 1263, 1391, 2028, 2154, 2522, 2620, 2957, 3139, 3370, 3540, 3601, 3666,
@@ -33,7 +33,7 @@ ONCE_BROKEN = (
     6230, 6262, 6658, 6901, 6916, 7612, 7739, 8107, 8270, 8341, 8513, 8952, 9226, 9718, 11828,
     12142, 12233, 12487, 12981, 13235, 13759,
 )  # fmt: skip
-"""Seeds that broke a rule, of the core or of the simulator: tried first."""
+"""Seeds that once exposed a bug in the core or in the simulator. They run first."""
 
 
 @dataclass(slots=True)
@@ -65,7 +65,7 @@ class Figures:
 
 
 def these(names: list[str]) -> Figures:
-    """Of scenarios by name, and of seeds."""
+    """Run the named scenarios or seeds and return their totals."""
     found, plans = Figures(), dict(scenarios()) if not names[0].isdigit() else {}
     for name in names:
         plan = plans[name] if name in plans else plan_of(int(name))
@@ -82,7 +82,7 @@ def parts(names: list[str]) -> Iterator[list[str]]:
 
 
 def whole_of(name: str) -> str:
-    """The whole of one of the explorer's worlds."""
+    """Explore one scenario exhaustively and return a summary line."""
     one, began = SCENARIOS[name], perf_counter()
     found = explore(
         one.policy, one.budget, invariants,
@@ -104,17 +104,17 @@ def stories(broken: Iterable[str], most: int = 3) -> Iterator[str]:
 
 
 def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Figures:
-    """As many as fit into `seconds`."""
+    """Run as many of the named simulations as fit into `seconds`."""
     figures, began = Figures(), perf_counter()
     thaw()
-    # What is imported stays: a collection of garbage need not look through it each time.
+    # Imported objects are permanent, so the garbage collector can skip them.
     gc.freeze()
     with ProcessPoolExecutor(workers) as pool:
         explored = [pool.submit(whole_of, world) for world in worlds]
         waiting = parts(names)
         under_way: deque[Future[Figures]] = deque()
         while True:
-            # In order, so that what was run is a range; and nobody waits for the slowest.
+            # Submit in order, so that the seeds run form a range, and keep every worker busy.
             while len(under_way) < 2 * workers and perf_counter() - began < seconds:
                 part = next(waiting, None)
                 if part is None:

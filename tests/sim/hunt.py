@@ -1,6 +1,6 @@
-"""`python -m tests.sim.hunt RUN...`: the first of these runs that breaks anything, or none.
+"""`python -m tests.sim.hunt RUN...` prints the first run that violates an invariant.
 
-A run is a scenario's name or a seed. An exception of the decisions is a finding, too.
+A run is a scenario name or a seed. An exception in the decision code also counts as a violation.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from tests.sim.scenarios.ways import of_ways
 from tests.sim.simulation import run_plan
 
 MOST_STATES = 600
-"""Of one small world: a defect may make it larger than it is."""
+"""The state limit for one explorer scenario, since a defect can enlarge the state space."""
 IN_ALL = 6_000
-"""Of all small worlds together: small ones come first."""
+"""The state limit for all explorer scenarios together. Small ones are explored first."""
 TWO_DAEMONS = "two daemons, a fault of any kind"
 MOST_PAIRS = 10_000
-"""Of these: without a defect there are fewer, and all of them are gone through."""
+"""The state limit for two daemons. Without a defect the search ends before reaching it."""
 
 
 def runs(names: Iterable[str], every: int, seeds: Iterable[int]) -> Iterator[str]:
-    """Those named first; scenarios in which one rule stands alone; the others; then seeds."""
+    """Yield run names, most promising first: `names`, targeted scenarios, the rest, then seeds."""
     alone, others = one_rule(plan, every), scenarios(every * 3)
     ways = (*of_ways(plan, every * 3), *of_leases(plan, every * 3))
     all_of_them = [
@@ -45,7 +45,7 @@ def runs(names: Iterable[str], every: int, seeds: Iterable[int]) -> Iterator[str
 
 
 def simulated(names: Iterable[str]) -> tuple[str, str] | None:
-    """Which of these runs breaks a rule, and which one."""
+    """Return the first run that violates an invariant and the violation, or None."""
     plans = dict(scenarios())
     for name in names:
         plan = plans.get(name) or (plan_of(int(name)) if name.isdigit() else None)
@@ -56,7 +56,7 @@ def simulated(names: Iterable[str]) -> tuple[str, str] | None:
 
 
 def size(scenario: Scenario) -> int:
-    """About how large its world is, to begin with small ones."""
+    """Estimate the size of a scenario's state space."""
     budget = scenario.budget
     counts = (budget.crashes, budget.hangs, budget.cuts, budget.losses, budget.restarts,
               budget.standbys_lost, budget.lost_answers, budget.failures, budget.kills,
@@ -65,7 +65,7 @@ def size(scenario: Scenario) -> int:
 
 
 def explored_in(names: Iterable[str]) -> tuple[str, str] | None:
-    """The same of two daemons, and of the explorer's worlds."""
+    """Return the first explorer scenario that violates an invariant and the violation, or None."""
     left = IN_ALL
     for name in names:
         wrong = None
@@ -89,7 +89,10 @@ def _explored_with_two() -> None:
 
 
 def _explored(scenario: Scenario) -> tuple[int, str | None]:
-    """States, and what is wrong with what was healed in the end. Raises where a rule is broken."""
+    """Explore a scenario, raising on a violation.
+
+    Return the number of states, and what is still wrong after recovery from the sampled states.
+    """
     found = explored(
         scenario.policy, scenario.budget, explored_invariants, standbys=scenario.standbys,
         known=scenario.known, agent=scenario.agent, limit=MOST_STATES, sample_every=59,

@@ -1,4 +1,4 @@
-"""One run: a seed, a cluster, trouble, its end, and what must come of it."""
+"""One simulated run: build a cluster, inject faults, end them, and check the outcome."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A run as a story, and of one that breaks a rule the shortest that still does."""
+"""Prints the timeline of a run, and shrinks a failing run to its fewest faults."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.sim.simulation import Outcome, run_plan
 
 
 def shrunk(plan: Plan, tries: int = 200) -> Plan:
-    """The fewest and shortest faults that still break the same rule."""
+    """Return the plan with the fewest and shortest faults that violates the same invariant."""
     rule = _rule(run_plan(plan).broken)
     while True:
         for fewer in shorter(plan.faults):
@@ -27,12 +27,12 @@ def shrunk(plan: Plan, tries: int = 200) -> Plan:
 
 
 def _rule(broken: str) -> str:
-    """Without names and figures."""
+    """Return the violation's message without node names and numbers."""
     return " ".join(w for w in broken.split() if w.isalpha())[:60]
 
 
 def told(outcome: Outcome, plan: Plan) -> str:
-    """A run as a story: virtual time, who, what."""
+    """Format a run as its plan followed by one line for each event."""
     cluster = ", ".join(
         f"{f.name}={getattr(plan, f.name)}"
         for f in dataclasses.fields(plan)

@@ -1,4 +1,4 @@
-"""What followers see of the primary: whom one of them reaches is left alone, an old word is old."""
+"""Followers' reports: a primary that one of them reaches is kept, and old reports expire."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_a_daemon_that_does_not_heed_its_followers_is_found(rule, monkeypatch):
 
 
 def test_a_daemon_that_takes_an_old_word_for_a_new_one_is_found(monkeypatch):
-    """As if what is read now had been said now."""
+    """The defect dates each report by the time when it was read."""
     note = PeerReports.note
 
     def noted_now(self, found, asked_at):

@@ -1,4 +1,4 @@
-"""Deliberate defects: each is found or explained, and those that were found are found again."""
+"""Planted defects: each is detected or explained, and the recorded run still detects it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.sim.mutations.planting import place_of, plant
 ROOT = Path(__file__).parents[2]
 FOUND = [m for m in MUTATIONS if (score := known().get(m.name)) is not None and score.seed]
 SHORT_FORM = FOUND[:: max(1, len(FOUND) // 8)]
-"""Some of the simulator's, from all parts of the list."""
+"""A sample, spread over the catalog, of the defects that the simulator detects."""
 LIMIT_S = 240.0
 
 

@@ -1,4 +1,4 @@
-"""The whole of it in virtual time, by seeds and by scenarios: no rule is broken."""
+"""The simulator: random seeds violate no invariant, and the model behaves as intended."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_few_seeds_break_no_rule():
 
 
 def test_what_is_due_and_cannot_be_done_yet_does_not_wake_the_daemon_without_end():
-    """A way back was due while nobody could take over: thousands of turns a second."""
+    """In this seed a revert is due while no standby can take over."""
     found = run(452)
     assert found.broken == ""
     assert found.turns < 1000
@@ -33,7 +33,7 @@ def test_the_same_seed_is_the_same_run():
 
 
 def test_a_rule_that_is_broken_is_told_as_a_story_with_the_fewest_faults(monkeypatch):
-    """Here the rule is one that must break: nobody is ever promoted."""
+    """The test installs an invariant that must fail: no node is ever promoted."""
 
     def never(self, server):
         self.fail(f"{server.name} was promoted")

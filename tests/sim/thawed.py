@@ -1,7 +1,7 @@
-"""Frozen values, made as quickly as others: for a process that does nothing but simulate.
+"""Speeds up a simulation process by making frozen dataclasses ordinary ones.
 
-A frozen dataclass sets each of its fields by a call, and a sixth of a run's time goes there. That
-nobody assigns to one is held by mypy, and by every test, which runs with them as they are.
+A frozen dataclass sets each field through a function call, which takes a sixth of a run. mypy and
+the tests, which use the frozen classes, still check that nothing assigns to them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ PLACES = ("failoverd.core", "failoverd.record", "failoverd.probe", "failoverd.da
 
 
 def thaw() -> None:
-    """All that are imported by now."""
+    """Unfreeze every dataclass that has been imported so far."""
     for kind in _frozen():
         fields = dataclasses.fields(kind)
         plain = dataclasses.make_dataclass(kind.__name__, [_as_declared(f) for f in fields])
@@ -37,7 +37,7 @@ def _frozen() -> list[Any]:
 
 
 def _as_declared(field: dataclasses.Field[Any]) -> tuple[str, type, Any]:
-    """With its default; what type it has does not matter any more."""
+    """Return a field specification that keeps the default and drops the type."""
     if field.default_factory is not dataclasses.MISSING:
         return field.name, object, dataclasses.field(default_factory=field.default_factory)
     if field.default is not dataclasses.MISSING:

@@ -1,7 +1,7 @@
-"""What goes wrong, drawn from a seed before the run, so that a story can be shortened.
+"""Draws a run's faults from its seed in advance, so that the list can be shrunk.
 
-Each fault names whom it hits by role ("writer", "a standby"), since who that is is seen only then,
-and heals by itself after `lasts` seconds; at the end of the trouble all of them have.
+A fault names its victim by role ("writer", "a standby"), which is resolved when it strikes. It ends
+after `lasts` seconds, or when the run's fault period ends.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ DEADLY = (
 
 @dataclass(frozen=True, slots=True)
 class Theme:
-    """What a run is mostly about, so that rare things come together often enough."""
+    """A group of related faults, which makes rare combinations frequent enough."""
 
     kinds: tuple[str, ...]
     more: tuple[int, ...] = (1, 2, 3)
     again: bool = False
-    """Whoever takes writes is hit a second time."""
+    """Whether the primary is hit a second time."""
 
 
 THEMES = (
@@ -58,7 +58,7 @@ THEMES = (
 
 
 def drawn(rng: random.Random) -> tuple[Fault, ...]:
-    """A few faults of one theme, the first of which hits whoever takes writes in most runs."""
+    """Draw a few faults of one theme. In most runs the first one takes the primary down."""
     theme = rng.choice(THEMES)
     at = rng.uniform(TROUBLE_BEGINS, 8.0)
     first = Fault(at, rng.choice(DEADLY), "writer", _duration(rng), rng.randrange(60))
@@ -82,7 +82,7 @@ BESIDE = ("way down", "way forgets", "daemon stops", "daemon stalls", "daemon di
 
 
 def drawn_beside(rng: random.Random) -> tuple[Fault, ...]:
-    """For a cluster with a dead-man or a way: an isolation, and what goes wrong about it."""
+    """Draw an isolation and related faults, for a cluster with a dead-man switch or a target."""
     at = rng.uniform(7.0, 11.0)
     lasts = rng.choice((4.0, 8.0, 16.0, 24.0)) * rng.uniform(0.8, 1.2)
     faults = [Fault(at, rng.choice(ISOLATING), "writer", lasts, rng.randrange(60))]
@@ -98,7 +98,7 @@ OF_LEASES = ("etcd down", "cut from etcd", "cut from etcd", "daemon stalls", "da
 
 
 def drawn_of_leases(rng: random.Random, others: tuple[Fault, ...]) -> list[Fault]:
-    """Mostly a moment after what a daemon reacts to."""
+    """Draw faults of the lease, mostly shortly after the first other fault."""
     first = min((f.at for f in others), default=6.0)
     found: list[Fault] = []
     for _ in range(rng.choice((0, 1, 1, 2))):
@@ -109,7 +109,7 @@ def drawn_of_leases(rng: random.Random, others: tuple[Fault, ...]) -> list[Fault
 
 
 def drawn_of_followers(rng: random.Random, others: tuple[Fault, ...]) -> list[Fault]:
-    """Whoever leads loses sight of the primary, or a follower its voice."""
+    """Draw faults that cut the leader off from the primary, or a follower from the store."""
     first = min((f.at for f in others), default=6.0)
     found: list[Fault] = []
     for _ in range(rng.choice((0, 0, 1, 1, 2))):
@@ -121,7 +121,7 @@ def drawn_of_followers(rng: random.Random, others: tuple[Fault, ...]) -> list[Fa
 
 
 def over_at(faults: tuple[Fault, ...]) -> float:
-    """When the last of it has healed, with time for what follows from it."""
+    """Return when the fault period ends: a few seconds after the last fault does."""
     ends = [f.at + f.lasts for f in faults]
     return min(TROUBLE_ENDS, max(ends, default=TROUBLE_BEGINS) + 6.0)
 
@@ -135,7 +135,7 @@ def _duration(rng: random.Random) -> float:
 
 
 def befall(stage: Stage, fault: Fault, over: float) -> None:
-    """It happens, and heals by itself, at the latest when the trouble ends."""
+    """Inject a fault and schedule its end, no later than `over`."""
     host = _hit(stage.world, fault)
     stage.world.tell(host.name if fault.kind in SERVERS else "world", f"{fault}: {host.name}")
     heal = CONDUCT[fault.kind](stage, fault, host)
@@ -151,7 +151,7 @@ def befall(stage: Stage, fault: Fault, over: float) -> None:
 
 def _hit(world: World, fault: Fault) -> Host:
     writers = [h for h in world.hosts.values() if h.server.may_commit()]
-    # Not who was the primary a moment ago, and is dead or guarded now.
+    # A former primary that is dead or guarded does not count as a standby.
     standbys = [h for h in world.hosts.values() if h.server.recovery and h.server.marker is None]
     match fault.whom:
         case "a standby" if standbys:
@@ -165,7 +165,7 @@ def _hit(world: World, fault: Fault) -> Host:
 
 
 def shorter(faults: tuple[Fault, ...]) -> Iterator[tuple[Fault, ...]]:
-    """Without each of them; then with each of them simpler."""
+    """Yield the list without each fault in turn, then with each fault's duration halved."""
     for n in range(len(faults)):
         yield (*faults[:n], *faults[n + 1 :])
     for n, fault in enumerate(faults):

@@ -1,4 +1,4 @@
-"""What goes wrong with a daemon, its journal and its clocks."""
+"""Faults of a daemon, its journal and its clocks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def _daemon_dies(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 
 def _journal_lost(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """The state directory is gone: what comes back knows nothing."""
+    """Kill a daemon and delete its state directory."""
     d = s.daemons[f.number % len(s.daemons)]
     d.die()
     d.journal = d.journaled = None

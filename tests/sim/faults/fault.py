@@ -1,4 +1,4 @@
-"""One thing that goes wrong, and the stage that it goes wrong on."""
+"""The description of a fault, and the cluster that it is injected into."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Fault:
 
 
 Conduct = Callable[["Stage", Fault, Host], Callable[[], None] | None]
-"""Does it, and returns what heals it."""
+"""A function that injects a fault and returns the function that ends it, if any."""
 
 
 @dataclass(slots=True)

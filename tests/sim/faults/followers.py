@@ -1,4 +1,4 @@
-"""What goes wrong between whoever leads, whoever follows, and the primary that both look at."""
+"""Faults between the leader, its followers and the primary."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def _cut(s: Stage, pairs: list[tuple[str, str]]) -> Callable[[], None]:
 
 
 def _followers_alone(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """Neither whoever leads nor any standby hears it; applications do, or not."""
+    """Cut the primary off from the leader, the standbys and sometimes the applications."""
     deaf = [name for name in s.world.hosts if name != host.name]
     deaf += [_leader(s).name, *([APPLICATIONS] if f.number % 2 else [])]
     return _cut(s, [(name, host.name) for name in deaf])
@@ -47,7 +47,7 @@ def _leader_sees_nobody(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 
 def _follower_is_cut_off(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """From the store: what it said last is there until its lease ends."""
+    """Cut a follower off from the store. Its last report stays until its lease expires."""
     return _cut(s, [(_follower(s, f).name, STORE)])
 
 

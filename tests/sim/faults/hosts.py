@@ -1,4 +1,4 @@
-"""What goes wrong with a server or its host."""
+"""Faults of a server or its host."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def _power_loss(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 
 def _booted_and_left(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """Its unit is not enabled: the host is back, and nothing runs there."""
+    """Reboot the host without starting PostgreSQL."""
     host.enabled = False
     s.world.power_off(host)
 
@@ -152,7 +152,7 @@ def _replay_paused(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 
 def _restarting(s: Stage, f: Fault, host: Host) -> None:
-    """A unit with Restart=, and then a crash."""
+    """Crash a server whose unit has `Restart=`."""
     host.restarts = True
     s.world.die(host.server)
 

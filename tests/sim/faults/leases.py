@@ -1,4 +1,4 @@
-"""What goes wrong between daemons and the store of their lease."""
+"""Faults between the daemons and the store that holds their lease."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.sim.model.store import STORE
 
 
 def _down(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
-    """It answers nobody; its leases go on to their end."""
+    """Stop the store from answering. Its leases still expire."""
     store = s.world.store
     if store is None:
         return None
@@ -23,7 +23,7 @@ def _down(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
 
 
 def _cut(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
-    """Whoever leads, mostly; one way or both."""
+    """Cut a daemon, usually the leader, off from the store in one or both directions."""
     store = s.world.store
     if store is None:
         return None

@@ -1,4 +1,4 @@
-"""What goes wrong between two places."""
+"""Faults of the network and of SSH."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def _one_way(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 
 def _isolated(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """From daemons and other nodes; applications reach it, or not."""
+    """Cut a node off from the daemons, the other nodes and sometimes the applications."""
     others = [n for n in s.world.hosts if n != host.name] + [d.name for d in s.daemons]
     if f.number % 2:
         others.append(APPLICATIONS)

@@ -1,4 +1,4 @@
-"""What operators order, and what hands do behind our back."""
+"""Operators' commands, and manual changes that bypass failoverd."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def _promoted_by_hand(s: Stage, f: Fault, host: Host) -> None:
 
 
 def _started_by_hand(s: Stage, f: Fault, host: Host) -> None:
-    """Somebody takes a guard away and starts what we had stopped, read-write."""
+    """Remove the guard of a node that runs in recovery, and start it read-write."""
     server = host.server
     if not host.up or server.marker is None or server.recovery is False:
         return
@@ -89,7 +89,7 @@ def _started_by_hand(s: Stage, f: Fault, host: Host) -> None:
 
 
 def _stopped_and_started(s: Stage, f: Fault, host: Host) -> None:
-    """The same of one that was a primary when we stopped it."""
+    """Remove the guard of a stopped former primary, and start it read-write."""
     server = host.server
     if host.up and server.marker is not None and not server.postmaster:
         _read_write(s, host)
@@ -104,7 +104,7 @@ def _read_write(s: Stage, host: Host) -> None:
 
 
 def _standby_read_write(s: Stage, f: Fault, host: Host) -> None:
-    """Somebody takes a standby's `standby.signal` away and restarts it: the same timeline."""
+    """Restart a standby without `standby.signal`, so that it writes on the same timeline."""
     server = host.server
     if not host.up or not server.recovery or not server.postmaster:
         return
@@ -115,7 +115,7 @@ def _standby_read_write(s: Stage, f: Fault, host: Host) -> None:
 
 
 def _mode_observe(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """The configuration of every daemon is changed, and later changed back; both are reloaded."""
+    """Reload every daemon in observe mode, and restore its configuration afterwards."""
     before = {d.name: d.policy for d in s.daemons}
     for d in s.daemons:
         d.reload(replace(d.policy, mode=Mode.OBSERVE))
@@ -146,7 +146,7 @@ def _synchronous(s: Stage, f: Fault, host: Host) -> None:
 
 
 def _blocked_vouch(s: Stage, f: Fault, host: Host) -> None:
-    """An operator who answers a daemon that asks for a proof: turns it off, and says so."""
+    """Answer a blocked daemon by powering the primary off and confirming the fence."""
     for d in s.daemons:
         primary = d.machine.memory.primary if d.alive else None
         if primary is None or not isinstance(d.machine.state, Blocked):
@@ -168,7 +168,7 @@ HANDS: dict[str, Conduct] = {
     "standby started read-write": _standby_read_write,
 }
 ON_PURPOSE: dict[str, Conduct] = {"stopped, and started by hand": _stopped_and_started}
-"""In scenarios alone: seeds do not draw it."""
+"""Faults that only scenarios use. Seeds never draw them."""
 OTHERS: dict[str, Conduct] = {
     "order": _order,
     "synchronous changed": _synchronous,

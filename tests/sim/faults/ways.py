@@ -1,4 +1,4 @@
-"""What goes wrong with the applications' ways, and with a dead-man's host."""
+"""Faults of redirect targets, and an orderly stop of the daemon."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ def _down(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 
 def _forgets(s: Stage, f: Fault, host: Host) -> None:
-    """It is started anew, and leads where its file says: to the first node."""
+    """Restart the targets, which then point at the first node as their files say."""
     for way in s.world.ways.values():
         way.leads_to = next(iter(s.world.hosts))
 
 
 def _stops_in_order(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """SIGTERM, while it watches: what is armed is let go before it ends."""
+    """Send SIGTERM to a daemon, and kill it if it is still running after 3 s."""
     d = s.daemons[f.number % len(s.daemons)]
     d.happens(DaemonStops())
     life = d.life

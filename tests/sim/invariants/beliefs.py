@@ -1,7 +1,7 @@
-"""What a daemon believes and counts, held against what is true: also where no harm comes of it.
+"""Compares a daemon's diagnoses and counters with the true state of the cluster.
 
-Most wrong beliefs are caught by a second rule before anything is done. Here they are caught by
-themselves: a diagnosis that the world does not bear out, a round that should not have counted.
+A second safeguard usually stops a wrong belief before it does harm. These checks catch the belief
+itself, such as a false diagnosis or a probe round that should not have counted.
 """
 
 from __future__ import annotations
@@ -56,22 +56,22 @@ if TYPE_CHECKING:
 
 WHOSE_TIME_COUNTS = ("stopped", "hung", "unreachable")
 ROUND_S = 4.0
-"""A round of looks and the next one, where everything times out."""
+"""The duration of two probe rounds in which everything times out."""
 LATELY_S = 1.5
 BACK_S = 15.0
 WAY_BACK_S = 40.0
-"""Of one attempt: whatever it asks for has been answered, and the next one is due."""
+"""The longest that one attempt to revert may take before the next one is due."""
 OF_ONE_VISIT = (Fence, Salvage, Promote, Confirm, Unfence)
 
 
 @dataclass(slots=True)
 class Heard:
-    """How one daemon's rounds of its primary went, counted from its looks alone."""
+    """The results of one daemon's probes of its primary, counted independently of the core."""
 
     last: tuple[int, NodeName, int] | None = None
     silent_rounds: int = 0
     stopped_rounds: int = 0
-    """Of these, the latest in which its host showed every process stopped by a signal."""
+    """How many of the latest silent rounds showed every process stopped by a signal."""
     heard_at: float = 0.0
 
 
@@ -83,25 +83,22 @@ class Beliefs:
     lives_seen: set[tuple[str, NodeName, int]] = field(
         default_factory=set[tuple[str, NodeName, int]]
     )
-    """Boots in which a daemon could see server and host together."""
+    """The boots in which a daemon could reach both the server and its host."""
     answered_at: dict[tuple[str, NodeName], float] = field(
         default_factory=dict[tuple[str, NodeName], float]
     )
     host_at: dict[tuple[str, NodeName], float] = field(
         default_factory=dict[tuple[str, NodeName], float]
     )
-    """When its host was last within reach."""
+    """When each daemon could last reach each host."""
     unheard_at: dict[tuple[str, NodeName], float] = field(
         default_factory=dict[tuple[str, NodeName], float]
     )
     proved: set[tuple[str, int]] = field(default_factory=set[tuple[str, int]])
-    """Of each daemon, the epochs in which it has had a fence proved."""
+    """The epochs in which each daemon obtained a fence proof."""
 
     def came_back(self, d: Daemon) -> None:
-        """Who was fenced, takes writes again and is within reach, is fenced once more.
-
-        And a way back comes to its end.
-        """
+        """Check that a revert ends, and that a fenced node that accepts writes is fenced again."""
         now, m = self.world.now, d.machine
         if isinstance(m.state, Reverting) and now + d.clock_offset - m.entered_at > WAY_BACK_S:
             self.fail(f"{d.name} does not come to the end of its way back: {m.state.why}")
@@ -114,7 +111,7 @@ class Beliefs:
         for name in self.world.hosts:
             server, key = self.world.server(name), (d.name, name)
             fenced = able and name in m.jobs and m.jobs[name].job is Job.QUARANTINED
-            # Of one on the present timeline nobody knows by that alone which of the two is stale.
+            # On the current timeline, failoverd cannot tell which of two writers is stale.
             fenced = fenced and server.timeline < m.memory.timeline and server.may_commit()
             if not fenced or now - self.host_at.get(key, -9.0) >= LATELY_S:
                 if self.back_since:
@@ -123,7 +120,7 @@ class Beliefs:
                 self.fail(f"{name} was fenced by {d.name}, takes writes again, and is left alone")
 
     def receivers(self) -> list[tuple[NodeName, NodeName]]:
-        """Each standby that receives now, and from whom."""
+        """Return each standby that is receiving WAL now, with its upstream."""
         world, now = self.world, self.world.now
         return [
             (s.name, s.stream.upstream)
@@ -139,7 +136,7 @@ class Beliefs:
         outcomes: Mapping[NodeName, Outcome],
         receivers: list[tuple[NodeName, NodeName]],
     ) -> None:
-        """Heard is whoever a standby receives from that this daemon reaches."""
+        """Record which nodes the daemon can reach, directly or through a streaming standby."""
         now, ok = self.world.now, Outcome.OK
         heard = {upstream for standby, upstream in receivers if outcomes[standby] is ok}
         for name, host in self.world.hosts.items():
@@ -157,7 +154,7 @@ class Beliefs:
         default_factory=dict[tuple[str, NodeName], float]
     )
 
-    # What it makes of a look.
+    # Checks on each step of the state machine.
 
     def saw(self, d: Daemon, due: StepDone) -> None:
         before, after, event = due.before, due.after, due.event
@@ -191,7 +188,7 @@ class Beliefs:
             self.fail(f"{d.name} decides before it has looked at every node")
 
     def _moved(self, d: Daemon, due: StepDone) -> None:
-        """From one state to the next, by a proof or by a look."""
+        """Check that a state transition is justified by a proof or a probe."""
         before, after = due.before.state, due.after.state
         proved = isinstance(before, Fencing) and isinstance(after, Electing | Promoting)
         if proved:
@@ -218,7 +215,7 @@ class Beliefs:
                 self.fail(f"{d.name} goes on by a look from before its fence failed")
 
     def _promise_changes(self, d: Daemon, before: Machine, after: Machine) -> None:
-        """What was in force holds until something else is, or the names are gone."""
+        """Check that a synchronous guarantee is kept until it is replaced or void."""
         was, now = before.memory.promise, after.memory.promise
         if before.memory.primary != after.memory.primary or was is None or now is None:
             return
@@ -226,7 +223,7 @@ class Beliefs:
             self.fail(f"{d.name} forgets what was promised under {was.kept.standby_names}")
 
     def _guarded(self, d: Daemon, after: Machine, old: NodeName | None) -> None:
-        """Whoever is said to be quarantined has a guard, so that it cannot start as a primary."""
+        """Check that a node recorded as quarantined really has a guard."""
         if old is None or old not in after.jobs or self.world.hands or self.world.lied:
             return
         if after.jobs[old].job is Job.QUARANTINED and self.world.server(old).marker is None:
@@ -314,14 +311,14 @@ class Beliefs:
         return connect_outcome(self.world, d.name, name) is Outcome.OK or self.holds(d, name)
 
     def holds(self, d: Daemon, name: NodeName) -> bool:
-        """Whoever lets nobody new in (no slot left, shutting down) answers in a held session."""
+        """Return whether the daemon's open session answers, as it does when logins are refused."""
         session = None if d.life is None else d.life.rounds.held(name)
         return held_outcome(self.world, d.name, name, session) is Outcome.OK
 
-    # Before it acts.
+    # Checks before an action.
 
     def begins(self, d: Daemon, m: Machine, primary: NodeName) -> None:
-        """A failover; `automatic` ones have waited as long as they must."""
+        """Check the start of a failover, and that an automatic one waited for the threshold."""
         incident = m.incident
         assert incident is not None
         beside = self._seen_writing(m, {primary}, -1.0)
@@ -373,10 +370,10 @@ class Beliefs:
         ]
 
     def stops(self, d: Daemon, server: Server) -> None:
-        """What was found dead is left alone where it has been started since.
+        """Check that a primary diagnosed as dead is not stopped if it was restarted since.
 
-        Not what had been fenced in this incident: it runs under our guard by then, and a hand that
-        takes the guard away after the last look is met by a fence of that.
+        The exception is a node that was already fenced in this incident. If a person removes its
+        guard after the last probe, fencing it again is correct.
         """
         state = d.machine.state
         if not isinstance(state, Fencing) or state.attempt or d.machine.promotion_requested:

@@ -1,4 +1,4 @@
-"""Who is asked to promote, by what is true of it: fit, frozen, the furthest."""
+"""Checks that the promoted standby is eligible, frozen and the most advanced."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ Stood = AbstractSet[tuple[Epoch, NodeName]]
 
 
 def fits(world: World, server: Server, effect: Promote, d: Daemon, stood: Stood) -> str | None:
-    """What speaks against asking that server to promote; None: nothing.
+    """Return the reason why this server must not be promoted, or None.
 
-    `stood`: whom the daemon has heard to be frozen, in which incident.
+    `stood` holds the epoch and node of each freeze that the daemon saw confirmed.
     """
     if d.policy.nodes[server.name].never:
         return f"{server.name} is never to be a candidate, and is asked to promote"
@@ -38,7 +38,7 @@ def fits(world: World, server: Server, effect: Promote, d: Daemon, stood: Stood)
 
 
 def _stands(server: Server, effect: Promote, d: Daemon, stood: Stood) -> bool:
-    """Frozen in this incident, and asked once more after it refused, just started: it still is."""
+    """Return whether a repeated promotion request goes to a node that is still frozen."""
     state = d.machine.state
     before = isinstance(state, Promoting) and state.asked_before
     marked = server.slot == frozen_slot(effect.epoch, d.owner)
@@ -46,7 +46,7 @@ def _stands(server: Server, effect: Promote, d: Daemon, stood: Stood) -> bool:
 
 
 def _elsewhere(world: World, server: Server, d: Daemon) -> str | None:
-    """Whom an operator named is the only one, until it was asked in vain and proved stopped."""
+    """Check that an operator's choice is honored, unless that node was proved stopped."""
     incident = d.machine.incident
     if incident is None or incident.wanted in (None, server.name):
         return None
@@ -59,7 +59,7 @@ def _elsewhere(world: World, server: Server, d: Daemon) -> str | None:
 
 
 def _further(world: World, server: Server, effect: Promote, d: Daemon) -> str | None:
-    """The furthest of those that can take over; of another, what it has more was carried over."""
+    """Check that no eligible frozen standby has more WAL than the candidate."""
     incident, primary = d.machine.incident, d.machine.memory.primary
     if incident is not None and incident.wanted == server.name:
         return None
@@ -68,7 +68,7 @@ def _further(world: World, server: Server, effect: Promote, d: Daemon) -> str | 
         other = world.server(name)
         fit = other.timeline == server.timeline and other.recovery
         able = not d.policy.nodes[name].never and name not in d.machine.promotion_requested
-        # Nobody may be promoted whose settings would stop it: salvage brings over what it has.
+        # A standby with lower settings cannot be promoted, so its WAL must be salvaged.
         holds = lsn(len(server.wal)) if other.connections < needed else effect.position
         if fit and able and frozen.position > holds:
             return f"{server.name} is asked to promote, and {name} holds more"

@@ -1,4 +1,4 @@
-"""What must hold of a dead-man: its proof is true, and it is armed and believed for a reason."""
+"""Checks that the dead-man switch's proof is true, and that it is armed only when useful."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from tests.sim.model.watcher import LOOK_S, Watcher, armed_for
 from tests.sim.model.world import World
 
 LET_GO_S = 25.0
-"""So long a host is within reach before it counts that nothing was let go there."""
+"""How long a reachable host may keep a switch armed that should be disarmed."""
 FIRES_AWAKE_S = 3.0
 ROUND_TRIP_S = 0.01
 KNOWN_S = 6.0
-"""A renewal that is refused or unanswered by then tells what is armed, and what is not."""
+"""How long a daemon may take to learn from a renewal that the switch is not armed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Slept:
-    """A machine that stood still when its end was proved."""
+    """A host that was suspended when its switch was proved expired."""
 
     life: int
     watcher: Watcher | None
     excused: bool
-    """Only since then is what it commits not held against anybody."""
+    """Whether the suspension is the only reason why its commits are excused."""
 
 
 @dataclass(slots=True)
@@ -45,27 +45,27 @@ class DeadMen:
     awake: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
 
     def counted_as_expired(self, d: Daemon, server: Server, *, excused: bool) -> None:
-        """At the moment of the proof nothing may be committed there any more."""
+        """Check that the server cannot commit at the moment of the proof."""
         if self.world.now - self.stood_still.get(server.name, -9.0) < FIRES_AWAKE_S:
-            # What it does between waking and firing is a known limit (docs/dead-man.md).
+            # Commits between resuming and firing are a documented limit (docs/dead-man.md).
             guarded, watcher = server.standby_signal, self.world.hosts[server.name].dead_man
             excused = not (guarded or server.powered_off)
             self.slept[server.name] = Slept(server.life, watcher, excused)
         elif server.may_commit() and not excused and not self._booted_unseen(d, server):
             self.fail(f"{d.name} takes {server.name} for ended by its dead-man, and it is not")
         if not server.standby_signal:
-            # No guard lies there: whoever turns that host on again has a primary (rule 8).
+            # Without a guard, the server starts as a primary when its host boots (rule 8).
             server.powered_off = True
 
     def _booted_unseen(self, d: Daemon, server: Server) -> bool:
-        """Booted while nobody could see it, like a host that was turned off and on again."""
+        """Return whether the host rebooted without the daemon seeing the new boot."""
         host = self.world.hosts[server.name]
         facts = d.machine.view.report(server.name).host.facts
         seen = facts is not None and facts.boot_id == f"{host.name}-{host.boot}"
         return host.dead_man is not None and host.dead_man.boot != host.boot and not seen
 
     def fires(self, host: Host, w: Watcher) -> None:
-        """Never beside a standby that receives what is committed there."""
+        """Check that the switch never fires while a named standby is receiving WAL."""
         self.fired += 1
         server = host.server
         if not server.standby_signal and host.disk_full:
@@ -81,16 +81,16 @@ class DeadMen:
                 self.fail(f"the dead-man of {host.name} fires, and {name} receives from it")
 
     def _could_answer(self, stream: Stream) -> bool:
-        """Who came, or heard again, after the last question has not answered it yet."""
+        """Return whether the stream has been alive long enough to answer the latest probe."""
         now = self.world.now
         return now - stream.heard_at < 0.5 and now - stream.since > LOOK_S + ROUND_TRIP_S
 
     def _could_write(self, standby: Host) -> bool:
-        """Since the last look but one: what arrived on a full disk had no answer."""
+        """Return whether the standby's disk had room for the latest probe."""
         return not standby.disk_full and self.world.now - standby.disk_freed_at > LOOK_S
 
     def sample(self, d: Daemon) -> None:
-        """What is armed is let go where nobody would take over; what counts as armed watches."""
+        """Check that a useless switch is disarmed, and that one believed armed is running."""
         hosts = self.world.hosts.values()
         for host in hosts:
             if host.paused:
@@ -116,7 +116,7 @@ class DeadMen:
                 self.fail(f"{d.name} counts on a dead-man of {host.name}, and none watches there")
 
     def _woken(self) -> None:
-        """It fires within seconds; until then it is excused."""
+        """Check that a resumed host's switch fires within seconds."""
         for name, slept in [*self.slept.items()]:
             host = self.world.hosts[name]
             if not (host.runs and host.server.life == slept.life and host.server.may_commit()):
@@ -129,14 +129,14 @@ class DeadMen:
                 self.fail(f"{name} has been awake for {FIRES_AWAKE_S:.0f} s, and is not ended")
 
     def _given_back(self, slept: Slept, server: Server) -> bool:
-        """Found alive before anybody was asked to promote: nothing ends it, or excuses it, now."""
+        """Return whether the node was disarmed and kept as primary before any promotion."""
         servers = [one for one in self.world.servers() if one.system == server.system]
         others = [one for one in servers if one is not server]
         alone = not any(one.may_commit() or one.promote_at is not None for one in others)
         return alone and slept.watcher is not None and slept.watcher.ended == "disarmed"
 
     def _for(self, seconds: float, what: str, d: Daemon, host: Host, holds: bool) -> bool:  # noqa: FBT001
-        """It holds for so long, with its host within reach all the time."""
+        """Return whether the condition has held for `seconds` while the host was reachable."""
         key = (what, d.name, host.name)
         if not holds:
             if self.since:

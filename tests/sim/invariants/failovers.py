@@ -1,4 +1,4 @@
-"""When a failover may begin, and what must be so when it is confirmed."""
+"""Checks the conditions for starting a failover and for confirming it."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from tests.sim.model.daemon import Daemon
 from tests.sim.model.world import World
 
 ANSWERED_S = 0.05
-"""Whoever dies between its answer and the step that believes it was confirmed rightly."""
+"""A new primary that dies this soon after its confirming write was correctly confirmed."""
 
 
 @dataclass(slots=True)
 class Known:
-    """What is remembered of one daemon, over all its lives."""
+    """What the invariants remember about one daemon across its restarts."""
 
     epochs: list[int] = field(default_factory=list[int])
     confirmed_at: float | None = None
@@ -31,7 +31,7 @@ class Known:
     automatic: int = 0
     saw_well: set[NodeName] = field(default_factory=set[NodeName])
     stood: set[tuple[Epoch, NodeName]] = field(default_factory=set[tuple[Epoch, NodeName]])
-    """Whom it has heard to be frozen, in which incident."""
+    """The epoch and node of each freeze that the daemon saw confirmed."""
 
 
 @dataclass(slots=True)
@@ -42,7 +42,7 @@ class Failovers:
     beliefs: Beliefs
     losses: Losses
     wrote_at: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
-    """When whoever was promoted wrote for its confirmation."""
+    """When each promoted node made its confirming write."""
 
     def begins(self, d: Daemon, known: Known, after: Machine, *, alone: bool) -> None:
         assert isinstance(after.state, Fencing)
@@ -59,7 +59,7 @@ class Failovers:
             self.fail(f"{d.name} begins a failover by itself, and its mode is {d.policy.mode}")
         if primary not in known.saw_well:
             self.fail(f"{d.name} fences {primary}, which it has never seen healthy")
-        # Nobody knows whether a clock went forward, or time passed, while no daemon ran.
+        # A restarted daemon cannot tell a forward clock jump from time that really passed.
         jumped = d.wall_forward > known.forward_then and d.restarts > known.restarts_then
         self._in_haste(d, primary, incident.diagnosis)
         if known.confirmed_at is not None and not jumped:
@@ -70,10 +70,10 @@ class Failovers:
             self.fail(f"{d.name} begins its failover number {known.automatic + 1} of the day")
 
     def _somebody(self, d: Daemon, primary: NodeName) -> bool:
-        """A standby of this cluster that this daemon could reach in the last seconds.
+        """Return whether the daemon could recently reach a standby of this cluster.
 
-        One whose postmaster is suspended answers in a held session, as if it were well: that it
-        could take nothing over is known by its host alone.
+        A standby with a suspended postmaster still answers in an open session. Only a probe of its
+        host shows that it could not take over.
         """
         now, system = self.world.now, self.world.server(primary).system
         return any(
@@ -91,7 +91,7 @@ class Failovers:
         )
 
     def _in_haste(self, d: Daemon, primary: NodeName, diagnosis: str) -> None:
-        """What is conclusive takes two looks; what is not, the whole threshold."""
+        """Check that a conclusive diagnosis took two probes, and any other the full threshold."""
         now, server = self.world.now, self.world.server(primary)
         host, key = self.world.hosts[primary], (d.name, primary)
         crashed = diagnosis == "crashed" and not server.processes and host.runs

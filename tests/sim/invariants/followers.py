@@ -1,4 +1,4 @@
-"""What must hold of what followers see: whom one of them reaches is left alone, and old is old."""
+"""Checks that a primary that a follower reaches is kept, and that reports are dated right."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from tests.sim.model.store import STORE
 from tests.sim.model.world import World
 
 REACHED_S = 7.0
-"""So long a follower has reached it: by then it has said so, and whoever leads has read it."""
+"""After a follower has reached the primary for this long, the leader has read its report."""
 BY_SILENCE = ("unreachable", "hung")
 ROUNDED_S = 0.002
 STANDS_DOWN_S = 0.3
-"""After it has woken."""
+"""How long a deposed leader may keep deciding after it resumes from a stall."""
 
 
 @dataclass(slots=True)
@@ -26,9 +26,9 @@ class Onlookers:
     fail: Callable[[str], None]
     daemons: list[Daemon]
     apart_at: dict[str, float] = field(default_factory=dict[str, float])
-    """When each daemon was last away: dead, stalled, or out of reach of the store."""
+    """When each daemon was last dead, stalled or cut off from the store."""
     beside_since: dict[str, float] = field(default_factory=dict[str, float])
-    """Since when a daemon that does not lead decides, awake."""
+    """Since when each running daemon has been deciding without being the leader."""
 
     def sample(self) -> None:
         world, store = self.world, self.world.store
@@ -50,7 +50,7 @@ class Onlookers:
         return self.world.now - self.apart_at.get(d.name, 0.0)
 
     def saw(self, d: Daemon, m: Machine, silent_at: Mapping[tuple[str, NodeName], float]) -> None:
-        """By silence alone nobody is given up whom another daemon reaches all the time."""
+        """Check that a primary is not called unreachable or hung while a follower reaches it."""
         store, primary = self.world.store, m.memory.primary
         if store is None:
             return
@@ -60,13 +60,13 @@ class Onlookers:
                 self.fail(f"{d.name} takes what {one.name} has seen for {dated:.2f} s")
         if primary is None or m.diagnosis not in BY_SILENCE:
             return
-        # Of whom it looked at before, a follower has told: it has to hear whom to look at now.
+        # After a change of primary, followers need time to learn which node to probe.
         if d.monotonic() - m.memory.primary_since < REACHED_S:
             return
         for other in self.daemons:
             there = min(self._there_since(d), self._there_since(other)) > REACHED_S
             reaches = self.world.now - silent_at.get((other.name, primary), 0.0) > REACHED_S
-            # Between two samples it may have died, and whoever looks at its host is told at once.
+            # The primary may have died since the last sample, which a host probe sees at once.
             reaches = reaches and connect_outcome(self.world, other.name, primary) not in SILENT
             if other is not d and there and reaches:
                 said = f"{d.name} says that {primary} is {m.diagnosis}"

@@ -1,6 +1,7 @@
-"""What must hold at every moment, by the true state of the world: design rules, not their code.
+"""Checks the rules of docs/design.md against the true state of the simulated cluster.
 
-Nothing here diagnoses or elects: it knows what is true, and compares with what was done.
+Nothing here repeats the core's diagnosis or election. It compares what is true with what the daemon
+did.
 """
 
 from __future__ import annotations
@@ -38,11 +39,11 @@ from tests.sim.model.world import Acknowledged, World
 
 SAMPLE_S = 0.1
 HEARD_S = 3.0
-"""After it has spoken for that long a daemon has heard it."""
+"""After a node has been answering for this long, the daemon must have noticed."""
 
 
 class Broken(AssertionError):  # noqa: N818 - what happened
-    """A rule was broken; the message says which one and how."""
+    """An invariant was violated. The message says which one and how."""
 
 
 class Invariants:
@@ -51,7 +52,7 @@ class Invariants:
         self.daemons = daemons
         self.known: dict[str, Known] = {}
         self.promoted: NodeName | None = None
-        """By a daemon, and the last one."""
+        """The node that a daemon promoted most recently."""
         self.led = Led(world, self.fail)
         self.losses = Losses(world, self.fail)
         self.dead_men = DeadMen(world, self.fail)
@@ -61,7 +62,7 @@ class Invariants:
         self.onlookers = Onlookers(world, self.fail, daemons)
         self.failovers = 0
         self.forgot: set[str] = set()
-        """Whose journal was lost, and with it what they owed."""
+        """The daemons that lost their journal, and with it their pending jobs."""
         self.states: set[str] = set()
         self.metrics = Metrics() if metrics else None
         world.checks.append(self.happened)
@@ -78,7 +79,7 @@ class Invariants:
             known = self.known[name] = Known()
         return known
 
-    # Sampled: since when each daemon could see each node well.
+    # Periodic checks.
 
     def _sample(self) -> None:
         world = self.world
@@ -96,7 +97,7 @@ class Invariants:
             self.beliefs.sample(d, outcomes, receivers)
         world.kernel.after(SAMPLE_S, self._sample)
 
-    # What happens in the world.
+    # Checks on events in the simulated cluster.
 
     def happened(self, what: str, about: object) -> None:
         match what, about:
@@ -130,7 +131,7 @@ class Invariants:
                 self._beside(what, about)
 
     def _beside(self, what: str, about: object) -> None:
-        """Of dead-men and of the applications' ways."""
+        """Handle the events of dead-man switches, host actions and redirect targets."""
         match what, about:
             case "expired", (Server() as server, Daemon() as d):
                 self.dead_men.counted_as_expired(d, server, excused=self._not_ours(server))
@@ -146,7 +147,7 @@ class Invariants:
                 pass
 
     def _writers(self, but: Server) -> list[NodeName]:
-        """Who else could acknowledge a commit, and is not excused by hands or a lying agent."""
+        """Return the other nodes that can commit, except those that failoverd cannot prevent."""
         return [
             s.name
             for s in self.world.servers()
@@ -187,17 +188,17 @@ class Invariants:
 
     @property
     def independent(self) -> bool:
-        """Two that know nothing of each other."""
+        """Whether several daemons run without a shared store."""
         return len(self.daemons) > 1 and self.world.store is None
 
     def _acts(self, act: Act) -> None:
-        """On a host, or by SQL: nobody does once a later term has begun."""
+        """Check that no daemon acts after a later leadership term has begun."""
         store, term = self.world.store, split_owner(act.owner)[1]
         if store is not None and term < store.term:
             self.fail(f"{act.by} acts ({act.verb}) in term {term}, and {store.term} has begun")
 
     def _started_this_moment(self, but: Server) -> None:
-        """By its operator, after the last look: of two that know of each other nobody would ask."""
+        """Excuse a server that an operator started after an independent daemon's last probe."""
         for server in self.world.servers():
             if (
                 server is not but
@@ -207,7 +208,7 @@ class Invariants:
                 server.by_hand = True
 
     def _stopping(self, server: Server, act: Act) -> None:
-        """An automatic fence: never of what is well, never of what others hear (rule 4)."""
+        """Check that a fence stops neither a healthy primary nor one that others hear (rule 4)."""
         d = next((d for d in self.daemons if d.name == act.by), None)
         if d is None or not d.alive or not server.may_commit():
             return
@@ -222,7 +223,7 @@ class Invariants:
         if not act.automatic:
             return
         if act.verb != "agent":
-            # A power switch is thrown when its slow agent comes to it.
+            # A slow agent powers the host off well after the decision to call it.
             self.beliefs.stops(d, server)
         slow = max((*self.world.slow.values(), self.world.hosts[server.name].slow_acts, 0.0))
         if act.began - self.sights.bad_at.get(key, 0.0) > 0.45 + 2 * slow:
@@ -251,7 +252,7 @@ class Invariants:
         return self.world.hosts[server.name].runs
 
     def _started_again(self, server: Server) -> None:
-        """A daemon starts an old primary: a promotion of its own kind."""
+        """Check a daemon's read-write start of a server as strictly as a promotion."""
         if server.standby_signal:
             return
         writers = self._writers(server)
@@ -264,7 +265,7 @@ class Invariants:
             self.fail(f"{server.name} is started read-write, and {pending} is being promoted")
         self.promoted = server.name
 
-    # What a daemon does.
+    # Checks on the daemon's steps.
 
     def daemon(self, d: Daemon, due: StepDone | EffectsToStart) -> None:
         if isinstance(due, EffectsToStart):
@@ -305,9 +306,9 @@ class Invariants:
             self.fail(f"{d.name}: {asked} were asked to promote in one incident")
 
     def _may_act(self, d: Daemon, ask: EffectsToStart) -> None:
-        """Journal before effects; nothing where nothing may be done."""
+        """Check that effects are journaled first, and that none runs while paused or observing."""
         observes = d.policy.mode is Mode.OBSERVE and d.machine.incident is None
-        # What a stale node alone holds is read in observe, too: no act.
+        # Measuring divergence only reads, so observe mode allows it.
         harmless = DisarmDeadMan | MeasureDivergence if observes else DisarmDeadMan
         acts = [e for e in ask.effects if not isinstance(e, harmless)]
         if acts and (observes or isinstance(d.machine.state, Paused)):
@@ -321,7 +322,7 @@ class Invariants:
             self.fail(f"{d.name} asks for {ask.effects} before the journal has it")
 
     def _durable(self, m: Machine) -> Machine:
-        """What a restart begins from, without what belongs to one look."""
+        """Return the state that a restart would restore, without values that each probe changes."""
         of_now = restore_machine(replace(m, view=ClusterView({})), Instant(0.0))
         memory = replace(of_now.memory, primary_lsn=None, primary_lsn_at=None, peak_wal_rate=0.0)
         return replace(of_now, memory=memory)

@@ -1,6 +1,6 @@
-"""What must come of it: one confirmed primary, or a reason to stand still that the world bears out.
+"""Checks that a run ends with one confirmed primary, or is blocked for a true reason.
 
-Reasons that only a human can end are told apart from a daemon that does not come to its end.
+This separates a block that only an operator can end from a daemon that is stuck.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
 
 BOUND_S = 90.0
-"""After the last fault is over: by then one confirmed primary, or a reason that is true."""
+"""Seconds after the last fault by which the cluster must have settled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,7 @@ class Rest:
     world: World
     daemons: list[Daemon]
     forgot: set[str]
-    """Whose journal was lost, and with it what they owed."""
+    """The daemons that lost their journal, and with it their pending jobs."""
     fail: Callable[[str], None]
 
     @property
@@ -35,12 +35,12 @@ class Rest:
         return self.nobody_leads() is None and not any(map(self.unsettled, self.daemons))
 
     def nobody_leads(self) -> str | None:
-        """Of daemons that share a lease."""
+        """Return a complaint if the daemons share a lease and none of them leads."""
         waits = self.world.store is not None and not any(d.alive for d in self.daemons)
         return "no daemon leads" if waits else None
 
     def unsettled(self, d: Daemon) -> str | None:
-        """Why this daemon has not come to rest with one confirmed primary; None: it has."""
+        """Return why this daemon has not settled on one confirmed primary, or None if it has."""
         if not d.alive and self.world.store is not None:
             return None
         m = d.machine
@@ -74,7 +74,7 @@ class Rest:
             if owed and reached and not self._guarded_by_other(d, host):
                 return f"{host.name} is within reach, and {d.name} has not guarded it"
             ours = server.standby_signal and server.marker is not None
-            # Who follows the primary is its standby by right by now, whatever lies beside it.
+            # A node that streams from the primary is a normal standby, even with a marker.
             ours = ours and server.stream is None
             if ours and job is None and not self._kept_by_other(d, host):
                 return f"{host.name} is guarded, and {d.name} owes it nothing"
@@ -88,12 +88,12 @@ class Rest:
         return any(host.name in o.machine.jobs for o in self.daemons if o is not d and o.alive)
 
     def _frozen_by_who_forgot(self, host: Host) -> bool:
-        """By one of two that know nothing of each other, whose journal was lost since."""
+        """Return whether an independent daemon froze the node and then lost its journal."""
         frozen = frozen_slot(Epoch(host.epoch), host.owner)
         return host.owner in self.forgot and host.server.slot == frozen
 
     def _guarded_by_other(self, d: Daemon, host: Host) -> bool:
-        """Down, and guarded by one that keeps it so; its later number bars everybody else there."""
+        """Return whether another daemon keeps the node down under a later epoch."""
         server = host.server
         marker = server.marker if server.standby_signal else None
         later = marker is not None and marker[0] > d.machine.epoch and marker[1] != d.owner
@@ -109,7 +109,7 @@ class Rest:
                 self.fail(f"after {BOUND_S:.0f} s without trouble: {why}")
 
     def _true_reason(self, d: Daemon) -> bool:
-        """Reasons to stand still that only a human can end, where the world bears them out."""
+        """Return whether the daemon waits for an operator for a reason that is true."""
         m, world = d.machine, self.world
         if isinstance(m.state, Watching) and not world.lied and not self._turned_on_again():
             return False
@@ -121,7 +121,7 @@ class Rest:
         if primary is None and not any(s.may_commit() for s in world.servers()):
             return True  # it has never known who the primary is: rule 15 says to wait
         if len(self.daemons) > 1 and world.store is None:
-            # Two that know nothing of each other may wait for an operator.
+            # Independent daemons may block each other until an operator steps in.
             return isinstance(m.state, Blocked | Suspect)
         if primary is not None and not self._calibrated(d, primary):
             return True  # its host's look has not seen this life of it: silence proves nothing
@@ -135,8 +135,8 @@ class Rest:
             case BlockReason.UNCONFIRMED:  # promoted, and dead before it was confirmed
                 return not any(world.server(n).processes for n in m.promotion_requested)
             case BlockReason.PROMOTION_PENDING:
-                # Promoted all the same, and down before that was seen: it may have acknowledged
-                # commits, so nobody else may be asked, and only somebody there can start it.
+                # The node was promoted and died before that was seen. It may have acknowledged
+                # commits, so no other node may be promoted, and an operator must start it.
                 return any(self._promoted_and_down(m, n) for n in m.promotion_requested)
             case _:
                 return False

@@ -1,4 +1,4 @@
-"""What a promotion lost, by the disks of this world, against what is said and was promised."""
+"""Compares what a promotion really lost with the reported loss and with the guarantees."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from tests.sim.model.postgres import RECORD_BYTES, Server
 from tests.sim.model.world import World
 
 SIDE_BY_SIDE = 2
-"""Applications that know every address; each way has one more."""
+"""The number of multi-host applications. Each redirect target adds one more."""
 NO_COMMITS = 2
-"""Records of WAL that a loss counts and that are no commits: a timeline's first, a checkpoint."""
+"""WAL records in a loss that are not commits: a timeline's first record and a checkpoint."""
 WELL = ("healthy", "read_only", "sync_blocked")
 
 
@@ -25,9 +25,9 @@ class Losses:
         self.world = world
         self.fail = fail
         self.whole: dict[NodeName, bool] = {}
-        """By candidate: whether it held all that was on the old primary's disk."""
+        """For each candidate, whether it had all the WAL on the old primary's disk."""
         self.lost: dict[NodeName, tuple[int, list[int]]] = {}
-        """By candidate: bytes and acknowledged commits that its promotion lost."""
+        """For each candidate, the bytes and the acknowledged commits that its promotion lost."""
 
     def promoted(self, left: Server, server: Server) -> None:
         self.lost[server.name] = self._lost(left, server)
@@ -44,7 +44,7 @@ class Losses:
         return len(lost) * RECORD_BYTES, told
 
     def said(self, d: Daemon, before: Machine, after: Machine) -> None:
-        """What is said to be lost, against what is."""
+        """Check the reported loss against the real one."""
         assert isinstance(before.state, Confirming)
         candidate, incident = before.state.candidate, before.incident
         loss = loss_of(before, after)
@@ -59,7 +59,7 @@ class Losses:
             self.fail(f"{candidate}: nothing is said to be lost, and {lost} bytes are")
         if loss.proven and loss.lost_bytes > lost + NO_COMMITS * RECORD_BYTES:
             self.fail(f"{candidate}: {loss.lost_bytes} bytes are said to be exact, of {lost}")
-        # An estimate goes by the fastest round: within one each application may be faster for once.
+        # An estimate uses the peak rate, which each application can exceed by one commit.
         burst = 0 if loss.proven else RECORD_BYTES * (SIDE_BY_SIDE + len(self.world.ways))
         if loss.lost_bytes + burst < lost:
             self.fail(f"{candidate}: {loss.lost_bytes} bytes are said to be lost, and {lost} are")

@@ -1,4 +1,4 @@
-"""What must hold of the applications' ways: where they lead, and for how long they are closed."""
+"""Checks where redirect targets point, and how long they stay closed."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Led:
     closed_since: dict[tuple[str, str], float] = field(default_factory=dict[tuple[str, str], float])
 
     def redirected(self, way: Way, d: Daemon, promoted: NodeName | None) -> None:
-        """Applications are sent to whoever was promoted last, and to nobody before that."""
+        """Check that applications are only sent to the most recently promoted node."""
         name = way.leads_to
         assert name is not None
         server = self.world.server(name)
@@ -32,7 +32,7 @@ class Led:
             self.fail(f"{d.name} sends applications to {name}, and {promoted} was promoted")
 
     def sample(self, d: Daemon) -> None:
-        """On the way back a way is opened at once, and not when the guard is gone."""
+        """Check that a revert reopens a target promptly, without waiting for the guard's removal."""
         m, now = d.machine, self.world.now
         name = m.memory.primary
         for way in self.world.ways.values():

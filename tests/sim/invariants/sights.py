@@ -1,4 +1,4 @@
-"""Since when each daemon could see each node, by what is true: sampled ten times a second."""
+"""Records what each daemon could have seen of each node, sampled ten times a second."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from failoverd.core.facts.cluster import SILENT, NodeName, Outcome
 from tests.sim.model.world import World
 
 Pair = tuple[str, NodeName]
-"""A daemon, and the node that it looks at."""
+"""A daemon and a node that it probes."""
 
 
 @dataclass(slots=True)
 class Sights:
-    """Each: when it was so last."""
+    """The last time at which each condition held, for each daemon and node."""
 
     world: World
     silent_at: dict[Pair, float] = field(default_factory=dict[Pair, float])
@@ -22,7 +22,7 @@ class Sights:
     ok_at: dict[Pair, float] = field(default_factory=dict[Pair, float])
     bad_at: dict[Pair, float] = field(default_factory=dict[Pair, float])
     boots: dict[Pair, int] = field(default_factory=dict[Pair, int])
-    """The boot in which it was seen well last."""
+    """The boot in which the node was last seen healthy."""
     died_at: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
 
     def sample(

@@ -1,4 +1,4 @@
-"""What the host program of this world is told, and what it answers."""
+"""The requests that the simulated host program receives, and its answers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FOREIGN_GUARD = 17
 
 @dataclass(frozen=True, slots=True)
 class Act:
-    """A verb and what it is told."""
+    """A host verb with its arguments."""
 
     verb: str
     system: str = ""
@@ -31,16 +31,16 @@ class Act:
     marker_epoch: int = 0
     carried: tuple[int, ...] = ()
     standbys: tuple[NodeName, ...] = ()
-    """Whom a dead-man asks before it fires."""
+    """The standbys that a dead-man switch probes before it fires."""
     ttl_s: float = 0.0
     arming: str = ""
     sent: float = 0.0
-    """How old a renewal claims to be, by the host's clock."""
+    """The time that a renewal claims to have been sent at, by the host's clock."""
     began: float = 0.0
     by: str = ""
-    """The daemon, for the invariants alone."""
+    """The name of the daemon that sent the request. Only the invariants read it."""
     automatic: bool = False
-    """For the invariants alone: a fence that no operator asked for."""
+    """True for a fence that no operator ordered. Only the invariants read it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
-"""What each effect does in this world, step by step, as effect/ does it on real hosts.
+"""Maps each effect to its simulation, which follows failoverd/effects step by step.
 
-It looks before it acts, its act expires, its answer may be lost. A new effect of the core must be
-given its conduct here: until then the simulator refuses to run it.
+A simulated effect probes before it acts, its request can expire, and its answer can be lost. The
+simulator refuses to run an effect that has no entry here.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def acting(d: Daemon, effect: effects.Effect) -> Steps:
-    """Perform an effect: whoever performs one answers exactly once."""
+    """Simulate an effect and return exactly one result."""
     conduct = CONDUCT.get(type(effect))
     if conduct is None:
         name = type(effect).__name__
@@ -58,4 +58,4 @@ CONDUCT: dict[type, Callable[[Daemon, Any], Steps]] = {
     effects.Unfence: way_back.unfence,
     effects.Quarantine: way_back.quarantine,
 }
-"""A new effect of the core is given its conduct here; a test compares the two."""
+"""The simulation of each effect. A test checks that every effect of the core has one."""

@@ -1,4 +1,4 @@
-"""Applications that write all the time, wherever somebody takes writes."""
+"""Simulated applications that keep committing on any server that accepts writes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.sim.model.world import APPLICATIONS, World
 
 
 def writes(world: World, client: str, every_s: float, until: float) -> Steps:
-    """One application with every address in its connection string, as libpq tries them."""
+    """Commit repeatedly, trying every node in turn as libpq does with a multi-host string."""
     order = list(world.hosts)
     life: tuple[NodeName, int] | None = None
     while world.now < until:
@@ -41,7 +41,7 @@ def writes(world: World, client: str, every_s: float, until: float) -> Steps:
 
 
 def writes_by(world: World, way: Way, client: str, every_s: float, until: float) -> Steps:
-    """One that knows the way alone, and writes wherever that leads."""
+    """Commit repeatedly on whichever node the redirect target points at."""
     while world.now < until:
         yield every_s * world.random.uniform(0.7, 1.3)
         name = way.leads_to
@@ -58,7 +58,7 @@ def writes_by(world: World, way: Way, client: str, every_s: float, until: float)
 
 
 def _goes_on(world: World, name: NodeName, life: int) -> bool:
-    """A session of that life can still commit; an orphaned one, too."""
+    """Return whether a session from that run of the server can still commit, even if orphaned."""
     server, host = world.server(name), world.hosts[name]
     return (
         server.life == life

@@ -1,4 +1,4 @@
-"""One failoverd in this world: the real course of steps, the real journal format, virtual time."""
+"""A simulated failoverd: the real state machine and journal format, in virtual time."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ Check = Callable[["Daemon", StepDone | EffectsToStart], None]
 
 
 def known(effect: Effect) -> Result | None:
-    """As the daemon's own runner has it, but for what it asks ahead."""
+    """Return the result of an effect that needs no I/O, as the real effect runner does."""
     return nothing_missing(effect) if isinstance(effect, Salvage) else None
 
 
 class Life:
-    """One process of a daemon: all of it is lost when it dies."""
+    """The in-memory state of one daemon process, all of which is lost when it dies."""
 
     def __init__(self, machine: Machine, d: Daemon) -> None:
         self.owner = Owner()
@@ -50,7 +50,7 @@ class Life:
         self.queue: deque[Event] = deque()
         self.consuming = False
         self.stopping = False
-        """In good order: nothing but the answers to what it lets go is waited for."""
+        """True during an orderly stop, when only replies to pending effects are processed."""
         self.lines: dict[str, deque[tuple[int, object]]] = {}
         self.under_way: set[tuple[int, object]] = set()
         self.renewing = Renewing()
@@ -67,8 +67,8 @@ class Daemon:
         self.world = world
         self.policy = self._reloaded = policy
         self.journal: str | None = None
+        """The serialized machine of the last record, which is all that a restart knows."""
         self.journal_at = WallTime(0.0)
-        """The machine of the last record, as text: what a restart knows."""
         self.journaled: Machine | None = None
         self.journal_fails = False
         self.clock_offset = 1000.0
@@ -80,12 +80,12 @@ class Daemon:
         self.restarts = 0
         self.life: Life | None = None
         self.store = store
-        """Where there are several: whoever does not lead waits, and has no life."""
+        """The store shared by several daemons. Only the leader among them has a `life`."""
         self.candidacy: Candidacy | None = None
         self._check = check
         self.come_back()
 
-    # Its clocks.
+    # Clocks.
 
     def monotonic(self) -> float:
         return self.world.now + self.clock_offset
@@ -94,11 +94,11 @@ class Daemon:
         return Now(Instant(self.monotonic()), WallTime(self.world.now + self.wall_offset))
 
     def stalled_since(self, began: float) -> bool:
-        """The loop came late by more than a quarter of the poll's time-out."""
+        """Return whether the event loop was late by more than a quarter of the poll timeout."""
         late = self.policy.timeout_s / 4
         return any(end > began and end - start > late for start, end in self.stalled)
 
-    # Its life and death.
+    # Starting and stopping.
 
     @property
     def alive(self) -> bool:
@@ -106,7 +106,7 @@ class Daemon:
 
     @property
     def journal_failing(self) -> str:
-        """Why its journal cannot be written, as far as this life has tried; empty: it can."""
+        """The last error from writing the journal in this process, or an empty string."""
         return "" if self.life is None else self.life.course.journal_failing
 
     @property
@@ -115,13 +115,13 @@ class Daemon:
         return self.life.course.machine
 
     def reload(self, policy: Policy) -> None:
-        """In force between two turns, as the supervisor takes it up."""
+        """Apply a new policy between two steps, as the real supervisor does."""
         self._reloaded = policy
         if self.life is None or not self.life.consuming:
             self.policy = policy
 
     def as_it_was(self) -> Machine:
-        """What its own disk tells it when it is started."""
+        """Return the machine that a starting daemon restores from its own journal."""
         if self.journal is None:
             return Machine()
         ago_s = self.now().wall - self.journal_at
@@ -129,7 +129,7 @@ class Daemon:
         return restore_machine(kept, at, ago_s)
 
     def begin(self, own: Machine | None = None) -> None:
-        """`own`: what it has seen while it followed another one."""
+        """Start making decisions. `own` is the machine that the daemon had as a follower."""
         self.policy = self._reloaded
         machine = self.as_it_was() if own is None else own
         if own is not None and self.journal is not None:
@@ -160,10 +160,10 @@ class Daemon:
 
     @property
     def runs(self) -> bool:
-        """Its process does, whether it leads or not."""
+        """Whether the process is running, as leader or as follower."""
         return self.life is not None or self.candidacy is not None
 
-    # Of several, by a lease.
+    # Leadership.
 
     @property
     def may_act(self) -> bool:
@@ -171,7 +171,7 @@ class Daemon:
 
     @property
     def owner(self) -> str:
-        """What it calls itself on hosts."""
+        """The owner name that this daemon passes to the host program."""
         return self.name if self.candidacy is None else self.candidacy.owner
 
     def take_up(self) -> None:
@@ -181,7 +181,7 @@ class Daemon:
         self.begin(self.candidacy.onlooking.machine)
 
     def stands_down(self) -> None:
-        """Another one may act: nothing is decided any more, and nothing goes on."""
+        """Stop deciding and abandon all effects, because another daemon may now lead."""
         if self.life is not None:
             self.world.tell(self.name, "stands down")
             if self.candidacy is not None:
@@ -209,7 +209,7 @@ class Daemon:
         if self.life is not None:
             self.life.rounds.session_died(name)
 
-    # Its one queue and its one consumer.
+    # The event queue and its single consumer.
 
     def happens(self, event: Event) -> None:
         life = self.life
@@ -222,7 +222,7 @@ class Daemon:
             self._spawn(self._consume())
 
     def submit(self, command: Command) -> str | None:
-        """As the supervisor answers a command: refused, or journaled and in force."""
+        """Queue an operator's command, or return the reason why it is refused."""
         if self.life is None:
             return "nobody answers"
         refused = command_refusal(self.machine, command, self.policy)
@@ -276,7 +276,7 @@ class Daemon:
         return done
 
     def _written(self, machine: Machine) -> Steps:
-        """The record is on disk before or after a kill that comes at a write, by chance."""
+        """Write a journal record. A kill that is due lands before or after the write, at random."""
         kill = False
         if self.kills_at_write:
             self.kills_at_write -= 1
@@ -301,7 +301,7 @@ class Daemon:
         return JournalWritten("", Instant(self.monotonic()))
 
     def _shared(self, text: str, at: WallTime) -> Steps:
-        """To the store, by the transaction that compares the lease; why not, or empty."""
+        """Write a record to the store if the lease is still held. Return the error, if any."""
         store, candidacy = self.store, self.candidacy
         assert store is not None
         assert candidacy is not None
@@ -348,7 +348,7 @@ class Daemon:
 
         self.world.kernel.after(max(0.0005, wake_at - self.monotonic()), wake)
 
-    # Its effects: each once for as long as it is wanted, answered once.
+    # Effects. Each is started once and answered once.
 
     def _start(self, ask: EffectsToStart) -> None:
         life = self.life

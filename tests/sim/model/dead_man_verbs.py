@@ -1,4 +1,4 @@
-"""What the host program does for a dead-man (host_program/dead_man.sh): arm, renew, disarm."""
+"""The simulated verbs of host_program/dead_man.sh: arm, renew and disarm."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.sim.model.world import World
 
 
 def armed(world: World, host: Host, act: Act) -> Steps:
-    """Acknowledged only once the watcher looks and its own session has answered."""
+    """Start a watcher, and answer once it runs and has a session with the server."""
     server = host.server
     if server.guard is not Guard.NONE or not server.serving(world.now) or server.recovery:
         return Answer(NOT_DONE, "no primary by right runs there")
@@ -50,7 +50,7 @@ def _too_late(world: World, host: Host, act: Act) -> Answer | None:
 
 
 def _renew(world: World, host: Host, act: Act) -> Answer:
-    """What is renewed and whose watcher does not look is said not to be."""
+    """Record a renewal. Report a failure if the watcher is no longer running."""
     late, watcher, now = _too_late(world, host, act), _of_this_boot(host), host.uptime(world.now)
     if late is not None:
         return late
@@ -67,7 +67,7 @@ def _renew(world: World, host: Host, act: Act) -> Answer:
 
 
 def _disarm(world: World, host: Host, act: Act) -> Answer:
-    """Once this is answered with status 0 it does not fire."""
+    """Disarm the watcher. After a successful answer it can no longer fire."""
     late, watcher = _too_late(world, host, act), _of_this_boot(host)
     if late is not None:
         return late
@@ -86,4 +86,4 @@ DEAD_MAN: dict[str, Callable[[World, Host, Act], Answer]] = {
     "dead_man_renew": _renew,
     "dead_man_disarm": _disarm,
 }
-"""No act of the data directory: they take no epoch, and wait for nobody's lock."""
+"""The verbs that do not touch the data directory, and so take neither the epoch nor the lock."""

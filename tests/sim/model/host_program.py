@@ -1,7 +1,7 @@
-"""What the host program does on a host of this world, verb by verb (failoverd/host_program/*.sh).
+"""The simulated host program, verb by verb (see failoverd/host_program/*.sh).
 
-The checks of may_act.sh are its own: identity, one act at a time, expiry by the host's clock, the
-epoch and its owner. They are properties of hosts, not decisions of the daemon.
+It repeats the checks of may_act.sh: the cluster's identity, one action at a time, expiry by the
+host's clock, and the epoch with its owner. Hosts enforce these, not the daemon.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ from tests.sim.model.world import World
 
 
 def admits(seen: tuple[Epoch, str], asked: tuple[Epoch, str]) -> bool:
-    """Whether a host that has acted for `seen` accepts an act of `asked`, as may_act.sh has it.
+    """Return whether a host that last acted for `seen` accepts `asked`, as may_act.sh does.
 
-    Each is an epoch and its owner; an empty owner is nobody's. Anybody may use a later epoch. The
-    same one is open to its owner, and to a later term of its group.
+    Each is an epoch and its owner, which may be empty. Any daemon may use a later epoch. The same
+    epoch is accepted from its owner, and from a later term of the owner's group.
     """
     (seen_epoch, seen_owner), (epoch, name) = seen, asked
     if epoch != seen_epoch:
@@ -90,7 +90,7 @@ def _said_of_dead_man(host: Host) -> str:
 
 
 def perform(world: World, host: Host, act: Act) -> Steps:
-    """As the host runs it, whether anybody still waits for its answer or not."""
+    """Run a verb on the host, whether or not the caller still waits for the answer."""
     if act.verb == "status":
         yield 0.01
         return Answer(DONE, facts=facts(world, host, 0.0))
@@ -224,7 +224,7 @@ def _settings(host: Host) -> Answer:
 
 
 def _wal_end(host: Host) -> Answer:
-    """The last whole record on its disk, and what came before it."""
+    """Return the complete WAL records on the host's disk."""
     server = host.server
     if not server.wal:
         return Answer(NOT_DONE, "no WAL")
@@ -232,7 +232,7 @@ def _wal_end(host: Host) -> Answer:
 
 
 def _carry(world: World, host: Host, act: Act) -> Steps:
-    """Into a copy of the standby's segment: only what follows what is there already."""
+    """Append salvaged WAL to a frozen standby, if it continues the WAL that is there."""
     server = host.server
     yield world.random.uniform(0.02, 0.5)
     if server.slot != frozen_slot(Epoch(act.epoch), act.owner) or not server.recovery:
@@ -294,7 +294,7 @@ def _repoint(world: World, host: Host, act: Act) -> Steps:
 
 
 def _retire(world: World, host: Host, act: Act) -> Steps:
-    """Guarded and stopped, if no promotion is on its disk."""
+    """Guard and stop a standby, unless its disk shows that it was promoted."""
     server = host.server
     yield 0.02
     if not server.standby_signal or server.timeline > act.marker_epoch or host.disk_full:
@@ -306,7 +306,7 @@ def _retire(world: World, host: Host, act: Act) -> Steps:
 
 
 def _keep_down(world: World, host: Host, act: Act) -> Steps:
-    """By its service: what runs under our guard is stopped, and not started again."""
+    """Stop a guarded server through its service, so that it is not started again."""
     yield 0.05
     host.kept_down = True
     if _under_guard(host):

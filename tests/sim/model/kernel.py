@@ -1,4 +1,4 @@
-"""Virtual time: a heap of instants, and processes that sleep in it. Same seed, same run."""
+"""A deterministic scheduler for processes that sleep in virtual time."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 Steps = Generator["float | Join", Any, Any]
-"""What a process does: it yields seconds to sleep, or another process to wait for."""
+"""The body of a process. It yields seconds to sleep, or another process to wait for."""
 
 
 @dataclass(slots=True)
 class Owner:
-    """Whoever processes belong to: they stop for good when it dies, and stall while it stalls."""
+    """The owner of a group of processes, which end when it dies and wait while it stalls."""
 
     alive: bool = True
     stalled_until: float = 0.0
@@ -27,12 +27,12 @@ class Process:
     value: Any = None
     waiters: list[tuple[Process, int]] = field(default_factory=list)
     turn: int = 0
-    """Grows with each resumption: a wake-up for an earlier one is void."""
+    """Counts resumptions, so that a wake-up meant for an earlier sleep is ignored."""
 
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """Until that process is done, or `seconds` have passed."""
+    """A wait that ends when `process` is done or `seconds` have passed."""
 
     process: Process
     seconds: float
@@ -64,7 +64,7 @@ class Kernel:
         return process
 
     def poke(self, process: Process) -> None:
-        """It goes on now instead of when it wanted to."""
+        """Wake a sleeping process now."""
         self.after(0.0, self._resume, process, process.turn)
 
     def run_until(self, when: float, stop: Callable[[], bool] | None = None) -> None:

@@ -1,6 +1,6 @@
-"""Who of several daemons leads: each renews a lease of their store, or waits for the leadership.
+"""Simulated leader election: each daemon renews its lease or waits to acquire one.
 
-What a lease allows is core/leadership.py's, as in production.
+The rules for what a lease allows are the production code in core/leadership.py.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ LOOK_S = 0.05
 
 
 class Candidacy:
-    """Of one process of a daemon: it renews its lease, or waits for the leadership."""
+    """One daemon process's part in the election."""
 
     def __init__(self, d: Daemon, store: Store, process: Owner) -> None:
         self.d = d
@@ -65,7 +65,7 @@ class Candidacy:
             yield max(0.01, BEAT_S - (d.world.now - began))
 
     def _takes_up(self) -> Steps:
-        """What the one before has journaled; only from there does it go on."""
+        """Load the previous leader's journal record and start deciding from it."""
         d, store = self.d, self.store
         if d.life is not None or not self.may_act:
             return
@@ -75,7 +75,7 @@ class Candidacy:
             d.take_up()
 
     def _stops_in_time(self) -> Steps:
-        """Whoever cannot renew its lease does not wait to hear that it has none."""
+        """Stand down as soon as the lease may have expired, without waiting for the store."""
         while True:
             if self.d.life is not None and not self.may_act:
                 self.d.stands_down()

@@ -1,4 +1,4 @@
-"""What a round of looks finds, made from the true state and the links, as probe/ makes it."""
+"""Builds probe reports from the true state of servers and links, as failoverd/probe does."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Eye:
-    """What stays from one round of a node to the next."""
+    """The state that the probe of one node keeps between rounds."""
 
     round: int = 0
     session: Session | None = None
@@ -43,7 +43,7 @@ class Eye:
     last_write: Look = NOT_TRIED
     last_fresh: Look = NOT_TRIED
     host_seen_at: deque[float] = field(default_factory=lambda: deque[float](maxlen=2))
-    """By the world's clock."""
+    """The times of the last two host probes, by the simulation's clock."""
 
 
 def round_of(daemon: Daemon, name: NodeName, eye: Eye, attention: Attention, cause: Cause) -> Steps:
@@ -183,7 +183,7 @@ def _write(world: World, server: Server, began: float) -> Look:
 
 
 def look_at_host(daemon: Daemon, name: NodeName, *, local_socket: bool) -> HostReport:
-    """One instant of it: a look changes nothing."""
+    """Return the result of a host probe, which is instantaneous and changes nothing."""
     world, place = daemon.world, daemon.name
     host, began = world.hosts[name], daemon.monotonic()
     outcome = Outcome.OK

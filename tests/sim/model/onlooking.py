@@ -1,10 +1,8 @@
-"""What several daemons tell each other of the primary, by way of their store, in virtual time.
+"""Simulates how daemons share their view of the primary through the store.
 
-Followers look, too. What is told, when, and as of which moment it is read is
-daemon/etcd_records.py's,
-as in production; what it counts for is core/diagnosis/memory.py's. Its chances
-are drawn from a source
-of its own, so that what a leader does alone stays what it was.
+Followers probe the primary too. The production code decides what is published and how it is dated
+(daemon/etcd_records.py) and how it counts (core/diagnosis/memory.py). Delays come from a separate
+random generator, so that followers do not change the random numbers of the rest of a run.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ if TYPE_CHECKING:
 
 
 class Onlooking:
-    """Of one process of a daemon, whether it leads or follows."""
+    """Publishes one daemon's view of the primary and reads the views of the others."""
 
     def __init__(self, d: Daemon, store: Store, process: Owner, lost: Callable[[], None]) -> None:
         self.d = d
@@ -52,7 +50,7 @@ class Onlooking:
         self.process = process
         self.heard = PeerReports(d.name, TOLD)
         self.machine = d.as_it_was()
-        """As a follower has it: of whoever leads, with its own looks."""
+        """The follower's machine: the leader's journaled state with the follower's own probes."""
         self._lost = lost
         self._text: str | None = None
         self._saying = ReportSchedule()
@@ -71,19 +69,19 @@ class Onlooking:
 
     @property
     def stands_back(self) -> bool:
-        """It has left the leadership a moment ago, and somebody else is able."""
+        """Whether this daemon just gave up the leadership and another one is able to take it."""
         able = any(not one.blind for one in self.others.values())
         at = self._left_at
         return able and at is not None and self.d.monotonic() - at < STANDS_BACK_S
 
-    # Requests, by delays of its own.
+    # Requests to the store.
 
     def _delay(self, a: str, b: str) -> float:
         extra = self.d.world.slow.get((a, b), 0.0)
         return self._random.uniform(0.0005, 0.003) + extra * self._random.random()
 
     def _asked(self, act: Callable[[], Any]) -> Steps:
-        """None: silence; what it does there may be done although nobody hears of it."""
+        """Send a request. Return None on a timeout, even if the request took effect."""
         world, store, name, began = self.d.world, self.store, self.d.name, self.d.world.now
         if store.down or not world.passes(name, STORE):
             yield LIMIT_S
@@ -98,7 +96,7 @@ class Onlooking:
             yield max(0.0, LIMIT_S - (world.now - began))
         return answer if heard else None
 
-    # What the others said.
+    # Reading the other daemons' reports.
 
     def _reads(self) -> Steps:
         d, store = self.d, self.store
@@ -114,7 +112,7 @@ class Onlooking:
             yield IN_DOUBT_S if doubted else BEAT_S
 
     def _takes_over(self, text: str | None) -> None:
-        """Whoever follows shows the leader's machine, and looks at the primary that is in it."""
+        """Copy the leader's machine into a follower, which then probes the primary named in it."""
         if text is not None and text != self._text and self.d.life is None:
             self._text = text
             now = Instant(self.d.monotonic())
@@ -131,7 +129,7 @@ class Onlooking:
             self._lost()
             yield from self._asked(lambda: store.given_up(d.name))
 
-    # What it sees itself.
+    # A follower's own probes.
 
     def _follows(self) -> Steps:
         d = self.d
@@ -161,7 +159,7 @@ class Onlooking:
             self.machine = self.machine.with_view(Observed(view), d.policy)
             self.looked(reports[primary], blind=self.machine.diagnosis == "blind")
 
-    # What it tells them.
+    # Publishing this daemon's report.
 
     def looked(self, look: NodeReport, *, blind: bool) -> None:
         since, now = self._blind_since, Instant(self.d.monotonic())

@@ -1,4 +1,4 @@
-"""What a seed decides beforehand: the cluster, its settings, and what goes wrong."""
+"""Derives a cluster, its settings and its faults from a seed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NAMES = tuple(NodeName(name) for name in ("pg1", "pg2", "pg3"))
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Everything that a seed decides beforehand."""
+    """Everything about a run that is decided before it starts."""
 
     seed: int
     faults: tuple[Fault, ...]
@@ -28,16 +28,16 @@ class Plan:
     foreign: bool
     rate_s: float
     small: bool = False
-    """The last standby has lower settings than the primary."""
+    """Whether the last standby has a lower `max_connections` than the primary."""
     recovery_s: float = 0.5
     lease_s: float = 0.0
-    """Of a lease by which several daemons agree who leads; 0: there is none."""
+    """The TTL of the leader's lease, or 0 if the daemons do not elect a leader."""
     promotes_in: float | None = None
-    """How long a promotion takes from its request on; None: now so, now so."""
+    """Seconds from a promotion request to the promotion, or None for a random delay."""
     failovers: int | None = None
-    """How many there must be, where that is certain."""
+    """The number of failovers that must happen, or None if it is not certain."""
     by: float | None = None
-    """And by when."""
+    """The time by which those failovers must have happened."""
 
 
 def plan_of(seed: int) -> Plan:
@@ -77,7 +77,7 @@ def plan_of(seed: int) -> Plan:
     )
     if policy.max_data_loss_bytes == 0 and sync is None and rng.random() < 0.7:
         sync = SyncNames(any_of=True, count=1, names=others)
-    # Drawn from a source of their own: what came before them stays what it was.
+    # A separate random generator keeps the choices above stable for each seed.
     more = random.Random(seed * 104729 + 7)
     policy = replace(
         policy,
@@ -111,7 +111,7 @@ WAY = TargetName("haproxy")
 def _with_more(
     policy: Policy, faults: tuple[Fault, ...], rng: random.Random
 ) -> tuple[Policy, tuple[Fault, ...]]:
-    """A dead-man, a way of the applications, or both; and more often than not trouble for them."""
+    """Add a dead-man switch, a redirect target or both, usually with faults aimed at them."""
     which = rng.choice(("dead-man", "way", "both"))
     if which != "way":
         policy = replace(policy, dead_man=DeadManPolicy(rng.choice((3.0, 5.0, 5.0, 12.0))))
@@ -122,10 +122,10 @@ def _with_more(
 
 
 def _with_a_lease(plan: Plan, rng: random.Random) -> Plan:
-    """Several daemons of which one leads; and what goes wrong between them and their store."""
+    """Give some plans several daemons with a lease, and faults between them and the store."""
     if plan.daemons > 1 or rng.random() > 0.15:
         return plan
-    # Of followers from a source of their own, as above.
+    # Follower faults also have their own random generator.
     more = drawn_of_followers(random.Random(plan.seed * 32452843 + 13), plan.faults)
     of_leases = drawn_of_leases(rng, plan.faults)
     faults = tuple(sorted((*plan.faults, *of_leases, *more), key=lambda f: f.at))

@@ -1,7 +1,7 @@
-"""PostgreSQL as failoverd meets it: WAL as a sequence, timelines, what a data directory keeps.
+"""A model of PostgreSQL: WAL as a list of records, timelines, and the data directory.
 
-Positions are counted in records; `lsn` makes bytes of them. What a server says of itself and what
-is true may differ: a standby that was just started hides what it has not replayed yet.
+Positions count records, and `lsn` converts them to bytes. What a server reports can differ from the
+truth: a standby that was just started does not report WAL that it has not replayed yet.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ RECORD_BYTES = 100
 SYSTEM = "7000000000000000001"
 FOREIGN_SYSTEM = "7000000000000000999"
 CHECKPOINT = -1
-"""What stands in the WAL for a shutdown checkpoint; commits have numbers from 1 on."""
+"""The WAL record for a shutdown checkpoint. Commits are numbered from 1."""
 NEW_TIMELINE = -2
 SILENCE_S = 0.5
-"""A dead-man asks by WAL five times a second: whoever got none for so long was cut off."""
+"""A gap in the stream this long means a broken link, as a watcher writes WAL every 0.2 s."""
 
 
 def lsn(position: int) -> Lsn:
@@ -48,14 +48,14 @@ class SyncNames:
 
 @dataclass(slots=True)
 class Stream:
-    """A WAL receiver: connected to its upstream, or so it believes."""
+    """A WAL receiver's connection. The upstream may be gone without the receiver knowing."""
 
     upstream: NodeName
     life: int
-    """Of the upstream's server: another one is another connection."""
+    """The run of the upstream server that this connection belongs to."""
     heard_at: float
     since: float
-    """When it was connected, or heard again after a silence."""
+    """When the receiver connected, or last resumed receiving after a gap."""
 
     def hears(self, now: float) -> None:
         if now - self.heard_at > SILENCE_S:
@@ -82,10 +82,10 @@ class Server:
     wal: list[int] = field(default_factory=list)
     timeline: int = 1
     history: tuple[tuple[int, int], ...] = ()
-    """Each earlier timeline, and where it was left."""
+    """Each earlier timeline, with the position at which it ended."""
     standby_signal: bool = False
     marker: tuple[int, str, float] | None = None
-    """`failoverd.guard`: epoch, owner, when it was laid."""
+    """The contents of `failoverd.guard`: the epoch, the owner and the time of creation."""
     control: ControlState = ControlState.SHUT_DOWN
     checkpoint: int = 0
     conninfo: NodeName | None = None
@@ -94,37 +94,37 @@ class Server:
     sync_since: float = -1e9
     directory: int = 1
     connections: int = 100
-    """`max_connections`: a standby with less than its primary stands still sooner or later."""
-    # Running.
+    """`max_connections`. A standby with a lower value than its primary stops replaying."""
+    # In memory.
     life: int = 0
-    """Grows with each start."""
+    """The number of the current run of the server. Each start increments it."""
     postmaster: bool = False
     orphan: bool = False
-    """A backend that outlived its postmaster, and goes on committing."""
+    """Whether a backend outlived its postmaster and can still commit."""
     stopped: bool = False
-    """All its processes: SIGSTOP, or storage that does not answer."""
+    """Whether all processes are suspended, by SIGSTOP or by unresponsive storage."""
     stopped_as: str = "T"
-    """What /proc says of them then; D: they wait for a disk."""
+    """Their state in /proc while suspended: T for a signal, D for a disk wait."""
     postmaster_stopped: bool = False
     started_at: float = 0.0
     ready_at: float = 0.0
     shutting_down: bool = False
     recovery: bool = True
     replayed: int = 0
-    """What a standby that was started anew has found in its own WAL so far."""
+    """How much of its own WAL a restarted standby has replayed so far."""
     replay_paused: bool = False
     has_received: bool = False
-    """From its upstream, since it was started."""
+    """Whether the standby has connected to its upstream since it started."""
     promote_at: float | None = None
     stream: Stream | None = None
     flushed: dict[NodeName, int] = field(default_factory=dict[NodeName, int])
-    """What each standby that streams from here has acknowledged."""
+    """The flush position that each connected standby has reported."""
     waiting: list[Waiting] = field(default_factory=list[Waiting])
     slots_full: bool = False
     role_broken: bool = False
-    # How it came to that.
+    # History, for the invariants.
     by_hand: bool = False
-    """Somebody promoted it, or started it read-write, behind our back."""
+    """Whether a person promoted it or started it read-write without failoverd."""
     promoted_by: str = ""
     powered_off: bool = False
 
@@ -139,16 +139,16 @@ class Server:
         return self.postmaster or self.orphan
 
     def serving(self, now: float) -> bool:
-        """It answers whoever reaches it."""
+        """Return whether the server answers queries in existing sessions."""
         frozen = self.stopped or self.shutting_down
         return self.postmaster and not frozen and now >= self.ready_at
 
     def lets_in(self, now: float) -> bool:
-        """A new session: also of the host program, which has no other."""
+        """Return whether the server accepts new sessions, which the host program needs."""
         return self.serving(now) and not self.postmaster_stopped
 
     def may_commit(self) -> bool:
-        """A commit may be made there now, or as soon as it is woken."""
+        """Return whether the server can commit now, or could as soon as it resumes."""
         return self.processes and not self.recovery
 
     @property
@@ -156,7 +156,7 @@ class Server:
         return min(self.replayed, len(self.wal))
 
     def descends(self, timeline: int, position: int) -> bool:
-        """Whoever stands there on that timeline can follow this server."""
+        """Return whether a standby at that timeline and position can follow this server."""
         if timeline == self.timeline:
             return position <= len(self.wal)
         return any(t == timeline and position <= left for t, left in self.history)
@@ -164,13 +164,13 @@ class Server:
 
 @dataclass(slots=True, eq=False)
 class Host:
-    """A machine: its boot, its disk, what the host program keeps on it."""
+    """A machine, with its disk and the state that the host program keeps on it."""
 
     name: NodeName
     server: Server
     up: bool = True
     paused: bool = False
-    """The whole machine stands still, and will go on: a VM that is moved."""
+    """Whether the whole machine is suspended, like a virtual machine being migrated."""
     boot: int = 1
     booted_at: float = -1000.0
     epoch: int = 0
@@ -178,21 +178,21 @@ class Host:
     disk_full: bool = False
     disk_freed_at: float = -1000.0
     restarts: bool = False
-    """A service manager starts the server again when it dies."""
+    """Whether a service manager restarts the server when it dies."""
     enabled: bool = True
-    """It starts with its host."""
+    """Whether the server starts at boot."""
     locked: bool = False
     ssh_broken: bool = False
     answers_lost: int = 0
     slow_acts: float = 0.0
     agent: str = ""
-    """Of its fence agent: none, honest, slow, lying or broken."""
+    """The kind of fence agent: honest, slow, lying or broken. Empty if there is none."""
     recovery_s: float = 0.5
     rebuilt_at: float = -100.0
     kept_down: bool = False
-    """Its service does not start it any more."""
+    """Whether failoverd has told the service manager not to start the server."""
     dead_man: Watcher | None = None
-    """The last that was armed on it, in whatever boot."""
+    """The most recently armed watcher, possibly from an earlier boot."""
 
     @property
     def runs(self) -> bool:

@@ -1,4 +1,4 @@
-"""How one place reaches another: SSH that may fail half way, SQL with every kind of silence."""
+"""Simulated SSH calls and SQL connections, with the ways in which they fail."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """What came of a call, as the daemon knows it. `answer`: only where it arrived."""
+    """The result of a host call as the daemon sees it. `answer` is None if none arrived."""
 
     outcome: Outcome
     answer: Answer | None = None
@@ -34,7 +34,7 @@ class Heard:
 
 
 def call(world: World, place: str, name: NodeName, act: Act, timeout_s: float) -> Steps:
-    """One round trip. The act may be done although nobody hears of it."""
+    """Call the host program. The verb may take effect even if its answer is lost."""
     host, began = world.hosts[name], world.now
     if not world.passes(place, name) or not host.up:
         yield timeout_s
@@ -68,7 +68,7 @@ def call(world: World, place: str, name: NodeName, act: Act, timeout_s: float) -
 
 
 def _until_it_runs(world: World, name: NodeName, timeout_s: float) -> Steps:
-    """A machine that stands still does what it was told when it goes on."""
+    """Wait for a suspended host to resume. Return None on a timeout."""
     waited = 0.0
     while waited < timeout_s:
         yield 0.25
@@ -80,13 +80,13 @@ def _until_it_runs(world: World, name: NodeName, timeout_s: float) -> Steps:
 
 @dataclass(slots=True)
 class Session:
-    """A connection that is kept: of one life of one server."""
+    """An open connection to one run of a server."""
 
     life: int
 
 
 def connect_outcome(world: World, place: str, name: NodeName) -> Outcome:
-    """What a fresh connection meets, at this instant."""
+    """Return the outcome of opening a new connection now."""
     host, server = world.hosts[name], world.server(name)
     if not world.both_ways(place, name) or not host.runs:
         return Outcome.TIMED_OUT
@@ -107,7 +107,7 @@ LETS_NOBODY_IN = frozenset({Outcome.TOO_MANY_CONNECTIONS, Outcome.MISCONFIGURED}
 
 
 def session_outcome(d: Daemon, name: NodeName) -> Outcome:
-    """What somebody meets who may ask in the session that is held, where nobody new is let in."""
+    """Return the outcome of a query that falls back on the open session if logins are refused."""
     fresh = connect_outcome(d.world, d.name, name)
     if fresh not in LETS_NOBODY_IN or d.life is None:
         return fresh
@@ -116,7 +116,7 @@ def session_outcome(d: Daemon, name: NodeName) -> Outcome:
 
 
 def held_outcome(world: World, place: str, name: NodeName, session: Session | None) -> Outcome:
-    """What a session that is held already meets."""
+    """Return the outcome of a query in an open session."""
     host, server = world.hosts[name], world.server(name)
     if session is None:
         return Outcome.NOT_TRIED
@@ -132,7 +132,7 @@ def look(outcome: Outcome, began: float, ended: float, detail: str = "") -> Look
 
 
 def with_seen_at(answer: Answer, seen_at: float) -> Answer:
-    """By the daemon's clock, as its transport stamps it."""
+    """Stamp the answer's facts with the daemon's clock, as the real transport does."""
     if answer.facts is None:
         return answer
     return replace(answer, facts=replace(answer.facts, seen_at=Instant(seen_at)))

@@ -1,6 +1,6 @@
-"""Renewals of a dead-man in virtual time, as daemon/dead_man_renewal.py sends them.
+"""Renews the dead-man switch in virtual time, as daemon/dead_man_renewal.py does.
 
-What is claimed, and what may be counted on, is core/facts/dead_man.py's, as in production.
+The rules for what a renewal claims and proves are the production code in core/facts/dead_man.py.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Renewing:
-    """Of one life of a daemon: another one knows nothing of it."""
+    """The renewals of one daemon process. A restarted daemon knows nothing of them."""
 
     def __init__(self) -> None:
         self.kept: DeadMan | None = None

@@ -1,4 +1,4 @@
-"""People who put things right: once the trouble is over, and now and then in between."""
+"""Simulated operators who repair the cluster, during a run and when its faults end."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.sim.model.world import World
 
 
 def all_is_mended(world: World, daemons: list[Daemon]) -> None:
-    """The trouble is over: what is dead and a standby by right is started again."""
+    """End every fault, and start hosts, daemons and standbys that are down."""
     world.tell("world", "the trouble is over")
     world.cut.clear()
     if world.store is not None:
@@ -37,7 +37,7 @@ def all_is_mended(world: World, daemons: list[Daemon]) -> None:
 
 
 def rebuilds(world: World, daemons: list[Daemon]) -> Steps:
-    """Now and then an operator makes standbys of whatever follows nobody."""
+    """Rebuild nodes with pending jobs as standbys, whenever the cluster is otherwise stable."""
     while True:
         yield 1.0
         ready = [d for d in daemons if d.alive]
@@ -52,7 +52,7 @@ def rebuilds(world: World, daemons: list[Daemon]) -> Steps:
                 continue
             if not world.both_ways(host.name, writers[0].name):
                 continue
-            # A copy takes longer than what is still under way there: that ends before, or with it.
+            # A real copy outlasts any host action in progress, so wait for that to end.
             if world.now - host.rebuilt_at < 8.0 or host.locked:
                 continue
             host.rebuilt_at = world.now

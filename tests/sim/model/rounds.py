@@ -1,4 +1,4 @@
-"""The rounds of looks of one daemon: daemon/polling.py in virtual time."""
+"""One daemon's polling loop: daemon/polling.py in virtual time."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Rounds:
-    """Of one life of a daemon: what was seen in an earlier one is forgotten."""
+    """The polling state of one daemon process."""
 
     def __init__(self, d: Daemon, looks: Looks) -> None:
         self.d = d
@@ -43,14 +43,14 @@ class Rounds:
         return self._eyes[name].session
 
     def looks_since(self, name: NodeName, at: float) -> int:
-        """At that node's host; two at most."""
+        """Return how often the node's host was probed since `at`, counting up to two."""
         return sum(seen_at >= at for seen_at in self._eyes[name].host_seen_at)
 
     def begin(self, spawn: Callable[[Steps], Process]) -> None:
         self._watchers = {name: spawn(self._watch(name)) for name in self.d.world.hosts}
 
     def _watch(self, name: NodeName) -> Steps:
-        """At its interval, and whenever it is hurried."""
+        """Probe a node at every interval, and early whenever a probe is requested."""
         d, world = self.d, self.d.world
         beat = world.now
         yield world.random.uniform(0.0, 0.05)
@@ -86,7 +86,7 @@ class Rounds:
         return ClusterView(dict(self.reports), ours, failing, self._others(report))
 
     def _others(self, report: NodeReport) -> Mapping[str, DaemonReport]:
-        """The others are told of the primary; what they say of it."""
+        """Publish a report on the primary, and return the other daemons' reports."""
         candidacy, machine = self.d.candidacy, self.d.machine
         if candidacy is None:
             return {}
@@ -107,12 +107,12 @@ class Rounds:
             self._hurry(name, Cause.NEW_PRIMARY)
 
     def session_died(self, name: NodeName) -> None:
-        """The canary: whoever ends a server ends our session on it, if the link lets it through."""
+        """Probe a node at once when its session is reset, if the link delivers the reset."""
         if self.d.world.passes(name, self.d.name):
             self._hurry(name, Cause.SESSION_DIED)
 
     def hasten(self) -> None:
-        """The second of two conclusive looks does not wait for the beat."""
+        """Schedule the second of two conclusive probes ahead of the next interval."""
         d = self.d
         due, primary = next_look_at(d.machine, d.policy), d.machine.memory.primary
         if due is None or primary is None or self._hastened == due:

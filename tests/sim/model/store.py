@@ -1,7 +1,7 @@
-"""The store of several daemons: who leads, until when, the journal that they share, what they say.
+"""A model of etcd: the leader's lease, the shared journal and the daemons' reports.
 
-It is etcd as far as the daemons meet it: one transaction at a time, its own clock, links that drop
-and delay, answers that are lost.
+It runs one transaction at a time and has its own clock. Requests and answers can be delayed or
+lost.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 STORE = "etcd"
 TOLD = "daemons/"
 LIMIT_S = 2.0
-"""Of one request: daemon/leadership.py, RENEW_LIMIT_S."""
+"""The timeout of one request, as RENEW_LIMIT_S in daemon/leadership.py."""
 START = WallTime(0.0)
 
 
 @dataclass(slots=True)
 class Store:
-    """`ends`: when the lease of its leader ends, if it is not renewed."""
+    """The contents of the store. `ends` is when the leader's lease expires unless renewed."""
 
     ttl_s: float
     seed: int = 0
@@ -38,13 +38,13 @@ class Store:
     journal: str | None = None
     journal_at: WallTime = START
     words: dict[str, KeyValue] = field(default_factory=dict[str, KeyValue])
-    """What each daemon said last; it hangs on a lease of that daemon's."""
+    """Each daemon's latest report, attached to that daemon's own lease."""
     latest: dict[str, float] = field(default_factory=dict[str, float])
-    """To when its look may be dated: when it began, and as long as the word was on its way."""
+    """The latest time that each report may be dated: the probe's start plus the transit time."""
     leases: dict[str, tuple[int, float]] = field(default_factory=dict[str, tuple[int, float]])
     changes: int = 0
 
-    # Who leads.
+    # Leadership.
 
     def leads(self, name: str, now: float) -> bool:
         return self.leader == name and now < self.ends
@@ -56,7 +56,7 @@ class Store:
         return True
 
     def granted(self, name: str, now: float) -> int:
-        """The term; 0: somebody else leads."""
+        """Grant the leadership and return its term, or return 0 if another daemon leads."""
         if now < self.ends:
             return 0
         self.revision += 1
@@ -69,21 +69,21 @@ class Store:
         return True
 
     def appended(self, name: str, term: int, text: str, at: WallTime, now: float) -> bool:
-        """The transaction that compares the lease and writes the state."""
+        """Write the journal record if the daemon still leads in that term."""
         if not self.leads(name, now) or self.term != term:
             return False
         self.journal, self.journal_at = text, at
         return True
 
-    # What they say.
+    # Reports.
 
     def lease_of(self, name: str, now: float) -> int:
-        """Its number; 0: it has none, or none any more."""
+        """Return the id of the daemon's own lease, or 0 if it has no valid one."""
         number, ends = self.leases.get(name, (0, 0.0))
         return number if now < ends else 0
 
     def read_by(self, name: str, now: float) -> tuple[Mapping[str, KeyValue], str | None]:
-        """What is said by whoever is there, and the journal; that keeps its own lease alive."""
+        """Renew the daemon's own lease, and return the live reports and the journal."""
         number = self.lease_of(name, now)
         if not number:
             self.changes += 1
@@ -97,7 +97,7 @@ class Store:
         return said, self.journal
 
     def told(self, name: str, text: str, lease: int, age_s: float, now: float) -> bool:
-        """`age_s`: of the look, when it was sent."""
+        """Store a report. `age_s` is the age of its probe when it was sent."""
         if lease != self.lease_of(name, now):
             return False
         self.changes += 1
@@ -107,7 +107,7 @@ class Store:
 
 
 def asked(world: World, place: str, store: Store, act: Callable[[], Any]) -> Steps:
-    """One request: what it does there may be done although nobody hears of it. None: silence."""
+    """Send a request to the store. Return None on a timeout, even if it took effect."""
     began = world.now
     if store.down or not world.passes(place, STORE):
         yield LIMIT_S

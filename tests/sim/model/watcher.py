@@ -1,7 +1,7 @@
-"""The dead-man on a host of this world, as host_program/dead_man_watcher.sh is one on a real host.
+"""The simulated dead-man watcher (see host_program/dead_man_watcher.sh).
 
-It is a process of its host: it looks every 0.2 s, asks when nobody renews it, and fires when no
-named standby answers. Its clock is that of its boot. It decides nothing that the daemon decides.
+It wakes every 0.2 s. When renewals stop it probes the named standbys, and it fires if none of them
+answers. Its clock is the host's uptime.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ BEAT_LIMIT_S = 2.0
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """Of one arming. Times are seconds of its host's boot."""
+    """The watcher of one arming. Times are seconds of host uptime."""
 
     name: str
     epoch: int
@@ -34,7 +34,7 @@ class Watcher:
     hold_s: float
     renewed: float
     ended: str = ""
-    """`fired` or `disarmed`; once."""
+    """`fired` or `disarmed` once the watcher has ended. It is set only once."""
     beat: float = 0.0
     asking: bool = False
     woke: bool = False
@@ -43,9 +43,9 @@ class Watcher:
     first: float = 0.0
     proved: float = 0.0
     asked: list[float] = field(default_factory=list[float])
-    """Questions that the server has not answered yet."""
+    """The times of the probes that the server has not answered yet."""
     answers: list[tuple[float, int, int]] = field(default_factory=list[tuple[float, int, int]])
-    """When each was sent, where its message ends, what the furthest named standby had flushed."""
+    """For each answered probe: its time, its WAL position, and the best standby's flush position."""
     pending: list[tuple[float, int]] = field(default_factory=list[tuple[float, int]])
 
     def lives(self, host: Host, now: float) -> bool:
@@ -59,7 +59,7 @@ def armed_for(host: Host) -> ServerRun:
 
 
 def watches(world: World, host: Host, w: Watcher) -> Steps:
-    """Until it has fired, is disarmed, or its host is turned off."""
+    """Run until the watcher fires or is disarmed, or its host loses power."""
     while host.up and host.boot == w.boot and not w.ended:
         if host.runs:
             now = host.uptime(world.now)
@@ -93,7 +93,7 @@ def _is_due(world: World, host: Host, w: Watcher, now: float) -> bool:
 
 
 def _read(w: Watcher) -> None:
-    """What was answered since the last look, in the order of the questions."""
+    """Process the answers that arrived since the last wake-up, in order."""
     for sent, end, flushed in w.answers:
         if not w.asking or sent < w.first:
             continue
@@ -108,7 +108,7 @@ def _read(w: Watcher) -> None:
 
 
 def _ask(world: World, server: Server, w: Watcher, now: float) -> None:
-    """A WAL message, and what a named standby has flushed; by its own session on that host."""
+    """Write a WAL message in the watcher's own session, and read the standbys' flush positions."""
     w.asked.append(now)
     if not server.serving(world.now) or world.hosts[server.name].disk_full:
         return
@@ -124,7 +124,7 @@ def _ask(world: World, server: Server, w: Watcher, now: float) -> None:
 
 
 def _fires(world: World, host: Host, w: Watcher) -> Steps:
-    """The guard, then SIGKILL; and for its time nothing comes up there without the guard."""
+    """Lay the guard and kill the server, then keep killing unguarded starts for the hold time."""
     w.ended = "fired"
     server = host.server
     world.happened("fired", (host, w))

@@ -1,4 +1,4 @@
-"""Ways by which applications reach the primary, and the daemon's looks at them."""
+"""Simulated redirect targets, and the daemon's probes of them."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ LIMIT_S = 2.0
 
 @dataclass(slots=True, eq=False)
 class Way:
-    """Something between applications and servers, as HAProxy is: one server at a time, or none."""
+    """A proxy such as HAProxy, which sends applications to one server or to none."""
 
     name: TargetName
     leads_to: NodeName | None = None
     down: bool = False
-    """Nobody can tell it anything; what it does, it goes on doing."""
+    """Whether its control interface is down. It keeps routing as before."""
 
 
 class Looks:
-    """Of one life of a daemon: what was seen goes with its next view."""
+    """One daemon process's probes of the targets. Results accompany the next cluster view."""
 
     def __init__(self, d: Daemon) -> None:
         self.d = d

@@ -1,4 +1,4 @@
-"""The true state of everything, and what happens to it by itself: starts, streams, promotions."""
+"""The true state of the cluster, and how it evolves: starts, replication and promotions."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ RECEIVER_TIMEOUT_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Acknowledged:
-    """A commit that an application knows to be made."""
+    """A commit that was acknowledged to an application."""
 
     number: int
     node: NodeName
     at: float
     synchronous: bool
     setting: str
-    """Of `synchronous_standby_names`, which it waited for, and since when that stood there."""
+    """The `synchronous_standby_names` that it waited for, in force since `promised_since`."""
     promised_since: float
 
 
@@ -47,7 +47,7 @@ class World:
     random: random.Random
     hosts: dict[NodeName, Host]
     cut: set[tuple[str, str]] = field(default_factory=set[tuple[str, str]])
-    """Directed links that drop everything."""
+    """The directed links that drop all traffic."""
     slow: dict[tuple[str, str], float] = field(default_factory=dict[tuple[str, str], float])
     acknowledged: list[Acknowledged] = field(default_factory=list[Acknowledged])
     commits: int = 0
@@ -92,7 +92,7 @@ class World:
         extra = self.slow.get((a, b), 0.0) if self.slow else 0.0
         return self.random.uniform(0.0005, 0.003) + extra * self.random.random()
 
-    # Servers: they start, die and stop.
+    # Starting and stopping servers.
 
     def start(self, name: NodeName, *, by: str) -> bool:
         host = self.hosts[name]
@@ -127,7 +127,7 @@ class World:
         self._replay(server, life)
 
     def _replay(self, server: Server, life: int) -> None:
-        """What a standby has in its own WAL comes to light bit by bit."""
+        """Replay a standby's own WAL a few records at a time, then connect to its upstream."""
         if server.life != life or not server.postmaster or not server.recovery:
             return
         if not server.stopped and not server.replay_paused:
@@ -138,7 +138,7 @@ class World:
             self._receive(server, life)
 
     def die(self, server: Server, *, orphan: bool = False) -> None:
-        """Its processes end at once; nothing is written any more."""
+        """Kill the server's processes at once. `orphan` leaves one backend running."""
         if not server.postmaster and not (server.orphan and not orphan):
             return
         server.orphan = orphan and not server.recovery
@@ -159,7 +159,7 @@ class World:
             self.start(host.name, by="its service manager")
 
     def _end_streams_from(self, server: Server) -> None:
-        """Connections of processes that ended are reset, where the link lets that through."""
+        """Reset the replication connections of a dead server, where the link delivers the reset."""
         for other in self.servers():
             stream = other.stream
             if stream is None or stream.upstream != server.name:
@@ -169,7 +169,7 @@ class World:
                 self._again(other)
 
     def shut_down(self, server: Server, *, fast: bool = True) -> None:
-        """Cleanly: whoever streams is sent everything, the checkpoint included."""
+        """Shut down cleanly, sending connected standbys all WAL up to the shutdown checkpoint."""
         if not server.postmaster:
             return
         if not fast:
@@ -188,7 +188,7 @@ class World:
         self.die(server)
 
     def power_off(self, host: Host) -> None:
-        """Nothing is sent: whoever was connected does not hear of it."""
+        """Cut the host's power. Its peers are not notified."""
         if not host.up:
             return
         host.up = False
@@ -223,7 +223,7 @@ class World:
         )
 
     def _receive(self, server: Server, life: int) -> None:
-        """A standby looks for its upstream, again and again."""
+        """Connect a standby to its upstream, retrying until that succeeds."""
         if server.life != life or not server.postmaster or not server.recovery:
             return
         name = server.conninfo
@@ -250,7 +250,7 @@ class World:
         self.deliver_soon(server, upstream)
 
     def waits_in_vain(self, server: Server) -> bool:
-        """Its upstream has taken another way before where it stands: PostgreSQL says "waiting"."""
+        """Return whether the upstream forked before the standby's position (status "waiting")."""
         if server.conninfo is None or server.stream is not None:
             return False
         upstream = self.hosts[server.conninfo].server
@@ -296,7 +296,7 @@ class World:
         self.kernel.after(self.delay(standby.name, upstream.name), acknowledge)
 
     def timed_out_streams(self) -> None:
-        """What `wal_receiver_timeout` ends."""
+        """End the connections that have been silent for `wal_receiver_timeout`."""
         for server in self.servers():
             stream = server.stream
             if stream is not None and self.now - stream.heard_at > RECEIVER_TIMEOUT_S:
@@ -320,7 +320,7 @@ class World:
     # Commits.
 
     def commit(self, server: Server, client: str) -> int:
-        """In the WAL; what becomes of it is seen later. Returns its number."""
+        """Write a commit to the WAL without acknowledging it yet, and return its number."""
         self.commits += 1
         server.wal.append(self.commits)
         server.replayed = len(server.wal)
@@ -331,7 +331,7 @@ class World:
         return self.commits
 
     def release(self, server: Server) -> None:
-        """Acknowledge what may be acknowledged by now."""
+        """Acknowledge the waiting commits that enough standbys have flushed."""
         if not server.processes or server.stopped or not self.hosts[server.name].runs:
             return
         left: list[Waiting] = []
@@ -366,7 +366,7 @@ class World:
         self.acknowledged.append(told)
         self.happened("acknowledged", (told, server))
 
-    # Promotions cannot be revoked, and may come later.
+    # Promotions. A request cannot be revoked, and may take effect late.
 
     def ask_to_promote(self, server: Server, by: str, within: float) -> None:
         if not server.serving(self.now) or not server.recovery or server.promote_at is not None:

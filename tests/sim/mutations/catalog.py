@@ -1,7 +1,7 @@
-"""Deliberate defects of the decisions, each a replacement of text, written before any was tried.
+"""The catalog of planted defects, each a text replacement in the decision code.
 
-`make mutations` plants one at a time and lets the simulator, the explorer and, apart from them, the
-unit tests look for it. One that does not apply any more counts as not found.
+`make mutations` plants one at a time and checks whether the simulator, the explorer or the unit
+tests detect it. A defect whose text no longer exists counts as undetected.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A deliberate defect: a replacement of text, and what it comes to."""
+"""A planted defect: a text replacement and a description of its effect."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 class Mutation:
     name: str
     old: str
-    """Stands once in all of the source."""
+    """The text to replace, which must occur exactly once in the source."""
     new: str
     sentence: str
 

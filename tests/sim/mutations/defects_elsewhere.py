@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - text that is replaced stands as it is
-"""Deliberate defects: the promise, salvage, restarts, upkeep, orders, the journal."""
+"""Planted defects in guarantees, salvage, daemon restarts, jobs, commands and the journal."""
 
 from __future__ import annotations
 

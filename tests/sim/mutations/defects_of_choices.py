@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - text that is replaced stands as it is
-"""Deliberate defects: who is fenced, who takes over, and what a proof allows."""
+"""Planted defects in the decision to fail over, in fence proofs and in the election."""
 
 from __future__ import annotations
 

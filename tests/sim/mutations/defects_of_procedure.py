@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - text that is replaced stands as it is
-"""Deliberate defects: the procedure, state by state, and what is kept from one to the next."""
+"""Planted defects in the states of a failover and in what is kept between them."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - text that is replaced stands as it is
-"""Deliberate defects: what is remembered, diagnosed and taken for evidence."""
+"""Planted defects in the daemon's memory, diagnosis and evidence."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - text that is replaced stands as it is
-"""Deliberate defects: the dead-man and its renewals, the applications' ways, the lease."""
+"""Planted defects in the dead-man switch, redirects and the lease."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""`make mutations`: one deliberate defect at a time; who finds it, and who does not.
+"""`make mutations`: plant one defect at a time and report what detects it.
 
-Each defect is given to a forked process (tests/sim/mutations/planting.py). What found it is kept in
-killed_by.json, and asked first the next time; so is who found nothing. It fails where a defect is
-neither found nor explained in not_found.md.
+Each defect is planted in a forked process. The result is recorded in killed_by.json, and the run
+that detected a defect is tried first next time. The command fails if a defect is neither detected
+nor explained in not_found.md.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ EXPLAINED = re.compile(r"^\| `(?P<name>[^`]+)` \| (?P<why>.+) \|$", re.MULTILINE
 class Score:
     name: str
     seed: str = ""
-    """Or the scenario of the simulator that found it."""
+    """The seed or scenario with which the simulator detected the defect."""
     simulator: str = ""
     world: str = ""
-    """Of the explorer, that found it."""
+    """The scenario with which the explorer detected the defect."""
     explorer: str = ""
     unit: str = ""
 
@@ -45,11 +45,11 @@ class Score:
 
 
 class TooLong(BaseException):
-    """Not an Exception: whoever takes those for findings lets it pass."""
+    """The time limit passed. It is not an Exception, which would count as a detection."""
 
 
 def forked(work: Callable[[], object], limit_s: float) -> object:
-    """What `work` returns in a process of its own, which is forgotten with all that it imported."""
+    """Run `work` in a forked process, which discards its imports, and return its result."""
     reading, writing = os.pipe()
     child = os.fork()
     if child == 0:
@@ -174,7 +174,7 @@ def main() -> int:
 
 
 def keep(score: Score) -> None:
-    """As the file is by now: another one may write to it, too."""
+    """Merge a score into the file, rereading it in case another process wrote to it."""
     scores = {**known(), score.name: score}
     kept = {m.name: asdict(scores[m.name]) for m in MUTATIONS if m.name in scores}
     KILLED_BY.write_text(json.dumps(kept, indent=1) + "\n")
@@ -187,17 +187,17 @@ def known() -> dict[str, Score]:
 
 
 def explained() -> dict[str, str]:
-    """By defect: why neither simulator nor explorer find it, as the page says."""
+    """Return the explanation in not_found.md for each undetected defect."""
     return {row["name"]: row["why"] for row in EXPLAINED.finditer(PAGE.read_text())}
 
 
 def survivors(scores: dict[str, Score]) -> list[str]:
-    """Found by neither simulator nor explorer; who was not tried survives, too."""
+    """Return the defects that neither simulator nor explorer detected, including untried ones."""
     return [m.name for m in MUTATIONS if m.name not in scores or not scores[m.name].killed]
 
 
 def printed(scores: dict[str, Score]) -> int:
-    """The score. 1: something survives, and the page does not say why."""
+    """Print the score. Return 1 if an undetected defect has no explanation."""
     tried_now = [scores[m.name] for m in MUTATIONS if m.name in scores]
     left, why = survivors(scores), explained()
     simulator = sum(bool(score.simulator) for score in tried_now)

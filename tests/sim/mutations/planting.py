@@ -1,7 +1,6 @@
-"""A deliberate defect in memory: the modules of failoverd are imported with its text replaced.
+"""Plants a defect in memory, by replacing text while failoverd's modules are imported.
 
-Nothing is copied and no file is written, so that a process can be forked, be given one defect, and
-be forgotten.
+No file is written, so a forked process can take one defect and then be discarded.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ SOURCE = Path(failoverd.__file__).parent
 
 
 def place_of(mutation: Mutation) -> Path | None:
-    """The file that has its text; None where it does not stand once in all of the source."""
+    """Return the file with the defect's text, or None unless the text occurs exactly once."""
     counts = {file: text.count(mutation.old) for file, text in _sources().items()}
     found = [file for file, count in counts.items() if count]
     return found[0] if len(found) == 1 and counts[found[0]] == 1 else None
@@ -59,7 +58,7 @@ class _Finder(MetaPathFinder):
 
 
 def plant(mutation: Mutation) -> bool:
-    """From here on this process imports failoverd with the defect; False: it applies nowhere."""
+    """Make this process import failoverd with the defect. Return False if it does not apply."""
     place = place_of(mutation)
     if place is None:
         return False

@@ -1,7 +1,7 @@
-"""Runs that are set up on purpose: each a combination that has done, or would do, harm.
+"""Scripted runs, each a combination of faults that has done or could do harm.
 
-`failovers`: how many there must be, where that is certain. Moments that matter are tried one after
-the other (`at` in steps), since what comes 50 ms earlier may be another story.
+`failovers` is the required number of failovers, where that is certain. Where timing matters, a
+scenario is repeated in small steps, because a fault 50 ms earlier can take a different path.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ANY_2 = SyncNames(any_of=True, count=2, names=(PG2, PG3))
 CRASH = Fault(5.0, "crash", "writer")
 GONE = Fault(5.0, "power loss", "writer", 20.0)
 LATER_LAGS = Fault(4.0, "one link", "the first node", 20.0, 1)
-"""pg3 receives nothing any more, in either direction."""
+"""Cuts the link between pg1 and pg3 in both directions."""
 
 
 def plan(*faults: Fault, seed: int = 1, policy: Policy | None = None, **changes: object) -> Plan:
@@ -59,7 +59,7 @@ HONEST = ("honest", "honest", "honest")
 
 
 def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
-    """All of them; of those that differ in a moment alone, one in `every`."""
+    """Yield all scenarios. Of those that differ only in timing, yield one in `every`."""
     yield from _plain()
     yield from _who_takes_over()
     yield from _synchronous()
@@ -211,7 +211,7 @@ def _nobody() -> Iterator[tuple[str, Plan]]:
 
 
 def _not_dead() -> Iterator[tuple[str, Plan]]:
-    """What must never be fenced."""
+    """Yield conditions that must never cause a fence."""
     for kind, lasts in (
         ("cut from daemon", 15.0), ("slots full", 15.0), ("role broken", 15.0),
         ("ssh broken", 15.0), ("we are cut off", 15.0), ("daemon stalls", 4.0),
@@ -251,7 +251,7 @@ def _not_dead() -> Iterator[tuple[str, Plan]]:
 
 
 def _moments(every: int) -> Iterator[tuple[str, Plan]]:
-    """The same at one moment after the other."""
+    """Yield the same faults at a series of times."""
     for n in range(0, 12, every):
         lasts = round(2.9 + n * 0.15, 2)
         yield (

@@ -1,4 +1,4 @@
-"""Runs in which what followers see of the primary decides, or must not."""
+"""Scenarios in which followers' reports must, or must not, affect the decision."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.sim.model.plan import Plan
 
 Planned = Callable[..., Plan]
 HONEST = ("honest", "honest", "honest")
-"""Fence agents: nothing but what others see keeps a primary from being turned off."""
+"""With working fence agents, only followers' reports keep a primary from being powered off."""
 WHOLE = {"daemons": 3, "lease_s": 5.0, "agents": HONEST}
 ALONE = Fault(6.0, "followers alone reach it", "writer", 15.0)
 GONE = Fault(6.0, "power loss", "writer", 25.0)
@@ -44,7 +44,7 @@ def of_followers(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
             ),
         )  # fmt: skip
         for kind, lasts in (("a follower is cut from etcd", 25.0), ("a follower stalls", 9.0)):
-            # Its last word is that it reaches it; it counts until its lease has ended.
+            # The follower's last report says that the primary is up, and counts until it expires.
             old = Fault(round(at - 0.6 + n * 0.1, 2), kind, "writer", lasts, n)
             gone = replace(GONE, at=at)
             yield (

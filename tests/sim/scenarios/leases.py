@@ -1,4 +1,4 @@
-"""Runs of several daemons that share a lease: whoever leads stops, stalls or is cut off."""
+"""Scenarios in which the leader of several daemons dies, stalls or is cut off."""
 
 from __future__ import annotations
 

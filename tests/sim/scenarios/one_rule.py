@@ -1,4 +1,4 @@
-"""Runs in which one rule stands alone: what would else be caught by a second one is taken away."""
+"""Scenarios that each depend on a single safeguard, because the others do not apply."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def one_rule(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
 
 
 def _looks(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
-    """What is heard, by whom, and who could try."""
+    """Yield scenarios about who can reach the primary."""
     deaf = [Fault(5.0, "one link", who, 15.0, 0) for who in BOTH]
     cut = Fault(5.0, "cut from daemon", "writer", 15.0, 1)
     yield "nobody can connect, and standbys hear it", plan(cut, *deaf, agents=HONEST, failovers=0)
@@ -100,7 +100,7 @@ def _dead_or_not(plan: Planned) -> Iterator[tuple[str, Plan]]:
 
 
 def _others(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
-    """Hands, other settings, another mode."""
+    """Yield scenarios with manual changes, unequal settings and a change of mode."""
     nodes = {name: NodePolicy(f"10.0.0.{n}") for n, name in enumerate(NAMES, 1)}
     nodes[PG3] = NodePolicy("10.0.0.3", priority=200)
     yield "the preferred one has lower settings", plan(CRASH, policy=_policy(nodes=nodes),
@@ -165,7 +165,7 @@ def _others(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
 
 
 def _asked(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
-    """Somebody was asked to promote, and will be in three seconds; until then much may happen."""
+    """Yield faults during the three seconds between a promotion request and the promotion."""
     for n in range(0, 8, every):
         at = round(5.42 + n * 0.03, 2)
         dies = Fault(round(at + 0.05, 2), "daemon dies", "writer", 1.0, 1)
@@ -200,7 +200,7 @@ def _asked(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
 
 
 def _managed(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
-    """`synchronous: managed`: the names follow who keeps up, and the promise with them."""
+    """Yield scenarios with `synchronous: managed`, where the list of standbys changes."""
     for n in range(0, 8, every):
         for count in (1, 2):
             managed = _policy(synchronous_managed=True, synchronous_count=count)

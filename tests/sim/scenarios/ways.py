@@ -1,4 +1,4 @@
-"""Runs with a dead-man on the primary's host, and with a way by which applications come."""
+"""Scenarios with a dead-man switch or a redirect target."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PAUSES = replace(CLOSES, targets={HAPROXY: TargetPolicy(pauses=True)}, can_rejoi
                  rejoin_delay_s=1.0)  # fmt: skip
 BOTH = replace(CLOSES, dead_man=DeadManPolicy(5.0))
 CUT = Fault(10.0, "isolated", "writer", 25.0, 0)
-"""Applications go on reaching it: whatever it acknowledges from then on would be lost."""
+"""Applications still reach the primary, so anything that it acknowledges would be lost."""
 CUT_FROM_ALL = replace(CUT, number=1)
 
 
@@ -71,7 +71,7 @@ def _isolated(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
 
 
 def _hidden(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
-    """What was sent, what was heard, and who answered, where the one is not the other."""
+    """Yield scenarios in which renewals or standby answers are sent but arrive late or never."""
     long = replace(ARMED, dead_man=DeadManPolicy(12.0))
     quick = replace(ARMED, dead_man=DeadManPolicy(3.0))
     for n in range(0, 8, every):
@@ -92,7 +92,7 @@ def _hidden(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
 
 
 def _let_go(plan: Planned) -> Iterator[tuple[str, Plan]]:
-    """What is no isolation and looks like it, and what is armed for nothing."""
+    """Yield faults that resemble an isolation, and cases where the switch must be disarmed."""
     for kind, whom in (
         ("crash", "writer"), ("hang", "writer"), ("crash and restart", "writer"),
         ("clean stop", "writer"), ("disk full", "writer"), ("slots full", "writer"),

@@ -1,4 +1,4 @@
-"""Arm the dead-man and disarm it; and the rung that waits until it must have fired."""
+"""Simulates arming and disarming the dead-man switch, and its rung of the fencing ladder."""
 
 from __future__ import annotations
 
@@ -91,13 +91,13 @@ def _reason(heard: Heard, otherwise: str) -> str:
     return FIRED if heard.answer.reason == FIRED else otherwise
 
 
-# The rung: effects/fence.py.
+# The `dead_man` rung, as in effects/fence.py.
 
 NoProof = tuple[str, str]
 
 
 def expiry(d: Daemon, effect: Fence) -> Steps:
-    """A proof of kind `dead_man_expired`, waited for; or why there is none."""
+    """Wait until the switch must have fired and return the proof, or the reason for none."""
     node = effect.node
     if effect.mode is not StopMode.FAST and (yield from serves(d, node)):
         return StillAlive(Evidence(f"{node} answers again"))
@@ -144,7 +144,7 @@ def _frozen(d: Daemon, dead_man: DeadMan, effect: Fence) -> Steps:
 
 
 def _moving(d: Daemon, dead_man: DeadMan, effect: Fence) -> Steps:
-    """Who could still answer; empty: every named standby is reached and frozen by us."""
+    """Return why a named standby could still answer the watcher, or "" if all are frozen."""
     for name in sorted(dead_man.arming.standbys):
         outcome = session_outcome(d, name)
         yield d.policy.timeout_s if outcome is Outcome.TIMED_OUT else 0.004
@@ -159,7 +159,7 @@ def _moving(d: Daemon, dead_man: DeadMan, effect: Fence) -> Steps:
 
 
 def _wait(d: Daemon, opens: Instant, effect: Fence) -> Steps:
-    """Until the proof can be had. Whoever can be reached again needs none of this kind."""
+    """Wait until the proof is possible, giving up if the node or its host answers again."""
     while (left := opens - BEFORE_IT_OPENS_S - d.monotonic()) > 0:
         began = d.monotonic()
         served = yield from serves(d, effect.node)

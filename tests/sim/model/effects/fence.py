@@ -1,4 +1,4 @@
-"""The fence and its ladder: what stops an old primary, and what proves it (effect/fence)."""
+"""Simulates the fencing ladder (see effects/fence.py)."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def fence(d: Daemon, effect: Fence) -> Steps:
 
 
 def rungs_of(d: Daemon, node: NodeName) -> list[str]:
-    """As the ladder of such a cluster would be configured."""
+    """Return the ladder that this cluster would be configured with."""
     agent, dead_man = d.world.hosts[node].agent, d.policy.dead_man
     return ["stop", *(["agent"] if agent else []), *(["dead_man"] if dead_man else [])]
 
@@ -125,7 +125,7 @@ def _stop(d: Daemon, effect: Fence) -> Steps:
 
 
 def _wal_end(d: Daemon, effect: Fence, answer: Answer) -> WalEnd | None:
-    """Told beside the proof, where the daemon asks for it and the disk is on its timeline."""
+    """Return the end of WAL from the fence's answer, if requested and on the right timeline."""
     end = wal_end(answer) if effect.wal_from is not None and "wal" in answer.fields else None
     return end if end is not None and end.timeline == d.machine.memory.timeline else None
 
@@ -138,7 +138,7 @@ def _after(heard: Heard) -> str:
 
 
 def _unlike(d: Daemon, node: NodeName, facts: HostFacts) -> tuple[str, str] | None:
-    """As effects/fence.py holds a host to what it was calibrated by."""
+    """Return why the host does not match its calibration, or None if it does."""
     if facts.system_identifier != d.machine.memory.system_identifier:
         return ("another cluster", "no further")
     known = d.machine.memory.calibrations.get(node)
@@ -153,7 +153,7 @@ def _unlike(d: Daemon, node: NodeName, facts: HostFacts) -> tuple[str, str] | No
 
 
 def _streams_from(d: Daemon, standby: NodeName, node: NodeName) -> bool:
-    """What a standby that we reach says of its receiver."""
+    """Return whether a reachable standby reports that it streams from the node."""
     if session_outcome(d, standby) is not Outcome.OK:
         return False
     stream = d.world.server(standby).stream
@@ -171,7 +171,7 @@ def _heard_at(d: Daemon, node: NodeName) -> dict[NodeName, tuple[int, float]]:
 
 
 def _agent(d: Daemon, effect: Fence) -> Steps:
-    """A fence agent: `off`, then `status`; and nobody may hear the node any more."""
+    """Power the node off through its agent, and check that nothing hears from it any more."""
     world, node = d.world, effect.node
     host = world.hosts[node]
     if effect.mode is not StopMode.FAST and (yield from serves(d, node)):

@@ -1,4 +1,4 @@
-"""The new primary: asked to promote, confirmed, equipped, told whom to wait for."""
+"""Simulates promoting, confirming and configuring a new primary."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def confirm(d: Daemon, effect: Confirm) -> Steps:
 
 
 def equip(d: Daemon, effect: PreparePrimary) -> Steps:
-    """There are no slots in this world."""
+    """Check that the node is a primary. The model has no replication slots to create."""
     outcome = connect_outcome(d.world, d.name, effect.node)
     yield d.policy.timeout_s if outcome is Outcome.TIMED_OUT else 0.02
     if outcome is not Outcome.OK or d.world.server(effect.node).recovery:
@@ -124,7 +124,7 @@ def checkpoint(d: Daemon, effect: Checkpoint) -> Steps:
 
 
 def _named(names: str) -> SyncNames | None:
-    """What the core has written, as the server reads it."""
+    """Parse `synchronous_standby_names` as the server would."""
     found = parse_setting(names)
     if found is None:
         return None
@@ -132,7 +132,7 @@ def _named(names: str) -> SyncNames | None:
 
 
 def set_synchronous(d: Daemon, effect: SetSynchronous) -> Steps:
-    """ALTER SYSTEM and a reload; what is under way waits for the new names."""
+    """Set `synchronous_standby_names` and reload. Waiting commits then use the new list."""
     if not (yield from serves(d, effect.node)):
         return failed("not_set", "it does not answer as a primary")
     server = d.world.server(effect.node)

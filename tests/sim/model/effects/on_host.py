@@ -1,4 +1,4 @@
-"""Looks and acts on a host of this world, as effects/context.py and effects/context.py do them."""
+"""Simulates probing a host and acting on it (see effects/context.py)."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def look_at(d: Daemon, node: NodeName, timeout_s: float = LOOK_LIMIT_S) -> Steps
 
 
 def wal_end(answer: Answer) -> WalEnd:
-    """Of the disk of whoever has told its WAL."""
+    """Return the end of the WAL that a host reported."""
     wal, timeline = answer.fields["wal"], answer.fields["timeline"]
     assert isinstance(wal, tuple)
     assert isinstance(timeline, int)
@@ -106,7 +106,7 @@ def act_now(
 
 
 def serves(d: Daemon, node: NodeName) -> Steps:
-    """The last look: it answers SQL and is not in recovery."""
+    """Return whether the node answers SQL and is not in recovery."""
     outcome = session_outcome(d, node)
     yield LAST_LOOK_S if outcome is Outcome.TIMED_OUT else 0.004
     return outcome is Outcome.OK and not d.world.server(node).recovery

@@ -1,4 +1,4 @@
-"""Standbys: frozen, thawed, led to another upstream; and what one lacks is carried over."""
+"""Simulates freezing, thawing, repointing, salvaging and rejoining standbys."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def thaw(d: Daemon, effect: Thaw) -> Steps:
 
 
 def repoint(d: Daemon, effect: Repoint) -> Steps:
-    """Its own settings again but for its upstream."""
+    """Restore the standby's own settings, with a new upstream."""
     values = (("primary_conninfo", str(effect.upstream)), ("primary_slot_name", ""))
     told = SavedSettings(values)
     heard: Heard = yield from act_now(d, effect.node, "repoint", effect.epoch, told)
@@ -121,7 +121,7 @@ def salvage(d: Daemon, effect: Salvage) -> Steps:
 
 
 def measure(d: Daemon, effect: MeasureDivergence) -> Steps:
-    """What one has and the other has not, as its own disk shows it."""
+    """Count the WAL on the node's disk that the primary lacks."""
     heard: Heard = yield from call(d.world, d.name, effect.node, Act("wal_end"), LOOK_LIMIT_S)
     if not heard.done or heard.answer is None:
         return failed("not_measured", heard.why)
@@ -147,7 +147,7 @@ def measure(d: Daemon, effect: MeasureDivergence) -> Steps:
 
 
 def rejoin(d: Daemon, effect: Rejoin) -> Steps:
-    """Rewound or copied from the primary, and started as its standby; all in one here."""
+    """Rewind the node and start it as a standby of the primary, in a single step."""
     world, source = d.world, d.world.server(effect.primary)
     server, host = world.server(effect.node), world.hosts[effect.node]
     heard, seen = yield from look_at(d, effect.node)

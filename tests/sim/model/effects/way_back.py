@@ -1,4 +1,4 @@
-"""An old primary: its guard is taken back, it is started again, or kept out."""
+"""Simulates unguarding, unfencing and quarantining an old primary."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ways of the applications; and what nothing of this world depends on: a figure for people."""
+"""Simulates redirects, and the loss measurement, which no decision depends on."""
 
 from __future__ import annotations
 
