@@ -81,10 +81,10 @@ def performed(
     if isinstance(effect, ReadSettings):
         taken = owner and server.process == UP and server.frozen
         return (world, TAKEN) if taken else standbys.read_settings(world, effect)
-    return _by_right(world, effect, now, owner)
+    return _on_host(world, effect, now, owner)
 
 
-def _by_right(world: World, effect: Any, now: Instant, owner: int) -> Done:
+def _on_host(world: World, effect: Any, now: Instant, owner: int) -> Done:
     """Perform an effect on a host, which refuses an older epoch and another daemon's epoch."""
     server = world[effect.node]
     of_another = effect.epoch == server.epoch and server.owner not in (0, owner)

@@ -76,8 +76,8 @@ _KEPT: list[Node] = []
 
 
 def story(came_from: Mapping[int, tuple[int, str]], at: int, last: str) -> str:
-    told = [last]
+    steps = [last]
     while at in came_from:
         at, what = came_from[at]
-        told.append(what)
-    return " -> ".join(reversed(told))
+        steps.append(what)
+    return " -> ".join(reversed(steps))

@@ -221,11 +221,11 @@ def explore(
 
 
 def _story(came_from: array[int], by: list[str], at: int) -> str:
-    told: list[str] = []
+    steps: list[str] = []
     while at > 0:
-        told.append(by[at])
+        steps.append(by[at])
         at = came_from[at]
-    return " -> ".join(reversed(told))
+    return " -> ".join(reversed(steps))
 
 
 ORDERS = frozenset({"failover", "pause", "resume", "ack", "adopt", "fence", "unfence", "vouch"})

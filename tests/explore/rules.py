@@ -28,7 +28,7 @@ from tests.explore.world import FREEZE, HUNG, UP
 PROCEDURE = (Fencing, Electing, Salvaging, Promoting, Confirming)
 
 
-class Broken(AssertionError):  # noqa: N818 - what happened
+class Broken(AssertionError):  # noqa: N818  # reads better without the suffix
     """An invariant was violated. The message lists the events that led there."""
 
 

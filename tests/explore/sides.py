@@ -125,10 +125,10 @@ class Sides:
         return self._later[at]
 
     def private(self, side: Side, world: int, excuses: Excuses) -> tuple[Move, ...]:
-        return self._found("private", _private, side, world, excuses, NOTHING)
+        return self._cached("private", _private, side, world, excuses, NOTHING)
 
     def looks(self, side: Side, world: int, excuses: Excuses) -> tuple[Move, ...]:
-        return self._found("looks", _looks, side, world, excuses, NOTHING)
+        return self._cached("looks", _looks, side, world, excuses, NOTHING)
 
     def acts(self, side: Side, world: int, excuses: Excuses, left: Budget) -> tuple[Move, ...]:
         """Return the moves in which the daemon gets an answer or a command, or is killed."""
@@ -138,16 +138,16 @@ class Sides:
             kills=min(1, left.kills),
             orders=left.orders,
         )
-        return self._found("acts", _acts, side, world, excuses, budget)
+        return self._cached("acts", _acts, side, world, excuses, budget)
 
     def stalls(self, side: Side, world: int, excuses: Excuses) -> tuple[Move, ...]:
-        return self._found("stalls", _stalls, side, world, excuses, Budget(pauses=1))
+        return self._cached("stalls", _stalls, side, world, excuses, Budget(pauses=1))
 
     def faults(self, side: Side, world: int, excuses: Excuses, left: Budget) -> tuple[Move, ...]:
         budget = Budget(**{kind: min(1, getattr(left, kind)) for kind in KINDS})
-        return self._found("faults", lambda node, _: faults(node), side, world, excuses, budget)
+        return self._cached("faults", lambda node, _: faults(node), side, world, excuses, budget)
 
-    def _found(
+    def _cached(
         self, word: str, ask: Ask, side: Side, world: int, excuses: Excuses, budget: Budget
     ) -> tuple[Move, ...]:
         at = (word, side.number, world, excuses, budget)
@@ -157,10 +157,10 @@ class Sides:
                 side.node, world=self.worlds.values[world], budget=budget,
                 hands_used=excuses.hands_used, vouched=excuses.vouched,
             )  # fmt: skip
-            known = self._moves[at] = tuple(self._judged(here, ask(here, self.policy)))
+            known = self._moves[at] = tuple(self._checked(here, ask(here, self.policy)))
         return known
 
-    def _judged(self, here: Node, found: Iterable[tuple[str, Node]]) -> Iterator[Move]:
+    def _checked(self, here: Node, found: Iterable[tuple[str, Node]]) -> Iterator[Move]:
         for what, after in found:
             try:
                 invariants(here, after)

@@ -35,7 +35,7 @@ def findings(name: str) -> Findings:
 @pytest.mark.campaign
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_no_rule_is_broken_and_what_is_healed_ends_well(name):
+def test_invariants_hold_and_repaired_cluster_recovers(name):
     scenario = SCENARIOS[name]
     found = findings(name)
     assert found.sample
@@ -54,15 +54,15 @@ def test_no_rule_is_broken_and_what_is_healed_ends_well(name):
                 assert by_hand or scenario.mode is not Mode.AUTOMATIC, end
 
 
-def test_every_effect_of_the_core_has_its_act_in_this_world():
+def test_every_effect_is_modelled():
     known = {*BESIDE_HOSTS, *ON_HOSTS, *AT_A_TIME, *BY_THEMSELVES, *NOT_OF_THIS_WORLD}
     missing = [e.__name__ for e in typing.get_args(Effect) if e not in known]
-    assert missing == [], "say in tests/explore/acts.py what they do"
+    assert missing == [], "add them to tests/explore/effects.py"
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(1200)  # whichever runs first explores every world
-def test_every_declared_transition_happens_and_no_other():
+def test_exactly_the_declared_transitions_occur():
     seen: set[tuple[type[State], type[State]]] = set()
     for name in SCENARIOS:
         seen |= findings(name).transitions

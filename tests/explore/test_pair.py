@@ -21,7 +21,7 @@ SCENARIOS = {
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_two_daemons_that_know_nothing_of_each_other_break_no_rule(name):
+def test_two_independent_daemons_violate_no_invariant(name):
     budget, total, deep = SCENARIOS[name]
     found = explore(policy_of(1), budget, total, standbys=1, deep=deep)
     print(f"\n{name}: {found.line}")  # noqa: T201
@@ -31,15 +31,15 @@ def test_two_daemons_that_know_nothing_of_each_other_break_no_rule(name):
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_while_the_turn_never_passes_one_fault_is_gone_through_to_its_end():
+def test_one_fault_is_explored_completely_without_turn_passes():
     found = explore(policy_of(1), any_of(1, orders=False), 1, standbys=1, passes=0)
     assert found.whole
     assert found.depth > 60, "no failover takes fewer steps, from the fault to the end"
 
 
-def after(two, pair, *told):
+def after(two, pair, *steps):
     """Return the state after the given moves, each a daemon number and a label prefix."""
-    for who, what in told:
+    for who, what in steps:
         pair = next(p for by, m, p in two.moves(pair) if by == who and m.what.startswith(what))
     return pair
 
@@ -49,14 +49,14 @@ def two_daemons(budget, total):
     return two, two.beginning(budget, total, 1, agent=False, passes=0)
 
 
-def test_an_order_to_one_daemon_and_to_the_other_are_mirror_images():
+def test_same_command_to_either_daemon_gives_mirror_images():
     two, start = two_daemons(ORDER, 0)
     to_a, to_b = after(two, start, (1, "failover")), after(two, start, (2, "failover"))
     assert to_a.a.same != to_b.a.same
     assert two.key_of(to_a) == two.key_of(to_b)
 
 
-def test_a_second_of_silence_and_two_are_told_apart_though_python_gives_them_one_hash():
+def test_keys_distinguish_one_and_two_seconds_despite_equal_hashes():
     assert hash(-1) == hash(-2)
     two, start = two_daemons(CRASH, 1)
     crashed = after(two, start, (0, "pg1 crashes"), (1, "seen"), (2, "seen"))
@@ -64,13 +64,13 @@ def test_a_second_of_silence_and_two_are_told_apart_though_python_gives_them_one
     assert two.sides.later(later, 1.0).same != later.same
 
 
-def test_of_a_kind_no_more_is_told_apart_than_can_come():
+def test_budget_per_kind_is_capped_at_the_total():
     two, start = two_daemons(any_of(2, orders=False), 2)
     left = {two.lucks.values[p.luck] for by, m, p in two.moves(start) if m.spent}
     assert [luck.total for luck in left] == [1]
 
 
-def test_what_a_rule_says_ends_the_search_with_the_way_that_led_there(monkeypatch):
+def test_violation_ends_the_search_and_reports_its_path(monkeypatch):
     def nobody_promotes(before, found):
         assert found.machine.promotion_requested == frozenset(), "somebody is asked to promote"
 

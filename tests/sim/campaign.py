@@ -64,24 +64,24 @@ class Figures:
         )
 
 
-def these(names: list[str]) -> Figures:
+def run_batch(names: list[str]) -> Figures:
     """Run the named scenarios or seeds and return their totals."""
-    found, plans = Figures(), dict(scenarios()) if not names[0].isdigit() else {}
+    totals, plans = Figures(), dict(scenarios()) if not names[0].isdigit() else {}
     for name in names:
         plan = plans[name] if name in plans else plan_of(int(name))
         outcome = run_plan(plan)
         broken = {name: outcome.broken} if outcome.broken else {}
-        found.add(Figures(1, outcome.failovers, outcome.turns, outcome.seconds,
+        totals.add(Figures(1, outcome.failovers, outcome.turns, outcome.seconds,
                           outcome.states, outcome.faults, broken))  # fmt: skip
-    return found
+    return totals
 
 
-def parts(names: list[str]) -> Iterator[list[str]]:
+def batches(names: list[str]) -> Iterator[list[str]]:
     for at in range(0, len(names), AT_A_TIME):
         yield names[at : at + AT_A_TIME]
 
 
-def whole_of(name: str) -> str:
+def explore_scenario(name: str) -> str:
     """Explore one scenario exhaustively and return a summary line."""
     one, began = SCENARIOS[name], perf_counter()
     found = explore(
@@ -110,8 +110,8 @@ def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Fi
     # Imported objects are permanent, so the garbage collector can skip them.
     gc.freeze()
     with ProcessPoolExecutor(workers) as pool:
-        explored = [pool.submit(whole_of, world) for world in worlds]
-        waiting = parts(names)
+        explored = [pool.submit(explore_scenario, world) for world in worlds]
+        waiting = batches(names)
         under_way: deque[Future[Figures]] = deque()
         while True:
             # Submit in order, so that the seeds run form a range, and keep every worker busy.
@@ -119,7 +119,7 @@ def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Fi
                 part = next(waiting, None)
                 if part is None:
                     break
-                under_way.append(pool.submit(these, part))
+                under_way.append(pool.submit(run_batch, part))
             if not under_way:
                 break
             figures.add(under_way.popleft().result())
@@ -132,10 +132,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=1000)
-    parser.add_argument("--scenarios", action="store_true", help="all, before the seeds")
-    parser.add_argument("--explore", action="store_true", help="the whole of the smallest world")
+    parser.add_argument("--scenarios", action="store_true", help="run all scenarios first")
+    parser.add_argument("--explore", action="store_true", help="also explore one small scenario")
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
-    parser.add_argument("--seconds", type=float, default=1e9, help="begin nothing after so many")
+    parser.add_argument("--seconds", type=float, default=1e9, help="start no run after this long")
     options = parser.parse_args()
     seeds = [str(seed) for seed in range(options.first, options.first + options.seeds)]
     named = []

@@ -75,7 +75,7 @@ def explored_in(names: Iterable[str]) -> tuple[str, str] | None:
             elif name in SCENARIOS and left > 0:
                 states, wrong = _explored(SCENARIOS[name])
                 left -= states
-        except Exception as broken:  # noqa: BLE001 - whatever it is, the daemon would have fallen
+        except Exception as broken:  # noqa: BLE001  # any exception would crash the daemon
             text = str(broken) or repr(broken)
             return name, text.splitlines()[0]
         if wrong is not None:

@@ -118,7 +118,7 @@ class Simulation:
                 self.invariants.fail(f"{found} failovers, and {wanted} must be")
         except AssertionError as broken:
             outcome.broken = str(broken) or repr(broken)
-        except Exception as bug:  # noqa: BLE001 - whatever it is, the daemon would have fallen
+        except Exception as bug:  # noqa: BLE001  # any exception would crash the daemon
             outcome.broken = f"{type(bug).__name__}: {bug}"
         outcome.story = self.world.story
         outcome.failovers = self.invariants.failovers

@@ -15,7 +15,7 @@ ALONE = "followers alone reach it from 5.0 on"
 LOST = "a leader that sees nobody, and then a host is lost"
 
 
-def test_whom_followers_alone_reach_is_partitioned_and_nobody_is_promoted():
+def test_primary_reached_only_by_followers_is_partitioned_and_kept():
     world = Simulation(PLANS[ALONE])
     world.kernel.run_until(14.0)
     leader = next(d for d in world.daemons if d.alive)
@@ -25,14 +25,14 @@ def test_whom_followers_alone_reach_is_partitioned_and_nobody_is_promoted():
 
 
 @pytest.mark.long
-def test_every_scenario_of_followers_breaks_no_rule():
+def test_follower_scenarios_violate_no_invariant():
     broken = [
         f"{name}: {found}" for name, p in of_followers(plan, 3) if (found := run_plan(p).broken)
     ]
     assert broken == []
 
 
-def test_a_leader_that_is_blind_leaves_it_and_another_one_fails_over():
+def test_blind_leader_steps_down_and_its_successor_fails_over():
     found = run_plan(PLANS[LOST])
     assert found.broken == ""
     assert found.failovers == 1
@@ -41,13 +41,13 @@ def test_a_leader_that_is_blind_leaves_it_and_another_one_fails_over():
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", ["other_daemon_hears", "awaits_other_daemons"])
-def test_a_daemon_that_does_not_heed_its_followers_is_found(rule, monkeypatch):
+def test_invariants_catch_a_daemon_that_ignores_its_followers(rule, monkeypatch):
     monkeypatch.setattr(diagnosis, rule, lambda *_: False)
     broken = [run_plan(p).broken for name, p in PLANS.items() if name.startswith("followers alone")]
     assert any("reaches it all the time" in found for found in broken)
 
 
-def test_a_daemon_that_takes_an_old_word_for_a_new_one_is_found(monkeypatch):
+def test_invariants_catch_an_old_report_taken_for_a_new_one(monkeypatch):
     """The defect dates each report by the time when it was read."""
     note = PeerReports.note
 

@@ -18,16 +18,16 @@ SHORT_FORM = FOUND[:: max(1, len(FOUND) // 8)]
 LIMIT_S = 240.0
 
 
-def test_the_list_is_long_and_names_each_defect_once():
+def test_catalog_is_large_and_has_unique_names():
     assert len(MUTATIONS) >= 40
     assert len({m.name for m in MUTATIONS}) == len(MUTATIONS)
 
 
-def test_every_defect_stands_for_a_text_that_is_there():
+def test_every_defect_quotes_source_text_that_exists_once():
     assert [m.name for m in MUTATIONS if place_of(m) is None] == []
 
 
-def test_every_defect_is_found_or_the_page_says_why_not_and_of_no_other():
+def test_exactly_the_undetected_defects_are_explained():
     assert list(explained()) == survivors(known())
     assert [name for name, why in explained().items() if "not explained" in why] == []
 
@@ -36,7 +36,7 @@ def test_every_defect_was_tried():
     assert [m.name for m in MUTATIONS if m.name not in known()] == []
 
 
-def test_a_unit_test_that_finds_what_survives_is_named_there_and_exists():
+def test_unit_test_that_detects_a_survivor_is_cited_and_exists():
     for name, why in explained().items():
         test = known()[name].unit
         if test:
@@ -46,7 +46,7 @@ def test_a_unit_test_that_finds_what_survives_is_named_there_and_exists():
             assert f"def {function}(" in (ROOT / file).read_text()
 
 
-def test_the_score_is_refused_where_a_survivor_is_not_explained(capsys):
+def test_score_fails_when_a_survivor_is_not_explained(capsys):
     scores = known()
     assert printed(scores) == 0
     lost = scores.pop("no-cooldown")
@@ -55,7 +55,7 @@ def test_the_score_is_refused_where_a_survivor_is_not_explained(capsys):
     assert printed({**scores, "no-cooldown": replace(lost, simulator="", explorer="")}) == 1
 
 
-def again(mutation, run):
+def rerun_with(mutation, run):
     plant(mutation)
     from tests.sim import hunt  # noqa: PLC0415 - with the defect
 
@@ -65,9 +65,9 @@ def again(mutation, run):
 @pytest.mark.long
 @pytest.mark.timeout(LIMIT_S + 60)
 @pytest.mark.parametrize("mutation", SHORT_FORM, ids=lambda m: m.name)
-def test_a_defect_that_was_found_is_found_by_the_same_run(mutation):
+def test_recorded_run_detects_sampled_defect(mutation):
     run = known()[mutation.name].seed
-    found = forked(lambda: again(mutation, run), LIMIT_S)
+    found = forked(lambda: rerun_with(mutation, run), LIMIT_S)
     assert isinstance(found, list), found
 
 
@@ -76,9 +76,9 @@ def test_a_defect_that_was_found_is_found_by_the_same_run(mutation):
 @pytest.mark.parametrize(
     "mutation", [m for m in FOUND if m not in SHORT_FORM], ids=lambda m: m.name
 )
-def test_so_is_every_other(mutation):
+def test_recorded_run_detects_remaining_defect(mutation):
     run = known()[mutation.name].seed
-    assert isinstance(forked(lambda: again(mutation, run), LIMIT_S), list)
+    assert isinstance(forked(lambda: rerun_with(mutation, run), LIMIT_S), list)
 
 
 def story_of_a_seed_with(mutation):
@@ -96,7 +96,7 @@ def story_of_a_seed_with(mutation):
 
 
 @pytest.mark.timeout(LIMIT_S + 60)
-def test_a_seed_that_finds_a_defect_is_told_as_a_story_with_fewer_faults():
+def test_seed_that_detects_a_defect_is_shrunk_and_printed():
     planted = next(m for m in MUTATIONS if m.name == "asks-before-it-writes")
     found = forked(lambda: story_of_a_seed_with(planted), LIMIT_S)
     assert isinstance(found, list), found

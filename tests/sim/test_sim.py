@@ -15,12 +15,12 @@ from tests.sim.telling import shrunk, told
 FEW = range(1, 21)
 
 
-def test_a_few_seeds_break_no_rule():
+def test_first_seeds_violate_no_invariant():
     broken = [(seed, found) for seed in FEW if (found := run(seed).broken)]
     assert broken == []
 
 
-def test_what_is_due_and_cannot_be_done_yet_does_not_wake_the_daemon_without_end():
+def test_blocked_deadline_does_not_cause_a_busy_loop():
     """In this seed a revert is due while no standby can take over."""
     found = run(452)
     assert found.broken == ""
@@ -32,7 +32,7 @@ def test_the_same_seed_is_the_same_run():
     assert one.story == other.story
 
 
-def test_a_rule_that_is_broken_is_told_as_a_story_with_the_fewest_faults(monkeypatch):
+def test_violation_is_shrunk_and_printed_as_a_timeline(monkeypatch):
     """The test installs an invariant that must fail: no node is ever promoted."""
 
     def never(self, server):
@@ -48,12 +48,12 @@ def test_a_rule_that_is_broken_is_told_as_a_story_with_the_fewest_faults(monkeyp
     assert "electing" in story
 
 
-def test_every_effect_of_the_core_has_its_conduct_in_this_world():
+def test_every_effect_has_a_simulation():
     missing = [e.__name__ for e in typing.get_args(Effect) if e not in CONDUCT]
-    assert missing == [], "say in tests/sim/model/acting.py what they do"
+    assert missing == [], "add them to tests/sim/model/effect_runner.py"
 
 
-def test_a_daemon_that_was_killed_knows_what_its_journal_holds_and_nothing_else():
+def test_restarted_daemon_knows_only_its_journal():
     world, until = Simulation(plan(CRASH)), 5.0
     world.kernel.run_until(until)
     daemon = world.daemons[0]
@@ -70,7 +70,7 @@ def test_a_daemon_that_was_killed_knows_what_its_journal_holds_and_nothing_else(
     assert daemon.machine.memory.last_alive_at is None
 
 
-def test_a_commit_is_acknowledged_only_where_the_standbys_that_it_waits_for_have_it():
+def test_synchronous_commit_waits_for_its_standbys():
     one = plan(sync=SyncNames(any_of=True, count=2, names=NAMES[1:]))
     world = Simulation(one)
     world.kernel.run_until(4.0)

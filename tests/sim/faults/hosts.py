@@ -58,29 +58,29 @@ def _hang(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     server, life = host.server, host.server.life
     server.stopped, server.stopped_as = server.processes, "T"
 
-    def go_on() -> None:
+    def resume() -> None:
         if server.life == life:
             server.stopped = False
             s.world.release(server)
 
-    return go_on
+    return resume
 
 
 def _disk_stalls(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    go_on = _hang(s, f, host)
+    resume = _hang(s, f, host)
     host.server.stopped_as = "D"
-    return go_on
+    return resume
 
 
 def _half_hang(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     server, life = host.server, host.server.life
     server.postmaster_stopped = server.postmaster
 
-    def go_on() -> None:
+    def resume() -> None:
         if server.life == life:
             server.postmaster_stopped = False
 
-    return go_on
+    return resume
 
 
 def _power_loss(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
@@ -103,11 +103,11 @@ def _booted_and_left(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 def _moved(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     host.paused = True
 
-    def go_on() -> None:
+    def resume() -> None:
         host.paused = False
         s.world.release(host.server)
 
-    return go_on
+    return resume
 
 
 def _disk_full(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
@@ -135,10 +135,10 @@ def _role_broken(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     server = host.server
     server.role_broken = True
 
-    def mended() -> None:
+    def repair() -> None:
         server.role_broken = False
 
-    return mended
+    return repair
 
 
 def _replay_paused(s: Stage, f: Fault, host: Host) -> Callable[[], None]:

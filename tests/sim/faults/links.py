@@ -27,8 +27,8 @@ def _daemons(s: Stage, f: Fault) -> list[str]:
 
 
 def _cut_from_daemon(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    ways = [(d, host.name) for d in _daemons(s, f)] + [(host.name, d) for d in _daemons(s, f)]
-    return _cut(s, ways)
+    links = [(d, host.name) for d in _daemons(s, f)] + [(host.name, d) for d in _daemons(s, f)]
+    return _cut(s, links)
 
 
 def _one_way(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
@@ -52,8 +52,8 @@ def _cut_from_standbys(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 def _one_link(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     others = [n for n in s.world.hosts if n != host.name]
     other = others[f.number % len(others)]
-    ways = [(host.name, other), (other, host.name)]
-    return _cut(s, ways[: 1 + f.number % 2])
+    links = [(host.name, other), (other, host.name)]
+    return _cut(s, links[: 1 + f.number % 2])
 
 
 def _we_are_cut_off(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
@@ -77,10 +77,10 @@ def _slow(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 def _ssh_broken(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     host.ssh_broken = True
 
-    def mended() -> None:
+    def repair() -> None:
         host.ssh_broken = False
 
-    return mended
+    return repair
 
 
 def _answers_lost(s: Stage, f: Fault, host: Host) -> Callable[[], None]:

@@ -65,7 +65,7 @@ OF_ONE_VISIT = (Fence, Salvage, Promote, Confirm, Unfence)
 
 
 @dataclass(slots=True)
-class Heard:
+class ProbeCounts:
     """The results of one daemon's probes of its primary, counted independently of the core."""
 
     last: tuple[int, NodeName, int] | None = None
@@ -79,7 +79,7 @@ class Heard:
 class Beliefs:
     world: World
     fail: Callable[[str], None]
-    of: dict[str, Heard] = field(default_factory=dict[str, Heard])
+    of: dict[str, ProbeCounts] = field(default_factory=dict[str, ProbeCounts])
     lives_seen: set[tuple[str, NodeName, int]] = field(
         default_factory=set[tuple[str, NodeName, int]]
     )
@@ -160,10 +160,10 @@ class Beliefs:
         before, after, event = due.before, due.after, due.event
         match event:
             case Observed():
-                self._counted(d, before, after, event)
+                self._check_failed_rounds(d, before, after, event)
                 self._promise_changes(d, before, after)
                 if after.memory.primary is not None and after.diagnosis is not None:
-                    self._said(d, after, after.memory.primary)
+                    self._check_diagnosis(d, after, after.memory.primary)
             case Replied(effect=Thaw(node=node)) if {*before.saved} - {*after.saved, node}:
                 self.fail(f"{d.name} thaws {node}, and forgets whom else it has frozen")
             case Replied(visit=visit, effect=effect) if visit < before.visit:
@@ -171,7 +171,7 @@ class Beliefs:
                     self.fail(f"{d.name} believes an answer to an earlier {type(effect).__name__}")
             case _:
                 pass
-        self._moved(d, due)
+        self._check_transition(d, due)
         name, by_order = after.memory.primary, isinstance(event, OperatorAdopts)
         if name is not None and name != before.memory.primary and not by_order:
             timeline = self.world.server(name).timeline
@@ -187,7 +187,7 @@ class Beliefs:
         if by_itself and left and not all(after.view.report(n).round for n in d.policy.nodes):
             self.fail(f"{d.name} decides before it has looked at every node")
 
-    def _moved(self, d: Daemon, due: StepDone) -> None:
+    def _check_transition(self, d: Daemon, due: StepDone) -> None:
         """Check that a state transition is justified by a proof or a probe."""
         before, after = due.before.state, due.after.state
         proved = isinstance(before, Fencing) and isinstance(after, Electing | Promoting)
@@ -203,7 +203,7 @@ class Beliefs:
                 self.fail(
                     f"{d.name} confirms {before.candidate}, and has seen {beside} take writes"
                 )
-            self._guarded(d, due.after, m.memory.primary)
+            self._check_guarded(d, due.after, m.memory.primary)
         waits = isinstance(before, Blocked) and isinstance(before.returns_to, Fencing)
         if (
             waits
@@ -222,14 +222,14 @@ class Beliefs:
         if was.kept is not None and now.kept is None and not (was.void or now.void):
             self.fail(f"{d.name} forgets what was promised under {was.kept.standby_names}")
 
-    def _guarded(self, d: Daemon, after: Machine, old: NodeName | None) -> None:
+    def _check_guarded(self, d: Daemon, after: Machine, old: NodeName | None) -> None:
         """Check that a node recorded as quarantined really has a guard."""
         if old is None or old not in after.jobs or self.world.hands or self.world.lied:
             return
         if after.jobs[old].job is Job.QUARANTINED and self.world.server(old).marker is None:
             self.fail(f"{d.name} counts {old} as quarantined, and no guard lies there")
 
-    def _counted(self, d: Daemon, before: Machine, after: Machine, event: Observed) -> None:
+    def _check_failed_rounds(self, d: Daemon, before: Machine, after: Machine, event: Observed) -> None:
         name = after.memory.primary
         if name is None or name != before.memory.primary:
             return
@@ -245,7 +245,7 @@ class Beliefs:
             self.fail(f"{d.name} says {after.diagnosis} of a round that it spoilt itself")
         if not spoilt and report.heard and counted:
             self.fail(f"{d.name} counts a round in which {name} answered")
-        known = self.of.setdefault(d.name, Heard())
+        known = self.of.setdefault(d.name, ProbeCounts())
         this = (d.restarts, name, report.round)
         if spoilt or this == known.last:
             return
@@ -258,18 +258,18 @@ class Beliefs:
         if spoke:
             known.heard_at = max(spoke) - d.clock_offset
 
-    def _said(self, d: Daemon, m: Machine, name: NodeName) -> None:
+    def _check_diagnosis(self, d: Daemon, m: Machine, name: NodeName) -> None:
         report, said = m.view.report(name), m.diagnosis
         if said in ("crashed", "stopped"):
-            self._dead(d, m, report)
+            self._check_dead(d, m, report)
         if said == "demoted" and report.host.look.ok and report.host_of_now:
             facts = report.host.facts
             if facts is not None and facts.guard is Guard.OURS:
                 self.fail(f"{d.name} says that {name} was demoted, and it is under our own guard")
         if said in ("unreachable", "hung"):
-            self._silent(d, report)
+            self._check_silent(d, report)
 
-    def _dead(self, d: Daemon, m: Machine, report: NodeReport) -> None:
+    def _check_dead(self, d: Daemon, m: Machine, report: NodeReport) -> None:
         world, name = self.world, report.name
         server, host = world.server(name), world.hosts[name]
         began, facts = report.began_at - d.clock_offset, report.host.facts
@@ -289,7 +289,7 @@ class Beliefs:
                     f"{d.name} says that {name} is {m.diagnosis}, and {other.name} streams from it"
                 )
 
-    def _silent(self, d: Daemon, report: NodeReport) -> None:
+    def _check_silent(self, d: Daemon, report: NodeReport) -> None:
         world, name, said = self.world, report.name, "cannot be reached"
         if world.slow:
             return
@@ -335,7 +335,7 @@ class Beliefs:
                 self.fail(f"{d.name} takes epoch {incident.epoch}, which {report.name} has seen")
         if incident.trigger != "automatic" or incident.diagnosis not in WHOSE_TIME_COUNTS:
             return
-        known, waits = self.of.setdefault(d.name, Heard()), d.policy.threshold_s
+        known, waits = self.of.setdefault(d.name, ProbeCounts()), d.policy.threshold_s
         if known.silent_rounds < d.policy.failures and known.stopped_rounds < 2:
             self.fail(f"{d.name} begins after {known.silent_rounds} failed rounds of {primary}")
         if self.world.now - known.heard_at < waits - 0.01:

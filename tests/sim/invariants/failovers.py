@@ -51,7 +51,7 @@ class Failovers:
             self.fail(f"{d.name}: epoch {incident.epoch} was used before")
         known.epochs.append(incident.epoch)
         self.beliefs.begins(d, after, primary)
-        if alone and not self._somebody(d, primary):
+        if alone and not self._has_standby(d, primary):
             self.fail(f"{d.name} fences {primary}, and nobody could take over")
         if incident.trigger is not Trigger.AUTOMATIC:
             return
@@ -61,7 +61,7 @@ class Failovers:
             self.fail(f"{d.name} fences {primary}, which it has never seen healthy")
         # A restarted daemon cannot tell a forward clock jump from time that really passed.
         jumped = d.wall_forward > known.forward_then and d.restarts > known.restarts_then
-        self._in_haste(d, primary, incident.diagnosis)
+        self._check_waited(d, primary, incident.diagnosis)
         if known.confirmed_at is not None and not jumped:
             passed = self.world.now - known.confirmed_at
             if passed < d.policy.cooldown_s - 0.01:
@@ -69,7 +69,7 @@ class Failovers:
         if known.automatic >= d.policy.max_per_day and not jumped:
             self.fail(f"{d.name} begins its failover number {known.automatic + 1} of the day")
 
-    def _somebody(self, d: Daemon, primary: NodeName) -> bool:
+    def _has_standby(self, d: Daemon, primary: NodeName) -> bool:
         """Return whether the daemon could recently reach a standby of this cluster.
 
         A standby with a suspended postmaster still answers in an open session. Only a probe of its
@@ -90,7 +90,7 @@ class Failovers:
             for s in self.world.servers()
         )
 
-    def _in_haste(self, d: Daemon, primary: NodeName, diagnosis: str) -> None:
+    def _check_waited(self, d: Daemon, primary: NodeName, diagnosis: str) -> None:
         """Check that a conclusive diagnosis took two probes, and any other the full threshold."""
         now, server = self.world.now, self.world.server(primary)
         host, key = self.world.hosts[primary], (d.name, primary)

@@ -42,7 +42,7 @@ HEARD_S = 3.0
 """After a node has been answering for this long, the daemon must have noticed."""
 
 
-class Broken(AssertionError):  # noqa: N818 - what happened
+class Broken(AssertionError):  # noqa: N818  # reads better without the suffix
     """An invariant was violated. The message says which one and how."""
 
 
@@ -128,13 +128,13 @@ class Invariants:
                 if self.world.now - self.sights.silent_at.get((d.name, node), 0.0) > HEARD_S:
                     self.fail(f"{d.name} takes a word for {node}, which answers it")
             case _:
-                self._beside(what, about)
+                self._other_event(what, about)
 
-    def _beside(self, what: str, about: object) -> None:
+    def _other_event(self, what: str, about: object) -> None:
         """Handle the events of dead-man switches, host actions and redirect targets."""
         match what, about:
             case "expired", (Server() as server, Daemon() as d):
-                self.dead_men.counted_as_expired(d, server, excused=self._not_ours(server))
+                self.dead_men.counted_as_expired(d, server, excused=self._excused(server))
             case "fired", (Host() as host, Watcher() as watcher):
                 self.dead_men.fires(host, watcher)
             case "acts", Act() as act:
@@ -151,15 +151,15 @@ class Invariants:
         return [
             s.name
             for s in self.world.servers()
-            if s is not but and s.may_commit() and s.system == but.system and not self._not_ours(s)
+            if s is not but and s.may_commit() and s.system == but.system and not self._excused(s)
         ]
 
-    def _not_ours(self, server: Server) -> bool:
+    def _excused(self, server: Server) -> bool:
         return server.by_hand or server.powered_off or self.world.lied
 
     def _one_acknowledges(self, server: Server) -> None:
         other = self.promoted
-        if other is None or other == server.name or self._not_ours(server):
+        if other is None or other == server.name or self._excused(server):
             return
         self.fail(f"{server.name} acknowledges a commit although {other} was promoted")
 
@@ -242,7 +242,7 @@ class Invariants:
             armed = d.machine.dead_man is not None and d.machine.dead_man.phase is Phase.ARMED
             reached = self.world.both_ways(d.name, primary.name)
             if armed and (not reached or d.machine.state.attempt):  # type: ignore[union-attr]
-                return  # what keeps a standby from answering a dead-man is a part of the fence
+                return  # freezing the standbys is part of a dead-man fence
             told = [a for a in self.world.acknowledged[-4:] if a.node == primary.name]
             serves = primary.may_commit() and not primary.stopped and self._runs(primary)
             if told and self.world.now - told[-1].at < 1.0 and serves:
@@ -332,7 +332,7 @@ class Invariants:
         cluster = self.metrics.clusters.get(d.name) or self.metrics.add(d.name, d.policy)
         cluster.stepped(due.before, due.event, due.after, d.now(), d.policy)
         if d.journaled is None or due.entry is None or due.after is not d.machine:
-            return  # the last of a turn is what holds
+            return  # only the last step of a turn is journaled
         served = b"".join(exposition(self.metrics, ["failoverd_state"])).decode()
         journaled = name_of(d.journaled.state)
         if f'{{cluster="{d.name}",state="{journaled}"}} 1.0' not in served:

@@ -119,12 +119,12 @@ class Rest:
             return True
         primary = m.memory.primary
         if primary is None and not any(s.may_commit() for s in world.servers()):
-            return True  # it has never known who the primary is: rule 15 says to wait
+            return True  # it never knew the primary, so it must wait (rule 15)
         if len(self.daemons) > 1 and world.store is None:
             # Independent daemons may block each other until an operator steps in.
             return isinstance(m.state, Blocked | Suspect)
         if primary is not None and not self._calibrated(d, primary):
-            return True  # its host's look has not seen this life of it: silence proves nothing
+            return True  # an uncalibrated host probe cannot prove a crash
         if not isinstance(m.state, Blocked):
             return False
         match m.state.reason:

@@ -40,8 +40,8 @@ class Losses:
                 break
             same += 1
         lost = {one for one in old.wal[same:] if one > 0}
-        told = [a.number for a in self.world.acknowledged if a.number in lost]
-        return len(lost) * RECORD_BYTES, told
+        acknowledged = [a.number for a in self.world.acknowledged if a.number in lost]
+        return len(lost) * RECORD_BYTES, acknowledged
 
     def said(self, d: Daemon, before: Machine, after: Machine) -> None:
         """Check the reported loss against the real one."""
@@ -50,7 +50,7 @@ class Losses:
         loss = loss_of(before, after)
         if loss is None or candidate not in self.lost:
             return
-        lost, told = self.lost[candidate]
+        lost, acknowledged = self.lost[candidate]
         if loss.sentence.startswith((NOT_KNOWN, ACKNOWLEDGED_ARE_SAFE)):
             return
         if loss.nothing and not self.whole[candidate]:
@@ -67,10 +67,10 @@ class Losses:
         if loss.lost_bytes > d.policy.max_data_loss_bytes and not accepted:
             self.fail(f"{candidate}: {loss.sentence}; that is more than max_data_loss")
         well = incident is not None and incident.diagnosis in WELL and not accepted
-        if told and well and before.state.proof.kind is ProofKind.STOPPED:
-            self.fail(f"{candidate}: it was well, and was given up at the loss of {told}")
-        if told and d.policy.max_data_loss_bytes == 0 and not accepted:
-            self.fail(f"{candidate}: commits are lost, and max_data_loss is 0: {told}")
+        if acknowledged and well and before.state.proof.kind is ProofKind.STOPPED:
+            self.fail(f"{candidate}: it was well, and was given up at the loss of {acknowledged}")
+        if acknowledged and d.policy.max_data_loss_bytes == 0 and not accepted:
+            self.fail(f"{candidate}: commits are lost, and max_data_loss is 0: {acknowledged}")
 
     def promises_kept(self, d: Daemon, m: Machine, server: Server) -> None:
         promise = m.memory.promise
@@ -78,10 +78,10 @@ class Losses:
             return
         names = {promise.standby_names, "" if promise.kept is None else promise.kept.standby_names}
         held = set(server.wal)
-        for told in self.world.acknowledged:
-            seen = told.setting in names and told.at - told.promised_since > 3.0
-            if told.synchronous and seen and told.number not in held:
+        for acknowledged in self.world.acknowledged:
+            seen = acknowledged.setting in names and acknowledged.at - acknowledged.promised_since > 3.0
+            if acknowledged.synchronous and seen and acknowledged.number not in held:
                 self.fail(
-                    f"{server.name} is confirmed without commit {told.number}, which {told.node}"
-                    f" acknowledged at {told.at:.2f} s under {told.setting}"
+                    f"{server.name} is confirmed without commit {acknowledged.number}, which {acknowledged.node}"
+                    f" acknowledged at {acknowledged.at:.2f} s under {acknowledged.setting}"
                 )

@@ -24,7 +24,7 @@ def acting(d: Daemon, effect: effects.Effect) -> Steps:
     conduct = CONDUCT.get(type(effect))
     if conduct is None:
         name = type(effect).__name__
-        raise AssertionError(f"tests/sim/model/acting.py must say what {name} does in this world")
+        raise AssertionError(f"add a simulation of {name} to tests/sim/model/effect_runner.py")
     return conduct(d, effect) if d.may_act else _not_leading()
 
 

@@ -15,7 +15,7 @@ def writes(world: World, client: str, every_s: float, until: float) -> Steps:
     life: tuple[NodeName, int] | None = None
     while world.now < until:
         yield every_s * world.random.uniform(0.7, 1.3)
-        if life is not None and _goes_on(world, *life):
+        if life is not None and _session_can_commit(world, *life):
             name = life[0]
         else:
             life = None
@@ -32,7 +32,7 @@ def writes(world: World, client: str, every_s: float, until: float) -> Steps:
             order.sort(key=lambda one, first=name: one != first)  # type: ignore[misc]
         server, host = world.server(name), world.hosts[name]
         yield world.delay(APPLICATIONS, name)
-        if not _goes_on(world, *life) or host.disk_full:
+        if not _session_can_commit(world, *life) or host.disk_full:
             continue
         if any(one.client == client for one in server.waiting):
             continue
@@ -49,7 +49,7 @@ def writes_by(world: World, way: Way, client: str, every_s: float, until: float)
             continue
         server, life = world.server(name), world.server(name).life
         yield world.delay(APPLICATIONS, name)
-        writable = way.leads_to == name and _goes_on(world, name, life)
+        writable = way.leads_to == name and _session_can_commit(world, name, life)
         busy = any(one.client == client for one in server.waiting)
         if not writable or busy or world.hosts[name].disk_full:
             continue
@@ -57,7 +57,7 @@ def writes_by(world: World, way: Way, client: str, every_s: float, until: float)
         world.kernel.after(0.002, world.release, server)
 
 
-def _goes_on(world: World, name: NodeName, life: int) -> bool:
+def _session_can_commit(world: World, name: NodeName, life: int) -> bool:
     """Return whether a session from that run of the server can still commit, even if orphaned."""
     server, host = world.server(name), world.hosts[name]
     return (

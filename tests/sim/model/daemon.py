@@ -36,7 +36,7 @@ from tests.sim.model.world import World
 Check = Callable[["Daemon", StepDone | EffectsToStart], None]
 
 
-def known(effect: Effect) -> Result | None:
+def immediate_result(effect: Effect) -> Result | None:
     """Return the result of an effect that needs no I/O, as the real effect runner does."""
     return nothing_missing(effect) if isinstance(effect, Salvage) else None
 
@@ -46,7 +46,7 @@ class Life:
 
     def __init__(self, machine: Machine, d: Daemon) -> None:
         self.owner = Owner()
-        self.course = JournaledMachine("main", machine, known)
+        self.course = JournaledMachine("main", machine, immediate_result)
         self.queue: deque[Event] = deque()
         self.consuming = False
         self.stopping = False

@@ -80,11 +80,11 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         guard=server.guard,
         guard_epoch=Epoch(marker[0]) if marker is not None else None,
         epoch=Epoch(host.epoch),
-        dead_man=_said_of_dead_man(host),
+        dead_man=_dead_man_status(host),
     )
 
 
-def _said_of_dead_man(host: Host) -> str:
+def _dead_man_status(host: Host) -> str:
     watcher = host.dead_man
     return "" if watcher is None or watcher.boot != host.boot else watcher.ended or "armed"
 

@@ -29,8 +29,8 @@ class Candidacy:
         self.lease: Lease | None = None
         self.process = process
         self.onlooking = Onlooking(d, store, process, self.lost)
-        d.world.kernel.spawn(self._keeps(), process)
-        d.world.kernel.spawn(self._stops_in_time(), process)
+        d.world.kernel.spawn(self._hold_lease(), process)
+        d.world.kernel.spawn(self._stand_down_on_expiry(), process)
 
     @property
     def may_act(self) -> bool:
@@ -40,7 +40,7 @@ class Candidacy:
     def owner(self) -> str:
         return owner(GROUP, Term(0) if self.lease is None else self.lease.term)
 
-    def _keeps(self) -> Steps:
+    def _hold_lease(self) -> Steps:
         d, store = self.d, self.store
         yield d.world.random.uniform(0.0, 0.3)
         while True:
@@ -61,10 +61,10 @@ class Candidacy:
                 if term:
                     self.lease = Lease(Term(term), sent_at, store.ttl_s)
                     d.world.tell(d.name, f"leads, term {term}")
-            yield from self._takes_up()
+            yield from self._take_over()
             yield max(0.01, BEAT_S - (d.world.now - began))
 
-    def _takes_up(self) -> Steps:
+    def _take_over(self) -> Steps:
         """Load the previous leader's journal record and start deciding from it."""
         d, store = self.d, self.store
         if d.life is not None or not self.may_act:
@@ -74,7 +74,7 @@ class Candidacy:
             d.journal, d.journal_at = kept
             d.take_up()
 
-    def _stops_in_time(self) -> Steps:
+    def _stand_down_on_expiry(self) -> Steps:
         """Stand down as soon as the lease may have expired, without waiting for the store."""
         while True:
             if self.d.life is not None and not self.may_act:

@@ -53,9 +53,9 @@ class Onlooking:
         """The follower's machine: the leader's journaled state with the follower's own probes."""
         self._lost = lost
         self._text: str | None = None
-        self._saying = ReportSchedule()
+        self._schedule = ReportSchedule()
         self._look: NodeReport | None = None
-        self._tells = self._more = False
+        self._publishing = self._more = False
         self._blind_since: Instant | None = None
         self._left_at: Instant | None = None
         self._eyes: dict[NodeName, Eye] = {name: Eye() for name in d.world.hosts}
@@ -107,7 +107,7 @@ class Onlooking:
                 told, text = found
                 self.heard.note(told, asked_at)
                 self._takes_over(text)
-                yield from self._leaves()
+                yield from self._step_down_if_blind()
             doubted = self._look is not None and not self._look.heard
             yield IN_DOUBT_S if doubted else BEAT_S
 
@@ -118,7 +118,7 @@ class Onlooking:
             now = Instant(self.d.monotonic())
             self.machine = follower_machine(loads(Machine, text), self.machine, now)
 
-    def _leaves(self) -> Steps:
+    def _step_down_if_blind(self) -> Steps:
         d, store = self.d, self.store
         now = Instant(d.monotonic())
         if not should_step_down(self._blind_since, self.others.values(), now):
@@ -166,12 +166,12 @@ class Onlooking:
         self._look = look
         self._blind_since = (now if since is None else since) if blind else None
         self._more = True
-        if not self._tells:
-            self._tells = True
-            self.d.world.kernel.spawn(self._says(), self.process)
+        if not self._publishing:
+            self._publishing = True
+            self.d.world.kernel.spawn(self._publish(), self.process)
 
-    def _says(self) -> Steps:
-        d, store, saying = self.d, self.store, self._saying
+    def _publish(self) -> Steps:
+        d, store, saying = self.d, self.store, self._schedule
         while self._more:
             self._more = False
             assert self._look is not None
@@ -186,4 +186,4 @@ class Onlooking:
             )
             if done:
                 saying.said(word, lease, now)
-        self._tells = False
+        self._publishing = False

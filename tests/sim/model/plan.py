@@ -88,7 +88,7 @@ def plan_of(seed: int) -> Plan:
     )
     beside = random.Random(seed * 15485863 + 11)
     if not foreign and beside.random() < 0.3:
-        policy, faults = _with_more(policy, faults, beside)
+        policy, faults = _with_switch_or_target(policy, faults, beside)
     kinds = ("", "", "", "", "honest", "honest", "slow", "broken", "lying")
     plan = Plan(
         seed=seed,
@@ -108,7 +108,7 @@ def plan_of(seed: int) -> Plan:
 WAY = TargetName("haproxy")
 
 
-def _with_more(
+def _with_switch_or_target(
     policy: Policy, faults: tuple[Fault, ...], rng: random.Random
 ) -> tuple[Policy, tuple[Fault, ...]]:
     """Add a dead-man switch, a redirect target or both, usually with faults aimed at them."""

@@ -119,7 +119,7 @@ def in_unit_tests(mutation: Mutation, first: list[str]) -> object:
     return None
 
 
-def tried(mutation: Mutation, before: Score, options: argparse.Namespace) -> Score:
+def try_defect(mutation: Mutation, before: Score, options: argparse.Namespace) -> Score:
     often = Counter(score.seed for score in known().values() if score.seed)
     promising = [name for name, _ in often.most_common(12)]
     score, began = before, perf_counter()
@@ -129,22 +129,22 @@ def tried(mutation: Mutation, before: Score, options: argparse.Namespace) -> Sco
         found = forked(lambda: in_simulator(mutation, first, options.every, seeds), options.limit)
         run, what = found if isinstance(found, list) else ("", "")
         score = replace(score, seed=run, simulator=what[:200])
-        _told(mutation, "simulator", found, began)
+        _print_result(mutation, "simulator", found, began)
     if options.explore and not (options.missing and score.killed):
         first = [before.world] if before.world else []
         found = forked(lambda: in_explorer(mutation, first), options.limit)
         world, what = found if isinstance(found, list) else ("", "")
         score = replace(score, world=world, explorer=what[:200])
-        _told(mutation, "explorer", found, began)
+        _print_result(mutation, "explorer", found, began)
     if options.unit and not score.killed and not (options.missing and before.unit):
         first = [before.unit] if before.unit else []
         found = forked(lambda: in_unit_tests(mutation, first), options.limit * 3)
         score = replace(score, unit=found[0] if isinstance(found, list) else "")
-        _told(mutation, "unit tests", found, began)
+        _print_result(mutation, "unit tests", found, began)
     return score
 
 
-def _told(mutation: Mutation, who: str, found: object, began: float) -> None:
+def _print_result(mutation: Mutation, who: str, found: object, began: float) -> None:
     what = " | ".join(map(str, found)) if isinstance(found, list) else found or "not found"
     took = perf_counter() - began
     print(f"{mutation.name:32} {who:10} {took:4.0f} s  {str(what)[:160]}", flush=True)  # noqa: T201
@@ -154,9 +154,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=40)
     parser.add_argument("--first", type=int, default=1)
-    parser.add_argument("--every", type=int, default=3, help="of scenarios that differ in a moment")
+    parser.add_argument("--every", type=int, default=3, help="run one in this many timing variants")
     parser.add_argument("--only", nargs="*", default=[])
-    parser.add_argument("--missing", action="store_true", help="those that nobody found yet")
+    parser.add_argument("--missing", action="store_true", help="only defects not yet detected")
     parser.add_argument("--simulator", action="store_true")
     parser.add_argument("--explore", action="store_true")
     parser.add_argument("--unit", action="store_true", help="ask the unit tests for the others")
@@ -169,11 +169,11 @@ def main() -> int:
         before = known().get(mutation.name, Score(mutation.name))
         if options.missing and before.killed and not options.unit:
             continue
-        keep(tried(mutation, before, options))
+        save_score(try_defect(mutation, before, options))
     return printed(known())
 
 
-def keep(score: Score) -> None:
+def save_score(score: Score) -> None:
     """Merge a score into the file, rereading it in case another process wrote to it."""
     scores = {**known(), score.name: score}
     kept = {m.name: asdict(scores[m.name]) for m in MUTATIONS if m.name in scores}

@@ -64,11 +64,11 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from _who_takes_over()
     yield from _synchronous()
     yield from _limits()
-    yield from _nobody()
+    yield from _no_candidate()
     yield from _not_dead()
-    yield from _moments(every)
+    yield from _timings(every)
     yield from _daemons(every)
-    yield from _people(every)
+    yield from _operators(every)
     yield from one_rule(plan, every)
     yield from of_ways(plan, 2 * every)
     yield from of_leases(plan, 2 * every)
@@ -203,7 +203,7 @@ def _limits() -> Iterator[tuple[str, Plan]]:
     )  # fmt: skip
 
 
-def _nobody() -> Iterator[tuple[str, Plan]]:
+def _no_candidate() -> Iterator[tuple[str, Plan]]:
     both = [Fault(4.2, "power loss", who, 30.0) for who in ("a standby", "another standby")]
     yield "nobody could take over", plan(*both, replace(CRASH, at=7.0))
     order = Fault(7.0, "order", "failover")
@@ -250,7 +250,7 @@ def _not_dead() -> Iterator[tuple[str, Plan]]:
     )
 
 
-def _moments(every: int) -> Iterator[tuple[str, Plan]]:
+def _timings(every: int) -> Iterator[tuple[str, Plan]]:
     """Yield the same faults at a series of times."""
     for n in range(0, 12, every):
         lasts = round(2.9 + n * 0.15, 2)
@@ -336,7 +336,7 @@ def _daemons(every: int) -> Iterator[tuple[str, Plan]]:
     yield "the journal is lost, and then a crash", plan(CRASH, lost, again, rebuilds=True)
 
 
-def _people(every: int) -> Iterator[tuple[str, Plan]]:
+def _operators(every: int) -> Iterator[tuple[str, Plan]]:
     for word in ("failover", "failover to", "accept loss"):
         yield f"{word}, all well", plan(Fault(5.0, "order", word), failovers=1)
         yield (

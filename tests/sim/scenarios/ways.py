@@ -24,9 +24,9 @@ CUT_FROM_ALL = replace(CUT, number=1)
 
 def of_ways(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     yield from _isolated(plan, every)
-    yield from _hidden(plan, every)
-    yield from _let_go(plan)
-    yield from _led(plan, every)
+    yield from _delayed(plan, every)
+    yield from _disarming(plan)
+    yield from _redirects(plan, every)
 
 
 def _isolated(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
@@ -70,7 +70,7 @@ def _isolated(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         )
 
 
-def _hidden(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
+def _delayed(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     """Yield scenarios in which renewals or standby answers are sent but arrive late or never."""
     long = replace(ARMED, dead_man=DeadManPolicy(12.0))
     quick = replace(ARMED, dead_man=DeadManPolicy(3.0))
@@ -91,7 +91,7 @@ def _hidden(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         )
 
 
-def _let_go(plan: Planned) -> Iterator[tuple[str, Plan]]:
+def _disarming(plan: Planned) -> Iterator[tuple[str, Plan]]:
     """Yield faults that resemble an isolation, and cases where the switch must be disarmed."""
     for kind, whom in (
         ("crash", "writer"), ("hang", "writer"), ("crash and restart", "writer"),
@@ -135,7 +135,7 @@ def _let_go(plan: Planned) -> Iterator[tuple[str, Plan]]:
     )
 
 
-def _led(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
+def _redirects(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     crash, hang = Fault(5.0, "crash", "writer"), Fault(5.0, "hang", "writer", 20.0)
     yield "a crash, by a way", plan(crash, policy=CLOSES, failovers=1)
     yield "a hang, by a way", plan(hang, policy=CLOSES, failovers=1)

@@ -78,9 +78,9 @@ def _stop(d: Daemon, effect: Fence) -> Steps:
             return (heard.why, "")
         if effect.mode is StopMode.IMMEDIATE and (yield from serves(d, node)):
             return StillAlive(Evidence(f"{node} answers again"))
-    unlike = _unlike(d, node, seen)
-    if unlike is not None:
-        return unlike
+    mismatch = _mismatch(d, node, seen)
+    if mismatch is not None:
+        return mismatch
     limit = d.policy.limits.fence_s
     automatic = _automatic(d) and node == d.machine.memory.primary
     heard = yield from act_on(
@@ -99,9 +99,9 @@ def _stop(d: Daemon, effect: Fence) -> Steps:
     under_guard = answer.fields.get("in_recovery_under_guard")
     if not under_guard and (facts.processes or facts.listener):
         return ("processes are left", "")
-    unlike = _unlike(d, node, facts)
-    if unlike is not None:
-        return unlike
+    mismatch = _mismatch(d, node, facts)
+    if mismatch is not None:
+        return mismatch
     served = yield from serves(d, node)
     if served:
         return ("something still answers as a primary at its address", "")
@@ -137,7 +137,7 @@ def _after(heard: Heard) -> str:
     return "no further" if status in (WRONG_CLUSTER, FOREIGN_GUARD) else ""
 
 
-def _unlike(d: Daemon, node: NodeName, facts: HostFacts) -> tuple[str, str] | None:
+def _mismatch(d: Daemon, node: NodeName, facts: HostFacts) -> tuple[str, str] | None:
     """Return why the host does not match its calibration, or None if it does."""
     if facts.system_identifier != d.machine.memory.system_identifier:
         return ("another cluster", "no further")
