@@ -15,7 +15,7 @@ from failoverd.core.state.states import Starting, State
 from tests.explore.moves import moves
 from tests.explore.node import Budget, Node, first
 from tests.explore.rules import Broken
-from tests.explore.same import key
+from tests.explore.state_keys import key
 
 
 @dataclass(slots=True)

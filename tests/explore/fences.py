@@ -25,8 +25,8 @@ from failoverd.core.state.results import (
     Result,
     StillAlive,
 )
-from tests.explore.sight import control
-from tests.explore.world import CLEAN, DEAD, FAILED, HUNG, SAID, UP, Server, World
+from tests.explore.probes import control
+from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, UP, Server, World
 
 
 def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
@@ -34,9 +34,9 @@ def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
     held_down = server.process == UP and server.recovery and server.guard
     if not held_down:
         if effect.mode is StopMode.IMMEDIATE and server.process == UP and not server.recovery:
-            return world, StillAlive(SAID)
+            return world, StillAlive(EVIDENCE)
         if effect.mode is StopMode.DEAD_ONLY and server.process in (UP, HUNG):
-            return world, StillAlive(SAID)
+            return world, StillAlive(EVIDENCE)
         clean = effect.mode is StopMode.FAST and server.process == UP
         stopped = server.process if server.process in (DEAD, CLEAN) else CLEAN if clean else DEAD
         if clean:
@@ -48,7 +48,9 @@ def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
         world = world.having(effect.node, server)
     state = control(server)
     checkpoint = Lsn(server.position) if state is ControlState.SHUT_DOWN else None
-    proof = FenceProof(ProofKind.STOPPED, effect.node, effect.epoch, now, state, checkpoint, SAID)
+    proof = FenceProof(
+        ProofKind.STOPPED, effect.node, effect.epoch, now, state, checkpoint, EVIDENCE
+    )
     return world, Fenced(proof)
 
 
@@ -56,7 +58,9 @@ def powered_off(world: World, effect: Fence, now: Instant) -> tuple[World, Resul
     """Power the host off. It has no guard, so it would boot as a primary."""
     off = replace(world[effect.node], process=DEAD)
     unknown = ControlState.UNKNOWN
-    proof = FenceProof(ProofKind.POWERED_OFF, effect.node, effect.epoch, now, unknown, None, SAID)
+    proof = FenceProof(
+        ProofKind.POWERED_OFF, effect.node, effect.epoch, now, unknown, None, EVIDENCE
+    )
     return world.having(effect.node, off), Fenced(proof)
 
 
@@ -64,7 +68,7 @@ def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[W
     """Wait for the dead-man switch, which fires once every named standby is frozen."""
     counts = armed.phase is Phase.ARMED and armed.node == effect.node
     if not counts:
-        return world, EffectFailed(DEAD_MAN_VOID, SAID)
+        return world, EffectFailed(DEAD_MAN_VOID, EVIDENCE)
     named = [world[name] for name in armed.standbys]
     if not all(one.answers and one.recovery and one.frozen == effect.epoch for one in named):
         return world, FAILED
@@ -73,7 +77,7 @@ def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[W
     elif world[effect.node].process == HUNG:
         raise AssertionError(f"{effect.node} counts as armed, and nothing is armed there")
     kind, unknown = ProofKind.DEAD_MAN_EXPIRED, ControlState.UNKNOWN
-    return world, Fenced(FenceProof(kind, effect.node, effect.epoch, now, unknown, None, SAID))
+    return world, Fenced(FenceProof(kind, effect.node, effect.epoch, now, unknown, None, EVIDENCE))
 
 
 def half_fenced(world: World, effect: Fence) -> World:
@@ -89,14 +93,14 @@ def quarantined(world: World, effect: Quarantine) -> tuple[World, Result]:
     under_guard = server.process == UP and server.recovery and server.guard
     process = UP if under_guard else _ended(server)
     held = replace(server, process=process, guard=effect.epoch)
-    return world.having(effect.node, held), Quarantined(SAID)
+    return world.having(effect.node, held), Quarantined(EVIDENCE)
 
 
 def kept_down(world: World, effect: KeepDown) -> tuple[World, Result]:
     server = world[effect.node]
     if not server.guard or (server.process == UP and not server.recovery):
         return world, FAILED
-    return world.having(effect.node, replace(server, process=_ended(server))), KeptDown(SAID)
+    return world.having(effect.node, replace(server, process=_ended(server))), KeptDown(EVIDENCE)
 
 
 def _ended(server: Server) -> str:
@@ -109,14 +113,14 @@ def armed_on(world: World, effect: ArmDeadMan, now: Instant) -> tuple[World, Res
         return world, FAILED
     armed = replace(server, dead_man=effect.epoch, fired=False)
     life, reading = ServerRun("boot", 1, "1"), HostClockReading("boot", 1.0, now, now)
-    return world.having(node, armed), DeadManArmed(f"at {now}", life, reading, SAID)
+    return world.having(node, armed), DeadManArmed(f"at {now}", life, reading, EVIDENCE)
 
 
 def disarmed(world: World, effect: DisarmDeadMan) -> tuple[World, Result]:
     server = world[effect.node]
     if server.fired:
-        return world, EffectFailed(FIRED, SAID)
-    return world.having(effect.node, replace(server, dead_man=0)), DeadManDisarmed(SAID)
+        return world, EffectFailed(FIRED, EVIDENCE)
+    return world.having(effect.node, replace(server, dead_man=0)), DeadManDisarmed(EVIDENCE)
 
 
 def _everything_sent(world: World, name: NodeName) -> World:

@@ -27,7 +27,7 @@ from failoverd.core.state.events import (
 )
 from failoverd.core.state.restart import restore_machine
 from failoverd.core.state.results import EffectFailed, Salvaged
-from tests.explore.acts import performed
+from tests.explore.effects import performed
 from tests.explore.fences import half_fenced
 from tests.explore.node import (
     FIRST,
@@ -41,7 +41,7 @@ from tests.explore.node import (
     stale,
     tick,
 )
-from tests.explore.world import CLEAN, DEAD, FAILED, HUNG, SAID, UP
+from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, UP
 
 PATIENCE_S = 2.0
 """Every effect is answered within this time, if only with a failure."""
@@ -90,7 +90,7 @@ def replies(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
             undone = replace(undone, budget=replace(budget, failures=budget.failures - 1))
             yield f"{name}: not done", happens(undone, Replied(visit, effect, FAILED), policy)
             if isinstance(effect, Salvage):
-                lossy = Salvaged(WalLoss(1 << 30, True, "a gigabyte"), SAID)
+                lossy = Salvaged(WalLoss(1 << 30, True, "a gigabyte"), EVIDENCE)
                 yield (
                     f"{name}: too much is lost",
                     happens(undone, Replied(visit, effect, lossy), policy),
@@ -131,20 +131,23 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
             back = to(spent, process=UP, host=True, recovery=recovery)
             # Only a person powers a fenced host on again.
             turned_on = world.agent and not server.host and server.process == DEAD
-            yield f"{name} is back", replace(back, hands_used=node.hands_used or turned_on)
+            yield (
+                f"{name} is back",
+                replace(back, changed_by_hand=node.changed_by_hand or turned_on),
+            )
         if server.guard and server.process in (DEAD, CLEAN) and budget.hands:
             spent = replace(budget, hands=budget.hands - 1)
             by_hand = to(spent, process=UP, guard=0, recovery=False)
-            yield f"{name} is started read-write by hand", replace(by_hand, hands_used=True)
+            yield f"{name} is started read-write by hand", replace(by_hand, changed_by_hand=True)
         if server.answers and budget.hands:
             spent = replace(budget, hands=budget.hands - 1)
             if server.recovery:
                 timeline = max(s.timeline for s in world.servers) + 1
                 by_hand = to(spent, recovery=False, timeline=timeline)
-                yield f"{name} is promoted by hand", replace(by_hand, hands_used=True)
+                yield f"{name} is promoted by hand", replace(by_hand, changed_by_hand=True)
             else:
                 by_hand = to(spent, recovery=True)
-                yield f"{name} is demoted by hand", replace(by_hand, hands_used=True)
+                yield f"{name} is demoted by hand", replace(by_hand, changed_by_hand=True)
 
 
 def expiries(node: Node) -> Iterator[tuple[str, Node]]:

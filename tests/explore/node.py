@@ -29,8 +29,8 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Watching
 from failoverd.core.step import step
 from failoverd.daemon.journaled_machine import effect_queue
-from tests.explore.acts import performed
-from tests.explore.sight import view_of
+from tests.explore.effects import performed
+from tests.explore.probes import view_of
 from tests.explore.world import World, beginning
 
 BEGAN_AT = 1000.0
@@ -75,7 +75,7 @@ class Node:
     now: float
     budget: Budget
     round: int
-    hands_used: bool = False
+    changed_by_hand: bool = False
     vouched: bool = False
     owner: int = 0
     """The daemon's number if there are two, and otherwise 0."""

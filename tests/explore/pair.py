@@ -42,7 +42,7 @@ EVERY = 1_000
 """A number of passes that means no limit."""
 
 
-class Luck(NamedTuple):
+class FaultsLeft(NamedTuple):
     """The faults and commands that may still occur."""
 
     budget: Budget
@@ -54,7 +54,7 @@ class Pair(NamedTuple):
     a: Side
     b: Side
     world: int
-    luck: int
+    left_id: int
     excuses: Excuses
     turn: int = 0
     """The daemon (1 or 2) that most recently got an answer or a command, or was killed."""
@@ -83,12 +83,12 @@ class Found:
         )
 
 
-class Two:
+class DaemonPair:
     """Generates the moves of two daemons that share one world."""
 
     def __init__(self, policy: Policy) -> None:
         self.sides = Sides(policy)
-        self.lucks: Numbers[Luck] = Numbers()
+        self.budgets: Numbers[FaultsLeft] = Numbers()
         self._spent: dict[tuple[int, str], int | None] = {}
 
     def beginning(
@@ -96,8 +96,8 @@ class Two:
     ) -> Pair:
         node = first(self.sides.policy, budget, standbys, agent=agent)
         a, b = (self.sides.side(replace(node, owner=owner)) for owner in (1, 2))
-        world, luck = self.sides.world(node.world), self.lucks(Luck(budget, total))
-        return Pair(a, b, world, luck, Excuses(), 0, passes)
+        world, left_id = self.sides.world(node.world), self.budgets(FaultsLeft(budget, total))
+        return Pair(a, b, world, left_id, Excuses(), 0, passes)
 
     def moves(self, pair: Pair) -> Iterator[tuple[int, Move, Pair]]:
         """Yield each move with its daemon (0 for a fault in the world) and the resulting state."""
@@ -108,7 +108,7 @@ class Two:
                 yield from self._of(pair, who, private)
                 return
         a, b = pair.a, pair.b
-        left = self.lucks.values[pair.luck]
+        left = self.budgets.values[pair.left_id]
         if a.late or not (b.late or a.waits or b.waits):
             yield from self._of(pair, 1, sides.looks(a, world, excuses))
         yield from self._of(pair, 1, sides.acts(a, world, excuses, left.budget), turns=True)
@@ -131,21 +131,21 @@ class Two:
                 passes -= 1
             turn = who
         for move in moves:
-            luck = self._after(pair.luck, move.spent) if move.spent else pair.luck
-            if luck is None:
+            left_id = self._after(pair.left_id, move.spent) if move.spent else pair.left_id
+            if left_id is None:
                 continue
             a, b = pair.a, pair.b
             if who == 1:
                 a, b = move.side, self.sides.later(b, move.passed_s)
             elif who == 2:
                 a, b = self.sides.later(a, move.passed_s), move.side
-            yield who, move, Pair(a, b, move.world, luck, move.excuses, turn, passes)
+            yield who, move, Pair(a, b, move.world, left_id, move.excuses, turn, passes)
 
-    def _after(self, luck: int, spent: str) -> int | None:
-        at = (luck, spent)
+    def _after(self, left_id: int, spent: str) -> int | None:
+        at = (left_id, spent)
         if at not in self._spent:
-            after = _less(self.lucks.values[luck], spent)
-            self._spent[at] = None if after is None else self.lucks(after)
+            after = _less(self.budgets.values[left_id], spent)
+            self._spent[at] = None if after is None else self.budgets(after)
         return self._spent[at]
 
     def key_of(self, pair: Pair) -> int:
@@ -158,20 +158,20 @@ class Two:
         hands, vouched = pair.excuses
         packed = (of_a << 26 | of_b) << 20 | world
         packed = (packed << 2 | turn) << 10 | pair.passes
-        return (packed << 12 | pair.luck) << 2 | hands << 1 | vouched
+        return (packed << 12 | pair.left_id) << 2 | hands << 1 | vouched
 
 
-def _less(luck: Luck, spent: str) -> Luck | None:
-    budget, total = luck
+def _less(left_id: FaultsLeft, spent: str) -> FaultsLeft | None:
+    budget, total = left_id
     if spent == "orders":
-        return Luck(replace(budget, orders=frozenset()), total)
+        return FaultsLeft(replace(budget, orders=frozenset()), total)
     if not total:
         return None
     counts = {kind: getattr(budget, kind) - (kind == spent) for kind in KINDS}
     # Cap each kind at the remaining total, so that equivalent budgets compare equal.
     least = {kind: min(count, total - 1) for kind, count in counts.items()}
     left = Budget(**least, orders=budget.orders)
-    return Luck(left, total - 1)
+    return FaultsLeft(left, total - 1)
 
 
 def explore(
@@ -186,7 +186,7 @@ def explore(
     seconds: float = 1e9,
     most: int = 100_000_000,
 ) -> Found:
-    found, began, two = Found(), process_time(), Two(policy)
+    found, began, two = Found(), process_time(), DaemonPair(policy)
     start = two.beginning(budget, total, standbys, agent=agent, passes=passes)
     seen = {two.key_of(start)}
     came_from, by = array("l", [-1]), [""]

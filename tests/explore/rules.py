@@ -20,7 +20,7 @@ from failoverd.core.state.states import (
     Settling,
     Watching,
 )
-from tests.explore.asks import wrongly_asked
+from tests.explore.effect_rules import effect_violation
 from tests.explore.moves import replies
 from tests.explore.node import Budget, Node, tick
 from tests.explore.world import FREEZE, HUNG, UP
@@ -37,7 +37,7 @@ def invariants(before: Node, after: Node) -> None:
     assert m.epoch >= before.machine.epoch, "the epoch went back"
     assert m.visit >= before.machine.visit, "a visit went back"
     writable = after.world.writable()
-    if not after.hands_used and not after.vouched:
+    if not after.changed_by_hand and not after.vouched:
         assert len(writable) <= 1, f"two nodes take writes: {writable}"
     assert len(m.promotion_requested) <= 1, f"two nodes were asked: {m.promotion_requested}"
     for node, saved in m.saved.items():
@@ -58,7 +58,7 @@ def invariants(before: Node, after: Node) -> None:
 def asked_for(effect: Effect, node: Node) -> None:
     """Check an effect at the moment when it is requested."""
     m = node.machine
-    wrong = wrongly_asked(m, effect, node.now)
+    wrong = effect_violation(m, effect, node.now)
     assert wrong is None, wrong
     match effect:
         case Promote(proof=proof):
@@ -68,7 +68,7 @@ def asked_for(effect: Effect, node: Node) -> None:
             # If a person just removed the guard, the effect's own last probe catches that.
             seen = node.seen[proof.node].writable and node.seen_at > proof.proved_at
             turned_on = proof.kind is ProofKind.POWERED_OFF
-            unseen = (node.hands_used or turned_on) and not seen
+            unseen = (node.changed_by_hand or turned_on) and not seen
             if not unseen and not node.vouched:
                 assert not old.writable, f"{proof.node} takes writes"
                 assert old.guard or old.process != UP, f"{proof.node} is not fenced"

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 from failoverd.core.policy import DeadManPolicy, Mode, Policy
 from tests.explore.node import Budget
-from tests.explore.world import WAY, policy_of
+from tests.explore.world import TARGET, policy_of
 
 ORDERS = frozenset
 
@@ -22,7 +22,7 @@ class Scenario:
     """Whether a fence agent can power off an unreachable host."""
     service: bool = False
     """Whether a service manager starts the servers and can keep an old primary down."""
-    way: bool = False
+    target: bool = False
     """Whether a redirect target is closed during the fence and pointed at the new primary."""
     dead_man: bool = False
 
@@ -31,7 +31,7 @@ class Scenario:
 
     @property
     def policy(self) -> Policy:
-        targets = WAY if self.way else {}
+        targets = TARGET if self.target else {}
         on = DeadManPolicy(5.0) if self.dead_man else None
         policy = policy_of(self.standbys, mode=self.mode, cooldown_s=self.cooldown_s)
         policy = replace(policy, can_rejoin=self.rejoin, rejoin_delay_s=2.0)
@@ -123,10 +123,10 @@ SCENARIOS = {
         Budget(crashes=1, hands=1), service=True
     ),
     "applications sent over: a crash, an act that fails, the daemon killed": Scenario(
-        Budget(crashes=1, failures=1, kills=1), way=True
+        Budget(crashes=1, failures=1, kills=1), target=True
     ),
     "applications shut out of a hung primary that comes back": Scenario(
-        Budget(hangs=1, restarts=1, failures=1), way=True
+        Budget(hangs=1, restarts=1, failures=1), target=True
     ),
     "a crash, an old primary that comes back, the daemon killed": Scenario(
         Budget(crashes=1, restarts=1, kills=1), rejoin=True
@@ -138,7 +138,7 @@ SCENARIOS = {
         Budget(orders=ORDERS({"switchover"}), failures=1, standbys_lost=1), rejoin=True
     ),
     "a switchover by a way that is closed, an answer lost": Scenario(
-        Budget(orders=ORDERS({"switchover"}), lost_answers=1), way=True, rejoin=True
+        Budget(orders=ORDERS({"switchover"}), lost_answers=1), target=True, rejoin=True
     ),
     "a switchover, and somebody else's hand": Scenario(
         Budget(orders=ORDERS({"switchover"}), hands=1), rejoin=True

@@ -17,7 +17,7 @@ from failoverd.core.state.states import State
 from tests.explore.moves import faults, kills, orders, replies
 from tests.explore.node import LONG, Budget, Node, first_in_line, looked, stale, tick
 from tests.explore.rules import invariants
-from tests.explore.same import key_beside_the_world
+from tests.explore.state_keys import daemon_key
 from tests.explore.world import World
 
 PATIENCE_S = 1.0
@@ -63,7 +63,7 @@ class Side:
 
 
 class Excuses(NamedTuple):
-    hands_used: bool = False
+    changed_by_hand: bool = False
     vouched: bool = False
 
 
@@ -103,12 +103,12 @@ class Sides:
 
     def side(self, node: Node) -> Side:
         seen = self.world(node.seen)
-        exactly = (node.owner, key_beside_the_world(node, digits=3), seen)
+        exactly = (node.owner, daemon_key(node, digits=3), seen)
         known = self._sides.get(exactly)
         if known is None:
             late = node.seen_at < node.now
             waits = any(node.now - at >= PATIENCE_S for _, _, at in node.under_way)
-            alone = key_beside_the_world(node)
+            alone = daemon_key(node)
             same = self._same((alone, seen))
             image = self._same((alone, self.mirrored_worlds[seen]))
             known = Side(node, len(self._sides), same, image, late, waits)
@@ -155,7 +155,7 @@ class Sides:
         if known is None:
             here = replace(
                 side.node, world=self.worlds.values[world], budget=budget,
-                hands_used=excuses.hands_used, vouched=excuses.vouched,
+                changed_by_hand=excuses.changed_by_hand, vouched=excuses.vouched,
             )  # fmt: skip
             known = self._moves[at] = tuple(self._checked(here, ask(here, self.policy)))
         return known
@@ -166,7 +166,7 @@ class Sides:
                 invariants(here, after)
             except AssertionError as error:
                 raise AssertionError(f"{error}\n{what}\n{after}") from error
-            excuses = Excuses(after.hands_used, after.vouched)
+            excuses = Excuses(after.changed_by_hand, after.vouched)
             spent = _spent(here.budget, after.budget)
             passed_s = after.now - here.now
             yield Move(what, self.side(after), self.world(after.world), excuses, passed_s, spent)

@@ -46,7 +46,7 @@ from failoverd.core.state.results import (
     Unfenced,
     Unguarded,
 )
-from tests.explore.world import DEAD, FAILED, FREEZE, HUNG, OWN, SAID, UP, World
+from tests.explore.world import DEAD, EVIDENCE, FAILED, FREEZE, HUNG, OWN, UP, World
 
 Done = tuple[World, Result]
 
@@ -55,7 +55,7 @@ def read_settings(world: World, effect: ReadSettings) -> Done:
     server = world[effect.node]
     if server.process != UP:
         return world, FAILED
-    return world, SettingsRead(FREEZE if server.frozen else OWN, SAID)
+    return world, SettingsRead(FREEZE if server.frozen else OWN, EVIDENCE)
 
 
 def freeze(world: World, effect: Freeze) -> Done:
@@ -63,21 +63,21 @@ def freeze(world: World, effect: Freeze) -> Done:
     if server.process != UP or not server.recovery:
         return world, FAILED
     frozen = Frozen(node, Lsn(server.position), Timeline(server.timeline), effect.saved)
-    return world.having(node, replace(server, frozen=effect.epoch)), FrozenAt(frozen, SAID)
+    return world.having(node, replace(server, frozen=effect.epoch)), FrozenAt(frozen, EVIDENCE)
 
 
 def thaw(world: World, effect: Thaw) -> Done:
     server = world[effect.node]
     if server.process != UP:
         return world, FAILED
-    return world.having(effect.node, replace(server, frozen=0)), Thawed(SAID)
+    return world.having(effect.node, replace(server, frozen=0)), Thawed(EVIDENCE)
 
 
 def retire(world: World, effect: Retire) -> Done:
     server = world[effect.node]
     if not server.recovery or server.timeline > effect.timeline:
         return world, FAILED
-    return world.having(effect.node, replace(server, process=DEAD)), Retired(SAID)
+    return world.having(effect.node, replace(server, process=DEAD)), Retired(EVIDENCE)
 
 
 def repoint(world: World, effect: Repoint) -> Done:
@@ -87,18 +87,18 @@ def repoint(world: World, effect: Repoint) -> Done:
     # Its WAL on the old timeline was received before the fork.
     timeline = max(server.timeline, world[upstream].timeline)
     told = replace(server, frozen=0, follows=upstream, timeline=timeline)
-    return world.having(effect.node, told), Repointed(SAID)
+    return world.having(effect.node, told), Repointed(EVIDENCE)
 
 
 def unguard(world: World, effect: Unguard) -> Done:
     server = world[effect.node]
     guard = 0 if server.guard <= effect.epoch else server.guard
-    return world.having(effect.node, replace(server, guard=guard)), Unguarded(SAID)
+    return world.having(effect.node, replace(server, guard=guard)), Unguarded(EVIDENCE)
 
 
 def unfence(world: World, effect: Unfence) -> Done:
     started = replace(world[effect.node], guard=0, process=UP, recovery=False)
-    return world.having(effect.node, started), Unfenced(SAID)
+    return world.having(effect.node, started), Unfenced(EVIDENCE)
 
 
 def measured(world: World, effect: MeasureDivergence) -> Done:
@@ -107,7 +107,7 @@ def measured(world: World, effect: MeasureDivergence) -> Done:
         return world, FAILED
     running, fork = server.process in (UP, HUNG) and not server.recovery, Lsn(0)
     found = Divergence(effect.node, effect.against, effect.timeline, fork, 0, 0, True, running, ())
-    return world, DivergenceMeasured(found, SAID)
+    return world, DivergenceMeasured(found, EVIDENCE)
 
 
 def salvaged(world: World, effect: Salvage) -> Done:
@@ -115,39 +115,39 @@ def salvaged(world: World, effect: Salvage) -> Done:
     assert effect.source is not None
     source, server = world[effect.source], world[effect.candidate]
     if not source.host or not server.answers or not server.recovery:
-        return world, NotSalvaged(SAID)
+        return world, NotSalvaged(EVIDENCE)
     if server.frozen != effect.epoch:
-        return world, NotSalvaged(SAID)
+        return world, NotSalvaged(EVIDENCE)
     position = max(server.position, source.position)
     end = WalEnd(Timeline(source.timeline), Lsn(position - 1), Lsn(position))
     world = world.having(effect.candidate, replace(server, position=position))
-    return world, Salvaged(WalLoss(0, True, "nothing"), SAID, end)
+    return world, Salvaged(WalLoss(0, True, "nothing"), EVIDENCE, end)
 
 
 def promoted(world: World, effect: Promote, now: Instant) -> Done:
     old, server = world[effect.proof.node], world[effect.candidate]
     if old.answers and not old.recovery:
-        return world, StillAlive(SAID)
+        return world, StillAlive(EVIDENCE)
     if not server.answers or now - effect.proof.proved_at > PROOF_LIFETIME_S:
         return world, FAILED
     if not server.recovery:
-        return world, Promoted(SAID)
+        return world, Promoted(EVIDENCE)
     if server.frozen != effect.epoch or Lsn(server.position) < effect.position:
-        return world, EffectFailed("refused", SAID)
+        return world, EffectFailed("refused", EVIDENCE)
     timeline = max(s.timeline for s in world.servers) + 1
     new = replace(server, recovery=False, timeline=timeline)
-    return world.having(effect.candidate, new), Promoted(SAID)
+    return world.having(effect.candidate, new), Promoted(EVIDENCE)
 
 
 def rejoined(world: World, effect: Rejoin) -> Done:
     """Rewind the node and start it as a standby, discarding what it alone had written."""
     server, source = world[effect.node], world[effect.primary]
     if server.process in (UP, HUNG) and not server.recovery:
-        return world, EffectFailed(REJOIN_FAILED, SAID)
+        return world, EffectFailed(REJOIN_FAILED, EVIDENCE)
     if not source.answers or source.recovery:
-        return world, Rejoining(False, SAID)
+        return world, Rejoining(False, EVIDENCE)
     back = replace(
         server, process=UP, recovery=True, guard=0, frozen=0, follows=effect.primary,
         timeline=source.timeline, position=source.position,
     )  # fmt: skip
-    return world.having(effect.node, back), Rejoined(SAID)
+    return world.having(effect.node, back), Rejoined(EVIDENCE)

@@ -11,7 +11,13 @@ from failoverd.core.policy import Mode
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.states import Blocked, BlockReason, Paused, State, Watching, name_of
 from failoverd.core.transitions import transitions
-from tests.explore.acts import AT_A_TIME, BESIDE_HOSTS, BY_THEMSELVES, NOT_OF_THIS_WORLD, ON_HOSTS
+from tests.explore.effects import (
+    NOT_MODELLED,
+    ON_HOSTS,
+    SPECIAL_CASES,
+    TIMED_ON_HOSTS,
+    WITHOUT_EPOCH,
+)
 from tests.explore.explorer import Findings, explore
 from tests.explore.rules import healed, in_order, invariants, settles
 from tests.explore.scenarios import SCENARIOS
@@ -41,7 +47,7 @@ def test_invariants_hold_and_repaired_cluster_recovers(name):
     assert found.sample
     for node in found.sample:
         end = settles(healed(node), scenario.policy)
-        by_hand = node.hands_used or node.vouched
+        by_hand = node.changed_by_hand or node.vouched
         match end.machine.state:
             case Watching():
                 assert by_hand or in_order(end) is None, in_order(end)
@@ -55,7 +61,7 @@ def test_invariants_hold_and_repaired_cluster_recovers(name):
 
 
 def test_every_effect_is_modelled():
-    known = {*BESIDE_HOSTS, *ON_HOSTS, *AT_A_TIME, *BY_THEMSELVES, *NOT_OF_THIS_WORLD}
+    known = {*WITHOUT_EPOCH, *ON_HOSTS, *TIMED_ON_HOSTS, *SPECIAL_CASES, *NOT_MODELLED}
     missing = [e.__name__ for e in typing.get_args(Effect) if e not in known]
     assert missing == [], "add them to tests/explore/effects.py"
 

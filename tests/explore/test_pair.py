@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.explore.node import Budget
-from tests.explore.pair import Two, any_of, explore
+from tests.explore.pair import DaemonPair, any_of, explore
 from tests.explore.world import policy_of
 
 CRASH = Budget(crashes=1)
@@ -45,7 +45,7 @@ def after(two, pair, *steps):
 
 
 def two_daemons(budget, total):
-    two = Two(policy_of(1))
+    two = DaemonPair(policy_of(1))
     return two, two.beginning(budget, total, 1, agent=False, passes=0)
 
 
@@ -66,8 +66,8 @@ def test_keys_distinguish_one_and_two_seconds_despite_equal_hashes():
 
 def test_budget_per_kind_is_capped_at_the_total():
     two, start = two_daemons(any_of(2, orders=False), 2)
-    left = {two.lucks.values[p.luck] for by, m, p in two.moves(start) if m.spent}
-    assert [luck.total for luck in left] == [1]
+    left = {two.budgets.values[p.left_id] for by, m, p in two.moves(start) if m.spent}
+    assert [left_id.total for left_id in left] == [1]
 
 
 def test_violation_ends_the_search_and_reports_its_path(monkeypatch):

@@ -23,7 +23,7 @@ SYSTEM = SystemIdentifier("7000000000000000001")
 OWN = SavedSettings((("primary_conninfo", "host=upstream"),))
 FREEZE = SavedSettings((("primary_conninfo", ""),))
 """What `ReadSettings` finds on a frozen standby. The daemon must never save it."""
-SAID = Evidence("said by the world")
+EVIDENCE = Evidence("said by the world")
 FAILED = EffectFailed("unknown", Evidence("no answer"))
 UP, HUNG, DEAD, CLEAN = "up", "hung", "dead", "clean"
 NAMES = tuple(NodeName(name) for name in ("pg1", "pg2", "pg3"))
@@ -123,7 +123,7 @@ def policies(world: World) -> dict[NodeName, NodePolicy]:
     return {name: NodePolicy(f"10.0.0.{n}") for n, name in enumerate(world.names, 1)}
 
 
-WAY = {TargetName("haproxy"): TargetPolicy(closes=True)}
+TARGET = {TargetName("haproxy"): TargetPolicy(closes=True)}
 
 
 def policy_of(standbys: int = 2, **changes: object) -> Policy:

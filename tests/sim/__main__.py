@@ -13,13 +13,13 @@ from time import perf_counter
 
 from tests.sim.model.plan import plan_of
 from tests.sim.simulation import run, run_plan
-from tests.sim.telling import shrunk, told
-from tests.sim.thawed import thaw
+from tests.sim.timeline import format_run, shrink
+from tests.sim.unfrozen_dataclasses import unfreeze_dataclasses
 
 
 def main() -> int:
     first, count = int(sys.argv[1]), int(sys.argv[2]) if len(sys.argv) > 2 else 1
-    thaw()
+    unfreeze_dataclasses()
     began = perf_counter()
     failovers, turns, seconds = 0, 0, 0.0
     broken: Counter[str] = Counter()
@@ -37,10 +37,10 @@ def main() -> int:
             if len(broken) <= 12:
                 print(f"seed {seed}: {outcome.broken}", flush=True)  # noqa: T201
             if count == 1:
-                small = shrunk(plan_of(seed))
-                print(told(run_plan(small), small))  # noqa: T201
+                small = shrink(plan_of(seed))
+                print(format_run(run_plan(small), small))  # noqa: T201
     if count == 1 and not broken:
-        print(told(run(first), plan_of(first)))  # noqa: T201
+        print(format_run(run(first), plan_of(first)))  # noqa: T201
     took = perf_counter() - began
     print(  # noqa: T201
         f"{count} runs, {failovers} failovers, {turns} turns, {seconds:.0f} virtual seconds,"

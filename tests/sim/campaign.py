@@ -21,13 +21,13 @@ from tests.explore.scenarios import SCENARIOS
 from tests.sim.model.plan import plan_of
 from tests.sim.scenarios.catalog import scenarios
 from tests.sim.simulation import run_plan
-from tests.sim.telling import shrunk, told
-from tests.sim.thawed import thaw
+from tests.sim.timeline import format_run, shrink
+from tests.sim.unfrozen_dataclasses import unfreeze_dataclasses
 
 SMALLEST = "a failover by order from a primary with a dead-man"
 """The explorer scenario that `make sim` explores exhaustively."""
-AT_A_TIME = 25
-ONCE_BROKEN = (
+BATCH_SIZE = 25
+REGRESSION_SEEDS = (
     452, 480, 652, 1144, 1263, 1391, 2028, 2154, 2522, 2620, 2957, 3139, 3370, 3540, 3601, 3666,
     3855, 3876, 4033, 4216, 4221, 4314, 4482, 4539, 4564, 4862, 4868, 5053, 5226, 5733, 5799, 5960,
     6230, 6262, 6658, 6901, 6916, 7612, 7739, 8107, 8270, 8341, 8513, 8952, 9226, 9718, 11828,
@@ -77,8 +77,8 @@ def run_batch(names: list[str]) -> Figures:
 
 
 def batches(names: list[str]) -> Iterator[list[str]]:
-    for at in range(0, len(names), AT_A_TIME):
-        yield names[at : at + AT_A_TIME]
+    for at in range(0, len(names), BATCH_SIZE):
+        yield names[at : at + BATCH_SIZE]
 
 
 def explore_scenario(name: str) -> str:
@@ -98,15 +98,15 @@ def explore_scenario(name: str) -> str:
 def stories(broken: Iterable[str], most: int = 3) -> Iterator[str]:
     plans = dict(scenarios())
     for name in list(broken)[:most]:
-        small = shrunk(plans[name] if name in plans else plan_of(int(name)))
+        small = shrink(plans[name] if name in plans else plan_of(int(name)))
         yield f"\n{name}, with the fewest faults that still break it:"
-        yield told(run_plan(small), small)
+        yield format_run(run_plan(small), small)
 
 
 def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Figures:
     """Run as many of the named simulations as fit into `seconds`."""
     figures, began = Figures(), perf_counter()
-    thaw()
+    unfreeze_dataclasses()
     # Imported objects are permanent, so the garbage collector can skip them.
     gc.freeze()
     with ProcessPoolExecutor(workers) as pool:
@@ -140,7 +140,7 @@ def main() -> int:
     seeds = [str(seed) for seed in range(options.first, options.first + options.seeds)]
     named = []
     if options.scenarios:
-        named = [*(name for name, _ in scenarios()), *map(str, ONCE_BROKEN)]
+        named = [*(name for name, _ in scenarios()), *map(str, REGRESSION_SEEDS)]
     began = perf_counter()
     worlds = [SMALLEST] if options.explore else []
     figures = run([*named, *seeds], options.workers, worlds, options.seconds)

@@ -16,9 +16,9 @@ from tests.explore.scenarios import SCENARIOS, Scenario
 from tests.explore.world import policy_of
 from tests.sim.model.plan import plan_of
 from tests.sim.scenarios.catalog import plan, scenarios
-from tests.sim.scenarios.leases import of_leases
-from tests.sim.scenarios.one_rule import one_rule
-from tests.sim.scenarios.ways import of_ways
+from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
+from tests.sim.scenarios.leases import lease_scenarios
+from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
 from tests.sim.simulation import run_plan
 
 MOST_STATES = 600
@@ -32,11 +32,11 @@ MOST_PAIRS = 10_000
 
 def runs(names: Iterable[str], every: int, seeds: Iterable[int]) -> Iterator[str]:
     """Yield run names, most promising first: `names`, targeted scenarios, the rest, then seeds."""
-    alone, others = one_rule(plan, every), scenarios(every * 3)
-    ways = (*of_ways(plan, every * 3), *of_leases(plan, every * 3))
+    alone, others = single_safeguard_scenarios(plan, every), scenarios(every * 3)
+    targets = (*dead_man_and_target_scenarios(plan, every * 3), *lease_scenarios(plan, every * 3))
     all_of_them = [
         *names,
-        *(n for n, _ in ways),
+        *(n for n, _ in targets),
         *(n for n, _ in alone),
         *(n for n, _ in others),
         *map(str, seeds),
@@ -99,7 +99,7 @@ def _explored(scenario: Scenario) -> tuple[int, str | None]:
     )  # fmt: skip
     for node in found.sample:
         end = settles(healed(node), scenario.policy)
-        by_hand = node.hands_used or node.vouched
+        by_hand = node.changed_by_hand or node.vouched
         watched = type(end.machine.state).__name__ == "Watching"
         wrong = in_order(end) if watched and not by_hand else None
         if wrong is not None:

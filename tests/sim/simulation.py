@@ -9,17 +9,17 @@ from dataclasses import dataclass, field
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.state.states import name_of
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
-from tests.sim.faults.catalog import Stage, befall, over_at
+from tests.sim.faults.catalog import Stage, inject, over_at
 from tests.sim.invariants.invariants import Invariants
-from tests.sim.invariants.liveness import BOUND_S, Rest
-from tests.sim.model.applications import writes, writes_by
+from tests.sim.invariants.liveness import BOUND_S, Liveness
+from tests.sim.model.applications import writes, writes_through
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.kernel import Kernel
 from tests.sim.model.plan import Plan, plan_of
 from tests.sim.model.postgres import FOREIGN_SYSTEM, Host, Server
-from tests.sim.model.repairs import all_is_mended, rebuilds
+from tests.sim.model.repairs import end_all_faults, rebuilds
 from tests.sim.model.store import Store
-from tests.sim.model.ways import Way
+from tests.sim.model.targets import Target
 from tests.sim.model.world import World
 
 
@@ -47,7 +47,7 @@ class Simulation:
             for name, a in zip(names, plan.agents, strict=True)
         }
         self.world = World(self.kernel, rng, hosts, promotes_in=plan.promotes_in)
-        self.world.ways = {name: Way(name, names[0]) for name in plan.policy.targets}
+        self.world.targets = {name: Target(name, names[0]) for name in plan.policy.targets}
         self._begin(hosts)
         self.world.store = Store(plan.lease_s, plan.seed) if plan.lease_s else None
         self.daemons: list[Daemon] = []
@@ -57,13 +57,15 @@ class Simulation:
         stage = Stage(self.world, self.daemons)
         self.over = over_at(plan.faults)
         for fault in plan.faults:
-            self.kernel.at(fault.at, befall, stage, fault, self.over)
+            self.kernel.at(fault.at, inject, stage, fault, self.over)
         end = self.over + BOUND_S
         self.kernel.spawn(writes(self.world, "app default", plan.rate_s, end))
         self.kernel.spawn(writes(self.world, "app local", plan.rate_s * 2.5, end))
-        for way in self.world.ways.values():
-            self.kernel.spawn(writes_by(self.world, way, f"app {way.name}", plan.rate_s, end))
-        self.kernel.at(self.over + 0.5, all_is_mended, self.world, self.daemons)
+        for target in self.world.targets.values():
+            self.kernel.spawn(
+                writes_through(self.world, target, f"app {target.name}", plan.rate_s, end)
+            )
+        self.kernel.at(self.over + 0.5, end_all_faults, self.world, self.daemons)
         if plan.by is not None:
             self.kernel.at(plan.by, self._in_time)
         if plan.rebuilds:
@@ -95,7 +97,7 @@ class Simulation:
         if isinstance(due, StepDone) and due.before.visit != due.after.visit:
             why = "" if due.entry is None else due.entry.sentence
             moved = f"{name_of(due.before.state)} -> {name_of(due.after.state)}"
-            self.world.tell(d.name, f"{moved}: {why[:160]}")
+            self.world.log(d.name, f"{moved}: {why[:160]}")
         self.invariants.daemon(d, due)
 
     def _in_time(self) -> None:
@@ -103,7 +105,7 @@ class Simulation:
             self.invariants.fail(f"no failover by {self.plan.by} s, and one must be")
 
     def run(self) -> Outcome:
-        rest = Rest(self.world, self.daemons, self.invariants.forgot, self.invariants.fail)
+        rest = Liveness(self.world, self.daemons, self.invariants.forgot, self.invariants.fail)
         outcome = Outcome(self.plan.seed, faults=Counter(f.kind for f in self.plan.faults))
         try:
             self.kernel.run_until(self.over + 3.0)
@@ -112,7 +114,7 @@ class Simulation:
                 if rest.settled:
                     break
             else:
-                rest.ends_in_order()
+                rest.check_outcome()
             wanted, found = self.plan.failovers, self.invariants.failovers
             if wanted is not None and wanted != found:
                 self.invariants.fail(f"{found} failovers, and {wanted} must be")

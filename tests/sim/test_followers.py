@@ -7,10 +7,10 @@ import pytest
 from failoverd.core.diagnosis import diagnosis
 from failoverd.daemon.etcd_records import PeerReports
 from tests.sim.scenarios.catalog import plan
-from tests.sim.scenarios.followers import of_followers
+from tests.sim.scenarios.followers import follower_scenarios
 from tests.sim.simulation import Simulation, run_plan
 
-PLANS = dict(of_followers(plan, 1))
+PLANS = dict(follower_scenarios(plan, 1))
 ALONE = "followers alone reach it from 5.0 on"
 LOST = "a leader that sees nobody, and then a host is lost"
 
@@ -27,7 +27,9 @@ def test_primary_reached_only_by_followers_is_partitioned_and_kept():
 @pytest.mark.long
 def test_follower_scenarios_violate_no_invariant():
     broken = [
-        f"{name}: {found}" for name, p in of_followers(plan, 3) if (found := run_plan(p).broken)
+        f"{name}: {found}"
+        for name, p in follower_scenarios(plan, 3)
+        if (found := run_plan(p).broken)
     ]
     assert broken == []
 

@@ -9,11 +9,11 @@ import pytest
 
 from tests.sim.mutations.catalog import MUTATIONS
 from tests.sim.mutations.mutate import explained, forked, known, printed, survivors
-from tests.sim.mutations.planting import place_of, plant
+from tests.sim.mutations.planting import file_of, plant
 
 ROOT = Path(__file__).parents[2]
 FOUND = [m for m in MUTATIONS if (score := known().get(m.name)) is not None and score.seed]
-SHORT_FORM = FOUND[:: max(1, len(FOUND) // 8)]
+SAMPLE = FOUND[:: max(1, len(FOUND) // 8)]
 """A sample, spread over the catalog, of the defects that the simulator detects."""
 LIMIT_S = 240.0
 
@@ -24,7 +24,7 @@ def test_catalog_is_large_and_has_unique_names():
 
 
 def test_every_defect_quotes_source_text_that_exists_once():
-    assert [m.name for m in MUTATIONS if place_of(m) is None] == []
+    assert [m.name for m in MUTATIONS if file_of(m) is None] == []
 
 
 def test_exactly_the_undetected_defects_are_explained():
@@ -64,7 +64,7 @@ def rerun_with(mutation, run):
 
 @pytest.mark.long
 @pytest.mark.timeout(LIMIT_S + 60)
-@pytest.mark.parametrize("mutation", SHORT_FORM, ids=lambda m: m.name)
+@pytest.mark.parametrize("mutation", SAMPLE, ids=lambda m: m.name)
 def test_recorded_run_detects_sampled_defect(mutation):
     run = known()[mutation.name].seed
     found = forked(lambda: rerun_with(mutation, run), LIMIT_S)
@@ -73,9 +73,7 @@ def test_recorded_run_detects_sampled_defect(mutation):
 
 @pytest.mark.campaign
 @pytest.mark.timeout(LIMIT_S + 60)
-@pytest.mark.parametrize(
-    "mutation", [m for m in FOUND if m not in SHORT_FORM], ids=lambda m: m.name
-)
+@pytest.mark.parametrize("mutation", [m for m in FOUND if m not in SAMPLE], ids=lambda m: m.name)
 def test_recorded_run_detects_remaining_defect(mutation):
     run = known()[mutation.name].seed
     assert isinstance(forked(lambda: rerun_with(mutation, run), LIMIT_S), list)
@@ -85,13 +83,13 @@ def story_of_a_seed_with(mutation):
     plant(mutation)
     from tests.sim.model.plan import plan_of  # noqa: PLC0415
     from tests.sim.simulation import run, run_plan  # noqa: PLC0415
-    from tests.sim.telling import shrunk, told  # noqa: PLC0415
+    from tests.sim.timeline import format_run, shrink  # noqa: PLC0415
 
     for seed in range(1, 80):
         plan = plan_of(seed)
         if len(plan.faults) > 2 and run(seed).broken:
-            small = shrunk(plan, 40)
-            return [len(plan.faults), len(small.faults), told(run_plan(small), small)]
+            small = shrink(plan, 40)
+            return [len(plan.faults), len(small.faults), format_run(run_plan(small), small)]
     return None
 
 

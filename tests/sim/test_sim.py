@@ -5,12 +5,12 @@ from __future__ import annotations
 import typing
 
 from failoverd.core.state.effects import Effect
-from tests.sim.model.acting import CONDUCT
+from tests.sim.model.effect_runner import HANDLERS
 from tests.sim.model.plan import NAMES, plan_of
 from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.catalog import CRASH, plan
 from tests.sim.simulation import Simulation, run, run_plan
-from tests.sim.telling import shrunk, told
+from tests.sim.timeline import format_run, shrink
 
 FEW = range(1, 21)
 
@@ -40,16 +40,16 @@ def test_violation_is_shrunk_and_printed_as_a_timeline(monkeypatch):
 
     monkeypatch.setattr("tests.sim.invariants.invariants.Invariants._promoted", never)
     seed = next(s for s in range(1, 60) if run(s).broken and len(plan_of(s).faults) > 2)
-    small = shrunk(plan_of(seed))
+    small = shrink(plan_of(seed))
     assert len(small.faults) < len(plan_of(seed).faults)
-    story = told(run_plan(small), small)
+    story = format_run(run_plan(small), small)
     assert "was promoted" in story
     assert "watching -> suspect" in story
     assert "electing" in story
 
 
 def test_every_effect_has_a_simulation():
-    missing = [e.__name__ for e in typing.get_args(Effect) if e not in CONDUCT]
+    missing = [e.__name__ for e in typing.get_args(Effect) if e not in HANDLERS]
     assert missing == [], "add them to tests/sim/model/effect_runner.py"
 
 

@@ -11,18 +11,19 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from tests.sim.faults.daemons import DAEMONS
-from tests.sim.faults.fault import Conduct, Fault, Stage
+from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.faults.followers import FOLLOWERS
 from tests.sim.faults.hosts import SERVERS, STORAGE
 from tests.sim.faults.leases import LEASES
 from tests.sim.faults.links import LINKS
-from tests.sim.faults.people import HANDS, ON_PURPOSE, ORDERS, OTHERS
-from tests.sim.faults.ways import WAYS
+from tests.sim.faults.operators import MANUAL_CHANGES, ORDERS, OTHERS, SCRIPTED_ONLY
+from tests.sim.faults.targets import TARGETS
 from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
 
-CONDUCT: dict[str, Conduct] = {
-    **SERVERS, **LINKS, **DAEMONS, **HANDS, **OTHERS, **ON_PURPOSE, **WAYS, **LEASES, **FOLLOWERS,
+HANDLERS: dict[str, Injector] = {
+    **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
+    **LEASES, **FOLLOWERS,
     **STORAGE,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
@@ -50,14 +51,24 @@ THEMES = (
     Theme(("ssh broken", "answers lost", "slow acts", "one way cut", "slow link", "order")),
     Theme((*SERVERS, "order", "wall clock jumps"), (0, 1, 2), again=True),
     Theme(("daemon dies", "order", "one link", "crash"), (0, 1, 2), again=True),
-    Theme((*HANDS, *HANDS, "order", "crash", "one link", "answers lost", "daemon dies")),
+    Theme(
+        (
+            *MANUAL_CHANGES,
+            *MANUAL_CHANGES,
+            "order",
+            "crash",
+            "one link",
+            "answers lost",
+            "daemon dies",
+        )
+    ),
     Theme(("order", "turned off and vouched", "ssh broken", "cut from daemon", "power loss")),
     Theme(("synchronous changed", "one link", "crash", "power loss", "replay paused", "order")),
     Theme(("isolated", "cut from daemon", "cut from standbys", "one link", "we are cut off")),
 )
 
 
-def drawn(rng: random.Random) -> tuple[Fault, ...]:
+def draw_faults(rng: random.Random) -> tuple[Fault, ...]:
     """Draw a few faults of one theme. In most runs the first one takes the primary down."""
     theme = rng.choice(THEMES)
     at = rng.uniform(TROUBLE_BEGINS, 8.0)
@@ -81,7 +92,7 @@ BESIDE = ("way down", "way forgets", "daemon stops", "daemon stalls", "daemon di
           "answers lost", "slow link", "order", "disk full", "hang")  # fmt: skip
 
 
-def drawn_beside(rng: random.Random) -> tuple[Fault, ...]:
+def draw_isolation(rng: random.Random) -> tuple[Fault, ...]:
     """Draw an isolation and related faults, for a cluster with a dead-man switch or a target."""
     at = rng.uniform(7.0, 11.0)
     lasts = rng.choice((4.0, 8.0, 16.0, 24.0)) * rng.uniform(0.8, 1.2)
@@ -97,7 +108,7 @@ OF_LEASES = ("etcd down", "cut from etcd", "cut from etcd", "daemon stalls", "da
              "daemon dies", "daemon dies at a write", "we are cut off")  # fmt: skip
 
 
-def drawn_of_leases(rng: random.Random, others: tuple[Fault, ...]) -> list[Fault]:
+def draw_lease_faults(rng: random.Random, others: tuple[Fault, ...]) -> list[Fault]:
     """Draw faults of the lease, mostly shortly after the first other fault."""
     first = min((f.at for f in others), default=6.0)
     found: list[Fault] = []
@@ -108,7 +119,7 @@ def drawn_of_leases(rng: random.Random, others: tuple[Fault, ...]) -> list[Fault
     return found
 
 
-def drawn_of_followers(rng: random.Random, others: tuple[Fault, ...]) -> list[Fault]:
+def draw_follower_faults(rng: random.Random, others: tuple[Fault, ...]) -> list[Fault]:
     """Draw faults that cut the leader off from the primary, or a follower from the store."""
     first = min((f.at for f in others), default=6.0)
     found: list[Fault] = []
@@ -134,16 +145,16 @@ def _duration(rng: random.Random) -> float:
     return rng.choice((0.3, 1.0, 2.5, 5.0, 9.0, 16.0)) * rng.uniform(0.8, 1.2)
 
 
-def befall(stage: Stage, fault: Fault, over: float) -> None:
+def inject(stage: Stage, fault: Fault, over: float) -> None:
     """Inject a fault and schedule its end, no later than `over`."""
     host = _hit(stage.world, fault)
-    stage.world.tell(host.name if fault.kind in SERVERS else "world", f"{fault}: {host.name}")
-    heal = CONDUCT[fault.kind](stage, fault, host)
+    stage.world.log(host.name if fault.kind in SERVERS else "world", f"{fault}: {host.name}")
+    heal = HANDLERS[fault.kind](stage, fault, host)
     if heal is not None:
         until = min(stage.world.now + fault.lasts, over)
 
         def healed() -> None:
-            stage.world.tell("world", f"{fault.kind} of {host.name} is over")
+            stage.world.log("world", f"{fault.kind} of {host.name} is over")
             heal()
 
         stage.world.kernel.at(until, healed)
@@ -174,14 +185,14 @@ def shorter(faults: tuple[Fault, ...]) -> Iterator[tuple[Fault, ...]]:
 
 
 __all__ = [
-    "CONDUCT",
+    "HANDLERS",
     "Fault",
     "Stage",
-    "befall",
-    "drawn",
-    "drawn_beside",
-    "drawn_of_followers",
-    "drawn_of_leases",
+    "draw_faults",
+    "draw_follower_faults",
+    "draw_isolation",
+    "draw_lease_faults",
+    "inject",
     "over_at",
     "shorter",
 ]

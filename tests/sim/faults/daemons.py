@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.sim.faults.fault import Conduct, Fault, Stage
+from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.postgres import Host
 
 
@@ -51,7 +51,7 @@ def _wall_clock(s: Stage, f: Fault, host: Host) -> None:
     d.wall_forward += max(0.0, jump)
 
 
-DAEMONS: dict[str, Conduct] = {
+DAEMONS: dict[str, Injector] = {
     "daemon dies": _daemon_dies,
     "journal lost": _journal_lost,
     "daemon dies at a write": _daemon_dies_at_a_write,

@@ -23,7 +23,7 @@ class Fault:
         return f"{self.at:.2f} s: {self.kind} ({self.whom}{lasts}, {self.number})"
 
 
-Conduct = Callable[["Stage", Fault, Host], Callable[[], None] | None]
+Injector = Callable[["Stage", Fault, Host], Callable[[], None] | None]
 """A function that injects a fault and returns the function that ends it, if any."""
 
 

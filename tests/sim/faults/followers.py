@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.sim.faults.fault import Conduct, Fault, Stage
+from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.postgres import Host
 from tests.sim.model.store import STORE
@@ -55,7 +55,7 @@ def _follower_stalls(s: Stage, f: Fault, host: Host) -> None:
     _follower(s, f).stall(f.lasts)
 
 
-FOLLOWERS: dict[str, Conduct] = {
+FOLLOWERS: dict[str, Injector] = {
     "followers alone reach it": _followers_alone,
     "the leader sees nobody": _leader_sees_nobody,
     "a follower is cut from etcd": _follower_is_cut_off,

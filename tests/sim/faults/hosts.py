@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.sim.faults.fault import Conduct, Fault, Stage
+from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
 
@@ -157,9 +157,9 @@ def _restarting(s: Stage, f: Fault, host: Host) -> None:
     s.world.die(host.server)
 
 
-STORAGE: dict[str, Conduct] = {"disk stalls": _disk_stalls}
+STORAGE: dict[str, Injector] = {"disk stalls": _disk_stalls}
 
-SERVERS: dict[str, Conduct] = {
+SERVERS: dict[str, Injector] = {
     "crash": _crash,
     "crash with an orphan": _crash_orphaned,
     "crash and restart": _crash_and_restart,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.sim.faults.fault import Conduct, Fault, Stage
+from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.postgres import Host
 from tests.sim.model.store import STORE
 
@@ -37,4 +37,4 @@ def _cut(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
     return lambda: s.world.cut.difference_update(new)
 
 
-LEASES: dict[str, Conduct] = {"etcd down": _down, "cut from etcd": _cut}
+LEASES: dict[str, Injector] = {"etcd down": _down, "cut from etcd": _cut}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.sim.faults.fault import Conduct, Fault, Stage
+from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.postgres import Host
 from tests.sim.model.world import APPLICATIONS
 
@@ -101,7 +101,7 @@ def _slow_acts(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     return fast
 
 
-LINKS: dict[str, Conduct] = {
+LINKS: dict[str, Injector] = {
     "cut from daemon": _cut_from_daemon,
     "one way cut": _one_way,
     "isolated": _isolated,

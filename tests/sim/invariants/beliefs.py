@@ -46,20 +46,20 @@ from failoverd.core.state.states import (
     Watching,
 )
 from failoverd.daemon.journaled_machine import StepDone
-from tests.explore.asks import wrongly_asked
+from tests.explore.effect_rules import effect_violation
+from tests.sim.model.connections import connect_outcome, held_outcome
 from tests.sim.model.postgres import Server
-from tests.sim.model.reach import connect_outcome, held_outcome
 from tests.sim.model.world import World
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
 
-WHOSE_TIME_COUNTS = ("stopped", "hung", "unreachable")
+NEED_THRESHOLD = ("stopped", "hung", "unreachable")
 ROUND_S = 4.0
 """The duration of two probe rounds in which everything times out."""
 LATELY_S = 1.5
 BACK_S = 15.0
-WAY_BACK_S = 40.0
+REVERT_LIMIT_S = 40.0
 """The longest that one attempt to revert may take before the next one is due."""
 OF_ONE_VISIT = (Fence, Salvage, Promote, Confirm, Unfence)
 
@@ -100,7 +100,7 @@ class Beliefs:
     def came_back(self, d: Daemon) -> None:
         """Check that a revert ends, and that a fenced node that accepts writes is fenced again."""
         now, m = self.world.now, d.machine
-        if isinstance(m.state, Reverting) and now + d.clock_offset - m.entered_at > WAY_BACK_S:
+        if isinstance(m.state, Reverting) and now + d.clock_offset - m.entered_at > REVERT_LIMIT_S:
             self.fail(f"{d.name} does not come to the end of its way back: {m.state.why}")
         if not m.jobs and not self.back_since:
             return
@@ -229,7 +229,9 @@ class Beliefs:
         if after.jobs[old].job is Job.QUARANTINED and self.world.server(old).marker is None:
             self.fail(f"{d.name} counts {old} as quarantined, and no guard lies there")
 
-    def _check_failed_rounds(self, d: Daemon, before: Machine, after: Machine, event: Observed) -> None:
+    def _check_failed_rounds(
+        self, d: Daemon, before: Machine, after: Machine, event: Observed
+    ) -> None:
         name = after.memory.primary
         if name is None or name != before.memory.primary:
             return
@@ -333,7 +335,7 @@ class Beliefs:
                 )
             if facts is not None and facts.epoch >= incident.epoch:
                 self.fail(f"{d.name} takes epoch {incident.epoch}, which {report.name} has seen")
-        if incident.trigger != "automatic" or incident.diagnosis not in WHOSE_TIME_COUNTS:
+        if incident.trigger != "automatic" or incident.diagnosis not in NEED_THRESHOLD:
             return
         known, waits = self.of.setdefault(d.name, ProbeCounts()), d.policy.threshold_s
         if known.silent_rounds < d.policy.failures and known.stopped_rounds < 2:
@@ -344,7 +346,7 @@ class Beliefs:
 
     def asks(self, d: Daemon, effect: Effect) -> None:
         m = d.machine
-        wrong = wrongly_asked(m, effect, d.monotonic())
+        wrong = effect_violation(m, effect, d.monotonic())
         if wrong is not None:
             self.fail(f"{d.name}: {wrong}")
         if isinstance(effect, Unguard | Unfence):

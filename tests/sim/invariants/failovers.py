@@ -12,7 +12,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Confirming, Fencing
 from tests.sim.invariants.beliefs import Beliefs
 from tests.sim.invariants.losses import Losses
-from tests.sim.invariants.sights import Sights
+from tests.sim.invariants.visibility import Visibility
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.world import World
 
@@ -21,7 +21,7 @@ ANSWERED_S = 0.05
 
 
 @dataclass(slots=True)
-class Known:
+class DaemonHistory:
     """What the invariants remember about one daemon across its restarts."""
 
     epochs: list[int] = field(default_factory=list[int])
@@ -38,13 +38,13 @@ class Known:
 class Failovers:
     world: World
     fail: Callable[[str], None]
-    sights: Sights
+    visibility: Visibility
     beliefs: Beliefs
     losses: Losses
     wrote_at: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
     """When each promoted node made its confirming write."""
 
-    def begins(self, d: Daemon, known: Known, after: Machine, *, alone: bool) -> None:
+    def begins(self, d: Daemon, known: DaemonHistory, after: Machine, *, alone: bool) -> None:
         assert isinstance(after.state, Fencing)
         incident, primary = after.state.incident, after.state.primary
         if known.epochs and incident.epoch <= max(known.epochs):
@@ -81,7 +81,7 @@ class Failovers:
             and s.recovery
             and s.system == system
             and (
-                now - self.sights.spoke_at.get((d.name, s.name), -9.0) < 3.0
+                now - self.visibility.spoke_at.get((d.name, s.name), -9.0) < 3.0
                 or (
                     now - self.beliefs.host_at.get((d.name, s.name), -9.0) > 3.0
                     and self.beliefs.holds(d, s.name)
@@ -95,26 +95,26 @@ class Failovers:
         now, server = self.world.now, self.world.server(primary)
         host, key = self.world.hosts[primary], (d.name, primary)
         crashed = diagnosis == "crashed" and not server.processes and host.runs
-        died_at = self.sights.died_at.get(primary, 0.0)
+        died_at = self.visibility.died_at.get(primary, 0.0)
         looks = 0 if d.life is None else d.life.rounds.looks_since(primary, died_at)
         if crashed and (looks < 2 or now - died_at < 0.14):
             self.fail(f"{d.name} begins after one look at {primary}")
         if (
             server.processes
             and host.runs
-            and self.sights.silent_at.get(key, 0.0) == self.sights.bad_at.get(key)
+            and self.visibility.silent_at.get(key, 0.0) == self.visibility.bad_at.get(key)
         ):
-            well = [t for t in (self.sights.ok_at.get(key, 0.0),) if t]
+            well = [t for t in (self.visibility.ok_at.get(key, 0.0),) if t]
             since = d.policy.threshold_s - d.policy.interval_s - 0.35
             if well and 1.1 < now - well[-1] < since:
                 self.fail(f"{d.name} begins {now - well[-1]:.1f} s after {primary} was well")
-        seen = self.sights.boots.get(key)
+        seen = self.visibility.boots.get(key)
         dead = crashed and self.world.both_ways(d.name, primary)
         another = seen is not None and seen != host.boot
         if dead and another and not (host.ssh_broken or host.agent):
             self.fail(f"{d.name} begins by a look of another boot of {primary}")
 
-    def confirmed(self, d: Daemon, known: Known, before: Machine, after: Machine) -> None:
+    def confirmed(self, d: Daemon, known: DaemonHistory, before: Machine, after: Machine) -> None:
         assert isinstance(before.state, Confirming)
         candidate = before.state.candidate
         server = self.world.server(candidate)

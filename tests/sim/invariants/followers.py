@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import SILENT, NodeName
 from failoverd.core.state.machine import Machine
+from tests.sim.model.connections import connect_outcome
 from tests.sim.model.daemon import Daemon
-from tests.sim.model.reach import connect_outcome
 from tests.sim.model.store import STORE
 from tests.sim.model.world import World
 
@@ -21,7 +21,7 @@ STANDS_DOWN_S = 0.3
 
 
 @dataclass(slots=True)
-class Onlookers:
+class FollowerChecks:
     world: World
     fail: Callable[[str], None]
     daemons: list[Daemon]

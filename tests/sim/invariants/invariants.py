@@ -23,18 +23,18 @@ from failoverd.journal.codec import loads
 from failoverd.observability.metrics import Metrics, exposition
 from tests.sim.invariants.beliefs import Beliefs
 from tests.sim.invariants.candidates import fits
-from tests.sim.invariants.dead_men import DeadMen
-from tests.sim.invariants.failovers import Failovers, Known
-from tests.sim.invariants.followers import Onlookers
+from tests.sim.invariants.dead_man import DeadManChecks
+from tests.sim.invariants.failovers import DaemonHistory, Failovers
+from tests.sim.invariants.followers import FollowerChecks
 from tests.sim.invariants.losses import Losses
-from tests.sim.invariants.redirects import Led
-from tests.sim.invariants.sights import Sights
-from tests.sim.model.act import Act
+from tests.sim.invariants.redirects import RedirectChecks
+from tests.sim.invariants.visibility import Visibility
+from tests.sim.model.connections import connect_outcome
 from tests.sim.model.daemon import Daemon
+from tests.sim.model.host_request import Act
 from tests.sim.model.postgres import Host, Server
-from tests.sim.model.reach import connect_outcome
+from tests.sim.model.targets import Target
 from tests.sim.model.watcher import Watcher
-from tests.sim.model.ways import Way
 from tests.sim.model.world import Acknowledged, World
 
 SAMPLE_S = 0.1
@@ -50,16 +50,16 @@ class Invariants:
     def __init__(self, world: World, daemons: list[Daemon], *, metrics: bool) -> None:
         self.world = world
         self.daemons = daemons
-        self.known: dict[str, Known] = {}
+        self.known: dict[str, DaemonHistory] = {}
         self.promoted: NodeName | None = None
         """The node that a daemon promoted most recently."""
-        self.led = Led(world, self.fail)
+        self.led = RedirectChecks(world, self.fail)
         self.losses = Losses(world, self.fail)
-        self.dead_men = DeadMen(world, self.fail)
-        self.sights = Sights(world)
+        self.dead_man = DeadManChecks(world, self.fail)
+        self.visibility = Visibility(world)
         self.beliefs = Beliefs(world, self.fail)
-        self.begun = Failovers(world, self.fail, self.sights, self.beliefs, self.losses)
-        self.onlookers = Onlookers(world, self.fail, daemons)
+        self.begun = Failovers(world, self.fail, self.visibility, self.beliefs, self.losses)
+        self.followers = FollowerChecks(world, self.fail, daemons)
         self.failovers = 0
         self.forgot: set[str] = set()
         """The daemons that lost their journal, and with it their pending jobs."""
@@ -69,14 +69,14 @@ class Invariants:
         world.kernel.after(SAMPLE_S, self._sample)
 
     def fail(self, what: str) -> None:
-        self.world.tell("invariant", what)
+        self.world.log("invariant", what)
         raise Broken(what)
 
-    def of(self, d: Daemon) -> Known:
+    def of(self, d: Daemon) -> DaemonHistory:
         name = d.name if d.store is None else "all"
         known = self.known.get(name)
         if known is None:
-            known = self.known[name] = Known()
+            known = self.known[name] = DaemonHistory()
         return known
 
     # Periodic checks.
@@ -84,16 +84,16 @@ class Invariants:
     def _sample(self) -> None:
         world = self.world
         world.timed_out_streams()
-        self.onlookers.sample()
+        self.followers.sample()
         receivers = self.beliefs.receivers()
         for d in self.daemons:
             alive, saw_well = d.alive, self.of(d).saw_well
             if alive:
                 self.beliefs.came_back(d)
-                self.dead_men.sample(d)
+                self.dead_man.sample(d)
                 self.led.sample(d)
             outcomes = {name: connect_outcome(world, d.name, name) for name in world.hosts}
-            self.sights.sample(d.name, outcomes, saw_well, alive=alive)
+            self.visibility.sample(d.name, outcomes, saw_well, alive=alive)
             self.beliefs.sample(d, outcomes, receivers)
         world.kernel.after(SAMPLE_S, self._sample)
 
@@ -116,7 +116,7 @@ class Invariants:
             case "starting", Server() as server:
                 self._started_again(server)
             case "died", Server() as server:
-                self.sights.died_at[server.name] = self.world.now
+                self.visibility.died_at[server.name] = self.world.now
                 for d in self.daemons:
                     d.session_died(server.name)
             case "forgot", Daemon() as d:
@@ -125,7 +125,7 @@ class Invariants:
             case "asked twice", (Daemon() as d, effect):
                 self.fail(f"{d.name} asks for what is under way: {effect}")
             case "falsely vouched", (Daemon() as d, node, None):
-                if self.world.now - self.sights.silent_at.get((d.name, node), 0.0) > HEARD_S:
+                if self.world.now - self.visibility.silent_at.get((d.name, node), 0.0) > HEARD_S:
                     self.fail(f"{d.name} takes a word for {node}, which answers it")
             case _:
                 self._other_event(what, about)
@@ -134,15 +134,15 @@ class Invariants:
         """Handle the events of dead-man switches, host actions and redirect targets."""
         match what, about:
             case "expired", (Server() as server, Daemon() as d):
-                self.dead_men.counted_as_expired(d, server, excused=self._excused(server))
+                self.dead_man.counted_as_expired(d, server, excused=self._excused(server))
             case "fired", (Host() as host, Watcher() as watcher):
-                self.dead_men.fires(host, watcher)
+                self.dead_man.fires(host, watcher)
             case "acts", Act() as act:
                 self._acts(act)
-            case "redirected", (Way() as way, Daemon() as d):
+            case "redirected", (Target() as target, Daemon() as d):
                 excused = self.world.hands or self.world.lied or self.independent
                 if not excused:
-                    self.led.redirected(way, d, self.promoted)
+                    self.led.redirected(target, d, self.promoted)
             case _:
                 pass
 
@@ -217,7 +217,7 @@ class Invariants:
             return
         by_policy = Choice.FAILOVER in (d.policy.on_half_hung, d.policy.on_unwritable)
         heard = act.began - self.beliefs.unheard_at.get(key, 0.0) > 5.0
-        silent = self.sights.silent_at.get(key, 0.0)
+        silent = self.visibility.silent_at.get(key, 0.0)
         if heard and not by_policy and act.began - silent < 0.2:
             self.fail(f"{d.name} stops {server.name}, which a standby has heard all the time")
         if not act.automatic:
@@ -226,7 +226,7 @@ class Invariants:
             # A slow agent powers the host off well after the decision to call it.
             self.beliefs.stops(d, server)
         slow = max((*self.world.slow.values(), self.world.hosts[server.name].slow_acts, 0.0))
-        if act.began - self.sights.bad_at.get(key, 0.0) > 0.45 + 2 * slow:
+        if act.began - self.visibility.bad_at.get(key, 0.0) > 0.45 + 2 * slow:
             self.fail(f"{d.name} stops {server.name}, which was well at the last look")
         patient = d.policy.recovery_limit_s > 60 and not by_policy
         if patient and act.began - silent > 3.5 + 2 * slow:
@@ -276,7 +276,7 @@ class Invariants:
         self.states.add(name_of(after.state))
         self.beliefs.saw(d, due)
         if isinstance(due.event, Observed):
-            self.onlookers.saw(d, after, self.sights.silent_at)
+            self.followers.saw(d, after, self.visibility.silent_at)
         if self.metrics is not None:
             self._metric(d, due)
         known = self.of(d)

@@ -23,7 +23,7 @@ BOUND_S = 90.0
 
 
 @dataclass(frozen=True, slots=True)
-class Rest:
+class Liveness:
     world: World
     daemons: list[Daemon]
     forgot: set[str]
@@ -52,7 +52,7 @@ class Rest:
         ]
         if writers != [m.memory.primary]:
             return f"{d.name} watches {m.memory.primary}, and {writers} take commits"
-        led = {way.leads_to for way in self.world.ways.values()}
+        led = {target.leads_to for target in self.world.targets.values()}
         if led - {m.memory.primary}:
             return f"{d.name} watches {m.memory.primary}, and applications are led to {led}"
         for host in self.world.hosts.values() if d.name not in self.forgot else ():
@@ -99,7 +99,7 @@ class Rest:
         later = marker is not None and marker[0] > d.machine.epoch and marker[1] != d.owner
         return later and not server.processes and self._kept_by_other(d, host)
 
-    def ends_in_order(self) -> None:
+    def check_outcome(self) -> None:
         waits = self.nobody_leads()
         if waits is not None:
             self.fail(f"after {BOUND_S:.0f} s without trouble: {waits}")

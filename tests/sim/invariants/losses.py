@@ -60,7 +60,7 @@ class Losses:
         if loss.proven and loss.lost_bytes > lost + NO_COMMITS * RECORD_BYTES:
             self.fail(f"{candidate}: {loss.lost_bytes} bytes are said to be exact, of {lost}")
         # An estimate uses the peak rate, which each application can exceed by one commit.
-        burst = 0 if loss.proven else RECORD_BYTES * (SIDE_BY_SIDE + len(self.world.ways))
+        burst = 0 if loss.proven else RECORD_BYTES * (SIDE_BY_SIDE + len(self.world.targets))
         if loss.lost_bytes + burst < lost:
             self.fail(f"{candidate}: {loss.lost_bytes} bytes are said to be lost, and {lost} are")
         accepted = incident is not None and incident.accept_loss_bytes is not None
@@ -78,10 +78,10 @@ class Losses:
             return
         names = {promise.standby_names, "" if promise.kept is None else promise.kept.standby_names}
         held = set(server.wal)
-        for acknowledged in self.world.acknowledged:
-            seen = acknowledged.setting in names and acknowledged.at - acknowledged.promised_since > 3.0
-            if acknowledged.synchronous and seen and acknowledged.number not in held:
+        for commit in self.world.acknowledged:
+            seen = commit.setting in names and commit.at - commit.promised_since > 3.0
+            if commit.synchronous and seen and commit.number not in held:
                 self.fail(
-                    f"{server.name} is confirmed without commit {acknowledged.number}, which {acknowledged.node}"
-                    f" acknowledged at {acknowledged.at:.2f} s under {acknowledged.setting}"
+                    f"{server.name} is confirmed without commit {commit.number}, which"
+                    f" {commit.node} acknowledged at {commit.at:.2f} s under {commit.setting}"
                 )

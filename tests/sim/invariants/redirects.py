@@ -7,23 +7,23 @@ from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.state.states import Reverting
+from tests.sim.model.connections import connect_outcome
 from tests.sim.model.daemon import Daemon
-from tests.sim.model.reach import connect_outcome
-from tests.sim.model.ways import Way
+from tests.sim.model.targets import Target
 from tests.sim.model.world import World
 
 OPEN_S = 4.0
 
 
 @dataclass(slots=True)
-class Led:
+class RedirectChecks:
     world: World
     fail: Callable[[str], None]
     closed_since: dict[tuple[str, str], float] = field(default_factory=dict[tuple[str, str], float])
 
-    def redirected(self, way: Way, d: Daemon, promoted: NodeName | None) -> None:
+    def redirected(self, target: Target, d: Daemon, promoted: NodeName | None) -> None:
         """Check that applications are only sent to the most recently promoted node."""
-        name = way.leads_to
+        name = target.leads_to
         assert name is not None
         server = self.world.server(name)
         if server.recovery and not server.standby_signal:
@@ -32,13 +32,13 @@ class Led:
             self.fail(f"{d.name} sends applications to {name}, and {promoted} was promoted")
 
     def sample(self, d: Daemon) -> None:
-        """Check that a revert reopens a target promptly, without waiting for the guard's removal."""
+        """Check that a revert reopens a target without waiting for the guard's removal."""
         m, now = d.machine, self.world.now
         name = m.memory.primary
-        for way in self.world.ways.values():
+        for target in self.world.targets.values():
             serves = name is not None and connect_outcome(self.world, d.name, name) is Outcome.OK
-            waits = way.leads_to is None and not way.down and isinstance(m.state, Reverting)
+            waits = target.leads_to is None and not target.down and isinstance(m.state, Reverting)
             if not (waits and serves) or d.journal_fails:
-                self.closed_since.pop((d.name, way.name), None)
-            elif now - self.closed_since.setdefault((d.name, way.name), now) > OPEN_S:
-                self.fail(f"{d.name} leaves {way.name} closed to {name}, which is well")
+                self.closed_since.pop((d.name, target.name), None)
+            elif now - self.closed_since.setdefault((d.name, target.name), now) > OPEN_S:
+                self.fail(f"{d.name} leaves {target.name} closed to {name}, which is well")

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from failoverd.core.facts.cluster import NodeName, Outcome
+from tests.sim.model.connections import connect_outcome
 from tests.sim.model.kernel import Steps
-from tests.sim.model.reach import connect_outcome
-from tests.sim.model.ways import Way
+from tests.sim.model.targets import Target
 from tests.sim.model.world import APPLICATIONS, World
 
 
@@ -40,16 +40,18 @@ def writes(world: World, client: str, every_s: float, until: float) -> Steps:
         world.kernel.after(0.002, world.release, server)
 
 
-def writes_by(world: World, way: Way, client: str, every_s: float, until: float) -> Steps:
+def writes_through(
+    world: World, target: Target, client: str, every_s: float, until: float
+) -> Steps:
     """Commit repeatedly on whichever node the redirect target points at."""
     while world.now < until:
         yield every_s * world.random.uniform(0.7, 1.3)
-        name = way.leads_to
+        name = target.leads_to
         if name is None or connect_outcome(world, APPLICATIONS, name) is not Outcome.OK:
             continue
         server, life = world.server(name), world.server(name).life
         yield world.delay(APPLICATIONS, name)
-        writable = way.leads_to == name and _session_can_commit(world, name, life)
+        writable = target.leads_to == name and _session_can_commit(world, name, life)
         busy = any(one.client == client for one in server.waiting)
         if not writable or busy or world.hosts[name].disk_full:
             continue

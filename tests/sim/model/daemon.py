@@ -24,13 +24,13 @@ from failoverd.daemon.journaled_machine import (
 )
 from failoverd.effects.salvage import nothing_missing
 from failoverd.journal.codec import dumps, loads
-from tests.sim.model.acting import acting
+from tests.sim.model.effect_runner import run_effect
 from tests.sim.model.kernel import Owner, Process, Steps
 from tests.sim.model.lease import Candidacy
-from tests.sim.model.renewing import Renewing
-from tests.sim.model.rounds import Rounds
+from tests.sim.model.polling import Poller
+from tests.sim.model.renewals import Renewals
 from tests.sim.model.store import Store, asked
-from tests.sim.model.ways import Looks
+from tests.sim.model.targets import TargetProbes
 from tests.sim.model.world import World
 
 Check = Callable[["Daemon", StepDone | EffectsToStart], None]
@@ -53,9 +53,9 @@ class Life:
         """True during an orderly stop, when only replies to pending effects are processed."""
         self.lines: dict[str, deque[tuple[int, object]]] = {}
         self.under_way: set[tuple[int, object]] = set()
-        self.renewing = Renewing()
-        self.looks = Looks(d)
-        self.rounds = Rounds(d, self.looks)
+        self.renewals = Renewals()
+        self.looks = TargetProbes(d)
+        self.rounds = Poller(d, self.looks)
         self.frozen_at: dict[tuple[NodeName, int], Instant] = {}
 
 
@@ -120,7 +120,7 @@ class Daemon:
         if self.life is None or not self.life.consuming:
             self.policy = policy
 
-    def as_it_was(self) -> Machine:
+    def restored_machine(self) -> Machine:
         """Return the machine that a starting daemon restores from its own journal."""
         if self.journal is None:
             return Machine()
@@ -131,7 +131,7 @@ class Daemon:
     def begin(self, own: Machine | None = None) -> None:
         """Start making decisions. `own` is the machine that the daemon had as a follower."""
         self.policy = self._reloaded
-        machine = self.as_it_was() if own is None else own
+        machine = self.restored_machine() if own is None else own
         if own is not None and self.journal is not None:
             machine = take_over_machine(
                 loads(Machine, self.journal), own, Instant(self.monotonic())
@@ -139,14 +139,14 @@ class Daemon:
         self.life = life = Life(machine, self)
         life.rounds.begin(self._spawn)
         if self.policy.dead_man is not None:
-            self._spawn(life.renewing.run(self))
-        for target in self.world.ways:
+            self._spawn(life.renewals.run(self))
+        for target in self.world.targets:
             life.looks.watchers[target] = self._spawn(life.looks.watches(target))
         self._start(life.course.resume(self.policy))
 
     def die(self) -> None:
         if self.runs:
-            self.world.tell(self.name, "dies")
+            self.world.log(self.name, "dies")
         if self.candidacy is not None:
             self.candidacy.process.alive = False
             self.candidacy = None
@@ -174,18 +174,18 @@ class Daemon:
         """The owner name that this daemon passes to the host program."""
         return self.name if self.candidacy is None else self.candidacy.owner
 
-    def take_up(self) -> None:
-        self.world.tell(self.name, "takes up what was journaled")
+    def take_over(self) -> None:
+        self.world.log(self.name, "takes up what was journaled")
         self.restarts += self.journal is not None
         assert self.candidacy is not None
-        self.begin(self.candidacy.onlooking.machine)
+        self.begin(self.candidacy.peers.machine)
 
     def stands_down(self) -> None:
         """Stop deciding and abandon all effects, because another daemon may now lead."""
         if self.life is not None:
-            self.world.tell(self.name, "stands down")
+            self.world.log(self.name, "stands down")
             if self.candidacy is not None:
-                self.candidacy.onlooking.machine = self.machine
+                self.candidacy.peers.machine = self.machine
             self._ends()
 
     def stall(self, seconds: float) -> None:
@@ -195,7 +195,7 @@ class Daemon:
                 if one is not None:
                     one.stalled_until = max(one.stalled_until, until)
             self.stalled.append((self.world.now, until))
-            self.world.tell(self.name, f"stalls for {seconds:.1f} s")
+            self.world.log(self.name, f"stalls for {seconds:.1f} s")
 
     def _spawn(self, steps: Steps) -> Process:
         assert self.life is not None
@@ -325,7 +325,7 @@ class Daemon:
         if self.runs:
             return
         if self.turns or self.restarts:
-            self.world.tell(self.name, "is started again")
+            self.world.log(self.name, "is started again")
         if self.store is None:
             self.begin()
         else:
@@ -377,7 +377,7 @@ class Daemon:
 
     def _perform(self, visit: int, effect: object) -> Steps:
         life = self.life
-        result = yield from acting(self, effect)  # type: ignore[arg-type]
+        result = yield from run_effect(self, effect)  # type: ignore[arg-type]
         if life is not None:
             life.under_way.discard((visit, effect))
         self.happens(Replied(visit, effect, result))  # type: ignore[arg-type]

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from failoverd.core.facts.cluster import Guard
 from failoverd.core.facts.dead_man import FIRED, HOLD_S
-from tests.sim.model.act import DONE, EXPIRED, NOT_DONE, STALE_EPOCH, Act, Answer
+from tests.sim.model.host_request import DONE, EXPIRED, NOT_DONE, STALE_EPOCH, Act, Answer
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import Host
 from tests.sim.model.watcher import Watcher, armed_for, watches
@@ -34,7 +34,7 @@ def armed(world: World, host: Host, act: Act) -> Steps:
     if not server.serving(world.now):
         watcher.ended = watcher.ended or "disarmed"
         return Answer(NOT_DONE, "it does not watch: it has no session with the server")
-    world.tell(host.name, f"a dead-man is armed by {act.owner}, which asks {act.standbys}")
+    world.log(host.name, f"a dead-man is armed by {act.owner}, which asks {act.standbys}")
     return Answer(DONE, fields={"arming": watcher.name, "armed_for": watcher.armed_for})
 
 
@@ -78,7 +78,7 @@ def _disarm(world: World, host: Host, act: Act) -> Answer:
     watcher.ended = watcher.ended or "disarmed"
     if watcher.ended == FIRED:
         return Answer(NOT_DONE, FIRED)
-    world.tell(host.name, f"its dead-man is disarmed by {act.owner}")
+    world.log(host.name, f"its dead-man is disarmed by {act.owner}")
     return Answer(DONE)
 
 

@@ -19,7 +19,8 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.leadership import frozen_slot, split_owner
 from failoverd.core.state.effects import StopMode
-from tests.sim.model.act import (
+from tests.sim.model.dead_man_verbs import DEAD_MAN, armed
+from tests.sim.model.host_request import (
     ALIVE,
     DONE,
     EXPIRED,
@@ -30,7 +31,6 @@ from tests.sim.model.act import (
     Act,
     Answer,
 )
-from tests.sim.model.dead_man_verbs import DEAD_MAN, armed
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import Host, lsn
 from tests.sim.model.world import World
@@ -163,7 +163,7 @@ def _stop(world: World, host: Host, act: Act) -> Steps:
     laid = world.now if server.marker is None or server.guard is Guard.NONE else server.marker[2]
     server.marker = (act.epoch, act.owner, laid)
     server.standby_signal = True
-    world.tell(host.name, f"is guarded by {act.owner}, epoch {act.epoch}")
+    world.log(host.name, f"is guarded by {act.owner}, epoch {act.epoch}")
     under = {"in_recovery_under_guard": True, **_wal_end(host).fields}
     if under_guard:
         return Answer(DONE, "stopped", facts(world, host, 0.0), under)
@@ -184,7 +184,7 @@ def _stop(world: World, host: Host, act: Act) -> Steps:
             return Answer(DONE, "stopped", facts(world, host, 0.0), under)
         return Answer(NOT_DONE, "processes are left", facts(world, host, 0.0))
     server.powered_off = False
-    world.tell(host.name, "nothing runs there any more")
+    world.log(host.name, "nothing runs there any more")
     return Answer(DONE, "stopped", facts(world, host, 0.0), _wal_end(host).fields)
 
 
@@ -209,7 +209,7 @@ def _unguard(world: World, host: Host, act: Act) -> Steps:
     if host.disk_full:
         return Answer(NOT_DONE, "the guard could not be removed")
     server.standby_signal, server.marker = False, None
-    world.tell(host.name, f"its guard is taken back by {act.owner}")
+    world.log(host.name, f"its guard is taken back by {act.owner}")
     return Answer(DONE)
 
 
@@ -241,7 +241,7 @@ def _carry(world: World, host: Host, act: Act) -> Steps:
         return Answer(NOT_DONE, "no space left on device")
     if tuple(server.wal) != act.carried[: len(server.wal)]:
         return Answer(NOT_DONE, "it has taken another way")
-    world.tell(host.name, f"is given {len(act.carried) - len(server.wal)} records by {act.owner}")
+    world.log(host.name, f"is given {len(act.carried) - len(server.wal)} records by {act.owner}")
     server.wal = list(act.carried)
     return Answer(DONE)
 
@@ -258,7 +258,7 @@ def _freeze(world: World, host: Host, act: Act) -> Steps:
     yield world.random.uniform(0.01, 0.2)
     if not server.serving(world.now) or not server.recovery:
         return Answer(NOT_DONE, "it went away")
-    world.tell(host.name, f"is frozen by {act.owner}, epoch {act.epoch}, at {server.received}")
+    world.log(host.name, f"is frozen by {act.owner}, epoch {act.epoch}, at {server.received}")
     found = {"position": lsn(server.received), "timeline": Timeline(server.timeline)}
     return Answer(DONE, fields=found)
 
@@ -275,7 +275,7 @@ def _thaw(world: World, host: Host, act: Act) -> Steps:
     server.slot = values.get("primary_slot_name") or ""
     upstream = values.get("primary_conninfo")
     world.attach(server, next((n for n in world.hosts if n == upstream), None))
-    world.tell(host.name, f"is thawed by {act.owner}")
+    world.log(host.name, f"is thawed by {act.owner}")
     return Answer(DONE)
 
 
@@ -289,7 +289,7 @@ def _repoint(world: World, host: Host, act: Act) -> Steps:
     values = dict(act.saved.values)
     server.slot = ""
     world.attach(server, next(n for n in world.hosts if n == values["primary_conninfo"]))
-    world.tell(host.name, f"is told to follow {server.conninfo} by {act.owner}")
+    world.log(host.name, f"is told to follow {server.conninfo} by {act.owner}")
     return Answer(DONE)
 
 
@@ -300,7 +300,7 @@ def _retire(world: World, host: Host, act: Act) -> Steps:
     if not server.standby_signal or server.timeline > act.marker_epoch or host.disk_full:
         return Answer(NOT_DONE, "it was promoted, or the guard could not be written")
     server.marker = (act.epoch, act.owner, world.now)
-    world.tell(host.name, f"is retired by {act.owner}")
+    world.log(host.name, f"is retired by {act.owner}")
     world.die(server)
     return Answer(DONE)
 
@@ -310,7 +310,7 @@ def _keep_down(world: World, host: Host, act: Act) -> Steps:
     yield 0.05
     host.kept_down = True
     if _under_guard(host):
-        world.tell(host.name, f"is kept down by {act.owner}")
+        world.log(host.name, f"is kept down by {act.owner}")
         world.shut_down(host.server)
     return Answer(DONE)
 

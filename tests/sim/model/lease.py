@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from failoverd.core.facts.cluster import Instant
 from failoverd.core.leadership import BEAT_S, Lease, Term, may_act, owner
 from tests.sim.model.kernel import Owner, Steps
-from tests.sim.model.onlooking import Onlooking
+from tests.sim.model.peer_reports import PeerExchange
 from tests.sim.model.store import Store, asked
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ class Candidacy:
         self.store = store
         self.lease: Lease | None = None
         self.process = process
-        self.onlooking = Onlooking(d, store, process, self.lost)
+        self.peers = PeerExchange(d, store, process, self.lost)
         d.world.kernel.spawn(self._hold_lease(), process)
         d.world.kernel.spawn(self._stand_down_on_expiry(), process)
 
@@ -53,14 +53,14 @@ class Candidacy:
                     self.lost()
                 elif held and self.lease is not None:  # it may have left it meanwhile
                     self.lease = Lease(self.lease.term, sent_at, store.ttl_s)
-            if self.lease is None and not self.onlooking.stands_back:
+            if self.lease is None and not self.peers.stands_back:
                 sent_at = Instant(d.monotonic())
                 term = yield from asked(
                     d.world, d.name, store, lambda: store.granted(d.name, d.world.now)
                 )
                 if term:
                     self.lease = Lease(Term(term), sent_at, store.ttl_s)
-                    d.world.tell(d.name, f"leads, term {term}")
+                    d.world.log(d.name, f"leads, term {term}")
             yield from self._take_over()
             yield max(0.01, BEAT_S - (d.world.now - began))
 
@@ -72,7 +72,7 @@ class Candidacy:
         kept = yield from asked(d.world, d.name, store, lambda: (store.journal, store.journal_at))
         if kept is not None and self.may_act and d.life is None:
             d.journal, d.journal_at = kept
-            d.take_up()
+            d.take_over()
 
     def _stand_down_on_expiry(self) -> Steps:
         """Stand down as soon as the lease may have expired, without waiting for the store."""

@@ -8,7 +8,13 @@ from dataclasses import dataclass, replace
 from failoverd.core.facts.cluster import NodeName, TargetName
 from failoverd.core.leadership import SHORTEST_TTL_S
 from failoverd.core.policy import Choice, DeadManPolicy, Mode, NodePolicy, Policy, TargetPolicy
-from tests.sim.faults.catalog import Fault, drawn, drawn_beside, drawn_of_followers, drawn_of_leases
+from tests.sim.faults.catalog import (
+    Fault,
+    draw_faults,
+    draw_follower_faults,
+    draw_isolation,
+    draw_lease_faults,
+)
 from tests.sim.model.postgres import SyncNames
 
 NAMES = tuple(NodeName(name) for name in ("pg1", "pg2", "pg3"))
@@ -42,7 +48,7 @@ class Plan:
 
 def plan_of(seed: int) -> Plan:
     rng = random.Random(seed)
-    faults = drawn(rng)
+    faults = draw_faults(rng)
     three = rng.random() < 0.75
     names = NAMES if three else NAMES[:2]
     foreign = three and rng.random() < 0.06
@@ -105,7 +111,7 @@ def plan_of(seed: int) -> Plan:
     return _with_a_lease(plan, beside)
 
 
-WAY = TargetName("haproxy")
+TARGET = TargetName("haproxy")
 
 
 def _with_switch_or_target(
@@ -116,9 +122,9 @@ def _with_switch_or_target(
     if which != "way":
         policy = replace(policy, dead_man=DeadManPolicy(rng.choice((3.0, 5.0, 5.0, 12.0))))
     if which != "dead-man":
-        way = TargetPolicy(closes=rng.random() < 0.6, pauses=rng.random() < 0.3)
-        policy = replace(policy, targets={WAY: way})
-    return policy, drawn_beside(rng) if rng.random() < 0.7 else faults
+        target = TargetPolicy(closes=rng.random() < 0.6, pauses=rng.random() < 0.3)
+        policy = replace(policy, targets={TARGET: target})
+    return policy, draw_isolation(rng) if rng.random() < 0.7 else faults
 
 
 def _with_a_lease(plan: Plan, rng: random.Random) -> Plan:
@@ -126,8 +132,8 @@ def _with_a_lease(plan: Plan, rng: random.Random) -> Plan:
     if plan.daemons > 1 or rng.random() > 0.15:
         return plan
     # Follower faults also have their own random generator.
-    more = drawn_of_followers(random.Random(plan.seed * 32452843 + 13), plan.faults)
-    of_leases = drawn_of_leases(rng, plan.faults)
-    faults = tuple(sorted((*plan.faults, *of_leases, *more), key=lambda f: f.at))
+    more = draw_follower_faults(random.Random(plan.seed * 32452843 + 13), plan.faults)
+    lease_scenarios = draw_lease_faults(rng, plan.faults)
+    faults = tuple(sorted((*plan.faults, *lease_scenarios, *more), key=lambda f: f.at))
     ttl_s = rng.choice((SHORTEST_TTL_S, 5.0, 8.0))
     return replace(plan, daemons=rng.choice((2, 2, 3)), lease_s=ttl_s, faults=faults)

@@ -9,15 +9,15 @@ from tests.sim.model.postgres import Host, Server
 from tests.sim.model.world import World
 
 
-def all_is_mended(world: World, daemons: list[Daemon]) -> None:
+def end_all_faults(world: World, daemons: list[Daemon]) -> None:
     """End every fault, and start hosts, daemons and standbys that are down."""
-    world.tell("world", "the trouble is over")
+    world.log("world", "the trouble is over")
     world.cut.clear()
     if world.store is not None:
         world.store.down = False
     world.slow.clear()
-    for way in world.ways.values():
-        way.down = False
+    for target in world.targets.values():
+        target.down = False
     for host in world.hosts.values():
         host.paused = host.disk_full = host.ssh_broken = False
         host.answers_lost, host.slow_acts = 0, 0.0
@@ -61,7 +61,7 @@ def rebuilds(world: World, daemons: list[Daemon]) -> Steps:
 
 def _rebuilt(world: World, host: Host, primary: Server) -> None:
     server = host.server
-    world.tell(host.name, f"is rebuilt by its operator as a standby of {primary.name}")
+    world.log(host.name, f"is rebuilt by its operator as a standby of {primary.name}")
     world.die(server)
     server.orphan = False
     server.wal, server.timeline = list(primary.wal), primary.timeline

@@ -16,7 +16,7 @@ from tests.sim.model.world import World
 
 LOOK_S = 0.2
 ASKED_FOR_S = 1.0
-LOOKS_OWED = 3
+MIN_PROBES = 3
 OVERSLEPT_S = 1.0
 BEAT_LIMIT_S = 2.0
 
@@ -45,7 +45,7 @@ class Watcher:
     asked: list[float] = field(default_factory=list[float])
     """The times of the probes that the server has not answered yet."""
     answers: list[tuple[float, int, int]] = field(default_factory=list[tuple[float, int, int]])
-    """For each answered probe: its time, its WAL position, and the best standby's flush position."""
+    """Each answered probe: its time, its WAL position and the highest flush position."""
     pending: list[tuple[float, int]] = field(default_factory=list[tuple[float, int]])
 
     def lives(self, host: Host, now: float) -> bool:
@@ -75,7 +75,7 @@ def _is_due(world: World, host: Host, w: Watcher, now: float) -> bool:
     if now < w.renewed + w.ttl_s:
         w.asking = False
         return False
-    overslept = now - w.beat > OVERSLEPT_S and (not w.woke or w.looks > LOOKS_OWED)
+    overslept = now - w.beat > OVERSLEPT_S and (not w.woke or w.looks > MIN_PROBES)
     if not w.asking or overslept:
         w.woke = w.asking and overslept
         w.asking, w.looks, w.proved, w.pending, w.first = True, 0, 0.0, [], now
@@ -84,9 +84,9 @@ def _is_due(world: World, host: Host, w: Watcher, now: float) -> bool:
     known = max(w.since, w.proved)
     if now >= w.renewed + w.hold_s and now - w.proved < ASKED_FOR_S:
         w.ended = "disarmed"
-        world.tell(host.name, "its dead-man disarms itself")
+        world.log(host.name, "its dead-man disarms itself")
         return False
-    if w.looks > LOOKS_OWED and now - known >= ASKED_FOR_S:
+    if w.looks > MIN_PROBES and now - known >= ASKED_FOR_S:
         return True
     _ask(world, host.server, w, now)
     return False
@@ -128,7 +128,7 @@ def _fires(world: World, host: Host, w: Watcher) -> Steps:
     w.ended = "fired"
     server = host.server
     world.happened("fired", (host, w))
-    world.tell(host.name, "its dead-man fires")
+    world.log(host.name, "its dead-man fires")
     _lay_guard(world, host, w)
     yield 0.02 if server.standby_signal else 0.3
     while host.up and host.boot == w.boot and host.dead_man is w:

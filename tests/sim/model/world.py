@@ -21,7 +21,7 @@ from tests.sim.model.postgres import (
 
 if TYPE_CHECKING:
     from tests.sim.model.store import Store
-    from tests.sim.model.ways import Way
+    from tests.sim.model.targets import Target
 
 APPLICATIONS = "app"
 RECEIVER_RETRY_S = 0.5
@@ -53,21 +53,21 @@ class World:
     commits: int = 0
     story: list[tuple[float, str, str]] = field(default_factory=list[tuple[float, str, str]])
     checks: list[Callable[[str, object], None]] = field(default_factory=list[Callable])  # type: ignore[type-arg]
-    ways: dict[str, Way] = field(default_factory=dict)
+    targets: dict[str, Target] = field(default_factory=dict)
     store: Store | None = None
     lied: bool = False
     hands: bool = False
     promotes_in: float | None = None
-    of_all: tuple[Server, ...] = ()
+    _servers: tuple[Server, ...] = ()
 
     def __post_init__(self) -> None:
-        self.of_all = tuple(host.server for host in self.hosts.values())
+        self._servers = tuple(host.server for host in self.hosts.values())
 
     @property
     def now(self) -> float:
         return self.kernel.now
 
-    def tell(self, who: str, what: str) -> None:
+    def log(self, who: str, what: str) -> None:
         self.story.append((self.now, who, what))
 
     def happened(self, what: str, about: object) -> None:
@@ -78,7 +78,7 @@ class World:
         return self.hosts[name].server
 
     def servers(self) -> tuple[Server, ...]:
-        return self.of_all
+        return self._servers
 
     # Links.
 
@@ -113,7 +113,7 @@ class World:
         recovering = ControlState.IN_ARCHIVE_RECOVERY
         server.control = recovering if server.recovery else ControlState.IN_CRASH_RECOVERY
         role = "a standby" if server.recovery else "a primary"
-        self.tell(name, f"is started by {by} as {role} on timeline {server.timeline}")
+        self.log(name, f"is started by {by} as {role} on timeline {server.timeline}")
         self.kernel.at(server.ready_at, self._ready, server, server.life)
         self.happened("started", server)
         return True
@@ -204,7 +204,7 @@ class World:
         host.boot += 1
         host.booted_at = self.now
         host.locked = False
-        self.tell(host.name, "its host is up again")
+        self.log(host.name, "its host is up again")
         if host.enabled and not host.kept_down:
             self.kernel.after(1.0, lambda: self.start(host.name, by="its host's boot"))
 
@@ -393,5 +393,5 @@ class World:
         server.promoted_by = by
         server.by_hand = by == "a hand"
         server.powered_off = False
-        self.tell(server.name, f"is a primary now, on timeline {server.timeline} (asked by {by})")
+        self.log(server.name, f"is a primary now, on timeline {server.timeline} (asked by {by})")
         self.happened("promoted", server)

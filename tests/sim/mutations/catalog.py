@@ -7,13 +7,13 @@ tests detect it. A defect whose text no longer exists counts as undetected.
 from __future__ import annotations
 
 from tests.sim.mutations.defect import Mutation
-from tests.sim.mutations.defects_elsewhere import OTHERS
-from tests.sim.mutations.defects_of_choices import DECISION, ELECTION, PROOF
-from tests.sim.mutations.defects_of_procedure import MACHINE, SITUATION, STEP
-from tests.sim.mutations.defects_of_sight import DIAGNOSIS, EVIDENCE, MEMORY
-from tests.sim.mutations.defects_of_ways import DEAD_MEN, LEASES, WAYS
+from tests.sim.mutations.defects_in_dead_man_and_targets import DEAD_MAN, LEASES, TARGETS
+from tests.sim.mutations.defects_in_decisions import DECISION, ELECTION, PROOF
+from tests.sim.mutations.defects_in_diagnosis import DIAGNOSIS, EVIDENCE, MEMORY
+from tests.sim.mutations.defects_in_jobs import OTHERS
+from tests.sim.mutations.defects_in_procedure import MACHINE, SITUATION, STEP
 
 MUTATIONS: tuple[Mutation, ...] = (
     *DECISION, *PROOF, *ELECTION, *MEMORY, *DIAGNOSIS, *EVIDENCE, *STEP, *MACHINE, *SITUATION,
-    *OTHERS, *DEAD_MEN, *WAYS, *LEASES,
+    *OTHERS, *DEAD_MAN, *TARGETS, *LEASES,
 )  # fmt: skip

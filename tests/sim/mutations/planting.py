@@ -20,7 +20,7 @@ from tests.sim.mutations.defect import Mutation
 SOURCE = Path(failoverd.__file__).parent
 
 
-def place_of(mutation: Mutation) -> Path | None:
+def file_of(mutation: Mutation) -> Path | None:
     """Return the file with the defect's text, or None unless the text occurs exactly once."""
     counts = {file: text.count(mutation.old) for file, text in _sources().items()}
     found = [file for file, count in counts.items() if count]
@@ -59,7 +59,7 @@ class _Finder(MetaPathFinder):
 
 def plant(mutation: Mutation) -> bool:
     """Make this process import failoverd with the defect. Return False if it does not apply."""
-    place = place_of(mutation)
+    place = file_of(mutation)
     if place is None:
         return False
     for name in [n for n in sys.modules if n.split(".")[0] in ("failoverd", "tests")]:

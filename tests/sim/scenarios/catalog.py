@@ -13,10 +13,10 @@ from failoverd.core.policy import Choice, Mode, NodePolicy, Policy
 from tests.sim.faults.catalog import Fault
 from tests.sim.model.plan import NAMES, Plan
 from tests.sim.model.postgres import SyncNames
-from tests.sim.scenarios.followers import of_followers
-from tests.sim.scenarios.leases import of_leases
-from tests.sim.scenarios.one_rule import one_rule
-from tests.sim.scenarios.ways import of_ways
+from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
+from tests.sim.scenarios.followers import follower_scenarios
+from tests.sim.scenarios.leases import lease_scenarios
+from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
 
 PG1, PG2, PG3 = NAMES
 FIRST_PG2 = SyncNames(any_of=False, count=1, names=(PG2,))
@@ -69,10 +69,10 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from _timings(every)
     yield from _daemons(every)
     yield from _operators(every)
-    yield from one_rule(plan, every)
-    yield from of_ways(plan, 2 * every)
-    yield from of_leases(plan, 2 * every)
-    yield from of_followers(plan, every)
+    yield from single_safeguard_scenarios(plan, every)
+    yield from dead_man_and_target_scenarios(plan, 2 * every)
+    yield from lease_scenarios(plan, 2 * every)
+    yield from follower_scenarios(plan, every)
 
 
 def _plain() -> Iterator[tuple[str, Plan]]:
@@ -162,10 +162,10 @@ def _limits() -> Iterator[tuple[str, Plan]]:
     again = Fault(11.0, "crash", "writer", 30.0)
     slow = policy(cooldown_s=14.0)
     yield "again within the cooldown", plan(CRASH, again, policy=slow, rebuilds=True)
-    for way, number in (("back", 0), ("forward", 2)):
+    for target, number in (("back", 0), ("forward", 2)):
         is_set = Fault(10.0, "wall clock jumps", "writer", 0.0, number)
         yield (
-            f"again, and the clock set {way}",
+            f"again, and the clock set {target}",
             plan(CRASH, is_set, again, policy=slow, rebuilds=True),
         )
     third = Fault(18.0, "crash", "writer", 30.0)

@@ -27,11 +27,11 @@ from failoverd.core.reconcile.dead_man import is_same_server_run
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Fence, StopMode
 from failoverd.core.state.results import STALE_EPOCH, DeadManArmed, DeadManDisarmed, StillAlive
 from failoverd.effects.fence import BEFORE_IT_OPENS_S, LOOK_AT_HOST_S, LOOK_EVERY_S
-from tests.sim.model.act import STALE_EPOCH as EXIT_STALE_EPOCH
-from tests.sim.model.act import Act
+from tests.sim.model.connections import CallResult, call, session_outcome
 from tests.sim.model.effects.on_host import ACT_LIFETIME_S, failed, look_at, serves
+from tests.sim.model.host_request import STALE_EPOCH as EXIT_STALE_EPOCH
+from tests.sim.model.host_request import Act
 from tests.sim.model.kernel import Steps
-from tests.sim.model.reach import Heard, call, session_outcome
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
@@ -41,7 +41,7 @@ DISARM_LIMIT_S = 2.0
 VOID = "void"
 
 
-def watch_over(d: Daemon, effect: ArmDeadMan | DisarmDeadMan) -> Steps:
+def arm_or_disarm(d: Daemon, effect: ArmDeadMan | DisarmDeadMan) -> Steps:
     return (yield from _arm(d, effect) if isinstance(effect, ArmDeadMan) else _disarm(d, effect))
 
 
@@ -83,7 +83,7 @@ def _disarm(d: Daemon, effect: DisarmDeadMan) -> Steps:
     return failed(_reason(heard, "not_disarmed"), heard.why)
 
 
-def _reason(heard: Heard, otherwise: str) -> str:
+def _reason(heard: CallResult, otherwise: str) -> str:
     if heard.answer is None:
         return otherwise
     if heard.answer.status == EXIT_STALE_EPOCH:
@@ -102,7 +102,7 @@ def expiry(d: Daemon, effect: Fence) -> Steps:
     if effect.mode is not StopMode.FAST and (yield from serves(d, node)):
         return StillAlive(Evidence(f"{node} answers again"))
     assert d.life is not None
-    dead_man: DeadMan | None = d.life.renewing.counted_on(d)
+    dead_man: DeadMan | None = d.life.renewals.counted_on(d)
     if dead_man is None or d.machine.memory.primary != node:
         return ("no arming is acknowledged to this daemon", VOID)
     last_seen = _last_seen(d, dead_man, node)
@@ -163,7 +163,9 @@ def _wait(d: Daemon, opens: Instant, effect: Fence) -> Steps:
     while (left := opens - BEFORE_IT_OPENS_S - d.monotonic()) > 0:
         began = d.monotonic()
         served = yield from serves(d, effect.node)
-        heard: Heard = yield from call(d.world, d.name, effect.node, Act("status"), LOOK_AT_HOST_S)
+        heard: CallResult = yield from call(
+            d.world, d.name, effect.node, Act("status"), LOOK_AT_HOST_S
+        )
         yield max(0.001, min(left, LOOK_AT_HOST_S) - (d.monotonic() - began))
         if served and effect.mode is not StopMode.FAST:
             return StillAlive(Evidence(f"{effect.node} answers again: it is left alone"))

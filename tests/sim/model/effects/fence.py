@@ -24,12 +24,12 @@ from failoverd.core.state.results import (
     Fenced,
     StillAlive,
 )
-from tests.sim.model.act import ALIVE, FOREIGN_GUARD, WRONG_CLUSTER, Act, Answer
-from tests.sim.model.act import STALE_EPOCH as EXIT_STALE_EPOCH
+from tests.sim.model.connections import CallResult, session_outcome, with_seen_at
 from tests.sim.model.effects.dead_man import VOID, expiry
 from tests.sim.model.effects.on_host import act_on, just_seen, look_at, serves, wal_end
+from tests.sim.model.host_request import ALIVE, FOREIGN_GUARD, WRONG_CLUSTER, Act, Answer
+from tests.sim.model.host_request import STALE_EPOCH as EXIT_STALE_EPOCH
 from tests.sim.model.kernel import Steps
-from tests.sim.model.reach import Heard, session_outcome, with_seen_at
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
@@ -130,7 +130,7 @@ def _wal_end(d: Daemon, effect: Fence, answer: Answer) -> WalEnd | None:
     return end if end is not None and end.timeline == d.machine.memory.timeline else None
 
 
-def _after(heard: Heard) -> str:
+def _after(heard: CallResult) -> str:
     status = None if heard.answer is None else heard.answer.status
     if status == EXIT_STALE_EPOCH:
         return "numbered anew"
@@ -183,7 +183,7 @@ def _agent(d: Daemon, effect: Fence) -> Steps:
         return ("its fence agent does not answer", "")
     if kind == "lying":
         world.lied = True
-        world.tell(node, "its fence agent lies: nothing was turned off")
+        world.log(node, "its fence agent lies: nothing was turned off")
     else:
         if host.server.may_commit():
             automatic = _automatic(d) and node == d.machine.memory.primary
@@ -191,7 +191,7 @@ def _agent(d: Daemon, effect: Fence) -> Steps:
             world.happened("stopping", (host.server, act))
         world.power_off(host)
         host.server.powered_off = True
-        world.tell(node, f"is turned off by a fence agent for {d.name}")
+        world.log(node, f"is turned off by a fence agent for {d.name}")
     asked_at = d.monotonic()
     served = yield from serves(d, node)
     first = _heard_at(d, node)

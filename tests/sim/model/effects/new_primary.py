@@ -29,11 +29,11 @@ from failoverd.core.state.results import (
     StillAlive,
     SynchronousSet,
 )
-from tests.sim.model.act import Act
+from tests.sim.model.connections import connect_outcome, session_outcome
 from tests.sim.model.effects.on_host import failed, serves
+from tests.sim.model.host_request import Act
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import SyncNames, lsn, position_of
-from tests.sim.model.reach import connect_outcome, session_outcome
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
@@ -108,7 +108,7 @@ def confirm(d: Daemon, effect: Confirm) -> Steps:
         yield 0.1
 
 
-def equip(d: Daemon, effect: PreparePrimary) -> Steps:
+def prepare_primary(d: Daemon, effect: PreparePrimary) -> Steps:
     """Check that the node is a primary. The model has no replication slots to create."""
     outcome = connect_outcome(d.world, d.name, effect.node)
     yield d.policy.timeout_s if outcome is Outcome.TIMED_OUT else 0.02
@@ -137,6 +137,6 @@ def set_synchronous(d: Daemon, effect: SetSynchronous) -> Steps:
         return failed("not_set", "it does not answer as a primary")
     server = d.world.server(effect.node)
     server.sync, server.sync_since = _named(effect.names), d.world.now
-    d.world.tell(effect.node, f"is told by {d.name} to wait for {effect.names or 'nobody'}")
+    d.world.log(effect.node, f"is told by {d.name} to wait for {effect.names or 'nobody'}")
     d.world.release(server)
     return SynchronousSet(Evidence("written and reloaded"))

@@ -15,10 +15,10 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.results import EffectFailed
-from tests.sim.model.act import EXPIRED, Act, Answer
+from tests.sim.model.connections import CallResult, call, session_outcome, with_seen_at
+from tests.sim.model.host_request import EXPIRED, Act, Answer
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import lsn
-from tests.sim.model.reach import Heard, call, session_outcome, with_seen_at
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
@@ -35,7 +35,7 @@ def failed(reason: str, sentence: str) -> EffectFailed:
 
 def look_at(d: Daemon, node: NodeName, timeout_s: float = LOOK_LIMIT_S) -> Steps:
     asked_at = d.monotonic()
-    heard: Heard = yield from call(d.world, d.name, node, Act("status"), timeout_s)
+    heard: CallResult = yield from call(d.world, d.name, node, Act("status"), timeout_s)
     if not heard.done or heard.answer is None:
         return heard, None
     return heard, with_seen_at(heard.answer, asked_at).facts
@@ -85,7 +85,7 @@ def act_on(
         by=d.name,
     )
     if not d.may_act:
-        return Heard(Outcome.NOT_TRIED)
+        return CallResult(Outcome.NOT_TRIED)
     d.world.happened("acts", act)  # nobody asks any more, and hosts refuse besides
     return (yield from call(d.world, d.name, node, act, timeout_s))
 
@@ -96,7 +96,7 @@ def act_now(
     limit = d.policy.limits.freeze_s
     seen = just_seen(d, node)
     if seen is not None:
-        heard: Heard = yield from act_on(d, node, verb, seen, epoch, limit, saved=saved)
+        heard: CallResult = yield from act_on(d, node, verb, seen, epoch, limit, saved=saved)
         if heard.answer is None or heard.answer.status != EXPIRED:
             return heard
     heard, seen = yield from look_at(d, node)

@@ -37,11 +37,11 @@ from failoverd.core.state.results import (
     SettingsRead,
     Thawed,
 )
-from tests.sim.model.act import Act
+from tests.sim.model.connections import CallResult, call
 from tests.sim.model.effects.on_host import LOOK_LIMIT_S, act_now, act_on, failed, look_at, wal_end
+from tests.sim.model.host_request import Act
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import RECORD_BYTES, lsn
-from tests.sim.model.reach import Heard, call
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 def read_settings(d: Daemon, effect: ReadSettings) -> Steps:
     limit = d.policy.limits.freeze_s
-    heard: Heard = yield from call(d.world, d.name, effect.node, Act("settings"), limit)
+    heard: CallResult = yield from call(d.world, d.name, effect.node, Act("settings"), limit)
     if heard.answer is not None and heard.answer.reason == "already_frozen":
         return failed(FROZEN_ALREADY, "it is frozen already")
     if not heard.done or heard.answer is None:
@@ -60,7 +60,7 @@ def read_settings(d: Daemon, effect: ReadSettings) -> Steps:
 
 
 def freeze(d: Daemon, effect: Freeze) -> Steps:
-    heard: Heard = yield from act_now(d, effect.node, "freeze", effect.epoch)
+    heard: CallResult = yield from act_now(d, effect.node, "freeze", effect.epoch)
     if not heard.done or heard.answer is None:
         return failed("not_frozen", heard.why)
     found = heard.answer.fields
@@ -73,7 +73,7 @@ def freeze(d: Daemon, effect: Freeze) -> Steps:
 def thaw(d: Daemon, effect: Thaw) -> Steps:
     assert d.life is not None
     d.life.frozen_at = {k: at for k, at in d.life.frozen_at.items() if k[0] != effect.node}
-    heard: Heard = yield from act_now(d, effect.node, "thaw", effect.epoch, effect.saved)
+    heard: CallResult = yield from act_now(d, effect.node, "thaw", effect.epoch, effect.saved)
     return Thawed(Evidence("thawed")) if heard.done else failed("not_thawed", heard.why)
 
 
@@ -81,7 +81,7 @@ def repoint(d: Daemon, effect: Repoint) -> Steps:
     """Restore the standby's own settings, with a new upstream."""
     values = (("primary_conninfo", str(effect.upstream)), ("primary_slot_name", ""))
     told = SavedSettings(values)
-    heard: Heard = yield from act_now(d, effect.node, "repoint", effect.epoch, told)
+    heard: CallResult = yield from act_now(d, effect.node, "repoint", effect.epoch, told)
     return Repointed(Evidence("told")) if heard.done else failed("not_repointed", heard.why)
 
 
@@ -99,7 +99,7 @@ def salvage(d: Daemon, effect: Salvage) -> Steps:
     if source is None:
         yield 0.001
         return NotConfigured(Evidence("nobody's disk is read"))
-    heard: Heard = yield from call(d.world, d.name, source, Act("wal_end"), LOOK_LIMIT_S)
+    heard: CallResult = yield from call(d.world, d.name, source, Act("wal_end"), LOOK_LIMIT_S)
     if not heard.done or heard.answer is None:
         return NotSalvaged(Evidence(heard.why))
     wal, end = heard.answer.fields["wal"], wal_end(heard.answer)
@@ -122,7 +122,7 @@ def salvage(d: Daemon, effect: Salvage) -> Steps:
 
 def measure(d: Daemon, effect: MeasureDivergence) -> Steps:
     """Count the WAL on the node's disk that the primary lacks."""
-    heard: Heard = yield from call(d.world, d.name, effect.node, Act("wal_end"), LOOK_LIMIT_S)
+    heard: CallResult = yield from call(d.world, d.name, effect.node, Act("wal_end"), LOOK_LIMIT_S)
     if not heard.done or heard.answer is None:
         return failed("not_measured", heard.why)
     server, other = d.world.server(effect.node), d.world.server(effect.against)
@@ -159,7 +159,7 @@ def rejoin(d: Daemon, effect: Rejoin) -> Steps:
     whole = world.both_ways(effect.node, effect.primary) and host.runs and not host.disk_full
     if not whole or not source.serving(world.now) or source.recovery:
         return Rejoining(False, Evidence("its source does not answer"))
-    world.tell(effect.node, f"is rewound by {d.name}, to follow {effect.primary}")
+    world.log(effect.node, f"is rewound by {d.name}, to follow {effect.primary}")
     world.die(server)
     server.wal, server.timeline, server.history = list(source.wal), source.timeline, source.history
     server.standby_signal, server.marker = True, None

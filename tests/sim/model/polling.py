@@ -15,36 +15,36 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.state.events import Observed
 from failoverd.daemon.poll_schedule import PollBudget, PollSchedule, keeps_beat, next_look_at
+from tests.sim.model.connections import Session
 from tests.sim.model.kernel import Process, Steps
-from tests.sim.model.looking import Eye, address, round_of
-from tests.sim.model.reach import Session
-from tests.sim.model.ways import Looks
+from tests.sim.model.probes import ProbeState, address, round_of
+from tests.sim.model.targets import TargetProbes
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
 
 
-class Rounds:
+class Poller:
     """The polling state of one daemon process."""
 
-    def __init__(self, d: Daemon, looks: Looks) -> None:
+    def __init__(self, d: Daemon, looks: TargetProbes) -> None:
         self.d = d
         self.looks = looks
         self.doubt = False
         self.reports: dict[NodeName, NodeReport] = {}
         self._hastened: Instant | None = None
-        self._eyes = {name: Eye() for name in d.world.hosts}
+        self._probes = {name: ProbeState() for name in d.world.hosts}
         self._looked = {name: PollSchedule(PollBudget()) for name in d.world.hosts}
         self._hurried: dict[NodeName, Cause] = {}
         self._watchers: dict[NodeName, Process] = {}
         self._waiting: set[NodeName] = set()
 
     def held(self, name: NodeName) -> Session | None:
-        return self._eyes[name].session
+        return self._probes[name].session
 
     def looks_since(self, name: NodeName, at: float) -> int:
         """Return how often the node's host was probed since `at`, counting up to two."""
-        return sum(seen_at >= at for seen_at in self._eyes[name].host_seen_at)
+        return sum(seen_at >= at for seen_at in self._probes[name].host_seen_at)
 
     def begin(self, spawn: Callable[[Steps], Process]) -> None:
         self._watchers = {name: spawn(self._watch(name)) for name in self.d.world.hosts}
@@ -67,7 +67,7 @@ class Rounds:
                 doubt=self.doubt,
                 primary_address=None if primary is None else (address(world, primary), 5432),
             )
-            report: NodeReport = yield from round_of(d, name, self._eyes[name], attention, cause)
+            report: NodeReport = yield from round_of(d, name, self._probes[name], attention, cause)
             before = d.machine.view.report(name)
             if (report.heard, report.host.look.ok) > (before.heard, before.host.look.ok):
                 self.looks.hasten()
@@ -91,8 +91,8 @@ class Rounds:
         if candidacy is None:
             return {}
         if report.name == machine.memory.primary:
-            candidacy.onlooking.looked(report, blind=machine.diagnosis == "blind")
-        return candidacy.onlooking.others
+            candidacy.peers.looked(report, blind=machine.diagnosis == "blind")
+        return candidacy.peers.others
 
     def raise_doubt(self) -> None:
         if self.doubt:

@@ -34,14 +34,14 @@ from failoverd.daemon.leadership import IN_DOUBT_S, STANDS_BACK_S
 from failoverd.journal.codec import loads
 from failoverd.probe.node import Attention
 from tests.sim.model.kernel import Owner, Steps
-from tests.sim.model.looking import Eye, look_at_host, look_by_sql
+from tests.sim.model.probes import ProbeState, look_at_host, look_by_sql
 from tests.sim.model.store import LIMIT_S, STORE, TOLD, Store
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
 
 
-class Onlooking:
+class PeerExchange:
     """Publishes one daemon's view of the primary and reads the views of the others."""
 
     def __init__(self, d: Daemon, store: Store, process: Owner, lost: Callable[[], None]) -> None:
@@ -49,7 +49,7 @@ class Onlooking:
         self.store = store
         self.process = process
         self.heard = PeerReports(d.name, TOLD)
-        self.machine = d.as_it_was()
+        self.machine = d.restored_machine()
         """The follower's machine: the leader's journaled state with the follower's own probes."""
         self._lost = lost
         self._text: str | None = None
@@ -58,7 +58,7 @@ class Onlooking:
         self._publishing = self._more = False
         self._blind_since: Instant | None = None
         self._left_at: Instant | None = None
-        self._eyes: dict[NodeName, Eye] = {name: Eye() for name in d.world.hosts}
+        self._probes: dict[NodeName, ProbeState] = {name: ProbeState() for name in d.world.hosts}
         self._random = random.Random(f"{store.seed} {d.name}")
         for steps in (self._reads(), self._follows()):
             d.world.kernel.spawn(steps, process)
@@ -125,7 +125,7 @@ class Onlooking:
             return
         self._left_at = now
         if d.life is not None:
-            d.world.tell(d.name, "leaves the leadership to whoever is not blind")
+            d.world.log(d.name, "leaves the leadership to whoever is not blind")
             self._lost()
             yield from self._asked(lambda: store.given_up(d.name))
 
@@ -143,13 +143,13 @@ class Onlooking:
     def _looks(self, primary: NodeName) -> Steps:
         d, began, true_began = self.d, self.d.monotonic(), self.d.world.now
         reports: dict[NodeName, NodeReport] = {}
-        for name, eye in self._eyes.items():
-            eye.round += 1
+        for name, probe in self._probes.items():
+            probe.round += 1
             closely = Attention(name == primary, True, True, True, False, None, d.policy.timeout_s)
-            held, fresh, server = look_by_sql(d, name, eye, closely, began)
+            held, fresh, server = look_by_sql(d, name, probe, closely, began)
             host = HostReport() if fresh.ok else look_at_host(d, name, local_socket=name == primary)
             reports[name] = NodeReport(
-                name, eye.round, Instant(began), held, fresh, server, server, host=host
+                name, probe.round, Instant(began), held, fresh, server, server, host=host
             )
         silent = reports[primary].fresh.outcome is Outcome.TIMED_OUT
         yield d.policy.timeout_s if silent else self._delay(d.name, primary) * 2

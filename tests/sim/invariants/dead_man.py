@@ -14,7 +14,7 @@ from tests.sim.model.postgres import Host, Server, Stream
 from tests.sim.model.watcher import LOOK_S, Watcher, armed_for
 from tests.sim.model.world import World
 
-LET_GO_S = 25.0
+DISARM_WITHIN_S = 25.0
 """How long a reachable host may keep a switch armed that should be disarmed."""
 FIRES_AWAKE_S = 3.0
 ROUND_TRIP_S = 0.01
@@ -33,7 +33,7 @@ class Slept:
 
 
 @dataclass(slots=True)
-class DeadMen:
+class DeadManChecks:
     world: World
     fail: Callable[[str], None]
     since: dict[tuple[str, str, str], float] = field(
@@ -105,7 +105,9 @@ class DeadMen:
         for host in hosts:
             w = host.dead_man
             watching = w is not None and host.boot == w.boot and not w.ended
-            if self._for(LET_GO_S, "armed", d, host, watching and nobody and not d.journal_fails):
+            if self._for(
+                DISARM_WITHIN_S, "armed", d, host, watching and nobody and not d.journal_fails
+            ):
                 self.fail(
                     f"{d.name} leaves a dead-man armed on {host.name}, and takes nothing over"
                 )

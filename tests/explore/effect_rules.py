@@ -8,7 +8,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Confirming, Electing, Fencing, Promoting, Salvaging
 
 
-def wrongly_asked(m: Machine, effect: Effect, now: float) -> str | None:
+def effect_violation(m: Machine, effect: Effect, now: float) -> str | None:
     """Return the reason why the machine must not request this effect now, or None."""
     match effect:
         case Promote(proof=proof, candidate=name):

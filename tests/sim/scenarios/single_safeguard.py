@@ -22,7 +22,7 @@ def _policy(**changes: object) -> Policy:
     return replace(Policy(nodes={}, cooldown_s=0.001, max_per_day=10), **changes)  # type: ignore[arg-type]
 
 
-def one_rule(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
+def single_safeguard_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     yield from _looks(plan, every)
     yield from _dead_or_not(plan)
     yield from _others(plan, every)

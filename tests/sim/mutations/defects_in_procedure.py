@@ -1,4 +1,4 @@
-# ruff: noqa: E501 - text that is replaced stands as it is
+# ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the states of a failover and in what is kept between them."""
 
 from __future__ import annotations

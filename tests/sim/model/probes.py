@@ -22,10 +22,10 @@ from failoverd.core.facts.cluster import (
     Timeline,
 )
 from failoverd.probe.node import HESITATION_S, Attention
+from tests.sim.model.connections import Session, connect_outcome, held_outcome, look
 from tests.sim.model.host_program import facts
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import Server, lsn
-from tests.sim.model.reach import Session, connect_outcome, held_outcome, look
 from tests.sim.model.world import World
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class Eye:
+class ProbeState:
     """The state that the probe of one node keeps between rounds."""
 
     round: int = 0
@@ -46,13 +46,15 @@ class Eye:
     """The times of the last two host probes, by the simulation's clock."""
 
 
-def round_of(daemon: Daemon, name: NodeName, eye: Eye, attention: Attention, cause: Cause) -> Steps:
+def round_of(
+    daemon: Daemon, name: NodeName, probe: ProbeState, attention: Attention, cause: Cause
+) -> Steps:
     world, place = daemon.world, daemon.name
     began, true_began = daemon.monotonic(), world.now
-    eye.round += 1
+    probe.round += 1
     limit = attention.timeout_s
     yield world.delay(place, name) + world.delay(name, place)
-    held, fresh, server = look_by_sql(daemon, name, eye, attention, began)
+    held, fresh, server = look_by_sql(daemon, name, probe, attention, began)
     silent = Outcome.TIMED_OUT in (held.outcome, fresh.outcome)
     write = NOT_TRIED
     if attention.write_check and server is not None and not server.in_recovery:
@@ -71,7 +73,7 @@ def round_of(daemon: Daemon, name: NodeName, eye: Eye, attention: Attention, cau
     elif attention.host:
         host = look_at_host(daemon, name, local_socket=False)
     if host is not None:
-        eye.host_seen_at.append(world.now)
+        probe.host_seen_at.append(world.now)
     reached = _reach(daemon, name, attention)
     waits = silent or Outcome.TIMED_OUT in (
         reached.outcome,
@@ -81,21 +83,21 @@ def round_of(daemon: Daemon, name: NodeName, eye: Eye, attention: Attention, cau
     if waits:
         yield max(0.0, limit - (world.now - true_began))
     if server is not None:
-        eye.last_server = server
+        probe.last_server = server
     if write.outcome is not Outcome.NOT_TRIED:
-        eye.last_write = write
+        probe.last_write = write
     if host is not None:
-        eye.last_host = host
+        probe.last_host = host
     return NodeReport(
         name=name,
-        round=eye.round,
+        round=probe.round,
         began_at=Instant(began),
         held=held,
         fresh=fresh,
         server=server,
-        last_server=eye.last_server,
-        write=eye.last_write,
-        host=eye.last_host,
+        last_server=probe.last_server,
+        write=probe.last_write,
+        host=probe.last_host,
         reach_primary=reached,
         cause=cause,
         our_fault=daemon.stalled_since(true_began),
@@ -103,7 +105,7 @@ def round_of(daemon: Daemon, name: NodeName, eye: Eye, attention: Attention, cau
 
 
 def look_by_sql(
-    daemon: Daemon, name: NodeName, eye: Eye, attention: Attention, began: float
+    daemon: Daemon, name: NodeName, probe: ProbeState, attention: Attention, began: float
 ) -> tuple[Look, Look, ServerFacts | None]:
     world, place = daemon.world, daemon.name
 
@@ -111,14 +113,14 @@ def look_by_sql(
         took = attention.timeout_s if outcome is Outcome.TIMED_OUT else 0.003
         return look(outcome, began, began + took)
 
-    held = seen(held_outcome(world, place, name, eye.session))
-    if not (attention.fresh or attention.in_doubt) and eye.last_fresh.ok and held.ok:
-        return held, eye.last_fresh, _server(world, name, began)
+    held = seen(held_outcome(world, place, name, probe.session))
+    if not (attention.fresh or attention.in_doubt) and probe.last_fresh.ok and held.ok:
+        return held, probe.last_fresh, _server(world, name, began)
     fresh = seen(connect_outcome(world, place, name))
     if fresh.ok and not held.ok:
-        eye.session = Session(world.server(name).life)
+        probe.session = Session(world.server(name).life)
         held = fresh
-    eye.last_fresh = fresh
+    probe.last_fresh = fresh
     return held, fresh, _server(world, name, began) if held.ok or fresh.ok else None
 
 

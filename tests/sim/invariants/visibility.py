@@ -13,7 +13,7 @@ Pair = tuple[str, NodeName]
 
 
 @dataclass(slots=True)
-class Sights:
+class Visibility:
     """The last time at which each condition held, for each daemon and node."""
 
     world: World

@@ -1,4 +1,4 @@
-# ruff: noqa: E501 - text that is replaced stands as it is
+# ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in guarantees, salvage, daemon restarts, jobs, commands and the journal."""
 
 from __future__ import annotations

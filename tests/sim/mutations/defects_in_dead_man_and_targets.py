@@ -1,11 +1,11 @@
-# ruff: noqa: E501 - text that is replaced stands as it is
+# ruff: noqa: E501 - quoted source text cannot be wrapped
 """Planted defects in the dead-man switch, redirects and the lease."""
 
 from __future__ import annotations
 
 from tests.sim.mutations.defect import of
 
-DEAD_MEN = [
+DEAD_MAN = [
     *of(
         ("armed-while-paused", '        case Paused(by=by):\n            return f"{by} has paused failoverd"\n', "",
          "A pause leaves the dead-man armed."),
@@ -67,7 +67,7 @@ DEAD_MEN = [
          "After a restart the arming of another process is believed."),
     ),
 ]  # fmt: skip
-WAYS = [
+TARGETS = [
     *of(
         ("never-reopened", "    yield from () if state.restart and state.guard_owed else redirect\n", "",
          "A way that was closed to a primary that is alive is not opened before its guard is gone."),

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from failoverd.core.facts.cluster import Epoch, Evidence, Guard, NodeName, Outcome
 from failoverd.core.state.effects import KeepDown, Quarantine, StopMode, Unfence, Unguard
 from failoverd.core.state.results import EffectFailed, KeptDown, Quarantined, Unfenced, Unguarded
+from tests.sim.model.connections import CallResult, session_outcome
 from tests.sim.model.effects.on_host import act_now, act_on, failed, look_at, serves
 from tests.sim.model.kernel import Steps
-from tests.sim.model.reach import Heard, session_outcome
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
@@ -74,5 +74,5 @@ def quarantine(d: Daemon, effect: Quarantine) -> Steps:
 
 
 def keep_down(d: Daemon, effect: KeepDown) -> Steps:
-    heard: Heard = yield from act_now(d, effect.node, "keep_down", effect.epoch)
+    heard: CallResult = yield from act_now(d, effect.node, "keep_down", effect.epoch)
     return KeptDown(Evidence("done")) if heard.done else failed("not_kept_down", heard.why)

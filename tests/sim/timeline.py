@@ -10,7 +10,7 @@ from tests.sim.model.plan import Plan
 from tests.sim.simulation import Outcome, run_plan
 
 
-def shrunk(plan: Plan, tries: int = 200) -> Plan:
+def shrink(plan: Plan, tries: int = 200) -> Plan:
     """Return the plan with the fewest and shortest faults that violates the same invariant."""
     rule = _rule(run_plan(plan).broken)
     while True:
@@ -31,7 +31,7 @@ def _rule(broken: str) -> str:
     return " ".join(w for w in broken.split() if w.isalpha())[:60]
 
 
-def told(outcome: Outcome, plan: Plan) -> str:
+def format_run(outcome: Outcome, plan: Plan) -> str:
     """Format a run as its plan followed by one line for each event."""
     cluster = ", ".join(
         f"{f.name}={getattr(plan, f.name)}"

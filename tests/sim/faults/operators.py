@@ -22,10 +22,10 @@ from failoverd.core.state.events import (
     Trigger,
 )
 from failoverd.core.state.states import Blocked
-from tests.sim.faults.fault import Conduct, Fault, Stage
+from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.faults.hosts import started
+from tests.sim.model.connections import connect_outcome
 from tests.sim.model.postgres import Host, SyncNames
-from tests.sim.model.reach import connect_outcome
 
 
 def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
@@ -65,7 +65,7 @@ def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
     refused = d.submit(command)
     if f.whom == "vouch" and refused is None:
         s.world.server(primary).powered_off = True
-    s.world.tell("operator", f"{f.whom} on {d.name}: {refused or 'accepted'}")
+    s.world.log("operator", f"{f.whom} on {d.name}: {refused or 'accepted'}")
     return (lambda: _resume(s)) if f.whom == "pause" else None
 
 
@@ -154,22 +154,22 @@ def _blocked_vouch(s: Stage, f: Fault, host: Host) -> None:
         s.world.power_off(s.world.hosts[primary])
         s.world.server(primary).powered_off = True
         refused = d.submit(OperatorVouches("operator", primary, "I turned it off"))
-        s.world.tell("operator", f"turns {primary} off and vouches: {refused or 'accepted'}")
+        s.world.log("operator", f"turns {primary} off and vouches: {refused or 'accepted'}")
 
 
 ORDERS = (
     "failover", "failover to", "accept loss", "pause", "pause for 5 s", "ack", "adopt", "fence",
     "unfence", "vouch", "switchover", "switchover later", "cancel",
 )  # fmt: skip
-HANDS: dict[str, Conduct] = {
+MANUAL_CHANGES: dict[str, Injector] = {
     "promoted by hand": _promoted_by_hand,
     "started by hand": _started_by_hand,
     "started under guard": _started_under_guard,
     "standby started read-write": _standby_read_write,
 }
-ON_PURPOSE: dict[str, Conduct] = {"stopped, and started by hand": _stopped_and_started}
+SCRIPTED_ONLY: dict[str, Injector] = {"stopped, and started by hand": _stopped_and_started}
 """Faults that only scenarios use. Seeds never draw them."""
-OTHERS: dict[str, Conduct] = {
+OTHERS: dict[str, Injector] = {
     "order": _order,
     "synchronous changed": _synchronous,
     "turned off and vouched": _blocked_vouch,

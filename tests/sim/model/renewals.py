@@ -21,15 +21,15 @@ from failoverd.core.reconcile.dead_man import arming_to_renew
 from failoverd.core.state.events import DeadManLost
 from failoverd.daemon.dead_man_renewal import RENEW_EVERY_S, RENEW_LIMIT_S
 from failoverd.effects.context import ACT_LIFETIME_S
-from tests.sim.model.act import NOT_DONE, STALE_EPOCH, Act
+from tests.sim.model.connections import CallResult, call
+from tests.sim.model.host_request import NOT_DONE, STALE_EPOCH, Act
 from tests.sim.model.kernel import Steps
-from tests.sim.model.reach import Heard, call
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
 
 
-class Renewing:
+class Renewals:
     """The renewals of one daemon process. A restarted daemon knows nothing of them."""
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ class Renewing:
             "dead_man_renew", owner=d.owner, epoch=kept.arming.epoch, boot=claimed.boot_id,
             expires=expires / 100, arming=kept.arming.name, sent=int(claimed.uptime_s * 100) / 100,
         )  # fmt: skip
-        heard: Heard = yield from call(d.world, d.name, node, act, RENEW_LIMIT_S)
+        heard: CallResult = yield from call(d.world, d.name, node, act, RENEW_LIMIT_S)
         answered_at = Instant(d.monotonic())
         present = self.kept
         if present is None or present.arming.name != kept.arming.name:

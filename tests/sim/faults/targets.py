@@ -5,25 +5,25 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from failoverd.core.state.events import DaemonStops
-from tests.sim.faults.fault import Conduct, Fault, Stage
+from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.postgres import Host
 
 
 def _down(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    for way in s.world.ways.values():
-        way.down = True
+    for target in s.world.targets.values():
+        target.down = True
 
     def back() -> None:
-        for way in s.world.ways.values():
-            way.down = False
+        for target in s.world.targets.values():
+            target.down = False
 
     return back
 
 
 def _forgets(s: Stage, f: Fault, host: Host) -> None:
     """Restart the targets, which then point at the first node as their files say."""
-    for way in s.world.ways.values():
-        way.leads_to = next(iter(s.world.hosts))
+    for target in s.world.targets.values():
+        target.leads_to = next(iter(s.world.hosts))
 
 
 def _stops_in_order(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
@@ -40,7 +40,7 @@ def _stops_in_order(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     return d.come_back
 
 
-WAYS: dict[str, Conduct] = {
+TARGETS: dict[str, Injector] = {
     "way down": _down,
     "way forgets": _forgets,
     "daemon stops": _stops_in_order,

@@ -32,10 +32,10 @@ Shape = Callable[[Any, float, int | None], Hashable]
 
 
 def key(node: Node) -> int:
-    return hash((key_beside_the_world(node), node.world, node.seen, node.budget, node.hands_used))
+    return hash((daemon_key(node), node.world, node.seen, node.budget, node.changed_by_hand))
 
 
-def key_beside_the_world(node: Node, digits: int | None = None) -> Hashable:
+def daemon_key(node: Node, digits: int | None = None) -> Hashable:
     """Return a key for the daemon's machine and pending effects, with times cut to `digits`."""
     m, now = node.machine, node.now
     visit = m.visit

@@ -12,20 +12,20 @@ from typing import TYPE_CHECKING, Any
 from failoverd.core.facts.cluster import Evidence
 from failoverd.core.state import effects
 from failoverd.core.state.results import EffectFailed
-from tests.sim.model.effects import dead_man, fence, new_primary, standbys, way_back, ways
+from tests.sim.model.effects import dead_man, fence, new_primary, old_primary, redirects, standbys
 from tests.sim.model.kernel import Steps
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
 
 
-def acting(d: Daemon, effect: effects.Effect) -> Steps:
+def run_effect(d: Daemon, effect: effects.Effect) -> Steps:
     """Simulate an effect and return exactly one result."""
-    conduct = CONDUCT.get(type(effect))
-    if conduct is None:
+    handler = HANDLERS.get(type(effect))
+    if handler is None:
         name = type(effect).__name__
         raise AssertionError(f"add a simulation of {name} to tests/sim/model/effect_runner.py")
-    return conduct(d, effect) if d.may_act else _not_leading()
+    return handler(d, effect) if d.may_act else _not_leading()
 
 
 def _not_leading() -> Steps:
@@ -33,7 +33,7 @@ def _not_leading() -> Steps:
     return EffectFailed("not_leading", Evidence("this daemon does not hold the leadership"))
 
 
-CONDUCT: dict[type, Callable[[Daemon, Any], Steps]] = {
+HANDLERS: dict[type, Callable[[Daemon, Any], Steps]] = {
     effects.Fence: fence.fence,
     effects.ReadSettings: standbys.read_settings,
     effects.Freeze: standbys.freeze,
@@ -41,21 +41,21 @@ CONDUCT: dict[type, Callable[[Daemon, Any], Steps]] = {
     effects.Salvage: standbys.salvage,
     effects.Promote: new_primary.promote,
     effects.Confirm: new_primary.confirm,
-    effects.Redirect: ways.redirect,
-    effects.CloseTarget: ways.close_target,
+    effects.Redirect: redirects.redirect,
+    effects.CloseTarget: redirects.close_target,
     effects.Repoint: standbys.repoint,
-    effects.PreparePrimary: new_primary.equip,
-    effects.Unguard: way_back.unguard_alone,
-    effects.ArmDeadMan: dead_man.watch_over,
-    effects.DisarmDeadMan: dead_man.watch_over,
-    effects.KeepDown: way_back.keep_down,
+    effects.PreparePrimary: new_primary.prepare_primary,
+    effects.Unguard: old_primary.unguard_alone,
+    effects.ArmDeadMan: dead_man.arm_or_disarm,
+    effects.DisarmDeadMan: dead_man.arm_or_disarm,
+    effects.KeepDown: old_primary.keep_down,
     effects.Retire: standbys.retire,
     effects.Checkpoint: new_primary.checkpoint,
-    effects.MeasureLoss: ways.measure_loss,
+    effects.MeasureLoss: redirects.measure_loss,
     effects.Rejoin: standbys.rejoin,
     effects.SetSynchronous: new_primary.set_synchronous,
     effects.MeasureDivergence: standbys.measure,
-    effects.Unfence: way_back.unfence,
-    effects.Quarantine: way_back.quarantine,
+    effects.Unfence: old_primary.unfence,
+    effects.Quarantine: old_primary.quarantine,
 }
 """The simulation of each effect. A test checks that every effect of the core has one."""

@@ -45,10 +45,10 @@ from tests.explore.fences import (
     powered_off,
     quarantined,
 )
-from tests.explore.world import FAILED, SAID, UP, World
+from tests.explore.world import EVIDENCE, FAILED, UP, World
 
-STALE = EffectFailed(STALE_EPOCH, SAID)
-TAKEN = EffectFailed(FROZEN_ALREADY, SAID)
+STALE = EffectFailed(STALE_EPOCH, EVIDENCE)
+TAKEN = EffectFailed(FROZEN_ALREADY, EVIDENCE)
 
 Done = tuple[World, Result]
 
@@ -61,14 +61,14 @@ def performed(
     `armed` is the daemon's record of its dead-man switch. `owner` is the daemon's number if there
     are two.
     """
-    elsewhere = BESIDE_HOSTS.get(type(effect))
+    elsewhere = WITHOUT_EPOCH.get(type(effect))
     if elsewhere is not None:
         return elsewhere(world, effect)
     if isinstance(effect, Promote | Unfence) and owner:
         # With a single daemon the last probe is assumed to see nothing, which is the worst case.
         node = effect.candidate if isinstance(effect, Promote) else effect.node
         if _others_serve(world, node):
-            return world, StillAlive(SAID) if isinstance(effect, Promote) else FAILED
+            return world, StillAlive(EVIDENCE) if isinstance(effect, Promote) else FAILED
     if isinstance(effect, Promote):
         return standbys.promoted(world, effect, now)
     server = world[effect.node]  # type: ignore[union-attr]
@@ -92,7 +92,7 @@ def _on_host(world: World, effect: Any, now: Instant, owner: int) -> Done:
         return world, STALE
     taken_by = owner if effect.epoch > server.epoch else server.owner
     world = world.having(effect.node, replace(server, epoch=effect.epoch, owner=taken_by))
-    timed = AT_A_TIME.get(type(effect))
+    timed = TIMED_ON_HOSTS.get(type(effect))
     return timed(world, effect, now) if timed is not None else ON_HOSTS[type(effect)](world, effect)
 
 
@@ -106,30 +106,32 @@ def _others_serve(world: World, but: NodeName) -> bool:
 
 def _salvage(world: World, effect: Salvage) -> Done:
     return (
-        (world, NotConfigured(SAID)) if effect.source is None else standbys.salvaged(world, effect)
+        (world, NotConfigured(EVIDENCE))
+        if effect.source is None
+        else standbys.salvaged(world, effect)
     )
 
 
 def _measure_loss(world: World, effect: MeasureLoss) -> Done:
     lost = WalLoss(0, True, "nothing")
-    return world, LossMeasured(lost, SAID) if world[effect.node].host else FAILED
+    return world, LossMeasured(lost, EVIDENCE) if world[effect.node].host else FAILED
 
 
 def _redirect(world: World, effect: Redirect) -> Done:
-    return replace(world, leads_to=effect.primary if effect.target else ""), Redirected(SAID)
+    return replace(world, leads_to=effect.primary if effect.target else ""), Redirected(EVIDENCE)
 
 
 def _close(world: World, effect: CloseTarget) -> Done:
-    return replace(world, leads_to=""), TargetClosed(SAID)
+    return replace(world, leads_to=""), TargetClosed(EVIDENCE)
 
 
 def _equip(world: World, effect: effects.PreparePrimary) -> Done:
-    return world, PrimaryPrepared(SAID) if world[effect.node].answers else FAILED
+    return world, PrimaryPrepared(EVIDENCE) if world[effect.node].answers else FAILED
 
 
 def _checkpoint(world: World, effect: effects.Checkpoint) -> Done:
     served = world[effect.node].answers and not world[effect.node].recovery
-    return world, Checkpointed(SAID) if served else FAILED
+    return world, Checkpointed(EVIDENCE) if served else FAILED
 
 
 def _confirm(world: World, effect: Confirm) -> Done:
@@ -137,10 +139,10 @@ def _confirm(world: World, effect: Confirm) -> Done:
     if not server.answers or server.recovery or server.timeline <= effect.old_timeline:
         return world, FAILED
     timeline, lsn = Timeline(server.timeline), Lsn(server.position)
-    return world, Confirmed(timeline, lsn, False, ("selected new timeline",), "", SAID)
+    return world, Confirmed(timeline, lsn, False, ("selected new timeline",), "", EVIDENCE)
 
 
-BESIDE_HOSTS: dict[type, Callable[[World, Any], Done]] = {
+WITHOUT_EPOCH: dict[type, Callable[[World, Any], Done]] = {
     effects.Salvage: _salvage,
     effects.MeasureLoss: _measure_loss,
     effects.Redirect: _redirect,
@@ -162,11 +164,11 @@ ON_HOSTS: dict[type, Callable[[World, Any], Done]] = {
     effects.Rejoin: standbys.rejoined,
     effects.DisarmDeadMan: disarmed,
 }
-AT_A_TIME: dict[type, Callable[[World, Any, Instant], Done]] = {
+TIMED_ON_HOSTS: dict[type, Callable[[World, Any, Instant], Done]] = {
     effects.Fence: fenced,
     effects.ArmDeadMan: armed_on,
 }
-BY_THEMSELVES = (effects.Promote, effects.ReadSettings)
+SPECIAL_CASES = (effects.Promote, effects.ReadSettings)
 """The effects that `performed` handles itself, because they do not take an epoch."""
-NOT_OF_THIS_WORLD = (effects.SetSynchronous,)
+NOT_MODELLED = (effects.SetSynchronous,)
 """The effects that never occur, because replication is asynchronous here."""

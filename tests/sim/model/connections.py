@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import Instant, Look, NodeName, Outcome
-from tests.sim.model.act import Act, Answer
 from tests.sim.model.host_program import perform
+from tests.sim.model.host_request import Act, Answer
 from tests.sim.model.kernel import Join, Steps
 from tests.sim.model.world import World
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class CallResult:
     """The result of a host call as the daemon sees it. `answer` is None if none arrived."""
 
     outcome: Outcome
@@ -38,33 +38,33 @@ def call(world: World, place: str, name: NodeName, act: Act, timeout_s: float) -
     host, began = world.hosts[name], world.now
     if not world.passes(place, name) or not host.up:
         yield timeout_s
-        return Heard(Outcome.TIMED_OUT)
+        return CallResult(Outcome.TIMED_OUT)
     if host.ssh_broken:
         yield 0.05
-        return Heard(Outcome.MISCONFIGURED)
+        return CallResult(Outcome.MISCONFIGURED)
     yield world.delay(place, name)
     if not host.runs:
         waited = yield from _until_it_runs(world, name, timeout_s)
         if waited is None:
-            return Heard(Outcome.TIMED_OUT)
+            return CallResult(Outcome.TIMED_OUT)
     running = world.kernel.spawn(perform(world, host, act))
     yield Join(running, max(0.0, timeout_s - (world.now - began)))
     if not running.done:
-        return Heard(Outcome.TIMED_OUT)
+        return CallResult(Outcome.TIMED_OUT)
     answer: Answer | None = running.value
     if answer is None:
-        return Heard(Outcome.LOST)
+        return CallResult(Outcome.LOST)
     if host.answers_lost:
         host.answers_lost -= 1
-        world.tell(name, f"the answer of {act.verb} to {place} is lost")
-        return Heard(Outcome.LOST)
+        world.log(name, f"the answer of {act.verb} to {place} is lost")
+        return CallResult(Outcome.LOST)
     if not world.passes(name, place):
         yield max(0.0, timeout_s - (world.now - began))
-        return Heard(Outcome.TIMED_OUT)
+        return CallResult(Outcome.TIMED_OUT)
     yield world.delay(name, place)
     if world.now - began > timeout_s:
-        return Heard(Outcome.TIMED_OUT)
-    return Heard(Outcome.OK, answer)
+        return CallResult(Outcome.TIMED_OUT)
+    return CallResult(Outcome.OK, answer)
 
 
 def _until_it_runs(world: World, name: NodeName, timeout_s: float) -> Steps:
@@ -103,13 +103,13 @@ def connect_outcome(world: World, place: str, name: NodeName) -> Outcome:
     return Outcome.TOO_MANY_CONNECTIONS if server.slots_full else Outcome.OK
 
 
-LETS_NOBODY_IN = frozenset({Outcome.TOO_MANY_CONNECTIONS, Outcome.MISCONFIGURED})
+LOGIN_REFUSED = frozenset({Outcome.TOO_MANY_CONNECTIONS, Outcome.MISCONFIGURED})
 
 
 def session_outcome(d: Daemon, name: NodeName) -> Outcome:
     """Return the outcome of a query that falls back on the open session if logins are refused."""
     fresh = connect_outcome(d.world, d.name, name)
-    if fresh not in LETS_NOBODY_IN or d.life is None:
+    if fresh not in LOGIN_REFUSED or d.life is None:
         return fresh
     held = held_outcome(d.world, d.name, name, d.life.rounds.held(name))
     return held if held is Outcome.OK else fresh

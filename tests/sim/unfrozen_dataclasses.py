@@ -13,7 +13,7 @@ from typing import Any
 PLACES = ("failoverd.core", "failoverd.record", "failoverd.probe", "failoverd.daemon", "tests.sim")
 
 
-def thaw() -> None:
+def unfreeze_dataclasses() -> None:
     """Unfreeze every dataclass that has been imported so far."""
     for kind in _frozen():
         fields = dataclasses.fields(kind)

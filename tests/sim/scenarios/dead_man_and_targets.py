@@ -22,7 +22,7 @@ CUT = Fault(10.0, "isolated", "writer", 25.0, 0)
 CUT_FROM_ALL = replace(CUT, number=1)
 
 
-def of_ways(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
+def dead_man_and_target_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     yield from _isolated(plan, every)
     yield from _delayed(plan, every)
     yield from _disarming(plan)

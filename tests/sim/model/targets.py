@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from failoverd.core.facts.cluster import NodeName, Outcome, TargetName
 from failoverd.core.state.jobs import TargetReport
 from failoverd.daemon.polling import LOOK_EVERY_S
+from tests.sim.model.connections import look
 from tests.sim.model.kernel import Process, Steps
-from tests.sim.model.reach import look
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
@@ -18,7 +18,7 @@ LIMIT_S = 2.0
 
 
 @dataclass(slots=True, eq=False)
-class Way:
+class Target:
     """A proxy such as HAProxy, which sends applications to one server or to none."""
 
     name: TargetName
@@ -27,7 +27,7 @@ class Way:
     """Whether its control interface is down. It keeps routing as before."""
 
 
-class Looks:
+class TargetProbes:
     """One daemon process's probes of the targets. Results accompany the next cluster view."""
 
     def __init__(self, d: Daemon) -> None:
@@ -38,13 +38,13 @@ class Looks:
 
     def watches(self, name: TargetName) -> Steps:
         d = self.d
-        way = d.world.ways[name]
+        target = d.world.targets[name]
         while True:
             self.hurried.discard(name)
             began, due = d.monotonic(), d.world.now + LOOK_EVERY_S
-            outcome = Outcome.TIMED_OUT if way.down else Outcome.OK
-            yield LIMIT_S if way.down else 0.01
-            leads = frozenset({way.leads_to} if way.leads_to is not None else ())
+            outcome = Outcome.TIMED_OUT if target.down else Outcome.OK
+            yield LIMIT_S if target.down else 0.01
+            leads = frozenset({target.leads_to} if target.leads_to is not None else ())
             found = look(outcome, began, d.monotonic())
             self.seen = {**self.seen, name: TargetReport(name, found, leads)}
             if name not in self.hurried:
