@@ -146,7 +146,7 @@ redirect: .venv/ready ## each way of the applications, in every trouble that it 
 	  tests/lab/redirect/test_virtual_ip.py tests/lab/redirect/test_dns.py \
 	  tests/lab/redirect/test_two_targets.py
 
-package: .venv/ready ## wheel, source archive and Debian package, into dist/
+package: .venv/ready ## wheel, source archive, Debian package and RPM, into dist/
 	packaging/build
 
 .PHONY: soak soak-once

@@ -82,6 +82,8 @@ def test_the_package_carries_a_failover_through_survives_its_watchdog_and_upgrad
     (package,) = built.glob("*.deb")
     monitor = lab.watched_from(PackagedMonitor)
     monitor.bring(package)
+    # The lab has no route to a mirror, from which apt would fetch the recommended packages.
+    monitor.run(["tee", "/etc/apt/apt.conf.d/lab"], input='APT::Install-Recommends "false";\n')
     install = block("install.md", "apt-get install", __file__)
     monitor.run(["sh", "-ec", f"cd /root\n{install}"], timeout_s=180)
     assert monitor.failoverd("--version").stdout == f"failoverd, version {__version__}\n"
