@@ -62,25 +62,25 @@ def managed_pair(lab: Lab) -> tuple[DatabaseHost, DatabaseHost, Member]:
     pg1.reload()
     pg2.clone_from(pg1, slot="pg2")
     for host in (pg1, pg2):
-        (host.home / "patroni.yaml").write_text(yaml.safe_dump(_configuration(host, store)))
+        (host.home / "patroni.yaml").write_text(yaml.safe_dump(configuration(host, store.url)))
         script = f'exec "$0" {HOME}/patroni.yaml >{HOME}/patroni.log 2>&1 </dev/null &'
         host.run(["sh", "-c", script, PLACE / "bin/patroni"], user="postgres")
-        wait_until(lambda host=host: _answers(host), 60, f"Patroni manages {host.name}")
-    wait_until(lambda: _answers(pg2, "/replica?lag=0"), 60, "pg2 may take over")
+        wait_until(lambda host=host: answers(host), 60, f"Patroni manages {host.name}")
+    wait_until(lambda: answers(pg2, "/replica?lag=0"), 60, "pg2 may take over")
     return pg1, pg2, store
 
 
-def _answers(host: DatabaseHost, path: str = "/health") -> bool:
+def answers(host: DatabaseHost, path: str = "/health") -> bool:
     url = f"http://{host.address}:8008{path}"
     return host.run(["curl", "-sf", "-m", "2", url], check=False).returncode == 0
 
 
-def _configuration(host: DatabaseHost, store: Member) -> dict[str, Any]:
+def configuration(host: DatabaseHost, etcd_url: str) -> dict[str, Any]:
     return {
         "scope": "main",
         "name": host.name,
         "restapi": {"listen": f"{host.address}:8008", "connect_address": f"{host.address}:8008"},
-        "etcd3": {"hosts": [store.url.removeprefix("http://")]},
+        "etcd3": {"hosts": [etcd_url.removeprefix("http://")]},
         "bootstrap": {"dcs": TUNED},
         "postgresql": {
             "listen": f"*:{PORT}",

@@ -1,0 +1,449 @@
+"""A cluster whose hosts really boot, with two clients that record every acknowledged commit.
+
+    site = FailoverdSite.build(lab)      # prepared by `failoverd setup` and nothing else
+    site.power_off(site.primary)
+    site.wait_until_recovered()
+    site.assert_never_two_primaries()
+
+The application is on the majority side of every partition. The second client is never cut off, so
+it also reaches an isolated primary, and any old primary that comes back.
+"""
+
+from __future__ import annotations
+
+import bisect
+import functools
+import json
+import os
+import re
+import signal
+import subprocess
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Any, ClassVar, Self
+
+import yaml
+
+from tests.lab.harness import python_tree
+from tests.lab.harness.host import Host
+from tests.lab.harness.lab import MONITOR_ADDRESS, Lab
+from tests.lab.harness.machine import ENVIRONMENT, run
+from tests.lab.harness.monitor import CLUSTER, merged
+from tests.lab.harness.network import NETWORK
+from tests.lab.harness.powered import (
+    DebianServer,
+    PoweredHost,
+    PoweredMonitor,
+    PoweredServer,
+    cut_power,
+)
+from tests.lab.harness.server import APPLICATION_ROLE, MONITOR_ROLE, REPLICATION_ROLE
+from tests.support.waiting import NotYetError, wait_until
+
+CLIENT = Path(__file__).with_name("every_node_client.py")
+RECOVERY_S = 120
+HBA = f"""
+local all all peer
+host all all 127.0.0.1/32 scram-sha-256
+host all {APPLICATION_ROLE} {NETWORK} trust
+host replication {REPLICATION_ROLE} {NETWORK} scram-sha-256
+host replication {REPLICATION_ROLE} 127.0.0.1/32 scram-sha-256
+"""
+HAS_SYNCHRONOUS_STANDBY = (
+    "select count(*) > 0 from pg_stat_replication where sync_state in ('sync', 'quorum')"
+)
+PROMOTE_REQUEST = re.compile(r"^(\S+ \S+) UTC .*received promote request", re.MULTILINE)
+# Each call writes a tenth of a second's WAL, without growing any table.
+WAL_LOAD = """
+do $$ declare due timestamptz := clock_timestamp(); begin loop
+  perform pg_logical_emit_message(true, 'load', repeat('x', {bytes})::bytea);
+  commit;
+  due := greatest(due + interval '100 ms', clock_timestamp() - interval '1 s');
+  perform pg_sleep_until(due);
+  commit;
+end loop; end $$
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Commit:
+    """A commit that a node acknowledged. `at` is a wall-clock time, like all times here."""
+
+    id: int
+    at: float
+    node: str
+
+
+class Client:
+    """A running every_node_client.py on a host of its own."""
+
+    def __init__(self, lab: Lab, name: str, number: int, servers: Sequence[Host]) -> None:
+        self.host = lab.connected(Host(name, f"192.0.2.{number}", lab.directory / name))
+        self._log = lab.directory / name / "commits.txt"
+        self._log.touch()
+        self._commits: list[Commit] = []
+        self._offset = 0
+        # Ids differ between the clients, and from those of an earlier run on the same disks.
+        first_id = (int(time.time()) * 10 + number) * 10**8
+        command = ["nsenter", "--target", str(self.host.init_pid), "--net", "--"]
+        command += [str(python_tree.PYTHON), "-I", str(CLIENT), str(self._log), str(first_id)]
+        command += [f"{server.name}={server.address}" for server in servers]
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, env=dict(ENVIRONMENT))
+        lab.keep(self)
+
+    @property
+    def commits(self) -> list[Commit]:
+        """All acknowledged commits so far, oldest first."""
+        assert self._process.poll() in (None, 0), f"the client on {self.host.name} has crashed"
+        with self._log.open() as log:
+            log.seek(self._offset)
+            text = log.read()
+        text = text[: text.rfind("\n") + 1]
+        self._offset += len(text)
+        for number, at, node in map(str.split, text.splitlines()):
+            self._commits.append(Commit(int(number), float(at), node))
+        return self._commits
+
+    def commits_since(self, since: float) -> list[Commit]:
+        commits = self.commits
+        return commits[bisect.bisect(commits, since, key=lambda commit: commit.at) :]
+
+    def stop(self) -> None:
+        if self._process.returncode is None:
+            self._process.communicate(timeout=30)
+
+
+class Site:
+    """The hosts, the clients and the faults. A subclass adds the failover manager."""
+
+    monitor_kind: ClassVar[type[PoweredMonitor]] = PoweredMonitor
+    application: Client
+    second_client: Client
+
+    def __init__(self, lab: Lab, standbys: int, kind: type[PoweredServer]) -> None:
+        """Boot the hosts. They have no PostgreSQL data yet."""
+        self.lab = lab
+        hosts = [(self.monitor_kind, "monitor", MONITOR_ADDRESS)]
+        hosts += [(kind, f"pg{n}", f"192.0.2.{10 + n}") for n in range(1, standbys + 2)]
+        with ThreadPoolExecutor() as pool:
+            boots = [pool.submit(new, name, at, lab.directory / name) for new, name, at in hosts]
+        booted = [lab.connected(boot.result()) for boot in boots if boot.exception() is None]
+        for boot in boots:
+            boot.result()
+        self.monitor: PoweredMonitor = booted[0]
+        self.servers: list[PoweredServer] = booted[1:]
+        self.isolated: set[PoweredServer] = set()
+        self._loads: list[subprocess.Popen[str]] = []
+        self._unusable: list[tuple[float, bool]] = []
+        self._first_primary = "pg1"
+        self._started_at = 0.0
+        lab.keep(self)
+        lab.add_evidence(self.evidence)
+
+    @property
+    def hosts(self) -> list[PoweredHost]:
+        return [self.monitor, *self.servers]
+
+    def server(self, name: str) -> PoweredServer:
+        return next(server for server in self.servers if server.name == name)
+
+    def create_cluster(self) -> None:
+        """Start pg1 and its asynchronous standbys. Root on the monitor may log in to all."""
+        primary, *standbys = self.servers
+        for server in self.servers:
+            server.start_sshd(self.monitor.public_key)
+            self.monitor.trust(server)
+        primary.initdb_primary(primary.log_settings)
+        primary.sql(f"drop owned by {MONITOR_ROLE}; drop role {MONITOR_ROLE}")
+        for hba in {primary.data / "pg_hba.conf", self._outside(primary, "hba_file")}:
+            hba.write_text(HBA)
+        primary.sql("select pg_reload_conf()")
+        for standby in standbys:
+            standby.clone_from(primary)
+        for server in self.servers:
+            server.finish_installation()
+
+    @staticmethod
+    def _outside(server: PoweredServer, setting: str) -> Path:
+        return Path(f"/proc/{server.init_pid}/root" + server.sql(f"show {setting}"))
+
+    def start_clients(self) -> None:
+        self._started_at = time.time()
+        self.application = Client(self.lab, "app", 2, self.servers)
+        self.second_client = Client(self.lab, "client", 3, self.servers)
+        self.wait(lambda: self.application.commits and self.second_client.commits, "clients write")
+        self._first_primary = self.application.commits[0].node
+
+    # Faults
+
+    def power_off(self, *hosts: PoweredHost) -> None:
+        cut_power(self.lab.network, *hosts)
+        self._record_power()
+
+    def power_on(self, *hosts: PoweredHost) -> None:
+        for host in hosts:
+            if not host.is_on:
+                host.power_on(self.lab.network)
+                self._record_power()
+
+    def _record_power(self) -> None:
+        is_usable = self.monitor.is_on and any(server.is_on for server in self.servers)
+        self._unusable.append((time.time(), not is_usable))
+
+    def kill_postmasters(self, *servers: PoweredServer) -> None:
+        """Send SIGKILL to the postmasters at the same moment, and wait until they have ended."""
+        postmasters = [server.postmaster for server in servers]
+        assert all(postmasters), "a postmaster is not running"
+        for postmaster in postmasters:
+            os.kill(postmaster.outer_pid, signal.SIGKILL)
+        self.wait(
+            lambda: not any(Path(f"/proc/{p.outer_pid}").exists() for p in postmasters),
+            "the postmasters have ended",
+        )
+
+    def isolate(self, server: PoweredServer) -> None:
+        """Cut the server off from every host but that of the second client."""
+        others = [host for host in (*self.hosts, self.application.host) if host is not server]
+        self.lab.network.isolate(server, others)
+        self.isolated.add(server)
+
+    def heal(self) -> None:
+        self.lab.heal()
+        self.isolated.clear()
+
+    def write_wal(self, server: PoweredServer, megabytes_per_s: float) -> None:
+        """Write WAL at that rate until the server stops or `stop_wal_load` is called."""
+        statement = WAL_LOAD.format(bytes=int(megabytes_per_s * 2**20 / 10))
+        command = ["psql", "-X", "-d", "dbname=postgres application_name=load", "-c", statement]
+        self._loads.append(server.spawn(command, user="postgres"))
+
+    def stop_wal_load(self) -> None:
+        self.primary.sql(
+            "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'load'"
+        )
+
+    # Observations
+
+    @property
+    def primary(self) -> PoweredServer:
+        """The node that acknowledged the application's latest commit."""
+        return self.server(self.application.commits[-1].node)
+
+    @property
+    def standbys(self) -> list[PoweredServer]:
+        primary = self.primary
+        return [server for server in self.servers if server is not primary]
+
+    @property
+    def surviving(self) -> list[PoweredServer]:
+        return [server for server in self.servers if server.is_on and server not in self.isolated]
+
+    def wait(self, predicate: Any, what: str, timeout_s: float = RECOVERY_S) -> Any:
+        return wait_until(predicate, timeout_s, what, interval_s=0.1)
+
+    def wait_for_writes(self, timeout_s: float = RECOVERY_S) -> None:
+        """Wait until the application has had several commits acknowledged from now on."""
+        since = time.time()
+        self.wait(
+            lambda: len(self.application.commits_since(since)) >= 3,
+            "the application writes",
+            timeout_s,
+        )
+
+    def wait_until_recovered(self, timeout_s: float = RECOVERY_S) -> None:
+        """Wait until there is one primary, from which every other surviving node streams."""
+        self.wait_for_writes(timeout_s)
+        self.wait(self._is_recovered, "every surviving node streams from one primary", timeout_s)
+
+    def _is_recovered(self) -> bool:
+        primary = self.primary
+        if primary not in self.surviving or not self.application.commits_since(time.time() - 1):
+            raise NotYetError("the application does not write")
+        query = "select client_addr from pg_stat_replication where state = 'streaming'"
+        streaming = set(primary.sql(query).split())
+        standbys = [server for server in self.surviving if server is not primary]
+        if missing := [server.name for server in standbys if server.address not in streaming]:
+            raise NotYetError(f"not streaming from {primary.name}: {missing}")
+        return all(server.in_recovery for server in standbys)
+
+    def wait_until_protected(self, timeout_s: float = RECOVERY_S) -> None:
+        """Wait until the cluster has recovered and its manager is ready for the next fault."""
+        self.wait_until_recovered(timeout_s)
+
+    def promotions(self) -> list[tuple[float, str]]:
+        """Return the time and node of each promotion request since the clients started."""
+        requests = [
+            (datetime.fromisoformat(f"{stamp}+00:00").timestamp(), server.name)
+            for server in self.servers
+            for stamp in PROMOTE_REQUEST.findall(server.server_log_text)
+        ]
+        return sorted(request for request in requests if request[0] > self._started_at)
+
+    def stale_commits(self, since: float = 0) -> list[Commit]:
+        """Return the commits that a node acknowledged after another's promotion was requested."""
+        primaries = [(0.0, self._first_primary), *self.promotions()]
+        times = [at for at, _ in primaries]
+        return [
+            commit
+            for client in (self.application, self.second_client)
+            for commit in client.commits_since(since)
+            if commit.node != primaries[bisect.bisect(times, commit.at) - 1][1]
+        ]
+
+    def assert_never_two_primaries(self, since: float = 0) -> None:
+        stale = self.stale_commits(since)
+        assert not stale, (
+            f"two primaries: {len(stale)} commits were acknowledged by a replaced primary,"
+            f" first {stale[0]}; promotions: {self.promotions()[-3:]}"
+        )
+
+    def lost_commits(self, client: Client, since: float = 0) -> list[Commit]:
+        """Return the client's acknowledged commits that the current primary does not have."""
+        commits = client.commits_since(since)
+        if not commits:
+            return []
+        ids = [commit.id for commit in commits]
+        rows = self.primary.sql(f"select id from ledger where id between {min(ids)} and {max(ids)}")
+        stored = set(map(int, rows.split()))
+        return [commit for commit in commits if commit.id not in stored]
+
+    def unusable_s(self, start: float, end: float) -> float:
+        """Return how long in that period the monitor or every database host had no power."""
+        changes = [*self._unusable, (end, False)]
+        return sum(
+            max(0.0, min(end, until) - max(start, since))
+            for (since, is_unusable), (until, _) in zip(changes, changes[1:], strict=False)  # noqa: RUF007
+            if is_unusable
+        )
+
+    def evidence(self) -> str:
+        """Return the logs that a failed test shows."""
+        parts = []
+        for server in self.servers:
+            parts += [f"--- {server.name}", *server.server_log_text.splitlines()[-25:]]
+            if server.is_on:
+                journal = ["journalctl", "--no-pager", "-n", "15", "-u", server.service]
+                parts.append(server.run(journal, check=False).stdout)
+        return "\n".join(parts)
+
+    def stop(self) -> None:
+        """Cut the power, and keep the logs in the lab's directory."""
+        self.power_off(*self.hosts)
+        for load in self._loads:
+            load.communicate()
+        for server in self.servers:
+            (self.lab.directory / f"{server.name}.log").write_text(server.server_log_text)
+        (self.lab.directory / "failoverd.log").write_text(self.monitor.log_text)
+
+
+@functools.cache
+def _compile_failoverd() -> None:
+    """Write the byte code once. The hosts see the checkout read-only and could not keep it."""
+    program = (
+        "import failoverd, importlib, pkgutil\n"
+        "for module in pkgutil.walk_packages(failoverd.__path__, 'failoverd.'):\n"
+        "    if not module.name.endswith('__main__'): importlib.import_module(module.name)"
+    )
+    run([python_tree.PYTHON, "-c", program], check=False, timeout_s=300)
+
+
+class FailoverdSite(Site):
+    setup_output = ""
+
+    @classmethod
+    def build(
+        cls,
+        lab: Lab,
+        *,
+        standbys: int = 1,
+        kind: type[PoweredServer] = DebianServer,
+        settings: Mapping[str, Any] | None = None,
+    ) -> Self:
+        """Return a protected cluster with running clients.
+
+        `settings` are merged into the cluster's section of the configuration that setup wrote.
+        """
+        site = cls(lab, standbys, kind)
+        site.create_cluster()
+        site.run_setup()
+        if settings:
+            site.reconfigure(settings)
+        site.start_clients()
+        site.wait_until_protected()
+        return site
+
+    def run_setup(self) -> None:
+        """Run `failoverd setup` as root on a monitor that has only root's own SSH login."""
+        _compile_failoverd()
+        script = "umask 077; mkdir -p /root/.ssh; cat >/root/.ssh/$0"
+        for name in ("id_ed25519", "known_hosts"):
+            self.monitor.run(
+                ["sh", "-ec", script, name], input=(self.monitor.etc / name).read_text()
+            )
+        for file in self.monitor.etc.iterdir():
+            file.unlink()
+        aliases = "".join(f"Host {s.name}\n  HostName {s.address}\n" for s in self.servers)
+        self.monitor.run(["sh", "-ec", script, "config"], input=aliases)
+        names = [server.name for server in self.servers]
+        result = self.monitor.failoverd(
+            "setup", "--yes", "--applications", "direct", *names, check=False, timeout_s=300
+        )
+        self.setup_output = result.stdout + result.stderr
+        (self.lab.directory / "setup.txt").write_text(self.setup_output)
+        assert result.returncode == 0, self.setup_output
+
+    def reconfigure(self, settings: Mapping[str, Any]) -> None:
+        file = self.monitor.etc / "config.yaml"
+        document = merged(yaml.safe_load(file.read_text()), {"clusters": {CLUSTER: settings}})
+        file.write_text(yaml.safe_dump(document, sort_keys=False))
+        self.monitor.systemctl("reload", "failoverd")
+
+    def status(self) -> dict[str, Any]:
+        return self.monitor.status()
+
+    def wait_until_protected(self, timeout_s: float = RECOVERY_S) -> None:
+        def is_protected() -> bool:
+            status = self.status()
+            return (
+                status["state"] == "watching"
+                and status["primary"] == self.primary.name
+                and (status["dead_man"] is None or status["dead_man"]["armed"])
+                and self._is_recovered()
+                and (not self.is_synchronous or self.primary.sql(HAS_SYNCHRONOUS_STANDBY) == "t")
+            )
+
+        self.wait_until_recovered(timeout_s)
+        self.wait(is_protected, "failoverd is ready for the next fault", timeout_s)
+
+    @property
+    def is_synchronous(self) -> bool:
+        document = yaml.safe_load((self.monitor.etc / "config.yaml").read_text())
+        return document["clusters"][CLUSTER].get("synchronous") == "managed"
+
+    def log_records(self) -> list[dict[str, Any]]:
+        """Return the daemon's log of all boots. A power cut may have truncated a line."""
+        lines = self.monitor.log_text.splitlines()
+        return [json.loads(line) for line in lines if line[:1] == "{" and line[-1] == "}"]
+
+    def promotions(self) -> list[tuple[float, str]]:
+        """Date each request back to when the daemon decided on it, which is earlier."""
+        decisions = [
+            datetime.fromisoformat(record["timestamp"]).timestamp()
+            for record in self.log_records()
+            if record.get("state") == "promoting" and record.get("from_state")
+        ]
+        promotions, previous = [], 0.0
+        for at, node in super().promotions():
+            earlier = [decided for decided in decisions if previous < decided <= at + 0.001]
+            promotions.append((max(earlier, default=at), node))
+            previous = at
+        return promotions
+
+    def evidence(self) -> str:
+        log = [f"{r['timestamp'][11:23]} {r['event']}" for r in self.log_records()[-50:]]
+        status = self.monitor.failoverd_output("status") if self.monitor.is_on else ""
+        return "\n".join([super().evidence(), "--- failoverd", *log, "--- status", status])
