@@ -160,7 +160,12 @@ verb_dead_man_arm() {
 	[ "$GUARD" = none ] || not_done not_armed "$DATA contains standby.signal, so the server is not a regular primary"
 	query not_armed 'select pg_is_in_recovery()'
 	[ "$said" = f ] || not_done not_armed "the server is in recovery"
+	read_gate
+	revoke_permit
 	exec 9<&- # unlock the data directory for other actions
+	# The marker promises that the server cannot run without this watcher, which needs the gate.
+	FD_mode=''
+	[ "$GATE_STATE" != closed ] || ! is_gate_attached || FD_mode=marked
 	open_dead_man || cannot "cannot create a directory for the dead-man switch in /dev/shm, /run/user or the state directory"
 	lock_dead_man
 	take_over
@@ -175,6 +180,7 @@ verb_dead_man_arm() {
 		not_done not_armed "the dead-man switch is not working: ${WHY_NOT:-it has no connection to the server}"
 	}
 	say_armed
+	[ -z "$FD_mode" ] || say marked "$(count_markers "$ARMING" | sql)"
 	finish 0 armed ""
 }
 
@@ -204,7 +210,7 @@ in_quotes() { printf "'%s'" "$(printf '%s' "$1" | sed "s/'/'\\\\''/g")"; }
 start_watcher() {
 	{
 		for name in data_dir bin_dir port system_identifier socket_dir superuser become state_dir epoch \
-			incident boot_id standbys ttl hold sent; do
+			incident boot_id standbys ttl hold sent mode; do
 			eval "value=\$FD_$name"
 			printf 'FD_%s=%s\n' "$name" "$(in_quotes "$value")"
 		done
@@ -290,11 +296,32 @@ say_not_armed() {
 
 # Add the switch's state to a `status` reply, with details if it has fired.
 say_dead_man() {
-	{ find_dead_man && read_arming; } || return 0
+	if ! { find_dead_man && read_arming; }; then
+		# After a reboot only the guard shows that the switch has fired.
+		[ "$GUARD" != ours ] || [ "$GUARD_LAID_BY" != dead_man ] || say dead_man fired
+		return 0
+	fi
 	say dead_man "${ENDED:-armed}"
 	say_fired
 }
 
 say_fired() {
 	[ "$ENDED" != fired ] || [ ! -r "$DEAD_MAN/fired" ] || sed -n '/^fired_/p' "$DEAD_MAN/fired"
+}
+
+MARKER=failoverd_armed_
+
+# count_markers ID: print the query that counts the markers of that arming.
+count_markers() { printf "select count(*) from pg_class where relname = '%s%s'\n" "$MARKER" "$1"; }
+
+# On a frozen standby: report whether the marker of FD_arming exists once all WAL is replayed. The
+# startup process waits for this event only when it has found no more WAL. Changes nothing.
+verb_dead_man_marker() {
+	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "no valid arming was given" ;; esac
+	check_identity
+	query not_read "select 'replayed=' || (pg_is_in_recovery() and exists (select from pg_stat_activity
+		where backend_type = 'startup' and wait_event = 'RecoveryRetrieveRetryInterval'));
+		select 'marked=' || ($(count_markers "$FD_arming"));"
+	printf '%s\n' "$said"
+	finish 0 read ""
 }

@@ -7,6 +7,11 @@
 # the named standbys have flushed. It fires when the newest message that a standby has confirmed is
 # one second old. A standby that was frozen therefore delays firing by at most one second. No code
 # here kills the watcher; it always exits by itself.
+#
+# With FD_mode=marked, the session also holds a marker: a temporary view named after this arming.
+# Its catalog row is replicated, and PostgreSQL drops it when the session ends, as it does when the
+# watcher is killed. If the host is lost or the watcher fires, the standbys keep the marker. It
+# therefore tells any daemon that this watcher was running when replication ended.
 
 ASKED_FOR=100 # centiseconds without a confirmation before firing
 LOOKS_OWED=3 # minimum number of polls before firing
@@ -24,9 +29,9 @@ verb_dead_man_watch() {
 	rm -f "$DEAD_MAN/answers.$FD_arming"
 	ANSWERS=/proc/$$/fd/6 # usable even if the directory is removed
 	NAMES=$(printf '%s\n' "$FD_standbys" | sed "s/'/''/g; s/.*/'&'/" | tr '\n' ',')
-	NAMES=${NAMES%,}
+	NAMES=${NAMES%,} COUNT_MARKERS=$(count_markers "$FD_arming")
 	read_now
-	RENEWED=$FD_sent LAST_LOOK=$NOW ASKING=no PSQL='' OPENED=0 SENT=0 ANSWERED=0
+	RENEWED=$FD_sent LAST_LOOK=$NOW ASKING=no PSQL='' OPENED=0 SENT=0 ANSWERED=0 WITHDRAWING=no WITHDRAWN=''
 	watch
 	close_session
 	rm -f "$DEAD_MAN/beat.$FD_arming"
@@ -40,6 +45,8 @@ watch() {
 		read_answers
 		if [ "$NOW" -lt "$((RENEWED + FD_ttl))" ]; then
 			ASKING=no
+			[ "$WITHDRAWING" = no ] || close_session # the next session creates the marker again
+			WITHDRAWING=no WITHDRAWN=''
 			keep_session
 		else
 			ask || return 0
@@ -84,7 +91,7 @@ ask() {
 	LOOKS=$((LOOKS + 1))
 	known=$SINCE
 	[ "$PROVED" -le "$known" ] || known=$PROVED
-	if [ "$NOW" -ge "$((RENEWED + FD_hold))" ] && [ "$((NOW - PROVED))" -lt "$ASKED_FOR" ]; then
+	if [ "$NOW" -ge "$((RENEWED + FD_hold))" ] && [ "$((NOW - PROVED))" -lt "$ASKED_FOR" ] && withdraw_marker; then
 		claim "$FD_arming" disarmed || :
 		return 1
 	fi
@@ -95,6 +102,22 @@ ask() {
 		return 1
 	fi
 	send_question
+}
+
+# Drop the marker, and succeed once a standby has flushed that. Until then the switch stays armed,
+# because a daemon that finds the marker on every standby relies on it.
+withdraw_marker() {
+	[ "$FD_mode" = marked ] || return 0
+	WITHDRAWING=yes
+	[ -z "$WITHDRAWN" ] || [ "$PROVED" -lt "$WITHDRAWN" ] || return 0
+	has_ended || drop_markers >&8
+	return 1
+}
+
+# This also drops markers that a crashed session has left behind.
+drop_markers() {
+	printf "select format('drop view %%s', oid::regclass) from pg_class where relpersistence = 't' and relkind = 'v'
+		and starts_with(relname, '%s') and not pg_is_in_recovery() \\gexec\n" "$MARKER"
 }
 
 # Succeed if the watcher or the host was suspended, which makes earlier probes stale. On an
@@ -111,23 +134,26 @@ begin_asking() {
 }
 
 # Send one probe. Its result row holds the time it was sent, the end LSN of its WAL message (0 in
-# recovery, where nothing can commit), and the highest flush LSN of the named standbys.
+# recovery, where nothing can commit), the highest flush LSN of the named standbys, and the number
+# of markers.
 send_question() {
 	if has_ended; then open_session; fi
 	printf "select %s, case when pg_is_in_recovery() then 0 else
 		pg_wal_lsn_diff(pg_logical_emit_message(true, 'failoverd', 'dead-man'), '0/0') end,
 		coalesce((select max(pg_wal_lsn_diff(flush_lsn, '0/0')) from pg_stat_replication
-		where state = 'streaming' and application_name in (%s)), 0);\n" "$NOW" "$NAMES" >&8
+		where state = 'streaming' and application_name in (%s)), 0), (%s and not pg_is_in_recovery());\n" \
+		"$NOW" "$NAMES" "$COUNT_MARKERS" >&8
 	SENT=$NOW
 }
 
 # Process each result once, in the order sent. Set PROVED to the send time of the newest message
 # that a standby has flushed.
 read_answers() {
-	while read -r sent lsn flushed; do
+	while read -r sent lsn flushed markers; do
 		for number in "$sent" "$lsn" "$flushed"; do is_number "$number" || continue 2; done
 		[ "$sent" -gt "$ANSWERED" ] || continue
 		ANSWERED=$sent
+		[ "$WITHDRAWING$markers" != yes0 ] || : "${WITHDRAWN:=$sent}"
 		if [ "$ASKING" = yes ] && [ "$sent" -ge "$FIRST" ]; then prove; fi
 	done <"$ANSWERS"
 	# Truncate the file when no query is pending, so that no result is lost. psql appends to it.
@@ -163,6 +189,10 @@ set_session() {
 	printf 'set %s;\n' 'application_name = failoverd_dead_man' 'synchronous_commit = local' 'log_statement = none' \
 		'log_min_duration_statement = -1'
 	printf '%s\n' "$SET_SESSION"
+	[ "$FD_mode" = marked ] || return 0
+	echo 'set session_replication_role = replica;' # so that no event trigger runs
+	drop_markers
+	[ "$WITHDRAWING" = yes ] || printf 'create temporary view "%s" as select;\n' "$MARKER$FD_arming"
 }
 
 # Send a trivial query once a second, to detect a dead session before it is needed.
@@ -211,6 +241,8 @@ lay_guard_aside() {
 	(
 		if (lay_guard); then word=laid; else word=not_laid; fi
 		printf '%s\n' "$word" >"$GUARDED"
+		[ "$word" != laid ] || [ -L "$DATA/failoverd.guard" ] ||
+			{ echo laid_by=dead_man >>"$DATA/failoverd.guard" && sync "$DATA/failoverd.guard"; }
 	) &
 }
 

@@ -31,6 +31,7 @@ read_control() {
 }
 
 parse_control() {
+	CONTROL_OUTPUT=$said
 	SYSTEM_IDENTIFIER='' CONTROL_STATE='' CONTROL_TIMELINE='' CHECKPOINT_LSN='' WAL_SEGMENT='' WAL_BLOCK=''
 	IFS=$LINE_END
 	for line in $said; do
@@ -340,7 +341,7 @@ is_port_free() {
 # Set GUARD to none, ours or foreign, and load the fields of our marker. Foreign means a
 # standby.signal without our marker, as on a regular standby.
 read_guard() {
-	GUARD_EPOCH='' GUARD_INCIDENT='' GUARD_LAID_AT='' GUARD_LAID_AT_UPTIME='' GUARD_BOOT_ID=''
+	GUARD_EPOCH='' GUARD_INCIDENT='' GUARD_LAID_AT='' GUARD_LAID_AT_UPTIME='' GUARD_BOOT_ID='' GUARD_LAID_BY=''
 	if [ ! -e "$DATA/standby.signal" ]; then
 		GUARD=none
 	elif [ -f "$DATA/failoverd.guard" ] || [ -L "$DATA/failoverd.guard" ]; then
@@ -353,7 +354,7 @@ read_guard() {
 	elif [ -r "$DATA/failoverd.guard" ]; then
 		{
 			read_keys epoch:GUARD_EPOCH incident:GUARD_INCIDENT boot_id:GUARD_BOOT_ID laid_at_uptime:GUARD_LAID_AT_UPTIME \
-				laid_at:GUARD_LAID_AT <"$DATA/failoverd.guard"
+				laid_at:GUARD_LAID_AT laid_by:GUARD_LAID_BY <"$DATA/failoverd.guard"
 		} 2>/dev/null || :
 	fi
 }

@@ -15,7 +15,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-_FIRST = ("prologue", "arguments", "observe", "may_act", "dead_man", "status", "reach")
+_FIRST = ("prologue", "arguments", "observe", "may_act", "gate", "dead_man", "status", "reach")
 """The files that come first in the program: the most frequent verbs and their dependencies."""
 
 LEAVING_A_PROCESS = {"dead_man_arm": "dead_man_watch", "rejoin_start": "rejoin_run"}
@@ -81,7 +81,7 @@ def _pieces() -> tuple[Sequence[tuple[str, str]], Mapping[str, frozenset[str]]]:
 @functools.cache
 def _texts() -> tuple[str, ...]:
     texts = {file.stem: file.read_text() for file in sorted(Path(__file__).parent.glob("*.sh"))}
-    del texts["installed"]
+    del texts["installed"], texts["standalone_gate"]
     first = [texts.pop(name) for name in (*_FIRST, "dispatch_looks")]
     last = texts.pop("dispatch")
     return (*first, *texts.values(), last)
@@ -169,3 +169,8 @@ def installed(
     gate = (Path(__file__).parent / "installed.sh").read_text()
     lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in constants.items())
     return _HEAD + lines + gate + source()
+
+
+def start_gate() -> str:
+    """Return the text of failoverd-start-gate, which is the same on every host."""
+    return (Path(__file__).parent / "standalone_gate.sh").read_text()

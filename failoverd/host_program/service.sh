@@ -73,7 +73,8 @@ start_service() {
 		run_command "$FD_command_seconds" "$FD_start_command" setsid
 	elif [ -n "$UNIT" ] && SAID=$(unit start "$FD_start_seconds"); then
 		return 0
-	elif [ -n "$FD_service" ] && [ -n "$UNIT" ]; then
+	elif [ -n "$UNIT" ] && read_gate && { [ -n "$FD_service" ] || [ "$GATE_STATE" != none ]; }; then
+		# The fallbacks below would bypass the unit, and the start gate with it.
 		SAID="systemctl start $UNIT: $(first_line "$SAID")"
 		return 1
 	elif [ -n "$FD_debian_cluster" ]; then
@@ -152,10 +153,15 @@ last_words() {
 		sed -E 's/^.*(FATAL|PANIC|DETAIL)(: *)?/\1: /' | tr '\n' ' '
 }
 
-why_not_started() {
+# Print the last fatal error that the server has logged since note_log.
+new_log_errors() {
 	newest=$(newest_log) from=0
 	[ "$newest" != "$LOG" ] || from=$LOG_SIZE
-	words=$(tail -c "+$((from + 1))" "$newest" 2>/dev/null | last_words)
+	tail -c "+$((from + 1))" "$newest" 2>/dev/null | last_words
+}
+
+why_not_started() {
+	words=$(new_log_errors)
 	printf '%s' "${SAID:-${words:-see its log}}"
 	[ -z "$SAID" ] || [ -z "$words" ] || printf '; %s' "$words"
 }

@@ -6,6 +6,8 @@ facts() {
 	read_pid_file
 	if listens_as_remembered || listens; then listener=yes; else listener=no; fi
 	read_server_started
+	read_gate
+	read_start_requested
 	RECOVERING=
 	case $CONTROL_STATE in *recovery*) read_progress ;; esac
 	user=$OWNER_NAME
@@ -14,7 +16,8 @@ facts() {
 		system_identifier "$SYSTEM_IDENTIFIER" control_state "$CONTROL_STATE" control_timeline "$CONTROL_TIMELINE" \
 		checkpoint_lsn "$CHECKPOINT_LSN" postmaster_pid "$PID_FILE_PID" postmaster_started "$SERVER_STARTED" \
 		postmaster_status "$PID_FILE_STATUS" listener "$listener" guard "$GUARD" guard_epoch "$GUARD_EPOCH" \
-		guard_incident "$GUARD_INCIDENT" epoch "$SEEN_EPOCH" recovering "$RECOVERING" other_manager "$OTHER_MANAGER"
+		guard_incident "$GUARD_INCIDENT" epoch "$SEEN_EPOCH" recovering "$RECOVERING" other_manager "$OTHER_MANAGER" \
+		start_gate "$GATE_STATE" start_requested "$START_REQUESTED"
 	say_processes
 }
 

@@ -1,0 +1,107 @@
+# The host program's side of the start gate. standalone_gate.sh is the gate itself, and describes the
+# files in its directory.
+
+PERMIT_CS=1000
+PASSED_WITHIN_CS=3000 # maximum time between a start's passing the gate and its postmaster's start
+
+# Set GATE to the gate's directory, and GATE_STATE to none, open or closed.
+read_gate() {
+	find_host_state
+	GATE=$HOST_STATE/gate/$SYSTEM_IDENTIFIER$DATA GATE_STATE=none
+	[ ! -d "$GATE" ] || GATE_STATE=open
+	[ ! -e "$GATE/closed" ] || GATE_STATE=closed
+}
+
+# Set REQUEST_PID, and succeed if the gate has held a start since this host booted.
+read_start_request() {
+	[ -L "$GATE/request" ] && start_request=$(readlink "$GATE/request") || return 1
+	REQUEST_PID=${start_request#*,}
+	[ "${start_request%,*}" = "$BOOT_ID" ] && is_number "$REQUEST_PID"
+}
+
+is_start_waiting() { read_start_request && grep -q -s -a failoverd-start-gate "/proc/$REQUEST_PID/cmdline"; }
+
+# Set START_REQUESTED. A request is obsolete once the server runs, however it was started.
+read_start_requested() {
+	START_REQUESTED=no
+	read_start_request || return 0
+	if is_in_scan "${PID_FILE_PID:-0}"; then rm -f "$GATE/request"; else START_REQUESTED=yes; fi
+}
+
+grant_permit() {
+	[ "$GATE_STATE" = closed ] || return 0
+	read_now
+	{ rm -f "$GATE/permit" && ln -s "$BOOT_ID,$((NOW + PERMIT_CS))" "$GATE/permit"; } 2>/dev/null
+}
+
+revoke_permit() { [ ! -L "$GATE/permit" ] || rm -f "$GATE/permit"; }
+
+# Succeed if this server's start path goes through the gate. Otherwise GATE_PROBLEM is the reason.
+is_gate_attached() {
+	GATE_PROBLEM="the start gate is not installed"
+	[ "$GATE_STATE" != none ] || return 1
+	find_unit
+	GATE_PROBLEM="the running server was not started through the gate"
+	if [ -z "$FD_start_command" ] && [ -n "$UNIT" ]; then
+		! unit_calls_gate || return 0
+		GATE_PROBLEM="$UNIT does not run the start gate for this data directory"
+	fi
+	script_called_gate
+}
+
+# Run the command that systemd has loaded for the unit, in a mode that only prints its directory.
+unit_calls_gate() {
+	gate_line=$(timeout -k 1 3 systemctl show -p ExecStartPre "$UNIT" 2>/dev/null </dev/null 9<&- |
+		grep -m 1 'path=[^;]*/failoverd-start-gate ;.* ignore_errors=no') || return 1
+	gate_line=${gate_line#*argv\[\]=}
+	gate_line=${gate_line%% ; ignore_errors=*}
+	# systemd prints the arguments unquoted. The data directory comes last and may contain spaces.
+	case $gate_line in *" $DATA") gate_data=$DATA ;; *) gate_data=${gate_line##* } ;; esac
+	# shellcheck disable=SC2086 # split the command into words
+	[ "$(FAILOVERD_GATE_LOCATE=yes timeout -k 1 3 ${gate_line%" $gate_data"} "$gate_data" 2>/dev/null </dev/null 9<&-)" = "$GATE" ]
+}
+
+# A start script cannot be tried harmlessly. The evidence is that it started the running server.
+script_called_gate() {
+	passed=$(readlink "$GATE/passed") && find_postmaster && read_started "$POSTMASTER" || return 1
+	case $passed in "$BOOT_ID",*,) passed=${passed#*,} ;; *) return 1 ;; esac
+	passed=${passed%,}
+	is_number "$passed" && [ "$STARTED" -ge "$((passed - 100))" ] && [ "$((STARTED - passed))" -le "$PASSED_WITHIN_CS" ]
+}
+
+# Report whether the gate is installed and on the start path. Changes nothing.
+verb_gate_status() {
+	find_data_dir
+	read_boot
+	scan
+	read_gate
+	if is_gate_attached; then
+		say start_gate "$GATE_STATE" attached yes
+		finish 0 seen ""
+	fi
+	say start_gate "$GATE_STATE" attached no unit "${UNIT-}"
+	finish 0 seen "$GATE_PROBLEM"
+}
+
+# Open or close the gate, as FD_mode says. The change is durable when this verb succeeds.
+verb_gate() {
+	may_act
+	read_gate
+	[ "$GATE_STATE" != none ] || finish 0 none ""
+	case $FD_mode in
+	closed)
+		revoke_permit
+		{ true >>"$GATE/closed" && sync_gate_path; } 2>/dev/null || not_done not_closed "cannot write to $GATE"
+		;;
+	open) { rm -f "$GATE/closed" && sync "$GATE"; } 2>/dev/null || not_done not_opened "cannot write to $GATE" ;;
+	*) cannot "unknown gate state: $FD_mode" ;;
+	esac
+	finish 0 "$FD_mode" ""
+}
+
+# The directories above the file are new too, and a power cut must not lose any of them.
+sync_gate_path() {
+	set -- "$GATE/closed"
+	while [ "$1" != "$HOST_STATE" ] && [ -n "${1%/*}" ]; do set -- "${1%/*}" "$@"; done
+	sync "$HOST_STATE/.." "$@"
+}

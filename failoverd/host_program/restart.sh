@@ -1,0 +1,90 @@
+# Restart a server that is down, in the role that it had. The daemon has decided that this is safe
+# for the cluster. These checks cover what only the server's own disk can show.
+
+refuse_restart() { not_done unsafe "$1"; }
+
+# Print a line of pg_controldata's output, without its label.
+control_value() { printf '%s\n' "$CONTROL_OUTPUT" | sed -n "s/^$1: *//p"; }
+
+# Set NEWER as read_newer_timeline does. A server that crashed soon after a promotion still has the
+# old timeline in its last checkpoint, so also consider its minimum recovery point.
+read_any_newer_timeline() {
+	read_newer_timeline
+	recovery_timeline=$(control_value "Min recovery ending loc's timeline")
+	! is_number "$recovery_timeline" || [ "$recovery_timeline" -le "$FD_timeline" ] || NEWER=$recovery_timeline
+}
+
+check_standby_restart() {
+	[ "$GUARD" = foreign ] || refuse_restart "$DATA has no standby.signal of its own"
+	if may_be_set recovery_target; then
+		for setting in recovery_target recovery_target_lsn recovery_target_name recovery_target_time recovery_target_xid; do
+			[ -z "$(configured "$setting")" ] || refuse_restart "$setting is set, so it could promote itself"
+		done
+	fi
+	may_be_set promote_trigger_file && trigger=$(configured promote_trigger_file) && [ -n "$trigger" ] || return 0
+	case $trigger in /*) ;; *) trigger=$DATA/$trigger ;; esac
+	[ ! -e "$trigger" ] || refuse_restart "the promotion trigger file $trigger exists"
+}
+
+# FD_until is a position that this server is known to have written. WAL that ends before it means
+# that the disk was restored from a snapshot or has lost files, and a start would fork the history.
+check_primary_restart() {
+	[ "$GUARD" = none ] || refuse_restart "$DATA contains standby.signal"
+	read_any_newer_timeline
+	[ -z "$NEWER" ] || refuse_restart "its disk shows the later timeline $NEWER"
+	is_lsn "$FD_until" || return 0
+	read_position "$CHECKPOINT_LSN"
+	checkpoint=$BYTES
+	read_position "$FD_until"
+	required=$BYTES
+	[ "$required" -gt "$checkpoint" ] || return 0
+	FD_start=$FD_until
+	find_wal_end || refuse_restart "its WAL cannot be read up to $FD_until, which it had written ($UNREAD)"
+	name_position "$WAL_END"
+	[ "$WAL_END" -ge "$required" ] ||
+		refuse_restart "its WAL ends at $POSITION, but it had written up to $FD_until. It may have been restored from a snapshot"
+}
+
+check_not_held_down() {
+	[ ! -e "$DATA/recovery.signal" ] || refuse_restart "$DATA contains recovery.signal, so a restore is in progress"
+	find_work
+	{ ! rejoin_runs && [ ! -e "$WORK/spoiled" ]; } || refuse_restart "a rewind or copy has not finished"
+	find_unit
+	[ -z "$UNIT" ] || [ "$(timeout -k 1 3 systemctl is-enabled "$UNIT" 2>/dev/null </dev/null 9<&-)" != masked ] ||
+		refuse_restart "$UNIT is masked"
+}
+
+# FD_mode is the role: primary or standby.
+verb_restart() {
+	need setsid
+	is_number "$FD_timeline" || cannot "no timeline was given"
+	may_act scan
+	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
+	! find_postmaster || finish 0 running ""
+	[ -z "$PROCESSES" ] || refuse_restart "some of its processes are still running"
+	read_guard
+	case $FD_mode in
+	primary) check_primary_restart ;;
+	standby) check_standby_restart ;;
+	*) cannot "unknown role: $FD_mode" ;;
+	esac
+	check_not_held_down
+	note_log
+	say last_error "$(tail -n 50 "$LOG" 2>/dev/null | last_words)"
+	[ "$FD_mode" != primary ] || permit_or_finish
+	exec 9<&- # recovery may take long, and a fence must not wait for it
+	start_and_finish
+}
+
+# Report whether this server can have been promoted beyond FD_timeline. Changes nothing.
+verb_standby_status() {
+	is_number "$FD_timeline" || cannot "no timeline was given"
+	check_identity
+	read_guard
+	read_any_newer_timeline
+	frozen=no
+	! is_frozen || frozen=yes
+	say guard "$GUARD" newer_timeline "$NEWER" already_frozen "$frozen" \
+		position "$(control_value 'Minimum recovery ending location')"
+	finish 0 seen ""
+}
