@@ -59,6 +59,11 @@ clusters:
       max_data_loss: 16MB               # 0 allows no loss
       cooldown: 10min
       max_per_day: 3
+      cooldown_mode: strict             # strict | prefer_restart (fail over if no restart is possible)
+      # max_unseen_writes: 10s          # limit an isolated primary's lost writes by time (docs/data-loss.md)
+      restart: true                     # restart crashed servers where that is safe (docs/restarts.md)
+      restart_without_standbys: false   # restart the primary even while a standby is unreachable
+      on_crash: failover                # failover | restart
       salvage: true                     # copy missing WAL from the old primary first (docs/data-loss.md)
       salvage_rate: 0                   # bytes per second, e.g. 50MB; 0 is unlimited
       # rto: 15s                        # `failoverd check` fails if an outage could last longer

@@ -35,7 +35,7 @@ from failoverd.core.facts.dead_man import (
     LONGEST_TTL_S,
     SHORTEST_TTL_S,
 )
-from failoverd.core.policy import Choice, Mode, OnSplitBrain, RejoinChoice
+from failoverd.core.policy import Choice, CooldownMode, Mode, OnCrash, OnSplitBrain, RejoinChoice
 from failoverd.text import typed_size
 
 
@@ -993,6 +993,26 @@ class Failover(Section):
     """Minimum time after a failover before another automatic one."""
     max_per_day: Annotated[int, Field(ge=1)] = 3
     """Maximum number of automatic failovers in 24 hours."""
+    cooldown_mode: Annotated[CooldownMode, Field(strict=False)] = CooldownMode.STRICT
+    """What `cooldown` and `max_per_day` do when the primary cannot be restarted.
+
+    `strict` waits for an operator. `prefer_restart` fails over anyway (docs/restarts.md).
+    """
+    max_unseen_writes: Duration | None = None
+    """Maximum time for which an unreachable primary may have accepted writes that are lost.
+
+    If it is set, `max_data_loss` limits only the replication lag at the last contact. Otherwise
+    those writes are estimated from the peak WAL rate and count against `max_data_loss`.
+    """
+    restart: bool = True
+    """Restart crashed servers where that cannot create a second primary (docs/restarts.md)."""
+    restart_without_standbys: bool = False
+    """Restart a crashed primary even while a standby is unreachable.
+
+    If that standby was promoted by hand in the meantime, there are then two primaries.
+    """
+    on_crash: Annotated[OnCrash, Field(strict=False)] = OnCrash.FAILOVER
+    """Whether to try `failover` or `restart` first if the primary has crashed."""
     salvage: bool = True
     """Copy missing WAL from the old primary's disk to the standby before promoting it."""
     salvage_rate: Size = size("0")

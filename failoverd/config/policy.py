@@ -124,9 +124,18 @@ def to_policy(cluster: Cluster) -> Policy:
     failover = cluster.failover
     return Policy(
         **_with_units(cluster.detection),
-        **_with_units(failover, but=("max_data_loss", "salvage_rate", "rto")),
+        **_with_units(failover, but=("max_data_loss", "max_unseen_writes", "salvage_rate", "rto")),
         nodes={NodeName(node): _node(cluster, node) for node in cluster.nodes},
         max_data_loss_bytes=failover.max_data_loss,
+        max_unseen_writes_s=failover.max_unseen_writes,
+        power_off_s=sum(
+            (
+                rung.section.timeout
+                for rung in cluster.fencing.ladder
+                if isinstance(rung.section, (Agent, OwnCommand))
+            ),
+            0.0,
+        ),
         disk_first=cluster.fencing.ladder[0].stop is not None,
         fences_without_host=any(
             rung.agent is not None or rung.command is not None for rung in cluster.fencing.ladder

@@ -24,16 +24,20 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import FIRED, Arming, Phase
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.sync_guarantee import SyncChange
+from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.preconditions import needs_newer_look, retry_at
 from failoverd.core.failover.salvage import GONE
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import lose_dead_man, request_anew
+from failoverd.core.reconcile.gates import record_gate
 from failoverd.core.reconcile.nodes import diverged
+from failoverd.core.reconcile.restarts import record_restart
 from failoverd.core.state import effects, results, states
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.events import Replied
 from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob, TargetJob, job_after_proof
 from failoverd.core.state.machine import Machine, without_known_loss
+from failoverd.core.state.recovery import Gate
 
 RETRY_S = 10.0
 
@@ -71,7 +75,7 @@ def is_awaited(reply: Replied, machine: Machine) -> bool:
     unless the standby has been thawed in the meantime.
     """
     match reply.effect:
-        case effects.MeasureDivergence():
+        case effects.MeasureDivergence() | effects.SetGate() | effects.Restart():
             return False
         case effects.ReadSettings(epoch=epoch) | effects.Freeze(epoch=epoch) if (
             reply.visit != machine.visit
@@ -206,9 +210,12 @@ def _record_dead_man(
     if arming is None or arming.number != effect.number:
         return machine
     match reply.result, arming.phase:
-        case results.DeadManArmed(name=name, armed_for=armed_for, reading=reading), Phase.ASKED:
+        case results.DeadManArmed(
+            name=name, armed_for=armed_for, reading=reading, marked=marked
+        ), Phase.ASKED:
             armed = replace(arming, phase=Phase.ARMED, failed=0, why="")
             armed = replace(armed, name=name, armed_for=armed_for, reading=reading)
+            armed = replace(armed, marker=name if marked and arming.gated else "")
             return replace(machine, dead_man=armed)
         case results.DeadManDisarmed(), Phase.DISARMING:
             return replace(machine, dead_man=None)
@@ -233,6 +240,7 @@ def _record_fence(machine: Machine, reply: Replied, effect: effects.Fence, now: 
             machine = lose_dead_man(machine, effect.node, evidence.sentence, now)
         case _:
             pass
+    machine = record_power_off(machine, effect.node, reply.result.evidence, now)
     return _record_node_job(machine, reply, effect, now)
 
 
@@ -366,11 +374,13 @@ JOB_BEHIND: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now], Machine
     effects.SetSynchronous: _record_synchronous,
     effects.ArmDeadMan: _record_dead_man,
     effects.DisarmDeadMan: _record_dead_man,
+    effects.SetGate: record_gate,
+    effects.Restart: record_restart,
 }
 """The function that records the result of each type of effect in the job that requested it."""
 
 # Pending work that has a `retry_at` field.
-Retried = TypeVar("Retried", TargetJob, DivergenceCount, SyncChange, LossToMeasure, Arming)
+Retried = TypeVar("Retried", TargetJob, DivergenceCount, SyncChange, LossToMeasure, Arming, Gate)
 
 
 def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
@@ -411,11 +421,13 @@ def _retry_times(machine: Machine) -> list[Instant]:
     others = (
         *machine.targets.values(),
         *machine.divergences.values(),
+        *machine.gates.values(),
         machine.synchronous,
         machine.unmeasured,
         machine.dead_man,
     )
     times += [pending.retry_at for pending in others if pending is not None]
+    times += [pending.until for pending in machine.powering_off.values()]
     return [at for at in times if at is not None]
 
 
@@ -431,6 +443,12 @@ def resume_due(machine: Machine, now: Now) -> Machine:
         synchronous=machine.synchronous and _resumed(machine.synchronous, now),
         unmeasured=machine.unmeasured and _resumed(machine.unmeasured, now),
         dead_man=machine.dead_man and _resumed(machine.dead_man, now),
+        gates={node: _resumed(gate, now) for node, gate in machine.gates.items()},
+        powering_off={
+            node: pending
+            for node, pending in machine.powering_off.items()
+            if pending.until > now.monotonic
+        },
     )
 
 

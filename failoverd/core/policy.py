@@ -30,6 +30,20 @@ class OnSplitBrain(enum.StrEnum):
     """Fence the old primary, but only if the journal records that it was replaced."""
 
 
+class OnCrash(enum.StrEnum):
+    """What to try first when the primary has crashed."""
+
+    FAILOVER = "failover"
+    RESTART = "restart"
+
+
+class CooldownMode(enum.StrEnum):
+    """Whether the cooldown and the daily limit forbid a failover, or only prefer a restart."""
+
+    STRICT = "strict"
+    PREFER_RESTART = "prefer_restart"
+
+
 class RejoinChoice(enum.StrEnum):
     """Whether a fenced node rejoins automatically after a delay, or only on command."""
 
@@ -132,6 +146,15 @@ class Policy:
     can_rejoin: bool = False
     """Whether replication credentials for a rejoin are configured."""
     switchover_max_lag_bytes: int = 16 * 1024 * 1024
+
+    restart: bool = True
+    restart_without_standbys: bool = False
+    on_crash: OnCrash = OnCrash.FAILOVER
+    cooldown_mode: CooldownMode = CooldownMode.STRICT
+    max_unseen_writes_s: float | None = None
+    """If set, it limits the writes since the last contact, and `max_data_loss` only the lag."""
+    power_off_s: float = 0.0
+    """The sum of the timeouts of the ladder's fence agents and commands."""
 
     @property
     def threshold_s(self) -> float:

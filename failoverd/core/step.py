@@ -12,11 +12,14 @@ from dataclasses import dataclass, replace
 from failoverd.core.effect_answers import is_awaited, record_answer, resume_due, wake_at
 from failoverd.core.facts.cluster import Instant, Now
 from failoverd.core.failover.operator_commands import apply_command
+from failoverd.core.failover.power_off import settle_power_off
 from failoverd.core.failover.redirection import update_targets
 from failoverd.core.failover.switchover import note_switchover, update_schedule
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import update_dead_man
+from failoverd.core.reconcile.gates import update_gates
 from failoverd.core.reconcile.nodes import update_node_jobs, update_rejoins
+from failoverd.core.reconcile.restarts import update_restarts
 from failoverd.core.reconcile.split_brain import update_split_brain
 from failoverd.core.reconcile.sync_standbys import update_sync_standbys
 from failoverd.core.state import events
@@ -65,6 +68,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
             machine = update_split_brain(machine, policy)
             machine = update_node_jobs(machine, policy)
             machine = update_sync_standbys(machine, policy)
+        machine = update_restarts(machine, now, policy)
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         machine = update_rejoins(machine, now, policy)
         machine = update_schedule(machine, now, policy)
@@ -86,6 +90,8 @@ def decide(machine: Machine, event: events.Event, now: Now, policy: Policy) -> M
             pass
         case _:
             machine, state = apply_command(machine, event, now, policy)
+    machine, state = settle_power_off(machine, state, now, policy)
     machine = enter_state(machine, state, now)
     machine = note_switchover(before, machine, now)
-    return update_dead_man(machine, event, now, policy)
+    machine = update_dead_man(machine, event, now, policy)
+    return update_gates(machine, now, policy)

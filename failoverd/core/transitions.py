@@ -59,6 +59,7 @@ from failoverd.core.failover.switchover import after_preparation, due_switchover
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import fired_without_successor
 from failoverd.core.reconcile.nodes import leads_standbys, pending_thaws
+from failoverd.core.reconcile.restarts import is_restarting_primary
 from failoverd.core.reconcile.split_brain import split_brain_text
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Event, Replied, Trigger
@@ -182,7 +183,7 @@ def suspect(
         )
     if successor.diagnosis is not state.diagnosis:
         return replace(successor, counted=state.counted or bool(state.would))
-    if not _is_failover_due(state, machine, now, policy):
+    if is_restarting_primary(machine) or not _is_failover_due(state, machine, now, policy):
         busy_too_long = (
             state.diagnosis is Diagnosis.BUSY and now.monotonic - state.since >= policy.busy_limit_s
         )
@@ -244,7 +245,8 @@ def fencing(
                 # must not, because another daemon may have taken over in the meantime.
                 retry = replace(retry, incident=replace(state.incident, epoch=machine.next_epoch))
             why, reason = failed.evidence.sentence, BlockReason.NO_FENCE_PROOF
-            return block(reason, why, now, failed.advice, retry, state.attempt)
+            pending = block(reason, why, now, failed.advice, retry, state.attempt)
+            return replace(pending, diagnosis=machine.diagnosis)
         case _ if state.retires is not None and machine.view.report(state.retires).writable:
             return replace(state, retires=None, attempt=state.attempt + 1)
         case _ if state.retires is not None and state.retires not in policy.nodes:

@@ -13,12 +13,14 @@ from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.failover.redirection import close_effects, redirect_effects
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
+from failoverd.core.reconcile.gates import gate_effects
 from failoverd.core.reconcile.nodes import (
     node_job_effects,
     pending_thaws,
     rejoin_effects,
     thaw_effects,
 )
+from failoverd.core.reconcile.restarts import restart_effects
 from failoverd.core.reconcile.split_brain import measure_divergence_effects
 from failoverd.core.state import effects, states
 from failoverd.core.state.machine import Machine, mode_of
@@ -27,14 +29,27 @@ from failoverd.core.state.machine import Machine, mode_of
 def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...]:
     """Return the effects to run now, limited to nodes that are in the configuration.
 
-    In observe mode, the daemon only disarms an armed dead-man switch and measures divergence.
+    In observe mode, the daemon only disarms the dead-man switch, opens the start gates and measures
+    divergence.
     """
     observing = mode_of(machine, policy) is Mode.OBSERVE and not machine.in_procedure
     wanted = (
         *(disarm_effects(machine) if observing else effects_of_state(machine)),
+        *(() if observing else restart_effects(machine)),
+        *(effect for effect in gate_effects(machine) if not (observing and effect.closed)),
         *measure_divergence_effects(machine),
     )
-    return tuple(effect for effect in wanted if is_allowed(effect, policy))
+    return tuple(
+        effect
+        for effect in wanted
+        if is_allowed(effect, policy) and not awaits_power_off(effect, machine)
+    )
+
+
+def awaits_power_off(effect: effects.Effect, machine: Machine) -> bool:
+    """Return whether the effect would start a server whose host may still lose power."""
+    starts = isinstance(effect, (effects.Rejoin, effects.Unfence))
+    return starts and effects.node_of(effect) in machine.powering_off
 
 
 def is_allowed(effect: effects.Effect, policy: Policy) -> bool:
@@ -190,7 +205,9 @@ def fencing_effects(
         return (
             effects.Retire(state.retires, machine.epoch, machine.memory.timeline, state.attempt),
         )
-    fence = effects.Fence(state.primary, state.mode, machine.epoch, 0, state.wal_from)
+    fence = effects.Fence(
+        state.primary, state.mode, machine.epoch, 0, state.wal_from, state.incident.keep_power_on
+    )
     concurrent = freezes_beside_fence(state, machine)
     if not machine.promotion_requested:
         concurrent = (*unread, *concurrent)

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Evidence, Instant
-from failoverd.core.state.effects import Effect, Salvage, Unfence, node_of
+from failoverd.core.state.effects import Effect, Restart, Salvage, Unfence, node_of
 from failoverd.core.state.events import Progressed, Replied
 from failoverd.core.state.results import EffectFailed, Result
 from failoverd.daemon.journaled_machine import EffectsToStart, effect_queue
@@ -125,6 +125,6 @@ class EffectRunner:
 def _longest_s(effect: Effect, context: EffectContext) -> float:
     limits = context.limits
     rungs_s = sum(rung.limit_s for rung in context.nodes[node_of(effect)].rungs)
-    starts_s = limits.start_s if isinstance(effect, Unfence) else 0.0
+    starts_s = limits.start_s if isinstance(effect, (Unfence, Restart)) else 0.0
     steps = (limits.fence_s, limits.salvage_s, limits.promote_s + starts_s)
     return max(*steps, limits.confirm_s, limits.checkpoint_s) + rungs_s + EFFECT_GRACE_S

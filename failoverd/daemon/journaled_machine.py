@@ -24,6 +24,8 @@ from failoverd.core.state.effects import (
     ReadSettings,
     Redirect,
     Repoint,
+    Restart,
+    SetGate,
     SetSynchronous,
     Thaw,
 )
@@ -54,6 +56,10 @@ def effect_queue(effect: Effect) -> str | None:
             return f"dead-man of {node}"
         case SetSynchronous(node=node):
             return f"synchronous standbys of {node}"
+        case SetGate(node=node):
+            return f"start gate of {node}"
+        case Restart(node=node):
+            return f"server of {node}"
         case Redirect(target=target) | CloseTarget(target=target):
             return f"target {target}"
         case _:

@@ -127,6 +127,7 @@ class PollSchedule:
             soon - self._host_at >= self._budget.host_look_every_s
             or name not in machine.memory.calibrations
             or _is_back(machine, name)
+            or (soon - self._host_at >= DOWN_HOST_EVERY_S and _may_be_down(machine, name))
         )
         host = not calm or (due and self._budget.may_look(now))
         in_doubt, is_primary = doubt or not calm, name == primary
@@ -158,6 +159,15 @@ def is_calm(state: State) -> bool:
     if isinstance(state, Fencing):
         return state.preparation is not Preparation.DONE
     return isinstance(state, (Watching, Paused))
+
+
+DOWN_HOST_EVERY_S = 2.0
+"""How often to probe the host of a server that does not respond, to see whether it has crashed."""
+
+
+def _may_be_down(machine: Machine, name: NodeName) -> bool:
+    is_expected = machine.kept_out(name) or name in machine.memory.maintenance
+    return not (machine.view.report(name).heard or is_expected)
 
 
 def _is_back(machine: Machine, name: NodeName) -> bool:

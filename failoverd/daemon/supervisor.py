@@ -24,7 +24,7 @@ from failoverd.core.facts.cluster import (
     NodeReport,
     TargetName,
 )
-from failoverd.core.facts.dead_man import HostClockReading, Phase
+from failoverd.core.facts.dead_man import HOLD_S, HostClockReading, Phase
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
 from failoverd.core.state.events import (
@@ -61,6 +61,7 @@ from failoverd.effects.context import EffectContext, Node, RedirectTarget, WalOn
 from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
 from failoverd.observability import log
+from failoverd.text import span
 
 LET_GO_WITHIN_S = 5.0
 """How long shutdown waits for the dead-man switch to be disarmed. It disarms itself later."""
@@ -254,7 +255,14 @@ class Supervisor:
 
     async def _disarm_on_stop(self, group: asyncio.TaskGroup) -> None:
         """Disarm the dead-man switch on shutdown, because no daemon would renew it."""
-        if not (self._stopping and self._journaled.leads and self._disarm_pending):
+        is_leader_stopping = self._stopping and self._journaled.leads
+        if is_leader_stopping and (armed := self.machine.dead_man) is not None and armed.marker:
+            log.logger().warning(
+                f"The dead-man switch on {armed.node} stays armed for {span(HOLD_S)}, so that a"
+                " restarted failoverd can use it. Do not stop its standbys during that time.",
+                cluster=self.name,
+            )
+        if not (is_leader_stopping and self._disarm_pending):
             return
         if not await self._step(DaemonStops(), group):
             return
@@ -269,9 +277,11 @@ class Supervisor:
 
     @property
     def _disarm_pending(self) -> bool:
-        """Return whether the dead-man switch is set and no attempt to disarm it has failed yet."""
+        """Return whether the dead-man switch must be disarmed, and no attempt has failed yet."""
         armed = self.machine.dead_man
-        return armed is not None and not (armed.phase is Phase.DISARMING and armed.failed)
+        if armed is None or armed.marker:  # The next daemon can use a switch that has a marker.
+            return False
+        return not (armed.phase is Phase.DISARMING and armed.failed)
 
     async def _next_event(
         self,
@@ -373,6 +383,7 @@ class Supervisor:
             targets=self._targets,
             cluster=self.name,
             dead_man=self._renewals.dead_man,
+            arming=self.machine.dead_man,
             frozen_at=self._frozen_at,
             wal=self._wal,
             held=self._polling.held,

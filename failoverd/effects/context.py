@@ -29,7 +29,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
     WalEnd,
 )
-from failoverd.core.facts.dead_man import DeadMan, HostClockReading
+from failoverd.core.facts.dead_man import Arming, DeadMan, HostClockReading
 from failoverd.core.policy import StepLimits
 from failoverd.core.readiness.survey import Login
 from failoverd.core.state.effects import Redirect
@@ -184,6 +184,8 @@ class EffectContext:
     """Returns the persistent session used to poll a node, if there is one."""
     may_act: Callable[[], bool] = lambda: True
     """Returns whether this daemon is the leader now. Checked right before every action."""
+    arming: Arming | None = None
+    """The dead-man switch as the journal has it, even if an earlier process armed it."""
 
     def just_seen(self, node: NodeName) -> HostFacts | None:
         """Return the host facts from the latest probe, unless they are older than JUST_NOW_S."""

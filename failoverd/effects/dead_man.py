@@ -42,7 +42,8 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
         reason = STALE_EPOCH if answer.exit_status == HostExit.STALE_EPOCH else ""
         raise attempt.not_done(failure_text(answer), reason)
     sentence = f"The dead-man switch is watching process {armed_for.postmaster_pid}"
-    return DeadManArmed(answer.field("arming"), armed_for, reading, attempt.evidence(sentence))
+    name, marked = answer.field("arming"), answer.field("marked") == "1"
+    return DeadManArmed(name, armed_for, reading, attempt.evidence(sentence), marked)
 
 
 async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarmed:

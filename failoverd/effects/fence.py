@@ -29,7 +29,17 @@ from failoverd.core.facts.cluster import (
     RungTried,
     WalEnd,
 )
-from failoverd.core.facts.dead_man import FROZEN_WITHIN_S, DeadMan, ExpiryWindow, ServerRun, window
+from failoverd.core.facts.dead_man import (
+    FIRES_WITHIN_S,
+    FROZEN_WITHIN_S,
+    HOLD_MARGIN_S,
+    HOLD_S,
+    Arming,
+    ExpiryWindow,
+    ServerRun,
+    marked_window,
+    window,
+)
 from failoverd.core.leadership import frozen_slot
 from failoverd.core.reconcile.dead_man import is_same_server_run
 from failoverd.core.state.effects import Fence, StopMode
@@ -129,6 +139,9 @@ async def fence(effect: Fence, context: EffectContext) -> Fenced | StillAlive:
         if not context.may_act():
             failures.append(NOT_LEADING)
             break
+        if skipped := _why_skip(rung, effect, attempt):
+            failures.append(f"{rung.name}: skipped, because {skipped}")
+            continue
         if _needs_probe_first(rung, effect) and context.monotonic() - probed_at > PROBE_VALID_S:
             probed_at = context.monotonic()
             probes_itself = isinstance(rung, Stop)  # `stop` probes SQL and the host concurrently
@@ -136,7 +149,7 @@ async def fence(effect: Fence, context: EffectContext) -> Fenced | StillAlive:
                 runs.tried.append(RungTried(rung.name, "still_alive"))
                 return StillAlive(runs.evidence(f"{node.name} is responding again"))
         try:
-            proof = await _try_rung(rung, effect, attempt)
+            proof = await _try_rung_in_time(rung, effect, attempt)
         except Alive as alive:
             runs.tried.append(RungTried(rung.name, "still_alive"))
             return StillAlive(runs.evidence(str(alive)))
@@ -154,6 +167,36 @@ async def fence(effect: Fence, context: EffectContext) -> Fenced | StillAlive:
 
 
 _REASONS = {AfterNoProof.NUMBERED_ANEW: STALE_EPOCH, AfterNoProof.VOID: DEAD_MAN_VOID}
+
+
+def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
+    """Return why this step must not run, or "" if it may."""
+    if not isinstance(rung, (Agent, OwnCommand)):
+        return ""
+    time_left_s = _time_before_dead_man_s(attempt)
+    too_late = time_left_s is not None and time_left_s <= 0
+    return effect.keep_power_on or ("the dead-man switch's proof would expire" if too_late else "")
+
+
+def _time_before_dead_man_s(attempt: Attempt) -> float | None:
+    """Return how long earlier steps may take before the dead-man switch's proof would be lost.
+
+    Returns None if there is no such proof, or if it cannot expire.
+    """
+    context, dead_man = attempt.context, attempt.context.dead_man
+    if dead_man is None or dead_man.arming.node != attempt.name or dead_man.arming.marker:
+        return None
+    left_s = dead_man.acknowledged_at + HOLD_S - HOLD_MARGIN_S - context.boottime()
+    return left_s - FROZEN_WITHIN_S - FIRES_WITHIN_S if left_s > FIRES_WITHIN_S else None
+
+
+async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:
+    is_slow = isinstance(rung, (Agent, OwnCommand))
+    try:
+        async with asyncio.timeout(_time_before_dead_man_s(attempt) if is_slow else None):
+            return await _try_rung(rung, effect, attempt)
+    except TimeoutError:
+        raise NoProof("it was cancelled before the dead-man switch's proof expired") from None
 
 
 async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:
@@ -356,12 +399,13 @@ def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
     calibration = memory.calibrations.get(attempt.name)
     if calibration is None:
         raise NoProof(UNSEEN)
+    if calibration.is_of(facts):
+        return
     if facts.boot_id != calibration.boot_id:
         raise NoProof("its host was rebooted since the server was last seen running there")
     if facts.user != calibration.user:
         raise NoProof(f"failoverd now logs in to its host as {facts.user}, not {calibration.user}")
-    if facts.directory_identity != calibration.directory_identity:
-        raise NoProof("its data directory has been replaced since the server was last seen running")
+    raise NoProof("its data directory has been replaced since the server was last seen running")
 
 
 async def _still_streaming(primary: Attempt) -> str | None:
@@ -543,6 +587,9 @@ LOOK_AT_HOST_S = 0.5
 BEFORE_IT_OPENS_S = 0.7
 """Time reserved for the final check for signs of life, just before the proof becomes valid."""
 
+REPLAYED_WITHIN_S = 5.0
+"""How long one attempt waits for a frozen standby to replay the rest of its WAL."""
+
 STANDS_STILL = """
 select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
        and (select system_identifier::text from pg_control_system()) = $2
@@ -559,65 +606,98 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
     NoProof.
     """
     context = attempt.context
-    dead_man = context.dead_man
-    if dead_man is None or context.memory.primary != attempt.name:
+    dead_man, arming = context.dead_man, context.arming
+    if dead_man is not None:
+        arming, renewed_until = dead_man.arming, dead_man.sent_at
+    elif arming is not None and arming.inherited_at is not None:
+        # Monotonic time stands still during a suspend, which can only make this later.
+        renewed_until = Instant(context.boottime() - (context.monotonic() - arming.inherited_at))
+    else:
         raise _void("its dead-man switch was not armed")
-    last_seen = _last_seen(dead_man, attempt)
+    if context.memory.primary != attempt.name:
+        raise _void("its dead-man switch was not armed")
+    last_seen = _last_seen(arming, attempt)
     if last_seen is None:
         raise _void("its server was restarted after its dead-man switch was armed")
-    expiry = window(dead_man, last_seen, await _detached_since(dead_man, attempt))
+    frozen = await _detached_since(arming, attempt)
+    expiry = window(dead_man, last_seen, frozen)
+    if arming.marker and (expiry is None or expiry.opens(context.boottime()) is None):
+        await _check_markers(arming, attempt)
+        expiry = marked_window(arming, renewed_until, frozen)
     opens = None if expiry is None else expiry.opens(context.boottime())
     if expiry is None or opens is None:
         raise _void(
             "its dead-man switch was last renewed too long ago and may have disarmed itself"
         )
     await _wait(opens, effect, attempt)
-    return await _expired(dead_man, expiry, attempt)
+    return await _expired(arming, renewed_until, expiry, attempt)
+
+
+async def _check_markers(arming: Arming, attempt: Attempt) -> None:
+    """Raise NoProof unless every named standby shows the marker after replaying all of its WAL."""
+
+    async def check(standby: Attempt) -> str:
+        deadline = standby.context.monotonic() + REPLAYED_WITHIN_S
+        while True:
+            answer = await standby.call("dead_man_marker", {"arming": arming.marker}, LOOK_LIMIT_S)
+            replayed = answer.done and answer.field("replayed") == "true"
+            if replayed or not answer.done or standby.context.monotonic() >= deadline:
+                break
+            await asyncio.sleep(LOOK_EVERY_S)
+        standby.runs.add(answer)
+        if not replayed:
+            why = "it is still replaying WAL" if answer.done else failure_text(answer)
+            return f"{standby.name} cannot show that the dead-man switch was running: {why}"
+        if answer.field("marked") != "1":
+            return f"{standby.name} shows that the dead-man switch had been disarmed"
+        return ""
+
+    for problem in await asyncio.gather(*map(check, map(attempt.at, sorted(arming.standbys)))):
+        if problem:
+            raise NoProof(problem)
 
 
 def _void(why: str) -> NoProof:
     return NoProof(why, AfterNoProof.VOID)
 
 
-def _last_seen(dead_man: DeadMan, attempt: Attempt) -> ServerRun | None:
+def _last_seen(arming: Arming, attempt: Attempt) -> ServerRun | None:
     """Return the server run that the switch was armed for, or None if it may have restarted."""
     context, node = attempt.context, attempt.name
-    calibration = context.memory.calibrations.get(node)
-    if calibration is None or calibration.boot_id != dead_man.armed_for.boot_id:
+    calibration, armed_for = context.memory.calibrations.get(node), arming.armed_for
+    if calibration is None or armed_for is None or calibration.boot_id != armed_for.boot_id:
         return None
     server = context.view.report(node).last_server
-    return dead_man.armed_for if is_same_server_run(dead_man.armed_for, server) else None
+    return armed_for if is_same_server_run(armed_for, server) else None
 
 
-async def _detached_since(dead_man: DeadMan, attempt: Attempt) -> Mapping[NodeName, Instant]:
+async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName, Instant]:
     """Wait until all standbys named in the switch are detached, and return when each one was."""
     context = attempt.context
     deadline = context.boottime() + FROZEN_WITHIN_S
     while True:
         asked_at = context.boottime()
-        problem = await _undetached_standby(dead_man, attempt)
+        problem = await _undetached_standby(arming, attempt)
         if not problem:
             # If this process did the freeze, use the time at which it was acknowledged.
             return {
                 name: context.frozen_at.get((name, attempt.epoch), asked_at)
-                for name in dead_man.arming.standbys
+                for name in arming.standbys
             }
         if context.boottime() >= deadline:
             raise NoProof(f"{problem}, which may keep the dead-man switch from firing")
         await asyncio.sleep(LOOK_EVERY_S)
 
 
-async def _undetached_standby(dead_man: DeadMan, attempt: Attempt) -> str:
+async def _undetached_standby(arming: Arming, attempt: Attempt) -> str:
     """Describe a standby that could still respond to the dead-man switch.
 
     Returns an empty string if all of them are reachable and detached.
     """
     context = attempt.context
     slot = frozen_slot(attempt.epoch, context.owner)
-    nodes = [
-        context.nodes[name] for name in sorted(dead_man.arming.standbys) if name in context.nodes
-    ]
-    removed = sorted(dead_man.arming.standbys - context.nodes.keys())
+    nodes = [context.nodes[name] for name in sorted(arming.standbys) if name in context.nodes]
+    removed = sorted(arming.standbys - context.nodes.keys())
     if removed:
         return f"{they(removed, 'is', 'are')} no longer in the configuration"
     identifier = context.memory.system_identifier
@@ -659,17 +739,19 @@ async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
         raise NoProof(f"its dead-man switch should have stopped it, but {evidence}")
 
 
-async def _expired(dead_man: DeadMan, expiry: ExpiryWindow, attempt: Attempt) -> FenceProof:
+async def _expired(
+    arming: Arming, renewed_until: Instant, expiry: ExpiryWindow, attempt: Attempt
+) -> FenceProof:
     """Check the standbys once more after the wait, and return the proof."""
-    problem = await _undetached_standby(dead_man, attempt)
+    problem = await _undetached_standby(arming, attempt)
     if problem:
         raise NoProof(f"{problem}, which may have kept the dead-man switch from firing")
     now = attempt.context.boottime()
     if not expiry.holds(now):
         raise _void("its dead-man switch is about to disarm itself")
-    standbys = listed(sorted(dead_man.arming.standbys))
+    standbys = listed(sorted(arming.standbys))
     sentence = (
         f"its dead-man switch has stopped it, after no contact with failoverd or {standbys} for"
-        f" {span(now - dead_man.sent_at)}"
+        f" {span(now - renewed_until)}"
     )
     return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, attempt.context.monotonic(), sentence)

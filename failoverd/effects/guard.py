@@ -61,10 +61,7 @@ async def retire(effect: Retire, context: EffectContext) -> Retired:
     attempt = Attempt(context, node, "not_retired", effect.epoch)
     facts = await attempt.look()
     calibration = context.memory.calibrations.get(node)
-    expected = calibration and (
-        calibration.boot_id, calibration.user, calibration.directory_identity,
-    )  # fmt: skip
-    if expected != (facts.boot_id, facts.user, facts.directory_identity):
+    if calibration is None or not calibration.is_of(facts):
         raise attempt.not_done(UNSEEN)
     timeline = str(effect.timeline)
     answer = await attempt.act("retire", facts, context.limits.fence_s, timeline=timeline)

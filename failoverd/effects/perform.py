@@ -24,6 +24,7 @@ from failoverd.effects.promote import promote
 from failoverd.effects.redirect.redirect import close_target, redirect
 from failoverd.effects.rejoin import checkpoint, rejoin
 from failoverd.effects.repoint import repoint
+from failoverd.effects.restart import restart, set_gate
 from failoverd.effects.salvage import salvage
 
 
@@ -66,4 +67,6 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.DisarmDeadMan: disarm,
     effects.MeasureDivergence: measure_divergence,
     effects.SetSynchronous: set_synchronous,
+    effects.SetGate: set_gate,
+    effects.Restart: restart,
 }

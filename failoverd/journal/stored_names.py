@@ -38,18 +38,31 @@ FIELDS: Mapping[str, Mapping[str, str]] = {
 """Renamed fields, as `"ClassInCode": {"name_in_code": "stored_name"}`."""
 
 ADDED: Mapping[str, frozenset[str]] = {
+    "Arming": frozenset({"gated", "inherited_at", "marker"}),
+    "DeadManArmed": frozenset({"marked"}),
     "Doubt": frozenset({"stopped_at"}),
+    "Fence": frozenset({"keep_power_on"}),
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
-    "HostFacts": frozenset({"postmaster_status"}),
-    "Incident": frozenset({"not_salvaged"}),
+    "HostFacts": frozenset({"postmaster_status", "start_gate", "start_requested"}),
+    "Incident": frozenset({"keep_power_on", "not_salvaged"}),
     "JournalEntry": frozenset({"old_primary", "repeated", "repeated_until"}),
     "Look": frozenset({"code"}),
-    "Machine": frozenset({"unproved_since"}),
+    "Machine": frozenset({"gates", "powering_off", "restarts", "unproved_since"}),
     "Memory": frozenset({"installations", "maintenance", "moved"}),
     "NodeReport": frozenset({"installation"}),
     "OperatorPause": frozenset({"reason"}),
     "OperatorVouches": frozenset({"accept_loss_bytes", "off_since"}),
-    "Policy": frozenset({"fences_without_host"}),
+    "Policy": frozenset(
+        {
+            "cooldown_mode",
+            "fences_without_host",
+            "max_unseen_writes_s",
+            "on_crash",
+            "power_off_s",
+            "restart",
+            "restart_without_standbys",
+        }
+    ),
     "Reverting": frozenset({"has_successor", "lacks_wal"}),
     "ServerFacts": frozenset({"collations"}),
     "Suspect": frozenset({"counted"}),

@@ -25,6 +25,7 @@ from failoverd.core.facts.cluster import (
     CommandRun,
     ControlState,
     Epoch,
+    GateState,
     Guard,
     HostFacts,
     Instant,
@@ -426,6 +427,8 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             dead_man=answer.field("dead_man"),
             other_manager=answer.field("other_manager"),
             postmaster_status=answer.field("postmaster_status").strip(),
+            start_gate=GateState(answer.field("start_gate")),
+            start_requested=answer.field("start_requested") == "yes",
         )
     except (ValueError, LookupError):
         return None

@@ -28,6 +28,7 @@ from failoverd.core.facts.cluster import (
     SPOKE,
     ClusterView,
     Epoch,
+    GateState,
     HostFacts,
     Installation,
     Instant,
@@ -59,9 +60,20 @@ class Calibration:
     postmaster_started: str
 
     def is_of(self, facts: HostFacts) -> bool:
-        """Return whether the facts come from the same boot, user and data directory."""
-        identity = (self.boot_id, self.user, self.directory_identity)
-        return identity == (facts.boot_id, facts.user, facts.directory_identity)
+        """Return whether the facts come from the same user, data directory and boot.
+
+        A later boot counts too if the start gate is closed, because the server cannot have started
+        unseen. Only the inode is compared then, since device numbers can change with a boot.
+        """
+        if self.user != facts.user:
+            return False
+        if self.boot_id == facts.boot_id:
+            return self.directory_identity == facts.directory_identity
+        inodes = {
+            identity.rpartition(":")[2]
+            for identity in (self.directory_identity, facts.directory_identity)
+        }
+        return facts.start_gate is GateState.CLOSED and len(inodes) == 1
 
 
 def update_calibrations(

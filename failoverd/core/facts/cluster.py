@@ -258,6 +258,17 @@ class Guard(enum.StrEnum):
     """A `standby.signal` without our marker: a real standby, or a guard placed by someone else."""
 
 
+class GateState(enum.StrEnum):
+    """The state of a node's start gate, as its host reports it."""
+
+    UNSUPPORTED = ""
+    """The installed host program is too old to know about start gates and restarts."""
+    NONE = "none"
+    """No gate is installed for this data directory."""
+    OPEN = "open"
+    CLOSED = "closed"
+
+
 @dataclass(frozen=True, slots=True)
 class HostFacts:
     """What the host program saw on a database host in one round trip."""
@@ -290,6 +301,9 @@ class HostFacts:
     """Another failover manager on the host, such as Patroni. failoverd then only observes."""
     postmaster_status: str = ""
     """The status in postmaster.pid (starting, stopping, ready or standby), or empty if unknown."""
+    start_gate: GateState = GateState.UNSUPPORTED
+    start_requested: bool = False
+    """Whether the gate has held a start since the host booted, and the server is still down."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,12 +13,18 @@ therefore extend nothing, however often they are sent and however late they arri
 
 All timestamps here use a clock that keeps running during suspend (CLOCK_BOOTTIME). On a clock that
 stops, 50 s since a renewal could really be an hour. Renewals are kept only in memory
-(daemon/dead_man_renewal.py), so a new process must arm the switch again.
+(daemon/dead_man_renewal.py).
+
+A new process knows nothing about the renewals, and the switch may have disarmed itself since. It
+can prove the fence only with a marker: a catalog row that exists while the watcher runs, on a host
+whose start gate is closed. If every named standby is frozen, has replayed all its WAL and still
+shows the marker, the watcher was running when replication ended. That proof does not expire.
 """
 
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
@@ -107,6 +113,17 @@ def window(
     return ExpiryWindow(Instant(silent_from + FIRES_WITHIN_S), Instant(ends))
 
 
+def marked_window(
+    arming: Arming, renewed_until: Instant, frozen: Mapping[NodeName, Instant]
+) -> ExpiryWindow | None:
+    """Return the window for a switch whose marker is on every named standby. It never closes."""
+    if not arming.marker or not arming.standbys or not arming.standbys <= frozen.keys():
+        return None
+    frozen_at = max(frozen[name] for name in arming.standbys)
+    silent_from = max(renewed_until + arming.ttl_s, frozen_at)
+    return ExpiryWindow(Instant(silent_from + FIRES_WITHIN_S), Instant(math.inf))
+
+
 def sent_by_host_clock(uptime_s: float, answered_at: Instant, now: Instant) -> int:
     """Return the timestamp for a renewal sent now, in centiseconds of the host's uptime.
 
@@ -141,6 +158,8 @@ class Phase(enum.StrEnum):
     LOST = "lost"
     """The switch can no longer prove a fence. It may or may not still be running."""
     DISARMING = "disarming"
+    INHERITED = "inherited"
+    """An earlier process armed it with a marker. It is not renewed, but can prove a fence."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +184,17 @@ class Arming:
     armed_for: ServerRun | None = None
     reading: HostClockReading | None = None
     """The timestamp that was sent with the arming, which counts as the first renewal."""
+    gated: bool = False
+    """Whether the node's start gate was closed when the arming was requested."""
+    marker: str = ""
+    """The name of the arming while it has a marker. It is cleared before the server may start."""
+    inherited_at: Instant | None = None
+    """When this process took over. No renewal can have been sent later."""
+
+    @property
+    def can_prove(self) -> bool:
+        """Return whether the expiry of this switch would prove a fence."""
+        return self.phase in (Phase.ARMED, Phase.INHERITED)
 
 
 def renewals_of(dead_man: DeadMan | None, arming: Arming | None) -> DeadMan | None:

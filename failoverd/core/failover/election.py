@@ -248,6 +248,14 @@ class ElectionTerms:
     """Excluded nodes, with the reason. They are not frozen, and no primary is fenced for them."""
     curable: bool = False
     """Whether salvage may be able to copy the candidate's missing WAL from the old primary."""
+    max_unseen_s: float | None = None
+    """If set, it limits the writes since the last contact, and `max_loss_bytes` only the lag."""
+    stops_within_s: float | None = None
+    """How long a dead-man switch lets the old primary accept writes that no standby receives."""
+    fence_takes_s: float = 0.0
+    """How much longer the old primary may write, if it is yet to be powered off."""
+    unseen_accepted: bool = False
+    """Whether the writes since the last contact were judged before the host was powered off."""
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
@@ -302,8 +310,8 @@ def _judge_loss(
     position: Lsn, memory: Memory, terms: ElectionTerms, guarantees: list[_GuaranteeHolders]
 ) -> tuple[WalLoss, str | None]:
     """Return the loss from promoting at `position`, and a refusal if it is not acceptable."""
-    loss = wal_loss(position, memory, terms.proof)
-    reason = _why_loss_too_large(loss, memory, terms)
+    loss = wal_loss(position, memory, terms.proof, terms)
+    reason = _why_loss_too_large(loss, position, memory, terms)
     if loss.nothing:
         return loss, reason
     # Any missing WAL, whether measured or estimated, may contain guaranteed commits.
@@ -327,7 +335,14 @@ NOT_KNOWN = "the amount of data lost is unknown"
 LOWERED = "acknowledged commits may be missing, since commits did not wait for enough standbys"
 
 
-def _why_loss_too_large(loss: WalLoss, memory: Memory, terms: ElectionTerms) -> str | None:
+def _why_loss_too_large(
+    loss: WalLoss, position: Lsn, memory: Memory, terms: ElectionTerms
+) -> str | None:
+    limits_apart = terms.max_unseen_s is not None or terms.unseen_accepted
+    was_shut_down = terms.proof is not None and terms.proof.control_state is ControlState.SHUT_DOWN
+    is_estimate = not loss.proven and not was_shut_down
+    if limits_apart and is_estimate and terms.max_loss_bytes and memory.primary_lsn is not None:
+        return _why_lag_or_time_too_large(max(0, memory.primary_lsn - position), memory, terms)
     if loss.lost_bytes > terms.max_loss_bytes:
         return (
             f"would lose too much: {loss.sentence}; max_data_loss is {size(terms.max_loss_bytes)}"
@@ -337,6 +352,34 @@ def _why_loss_too_large(loss: WalLoss, memory: Memory, terms: ElectionTerms) -> 
     if terms.max_loss_bytes == 0:
         return f"may lose data, and max_data_loss is 0: {loss.sentence}"
     return f"may lose any amount of data: {loss.sentence}" if memory.primary_lsn is None else None
+
+
+def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTerms) -> str | None:
+    """Judge the lag at the last contact and the time since then, each against its own limit."""
+    if lag_bytes > terms.max_loss_bytes:
+        return (
+            f"would lose too much: it was {size(lag_bytes)} behind at the last contact;"
+            f" max_data_loss is {size(terms.max_loss_bytes)}"
+        )
+    if terms.max_unseen_s is None or terms.unseen_accepted or terms.loss_accepted:
+        return None
+    unseen_s = _unseen_s(memory, terms.proof, terms)
+    if unseen_s is not None and unseen_s <= terms.max_unseen_s:
+        return None
+    period = "an unknown time" if unseen_s is None else span(unseen_s)
+    return f"may lose the writes of {period}; max_unseen_writes is {span(terms.max_unseen_s)}"
+
+
+def _unseen_s(
+    memory: Memory, proof: FenceProof | None, terms: ElectionTerms | None
+) -> float | None:
+    """Return how long the old primary may have written after it was last seen, if that is known."""
+    seen_at, bound_s = memory.primary_lsn_at, None if terms is None else terms.stops_within_s
+    if seen_at is None:
+        return bound_s
+    unseen_s = max(0.0, _wrote_until(memory, seen_at, proof) - seen_at)
+    unseen_s += 0.0 if terms is None else terms.fence_takes_s
+    return unseen_s if bound_s is None else min(unseen_s, bound_s)
 
 
 def _why_excluded(
@@ -422,7 +465,9 @@ def _guarantee_holders(
     return _GuaranteeHolders(description, needed, available, frozenset(promised))
 
 
-def wal_loss(position: Lsn, memory: Memory, proof: FenceProof | None) -> WalLoss:
+def wal_loss(
+    position: Lsn, memory: Memory, proof: FenceProof | None, terms: ElectionTerms | None = None
+) -> WalLoss:
     """Return the WAL that is lost if a standby at `position` is promoted.
 
     The result is exact if the end of the old primary's WAL was read. It is proven to be zero after
@@ -447,13 +492,12 @@ def wal_loss(position: Lsn, memory: Memory, proof: FenceProof | None) -> WalLoss
         return WalLoss(lost, False, sentence)
     if memory.primary_lsn is None:
         return WalLoss(0, False, f"{NOT_KNOWN}: the primary's WAL position was never seen")
-    if memory.primary_lsn_at is None:
+    unseen_s = _unseen_s(memory, proof, terms)
+    if unseen_s is None:
         lost = max(0, memory.primary_lsn - position)
         least = f"at least {size(lost)} of WAL are lost" if lost else "some WAL may be lost"
         since = "failoverd has not seen the primary's WAL position since it started"
         return WalLoss(lost, False, f"{least}: {since}")
-    until = _wrote_until(memory, memory.primary_lsn_at, proof)
-    unseen_s = max(0.0, until - memory.primary_lsn_at)
     by_dead_man = proof is not None and proof.kind is ProofKind.DEAD_MAN_EXPIRED
     rate = memory.peak_wal_rate + (ASKS_BYTES_S if by_dead_man else 0.0)
     lost = max(0, memory.primary_lsn - position + int(rate * unseen_s))
@@ -462,7 +506,9 @@ def wal_loss(position: Lsn, memory: Memory, proof: FenceProof | None) -> WalLoss
     )
     detail = unseen if unseen_s >= 1 else ""
     sentence = f"up to about {size(lost)} of WAL may be lost{detail}"
-    return WalLoss(lost, False, sentence if lost else "no data loss is expected")
+    if not lost:
+        sentence = "no data loss is expected" if proof is None else f"{NOT_KNOWN}{detail}"
+    return WalLoss(lost, False, sentence)
 
 
 def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant:

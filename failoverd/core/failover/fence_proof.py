@@ -30,6 +30,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.failover.election import NOT_KNOWN, Election, eligible_position
 from failoverd.core.failover.preconditions import block, final_election, trial_election
+from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.machine import Machine
@@ -304,4 +305,9 @@ def while_fence_is_pending(
         return fencing if due and not machine.unexpected_writers else state
     if machine.paused_by is not None:
         return give_up_fence(fencing, machine, machine.paused_by)
+    if diagnosis is Diagnosis.UNCLEAR and not why_not_restart(machine, fencing.primary, policy):
+        # Without a start gate, a rebooted host proves no fence. The server is restarted instead.
+        return Reverting(fencing.primary, False, None, f"the host of {fencing.primary} is back")
+    # Skip the backoff once the host responds again, because it can now be fenced directly.
+    due = due or (state.diagnosis is Diagnosis.UNREACHABLE and diagnosis in SEEN_DEAD)
     return fencing if due and may_fence_again(fencing.incident, machine, policy) else state

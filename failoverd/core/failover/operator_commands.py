@@ -43,6 +43,7 @@ from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import events, results
 from failoverd.core.state.jobs import Job, NodeJob, Scheduled
 from failoverd.core.state.machine import Machine, adopt_primary, mode_of
+from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import (
     Blocked,
     BlockReason,
@@ -503,7 +504,12 @@ def _resume(machine: Machine, *_: object) -> Applied:
 def _acknowledge(machine: Machine, *_: object) -> Applied:
     blocked = isinstance(machine.state, Blocked) and not machine.in_procedure
     after = _watch_again(machine, over=blocked)
-    return replace(machine, last_confirmed=None, failovers=()), after
+    restarts = {
+        node: restart
+        for node, restart in machine.restarts.items()
+        if restart.phase is not RestartPhase.GAVE_UP
+    }
+    return replace(machine, last_confirmed=None, failovers=(), restarts=restarts), after
 
 
 def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Applied:

@@ -20,12 +20,14 @@ from failoverd.core.facts.cluster import (
     in_seconds,
     next_retry,
 )
-from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.dead_man import FIRES_WITHIN_S, TTL_S
 from failoverd.core.failover.election import Election, ElectionTerms, elect
-from failoverd.core.policy import Mode, Policy
+from failoverd.core.failover.restart_safety import why_not_restart
+from failoverd.core.policy import CooldownMode, Mode, Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import OperatorSwitchover, Order, Trigger
 from failoverd.core.state.machine import Machine
+from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Incident, Paused
 from failoverd.text import listed, shell_word, span, they
 
@@ -123,6 +125,45 @@ def _refused_by_rule(
     if not machine.memory.seen_healthy:
         why = "failoverd has never seen this primary healthy, so it cannot diagnose the failure"
         return block(BlockReason.NEVER_SEEN_HEALTHY, why, now)
+    limited = _refused_by_rate_limit(machine, now, policy)
+    if limited is None or policy.cooldown_mode is CooldownMode.STRICT:
+        return limited
+    if _overrides_rate_limits(incident.diagnosis, machine, now, policy):
+        return None
+    return replace(limited, retry_at=retry_at(now, 0))  # The host may be lost at any moment.
+
+
+def _overrides_rate_limits(
+    diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy
+) -> bool:
+    """Return whether to fail over despite the limits, because no restart is possible (rule 14).
+
+    A lost host is always replaced. For any other failure, each node gets one more turn per day, so
+    that a fault which follows the primary role cannot move it around forever.
+    """
+    if diagnosis is Diagnosis.UNREACHABLE:
+        return True
+    primary = machine.primary_report.name
+    restart = machine.restarts.get(primary)
+    was_refused = restart is not None and restart.phase is RestartPhase.REFUSED
+    if not (was_refused or why_not_restart(machine, primary, policy)):
+        return False
+    return _failovers_in_last_day(machine, now) < policy.max_per_day + len(policy.nodes)
+
+
+def why_restart_instead(machine: Machine, now: Now, policy: Policy) -> str:
+    """Return why a crashed primary would not be replaced, or "" if it would be."""
+    state = machine.state
+    if isinstance(state, Blocked) and state.reason is BlockReason.LOSS_TOO_LARGE:
+        return state.why
+    election = trial_election(None, machine, policy)
+    if election.candidate is None:
+        return election.sentence
+    limited = _refused_by_rate_limit(machine, now, policy)
+    return "" if limited is None else limited.why
+
+
+def _refused_by_rate_limit(machine: Machine, now: Now, policy: Policy) -> Blocked | None:
     remaining = cooldown_remaining_s(machine, now, policy)
     if remaining > 0:
         why = f"the last failover was less than {span(policy.cooldown_s)} ago (failover.cooldown)"
@@ -175,7 +216,18 @@ def election_terms(
     readable = proof is None or proof.kind is ProofKind.STOPPED
     curable = policy.salvage and policy.disk_first and readable
     limit = policy.max_data_loss_bytes
-    terms = ElectionTerms(limit, proof=proof, frozen=frozen, curable=curable)
+    by_dead_man = proof is not None and proof.kind is ProofKind.DEAD_MAN_EXPIRED
+    # Only a fencing ladder lists its steps. An operator's confirmation is judged when it is given.
+    by_ladder = proof is not None and bool(proof.evidence.rungs)
+    terms = ElectionTerms(
+        limit,
+        proof=proof,
+        frozen=frozen,
+        curable=curable,
+        max_unseen_s=policy.max_unseen_writes_s,
+        stops_within_s=_unseen_bound_s(policy) if by_dead_man else None,
+        unseen_accepted=by_ladder and not (readable or by_dead_man),
+    )
     if incident is None:
         return terms
     accepted = incident.accept_loss_bytes
@@ -205,12 +257,50 @@ def trial_election(
 
     `disk_is_lost` means that the old primary's host is gone, so no WAL can be salvaged from it.
     """
-    why = "must first rejoin as a standby"
-    kept_out = {node: why for node in policy.nodes if machine.kept_out(node)}
-    terms = replace(election_terms(incident, policy, proof, None), kept_out=kept_out)
+    terms = _trial_terms(incident, machine, policy, proof)
     if disk_is_lost:
         terms = replace(terms, curable=False)
+    if proof is None and machine.diagnosis is Diagnosis.UNREACHABLE:
+        if machine.dead_man is not None and machine.dead_man.can_prove:
+            terms = replace(terms, stops_within_s=_unseen_bound_s(policy))
+        else:
+            terms = replace(terms, fence_takes_s=policy.power_off_s)
     return elect(machine.view, machine.memory, policy, terms)
+
+
+def election_after_power_off(
+    incident: Incident | None, machine: Machine, policy: Policy
+) -> Election:
+    """Return which standby could be promoted if powering the primary off took its full timeout.
+
+    Without an incident, the failure has yet to be detected, which takes time too.
+    """
+    takes_s = policy.power_off_s + (policy.threshold_s if incident is None else 0.0)
+    terms = _trial_terms(incident, machine, policy, None)
+    terms = replace(terms, curable=False, fence_takes_s=takes_s)
+    return elect(machine.view, machine.memory, policy, terms)
+
+
+def _trial_terms(
+    incident: Incident | None, machine: Machine, policy: Policy, proof: FenceProof | None
+) -> ElectionTerms:
+    why = "must first rejoin as a standby"
+    kept_out = {node: why for node in policy.nodes if machine.kept_out(node)}
+    return replace(election_terms(incident, policy, proof, None), kept_out=kept_out)
+
+
+def stops_within_s(policy: Policy) -> float:
+    """Return how long after its last probe an isolated primary has certainly stopped itself.
+
+    If no dead-man switch is configured, the default TTL is assumed.
+    """
+    ttl_s = TTL_S if policy.dead_man is None else policy.dead_man.ttl_s
+    return policy.interval_s + max(policy.threshold_s, ttl_s) + FIRES_WITHIN_S
+
+
+def _unseen_bound_s(policy: Policy) -> float | None:
+    """The bound relies on disarming when the lag is unknown, which needs `max_unseen_writes`."""
+    return None if policy.max_unseen_writes_s is None else stops_within_s(policy)
 
 
 def final_election(
@@ -311,6 +401,8 @@ def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[tuple
         yield f"failover.mode is {policy.mode}, so automatic failover is off", ""
     if not machine.memory.seen_healthy:
         yield "failoverd has never seen this primary healthy", ""
+    if policy.cooldown_mode is CooldownMode.PREFER_RESTART:
+        return
     remaining = cooldown_remaining_s(machine, now, policy)
     if remaining > 0:
         cooldown = f"the cooldown blocks automatic failover for another {span(remaining)}"
@@ -327,7 +419,7 @@ def _failovers_in_last_day(machine: Machine, now: Now) -> int:
 
 def _why_not_fenceable(machine: Machine, primary: NodeName, policy: Policy) -> tuple[str, ...]:
     """Return why the primary could not be fenced if it failed now."""
-    armed = machine.dead_man is not None and machine.dead_man.phase is Phase.ARMED
+    armed = machine.dead_man is not None and machine.dead_man.can_prove
     if armed or policy.fences_without_host:
         return ()
     if primary not in machine.memory.calibrations:

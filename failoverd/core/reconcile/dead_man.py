@@ -2,7 +2,8 @@
 
 The switch is armed only while a failover is possible: if no standby could take over, a primary that
 stops itself only does harm. It is disarmed before anything that could be mistaken for isolation: a
-planned stop, a pause during which PostgreSQL may be restarted, or the daemon's shutdown. Renewals
+planned stop, a restart, a pause during which PostgreSQL may be restarted, or the daemon's shutdown.
+A switch with a marker stays armed through a shutdown, because the next daemon can use it. Renewals
 are not decisions and are not journaled.
 """
 
@@ -12,7 +13,7 @@ import math
 from collections import Counter
 from dataclasses import replace
 
-from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
+from failoverd.core.diagnosis.diagnosis import FINE, GONE, Diagnosis
 from failoverd.core.diagnosis.memory import RATE_HALVES_S, same_start
 from failoverd.core.facts.cluster import (
     Epoch,
@@ -25,12 +26,21 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import FIRED, FIRES_WITHIN_S, TTL_S, Arming, Phase, ServerRun
 from failoverd.core.failover.election import Election
-from failoverd.core.failover.preconditions import blocking_rules, trial_election
+from failoverd.core.failover.preconditions import blocking_rules, stops_within_s, trial_election
 from failoverd.core.policy import DeadManPolicy, Mode, Policy
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, StopMode
 from failoverd.core.state.events import DaemonStops, DeadManLost, Event, Observed
 from failoverd.core.state.machine import Machine, mode_of
-from failoverd.core.state.states import Blocked, Fencing, Paused, Reverting, Settling, Watching
+from failoverd.core.state.recovery import RestartPhase
+from failoverd.core.state.states import (
+    Blocked,
+    Fencing,
+    Paused,
+    Reverting,
+    Settling,
+    Suspect,
+    Watching,
+)
 from failoverd.text import listed, size, span
 
 STEADY_S = 5.0
@@ -43,6 +53,8 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     """Arm or disarm the dead-man switch as the current state requires."""
     arming = machine.dead_man
     match event:
+        case DaemonStops() if arming is not None and arming.marker:
+            return machine
         case DaemonStops():
             return disarm_dead_man(machine, "failoverd is shutting down")
         case DeadManLost(name=name, why=why) if arming is not None and name == arming.name:
@@ -99,7 +111,7 @@ def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]
     arming = machine.dead_man
     if (
         arming is None
-        or arming.phase is not Phase.ARMED
+        or not arming.can_prove
         or arming.node != state.primary
         or machine.promotion_requested
     ):
@@ -147,13 +159,28 @@ def wanted_standbys(
     rule, _ = next(blocking_rules(machine, now, policy), ("", ""))
     if rule:
         return rule
+    gate = machine.gates.get(machine.primary_report.name)
+    if gate is not None and not gate.holds:
+        return f"the start gate of {machine.memory.primary} is not closed yet"
     election = trial_election(None, machine, policy)
     if election.candidate is None:
         return election.sentence
-    lost = lost_until_it_ends(machine, policy, election)
-    if lost > policy.max_data_loss_bytes:
-        # If the switch fired, the estimated loss would be too large to promote any standby.
-        limit = policy.max_data_loss_bytes
+    too_much = _why_loss_too_large(machine, policy, election)
+    if too_much:
+        return too_much
+    # WAL cannot be salvaged from a host that is unreachable long enough for the switch to fire.
+    without_disk = trial_election(None, machine, policy, disk_is_lost=True)
+    if without_disk.candidate is None:
+        return without_disk.sentence
+    return standbys_to_name(machine, dead_man, policy) or _NO_STANDBY
+
+
+def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) -> str:
+    """Return why no standby would be promoted if the switch fired, or "" if one would be."""
+    lost, limit = lost_until_it_ends(machine, policy, election), policy.max_data_loss_bytes
+    if policy.max_unseen_writes_s is None:
+        if lost <= limit:
+            return ""
         quiet_s = RATE_HALVES_S * math.log2(lost / limit) if limit else 0.0
         later = f"; it is armed again after {math.ceil(quiet_s / 60)} min of low write activity"
         return (
@@ -161,11 +188,17 @@ def wanted_standbys(
             f" lost before it stops itself, and max_data_loss is {size(limit)}"
             f"{later if limit else ''}"
         )
-    # WAL cannot be salvaged from a host that is unreachable long enough for the switch to fire.
-    without_disk = trial_election(None, machine, policy, disk_is_lost=True)
-    if without_disk.candidate is None:
-        return without_disk.sentence
-    return standbys_to_name(machine, dead_man, policy) or _NO_STANDBY
+    if election.loss is not None and election.loss.proven:
+        return ""
+    if stops_within_s(policy) > policy.max_unseen_writes_s:
+        return (
+            f"an isolated primary may accept writes for {span(stops_within_s(policy))} before it"
+            f" stops itself, and max_unseen_writes is {span(policy.max_unseen_writes_s)}"
+        )
+    # Half the limit leaves time to disarm the switch before a growing lag exceeds all of it.
+    if lost > limit // 2:
+        return f"{election.candidate} lags by {size(lost)}, more than half of max_data_loss"
+    return ""
 
 
 def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | None = None) -> int:
@@ -178,6 +211,8 @@ def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | No
     election = election or trial_election(None, machine, policy)
     if election.loss is None or election.loss.proven:
         return 0
+    if policy.max_unseen_writes_s is not None:
+        return election.loss.lost_bytes  # This is the lag. The later writes have their own limit.
     # This is the time from the loss of the connection until the expiry is proved.
     ttl_s = TTL_S if policy.dead_man is None else policy.dead_man.ttl_s
     ends_within_s = max(policy.threshold_s, ttl_s) + FIRES_WITHIN_S
@@ -192,9 +227,7 @@ def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
     arming = machine.dead_man
     if arming is not None:
         return (
-            ""
-            if arming.phase is Phase.ARMED
-            else _PHASES[arming.phase].format(why=arming.why or "just now")
+            "" if arming.can_prove else _PHASES[arming.phase].format(why=arming.why or "just now")
         )
     reason = _why_disarm(machine, policy)
     if reason or policy.dead_man is None:
@@ -211,7 +244,11 @@ def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
     The result is empty if the switch is armed or about to be.
     """
     arming = machine.dead_man
-    if arming is not None and arming.phase in (Phase.ASKED, Phase.ARMED) and not arming.failed:
+    if (
+        arming is not None
+        and (arming.can_prove or arming.phase is Phase.ASKED)
+        and not arming.failed
+    ):
         return ""
     why = why_not_armed(machine, now, policy)
     return "" if why == _ABOUT_TO_ARM else why
@@ -233,6 +270,9 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
         return machine.other_managers_text or f"failover.mode is {policy.mode}"
     if machine.dead_man is not None and machine.dead_man.node != primary:
         return f"{machine.dead_man.node} is no longer the primary"
+    restart = None if primary is None else machine.restarts.get(primary)
+    if restart is not None and restart.phase is RestartPhase.REQUESTED:
+        return f"{primary} is being restarted"
     match machine.state:
         case Paused(by=by):
             return f"failoverd is paused by {by}"
@@ -240,10 +280,30 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
             return f"{primary} is being shut down deliberately"
         case Reverting():
             return "a failover is being reverted"
-        case Blocked(returns_to=None):
+        case Blocked(returns_to=None) if not _is_only_proof(machine):
             return "no standby would take over now"
+        case Suspect() if _is_lag_unknown(machine, policy):
+            return "the replication lag cannot be measured"
         case _:
             return ""
+
+
+def _is_only_proof(machine: Machine) -> bool:
+    """Return whether a marked switch must be kept, since its host cannot be asked to disarm it.
+
+    After a power cut, a standby may become a candidate only seconds later.
+    """
+    marked = machine.dead_man is not None and bool(machine.dead_man.marker)
+    return marked and not machine.primary_report.host.look.ok
+
+
+def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:
+    """Return whether renewals would keep a primary running whose writes failoverd does not see."""
+    report, seen_at = machine.primary_report, machine.memory.primary_lsn_at
+    if policy.max_unseen_writes_s is None or seen_at is None or machine.diagnosis in GONE:
+        return False
+    is_renewed = report.host.look.ok and report.host_of_now
+    return is_renewed and report.began_at - seen_at > policy.threshold_s
 
 
 # Changes in the state of the switch.
@@ -259,18 +319,22 @@ def _booted_since(machine: Machine, arming: Arming) -> bool:
 def lose_dead_man(machine: Machine, node: NodeName, why: str, now: Now) -> Machine:
     """Mark the switch as lost. It no longer counts as proof, and is armed again after a delay."""
     arming = machine.dead_man
-    if arming is None or arming.phase is not Phase.ARMED or arming.node != node:
+    if arming is None or not arming.can_prove or arming.node != node:
         return machine
     at = in_seconds(now, LOST_RETRY_S)
-    lost = replace(arming, name="", armed_for=None, reading=None)
+    lost = _without_proof(arming)
     return replace(machine, dead_man=replace(lost, phase=Phase.LOST, why=why, retry_at=at))
 
 
 def request_anew(machine: Machine, arming: Arming, at: Instant | None = None) -> Machine:
     """Issue a request under a new number, so that an identical request counts as a new one."""
     number = machine.dead_man_number + 1
-    request = replace(arming, number=number, retry_at=at, name="", armed_for=None, reading=None)
+    request = replace(_without_proof(arming), number=number, retry_at=at)
     return replace(machine, dead_man=request, dead_man_number=number, dead_man_unlike_since=None)
+
+
+def _without_proof(arming: Arming) -> Arming:
+    return replace(arming, name="", armed_for=None, reading=None, marker="", inherited_at=None)
 
 
 def fired_without_successor(machine: Machine, policy: Policy) -> bool:
@@ -298,6 +362,8 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
     if (
         not same_server
         or arming.ttl_s != dead_man.ttl_s
+        or arming.phase is Phase.INHERITED
+        or (_is_gated(machine) and not arming.gated)
         or (arming.phase is Phase.LOST and not arming.retry_at)
     ):
         return _request_arming(
@@ -308,6 +374,8 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
     since = machine.dead_man_unlike_since
     # A standby in maintenance may be stopped at any moment, so do not wait.
     in_maintenance = not arming.standbys.isdisjoint(machine.memory.maintenance)
+    if isinstance(wanted, str) and _lags_beyond_limit(machine, arming, policy):
+        return disarm_dead_man(machine, wanted)
     if since is None and not in_maintenance:
         return replace(machine, dead_man_unlike_since=now.monotonic)
     if since is not None and now.monotonic - since < STEADY_S and not in_maintenance:
@@ -317,6 +385,21 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
     return _request_arming(machine, wanted, dead_man)
 
 
+def _lags_beyond_limit(machine: Machine, arming: Arming, policy: Policy) -> bool:
+    """Return whether every named standby was last seen further behind than `max_data_loss`."""
+    written = machine.memory.primary_lsn
+    if policy.max_unseen_writes_s is None or written is None or machine.memory.promise:
+        return False
+    servers = (machine.view.report(name).last_server for name in arming.standbys)
+    lags = [written - server.received_lsn for server in servers if server and server.received_lsn]
+    return min(lags, default=0) > policy.max_data_loss_bytes
+
+
+def _is_gated(machine: Machine) -> bool:
+    gate = machine.gates.get(machine.primary_report.name)
+    return gate is not None and gate.holds
+
+
 def _request_arming(
     machine: Machine, standbys: frozenset[NodeName], dead_man: DeadManPolicy
 ) -> Machine:
@@ -324,6 +407,7 @@ def _request_arming(
     assert machine.memory.primary is not None
     epoch = machine.epoch or machine.next_epoch
     arming = Arming(machine.memory.primary, standbys, dead_man.ttl_s, epoch, Phase.ASKED, 0)
+    arming = replace(arming, gated=_is_gated(machine))
     return request_anew(replace(machine, epoch=epoch), arming)
 
 
@@ -351,6 +435,8 @@ def dead_man_change_text(before: Machine, after: Machine) -> str:
                 f"The dead-man switch on {new.node} is armed: it stops {new.node} after"
                 f" {span(new.ttl_s)} without contact with failoverd and {standbys}."
             )
+        case Phase.INHERITED:
+            return ""
         case Phase.LOST:
             return f"The dead-man switch on {new.node} was lost: {new.why}."
         case Phase.DISARMING:

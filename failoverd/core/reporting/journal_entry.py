@@ -26,6 +26,7 @@ from failoverd.core.failover.preconditions import final_election
 from failoverd.core.failover.salvage import exact_loss
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import dead_man_change_text
+from failoverd.core.reconcile.restarts import restart_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.sentences import (
@@ -99,6 +100,8 @@ class EntryKind(enum.StrEnum):
     """A redirect target was found to point somewhere other than the primary."""
     DEAD_MAN = "dead_man"
     """The dead-man switch was armed, disarmed or lost."""
+    RESTART = "restart"
+    """A server is being restarted, or failoverd has stopped trying."""
     SYNCHRONOUS = "synchronous"
     """failoverd chose a new set of synchronous standbys."""
     KNOWLEDGE = "knowledge"
@@ -206,6 +209,7 @@ def journal_entry(
         parts.append("The split brain is over: only one node accepts writes.")
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         parts.append(_maintenance_over(before, after))
+    parts.append(restart_change_text(before, after))
     parts.append(dead_man_change_text(before, after))
     parts.append(_synchronous_text(before, after))
     if not any(parts):
@@ -299,6 +303,8 @@ def _kind(before: Machine, event: events.Event, after: Machine) -> EntryKind:
             return EntryKind.REPLY
         case events.DeadManLost() | events.DaemonStops():
             return EntryKind.DEAD_MAN
+        case events.Observed() if restart_change_text(before, after):
+            return EntryKind.RESTART
         case events.Observed() if _synchronous_text(before, after):
             return EntryKind.SYNCHRONOUS
         case events.Observed() if before.diagnosis is not after.diagnosis:

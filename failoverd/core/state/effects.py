@@ -45,6 +45,8 @@ class Fence:
     attempt: int = 0
     wal_from: Lsn | None = None
     """The likely candidate's WAL position. If it is set, the reply includes where the WAL ends."""
+    keep_power_on: str = ""
+    """If it is set, the reason to skip the ladder's fence agents and commands."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -261,6 +263,33 @@ class Checkpoint(OnNode):
     """Run a checkpoint to shorten a clean shutdown. It may take minutes, but blocks no client."""
 
 
+@dataclass(frozen=True, slots=True)
+class SetGate(OnNode):
+    """Open or close the node's start gate."""
+
+    closed: bool
+    attempt: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Restart(OnNode):
+    """Start a server that is down, in its old role. The node sets apply only to a primary."""
+
+    timeline: Timeline
+    as_primary: bool = False
+    required_position: Lsn | None = None
+    """A position that the primary's WAL must reach."""
+    fenced: frozenset[NodeName] = frozenset()
+    """Nodes that the journal records as fenced."""
+    unreachable: frozenset[NodeName] = frozenset()
+    """Nodes that need not respond. Every other node must show that it is a standby."""
+    frozen: frozenset[NodeName] = frozenset()
+    """Standbys that this daemon has detached."""
+    off_timeline: frozenset[NodeName] = frozenset()
+    """Standbys that may hold WAL of an earlier primary, so that their position means nothing."""
+    attempt: int = 0
+
+
 Effect = (
     Fence
     | ReadSettings
@@ -285,6 +314,8 @@ Effect = (
     | MeasureDivergence
     | Rejoin
     | Checkpoint
+    | SetGate
+    | Restart
 )
 
 WANTED: Mapping[type[Effect], str] = {
@@ -311,6 +342,8 @@ WANTED: Mapping[type[Effect], str] = {
     MeasureDivergence: "count the commits that only {node} has",
     Rejoin: "rejoin {node} as a standby",
     Checkpoint: "run a checkpoint on {node}",
+    SetGate: "change the start gate of {node}",
+    Restart: "start {node}",
 }
 """A description of each effect, worded to follow "could not" in an error message."""
 

@@ -53,6 +53,7 @@ from failoverd.core.state.jobs import (
     job_after_proof,
     restart_job,
 )
+from failoverd.core.state.recovery import Gate, PendingPowerOff, ServerRestart
 from failoverd.core.state.states import (
     Blocked,
     Confirming,
@@ -137,6 +138,15 @@ class Machine:
     targets_seen: Mapping[TargetName, TargetReport] = field(
         default_factory=dict[TargetName, TargetReport]
     )
+    gates: Mapping[NodeName, Gate] = field(default_factory=dict[NodeName, Gate])
+    """The wanted state of each start gate that is installed."""
+    restarts: Mapping[NodeName, ServerRestart] = field(
+        default_factory=dict[NodeName, ServerRestart]
+    )
+    powering_off: Mapping[NodeName, PendingPowerOff] = field(
+        default_factory=dict[NodeName, PendingPowerOff]
+    )
+    """Nodes that must not be restarted or rejoined yet, because they may still lose power."""
 
     def with_view(self, event: Event, policy: Policy) -> Machine:
         """Return the machine updated with an observation."""
@@ -565,6 +575,12 @@ def seen_since(view: ClusterView, instant: Instant) -> ClusterView:
         return view
     nodes = {name: report for name, report in view.nodes.items() if report.began_at >= instant}
     return replace(view, nodes=nodes)
+
+
+def with_epoch(machine: Machine) -> Machine:
+    """Take an epoch that the hosts accept, if the journal is new and they have seen others."""
+    is_behind = not machine.epoch and machine.memory.highest_epoch
+    return replace(machine, epoch=machine.next_epoch) if is_behind else machine
 
 
 def mode_of(machine: Machine, policy: Policy) -> Mode:

@@ -54,7 +54,7 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
         memory=memory,
         synchronous=machine.synchronous and replace(machine.synchronous, retry_at=None),
         unmeasured=machine.unmeasured and replace(machine.unmeasured, retry_at=None),
-        dead_man=_rearmed_dead_man(machine),
+        dead_man=_restored_dead_man(machine, now),
         dead_man_unlike_since=None,
         jobs={
             n: replace(j, retry_at=None, keep_down_at=None, rejoin_at=None)
@@ -67,6 +67,18 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
             n: replace(t, retry_at=None, since=Instant(0.0)) for n, t in machine.targets.items()
         },
         targets_seen={},
+        gates={
+            node: replace(gate, since=Instant(0.0), retry_at=None)
+            for node, gate in machine.gates.items()
+        },
+        restarts={
+            node: replace(restart, since=now, retry_at=None, request=None)
+            for node, restart in machine.restarts.items()
+        },
+        powering_off={
+            node: replace(pending, until=Instant(now + pending.timeout_s))
+            for node, pending in machine.powering_off.items()
+        },
         stopping_since=None,
         unproved_since=None,
     )
@@ -155,11 +167,13 @@ def _last_diagnosis(machine: Machine) -> Diagnosis | None:
             return None if machine.incident is None else machine.incident.diagnosis
 
 
-def _rearmed_dead_man(machine: Machine) -> Arming | None:
-    """Reset the dead-man switch to be armed again: another process's arming proves nothing here."""
+def _restored_dead_man(machine: Machine, now: Instant) -> Arming | None:
+    """Inherit a dead-man switch that has a marker. Any other must be armed again to be of use."""
     arming = machine.dead_man
     if arming is None:
         return None
+    if arming.marker:
+        return replace(arming, phase=Phase.INHERITED, name="", reading=None, inherited_at=now)
     phase = Phase.DISARMING if arming.phase is Phase.DISARMING else Phase.ASKED
     return replace(
         arming, phase=phase, failed=0, retry_at=None, name="", armed_for=None, reading=None, why=""

@@ -164,6 +164,8 @@ class DeadManArmed:
     reading: HostClockReading
     """The host clock reading that was sent with the arming request."""
     evidence: Evidence
+    marked: bool = False
+    """Whether the watcher holds a marker, with which a later daemon can prove the fence."""
 
 
 class SynchronousSet(Answer):
@@ -180,6 +182,22 @@ class PrimaryPrepared(Answer):
 
 class DeadManDisarmed(Answer): ...
 
+
+class GateSet(Answer):
+    """The start gate's state is on its host's disk."""
+
+
+@dataclass(frozen=True, slots=True)
+class Restarted:
+    """The postmaster is running. It may still be recovering."""
+
+    evidence: Evidence
+    last_error: str = ""
+    """The last fatal error that the server had logged before this start."""
+
+
+NOT_STARTED = "not_started"
+"""The failure reason when a start was attempted and the server did not come up."""
 
 STALE_EPOCH = "stale_epoch"
 """A fence was refused because the host has acted for another daemon or a later incident."""
@@ -238,6 +256,8 @@ Result = (
     | Rejoining
     | Rejoined
     | Checkpointed
+    | GateSet
+    | Restarted
     | EffectFailed
 )
 
@@ -269,6 +289,8 @@ ANSWERS: Mapping[type[Result], str] = {
     Rejoining: "Rejoining",
     Rejoined: "Rejoined",
     Checkpointed: "Checkpointed",
+    GateSet: "GateSet",
+    Restarted: "Restarted",
     EffectFailed: "EffectFailed",
 }
 """The `answer` stored in journal entries for each result. It must not change on a class rename."""

@@ -59,6 +59,8 @@ class Incident:
     """Standbys whose promotion failed. Each is proved stopped before another one is promoted."""
     not_salvaged: tuple[NodeName, ...] = ()
     """Nodes whose disks were just tried without success, for so long that the proof expired."""
+    keep_power_on: str = ""
+    """If it is set, the reason why the current fencing attempt must not power the host off."""
 
 
 @dataclass(frozen=True, slots=True)

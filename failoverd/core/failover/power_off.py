@@ -1,0 +1,60 @@
+"""Decide whether a fence may power a host off, and track the power-offs that may be pending.
+
+A host that is powered off cannot serve again and cannot give up its WAL. So it is powered off only
+if a standby could then be promoted (rule 22).
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import Evidence, NodeName, Now, in_seconds
+from failoverd.core.failover.preconditions import election_after_power_off
+from failoverd.core.policy import Policy
+from failoverd.core.state.machine import Machine
+from failoverd.core.state.recovery import PendingPowerOff
+from failoverd.core.state.states import Fencing, Incident, State
+
+POWER_RUNGS = frozenset({"agent", "command"})
+"""The steps of a fencing ladder that act on the host from outside."""
+
+
+def why_not_power_off(incident: Incident | None, machine: Machine, policy: Policy) -> str:
+    """Return why the primary's host must not be powered off now, or "" if it may be."""
+    primary = machine.primary_report.name
+    if machine.promotion_requested:
+        return ""  # The promotion cannot be revoked, so the old primary must go.
+    gate = machine.gates.get(primary)
+    if gate is not None and not gate.holds:
+        return f"the start gate of {primary} is open, so it could start as a primary again"
+    election = election_after_power_off(incident, machine, policy)
+    return "" if election.candidate is not None else election.sentence
+
+
+def settle_power_off(
+    machine: Machine, state: State, now: Now, policy: Policy
+) -> tuple[Machine, State]:
+    """At the start of each fencing attempt, decide whether it may power the host off."""
+    if not (policy.fences_without_host and isinstance(state, Fencing)):
+        return machine, state
+    if isinstance(machine.state, Fencing) and machine.state.attempt == state.attempt:
+        return machine, state
+    why = why_not_power_off(state.incident, machine, policy)
+    state = replace(state, incident=replace(state.incident, keep_power_on=why))
+    if why:
+        return machine, state
+    # The fence's reply normally ends this wait. An agent may take its timeout twice.
+    until = in_seconds(now, policy.limits.fence_s + 2 * policy.power_off_s)
+    pending = PendingPowerOff(policy.power_off_s, until)
+    return replace(machine, powering_off={**machine.powering_off, state.primary: pending}), state
+
+
+def record_power_off(machine: Machine, node: NodeName, evidence: Evidence, now: Now) -> Machine:
+    """Record a fence's reply. A power-off that was not confirmed gets its timeout once more."""
+    pending = machine.powering_off.get(node)
+    if pending is None or not evidence.rungs:
+        return machine
+    others = {name: other for name, other in machine.powering_off.items() if name != node}
+    if any(tried.rung in POWER_RUNGS and tried.outcome == "failed" for tried in evidence.rungs):
+        others[node] = replace(pending, until=in_seconds(now, pending.timeout_s))
+    return replace(machine, powering_off=others)

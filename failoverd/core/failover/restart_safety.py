@@ -1,0 +1,196 @@
+"""Decide whether a server that is down may be restarted in its old role (rule 20).
+
+A standby may be restarted as a standby. A primary may be restarted only if no other node can have
+been promoted. effects/restart.py checks that again right before the start, and reads the disks.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from failoverd.core.diagnosis.diagnosis import SHUT_DOWN
+from failoverd.core.facts.cluster import GateState, Guard, HostFacts, Lsn, NodeName, NodeReport
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.state.jobs import Job
+from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.recovery import RestartPhase
+from failoverd.text import listed, they
+
+PROMPTLY_S = 600.0
+"""With a standby unreachable, a primary is restarted only this soon after it was last seen."""
+
+UNFLUSHED_BYTES = 16 << 20
+"""A power cut can lose this much written WAL. PostgreSQL flushes each segment when it is full."""
+
+_JOBS_OF_A_RUNNING_SERVER = frozenset(
+    {Job.OWED_UNGUARD, Job.EQUIPPING, Job.DETACHED, Job.REPOINTING, Job.OWED_THAW}
+)
+
+
+class DownCause(enum.StrEnum):
+    """Why a server that is down should be running. The value is worded to follow "because"."""
+
+    REQUESTED = "its start is waiting for a permit"
+    REBOOTED = "its host was rebooted"
+    CRASHED = "it crashed"
+
+
+def down_facts(machine: Machine, node: NodeName) -> HostFacts | None:
+    """Return the host's facts if this round shows that nothing of the node's server runs."""
+    report = machine.view.report(node)
+    facts = _current_facts(report)
+    if facts is None or facts.processes or facts.listener or report.heard:
+        return None
+    calibration = machine.memory.calibrations.get(node)
+    same_user = calibration is None or calibration.user == facts.user
+    same_cluster = facts.system_identifier == machine.memory.system_identifier
+    return facts if same_user and same_cluster else None
+
+
+def down_cause(machine: Machine, node: NodeName, facts: HostFacts) -> DownCause | None:
+    """Return why the server should be running, or None if it was stopped deliberately."""
+    is_primary = node == machine.memory.primary
+    if facts.start_requested and is_primary:
+        return DownCause.REQUESTED
+    calibration = machine.memory.calibrations.get(node)
+    if calibration is not None and calibration.boot_id != facts.boot_id:
+        return DownCause.REBOOTED
+    restart = machine.restarts.get(node)
+    if restart is not None and restart.phase in (RestartPhase.FAILED, RestartPhase.GAVE_UP):
+        return DownCause.CRASHED
+    if facts.control_state in SHUT_DOWN:
+        return None
+    # An immediate shutdown removes postmaster.pid. For a primary it counts as a crash anyway.
+    just_started = restart is not None and restart.phase is RestartPhase.STARTED
+    crashed = is_primary or just_started or facts.postmaster_pid is not None
+    return DownCause.CRASHED if crashed else None
+
+
+def why_not_restart(machine: Machine, node: NodeName, policy: Policy) -> str:
+    """Return why the node must not be restarted now, or "" if it may be."""
+    facts = down_facts(machine, node)
+    if facts is None:
+        return f"{node} is not known to be down"
+    cause = down_cause(machine, node, facts)
+    if cause is None:
+        return f"{node} was stopped deliberately"
+    restart = machine.restarts.get(node)
+    if restart is not None and restart.phase is RestartPhase.GAVE_UP:
+        return restart.why
+    is_primary = node == machine.memory.primary
+    if facts.guard is not (Guard.NONE if is_primary else Guard.FOREIGN):
+        return f"{node} would not start in its old role"
+    return why_not_restart_if_down(machine, node, policy, requested=cause is DownCause.REQUESTED)
+
+
+def why_not_restart_if_down(
+    machine: Machine, node: NodeName, policy: Policy, *, requested: bool = False
+) -> str:
+    """Return what would forbid a restart if the node were down, or "".
+
+    `requested` means that something else is starting the server, and only needs a permit. That is
+    not an action of failoverd's own, so the keys that control restarts do not apply.
+    """
+    reason = _why_not_allowed(machine, node, policy, requested=requested)
+    if reason or node != machine.memory.primary:
+        return reason
+    if not (machine.memory.seen_healthy or requested):
+        return f"failoverd has never seen {node} healthy"
+    replaced_by = sorted(
+        {
+            *machine.other_writers,
+            *machine.promotion_requested,
+            *machine.frozen_elsewhere,
+            *machine.on_later_timeline,
+        }
+    )
+    if replaced_by:
+        return f"{listed(replaced_by)} may have been promoted"
+    unseen = unseen_nodes(machine, policy)
+    may_ignore = (policy.restart_without_standbys or requested) and all(
+        _vanished_before_the_primary(machine, other, policy) for other in unseen
+    )
+    if unseen and not may_ignore:
+        return f"{they(unseen, 'is', 'are')} unreachable and may have been promoted"
+    return ""
+
+
+def unseen_nodes(machine: Machine, policy: Policy) -> list[NodeName]:
+    """Return the nodes, besides the primary, that are neither fenced nor seen to be standbys."""
+
+    def is_standby(report: NodeReport) -> bool:
+        facts = report.host.facts if report.host.look.ok else None
+        # In a calm cluster, a host is not probed in every round. The effect checks it again.
+        return report.is_standby or (facts is not None and facts.guard is not Guard.NONE)
+
+    return [
+        node
+        for node in sorted(policy.nodes)
+        if node != machine.memory.primary
+        and not machine.kept_out(node)
+        and not is_standby(machine.view.report(node))
+    ]
+
+
+def required_position(machine: Machine) -> Lsn | None:
+    """Return a position that the primary's WAL must reach, or it has lost part of its history."""
+    memory = machine.memory
+    positions = [
+        report.last_server.replayed_lsn
+        for report in machine.view.others(machine.primary_report.name)
+        if report.last_server is not None
+        and report.last_server.in_recovery
+        and report.last_server.replayed_lsn is not None
+        and report.last_server.system_identifier == memory.system_identifier
+        and report.last_server.timeline == memory.timeline
+        and report.name not in machine.jobs
+    ]
+    if memory.primary_lsn is not None:
+        positions.append(Lsn(max(0, memory.primary_lsn.bytes - UNFLUSHED_BYTES)))
+    return max(positions, default=None)
+
+
+def _current_facts(report: NodeReport) -> HostFacts | None:
+    return report.host.facts if report.host.look.ok and report.host_of_now else None
+
+
+def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, requested: bool) -> str:
+    mode, job = mode_of(machine, policy), machine.jobs.get(node)
+    facts = machine.view.report(node).host.facts
+    if machine.paused_by is not None:
+        return f"failoverd is paused by {machine.paused_by}"
+    if mode is Mode.OBSERVE or (mode is Mode.MANUAL and not requested):
+        return machine.other_managers_text or f"failover.mode is {policy.mode}"
+    if not (policy.restart or requested):
+        return "failover.restart is false"
+    if facts is None:
+        return f"the host of {node} has not responded"
+    if facts.start_gate is GateState.UNSUPPORTED:
+        return f"the host program on {node} is too old to restart it"
+    if node in machine.memory.maintenance:
+        return f"{node} is in maintenance"
+    if node in machine.powering_off:
+        return f"a power-off of {node} may still be in progress"
+    given_up = () if machine.incident is None else machine.incident.given_up
+    if node in machine.promotion_requested or node in given_up:
+        return f"{node} was asked to promote"
+    if job is not None and job.job not in _JOBS_OF_A_RUNNING_SERVER:
+        return f"{node} must first rejoin as a standby"
+    return ""
+
+
+def _vanished_before_the_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether this process saw the primary running after the node had stopped responding.
+
+    Then only a manual promotion of the unreachable node can have made it a primary.
+    """
+    primary, report = machine.primary_report, machine.view.report(node)
+    seen = primary.last_server
+    if seen is None or seen.in_recovery or primary.began_at - seen.seen_at > PROMPTLY_S:
+        return False
+    if report.heard or (report.host.look.ok and report.host.facts is not None):
+        return False  # It responds, and does not look like a standby.
+    last = report.last_server
+    return last is None or (
+        last.in_recovery and seen.seen_at - last.seen_at > policy.interval_s / 2
+    )

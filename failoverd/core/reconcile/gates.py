@@ -1,0 +1,81 @@
+"""Decide which start gates are closed (rule 19).
+
+A closed gate lets a server start as a primary only with a permit from failoverd, and lets standbys
+pass. It is closed on every node, so that it is already closed when a standby is promoted. It is
+open only where failoverd will not replace the server: on the primary during a pause, and in observe
+mode. A node that was replaced keeps its gate closed in any case.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import GateState, NodeName, Now, next_retry
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.state import effects, results
+from failoverd.core.state.events import Replied
+from failoverd.core.state.jobs import RECORDED
+from failoverd.core.state.machine import Machine, mode_of, with_epoch
+from failoverd.core.state.recovery import Gate
+
+FIRST_RETRY_S = 1.0
+LONGEST_RETRY_S = 30.0
+
+
+def update_gates(machine: Machine, now: Now, policy: Policy) -> Machine:
+    """Request a change for each installed gate that is not in its wanted state."""
+    if machine.in_procedure or machine.memory.primary is None:
+        return machine
+    updated = ((node, _next_gate(machine, node, now, policy)) for node in policy.nodes)
+    gates = {node: gate for node, gate in updated if gate is not None}
+    return machine if gates == machine.gates else replace(with_epoch(machine), gates=gates)
+
+
+def gate_effects(machine: Machine) -> Iterator[effects.SetGate]:
+    """Yield the pending changes, for hosts that respond."""
+    if machine.in_procedure or machine.is_redirecting:
+        return
+    for node, gate in sorted(machine.gates.items()):
+        is_due = not gate.confirmed and gate.retry_at is None
+        if is_due and machine.view.report(node).host.look.ok:
+            yield effects.SetGate(node, machine.epoch, gate.closed, gate.attempt)
+
+
+def record_gate(machine: Machine, reply: Replied, effect: effects.SetGate, now: Now) -> Machine:
+    """Record the result of opening or closing a gate."""
+    gate = machine.gates.get(effect.node)
+    if gate is None or (gate.closed, gate.attempt) != (effect.closed, effect.attempt):
+        return machine
+    if isinstance(reply.result, results.GateSet):
+        gate = replace(gate, confirmed=True, since=now.monotonic)
+    else:
+        retry_at = next_retry(now, gate.attempt, FIRST_RETRY_S, LONGEST_RETRY_S)
+        gate = replace(gate, attempt=gate.attempt + 1, retry_at=retry_at)
+    return replace(machine, gates={**machine.gates, effect.node: gate})
+
+
+def _next_gate(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Gate | None:
+    gate, facts = machine.gates.get(node), machine.view.report(node).host.facts
+    is_news = facts is not None and (gate is None or facts.seen_at > gate.since)
+    seen = facts.start_gate if facts is not None and is_news else None
+    if seen in (GateState.NONE, GateState.UNSUPPORTED) or (seen is None and gate is None):
+        return None
+    closed = not _may_be_open(machine, node, policy)
+    if gate is None or gate.closed != closed:
+        return Gate(closed, since=now.monotonic)
+    if gate.confirmed and seen is not None and (seen is GateState.CLOSED) != closed:
+        return Gate(closed, since=now.monotonic)
+    return gate
+
+
+def _may_be_open(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    job, arming = machine.jobs.get(node), machine.dead_man
+    if job is not None and job.job in RECORDED:
+        return False
+    if arming is not None and arming.node == node and arming.marker:
+        return False  # The marker proves a fence only while the gate is closed.
+    if mode_of(machine, policy) is Mode.OBSERVE:
+        return True
+    is_replaced = bool(machine.other_writers or machine.on_later_timeline)
+    return machine.paused_by is not None and node == machine.memory.primary and not is_replaced

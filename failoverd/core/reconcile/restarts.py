@@ -1,0 +1,247 @@
+"""Keep servers running: restart crashed standbys, and primaries that are not to be replaced.
+
+A restart is a job of one node and not a state of the cluster. While the primary's restart is in
+progress, no automatic failover begins. failover/restart_safety.py says which restarts are safe.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis
+from failoverd.core.facts.cluster import Epoch, NodeName, Now, in_seconds
+from failoverd.core.failover.preconditions import why_restart_instead
+from failoverd.core.failover.restart_safety import (
+    DownCause,
+    down_cause,
+    down_facts,
+    required_position,
+    unseen_nodes,
+    why_not_restart,
+)
+from failoverd.core.policy import OnCrash, Policy
+from failoverd.core.state import effects, results
+from failoverd.core.state.events import Replied
+from failoverd.core.state.machine import Machine, with_epoch
+from failoverd.core.state.recovery import (
+    FAILED_STARTS_WINDOW_S,
+    MAX_FAILED_STARTS,
+    STABLE_AFTER_S,
+    RestartPhase,
+    ServerRestart,
+)
+from failoverd.core.state.states import Blocked, Suspect, Watching
+from failoverd.text import as_sentence, span
+
+FAILED_RETRY_S = 1.0
+REFUSED_RETRY_S = 5.0
+
+
+def update_restarts(machine: Machine, now: Now, policy: Policy) -> Machine:
+    """Request the restarts that the latest probes call for, and track those in progress."""
+    for node in machine.restarts:
+        machine = _with_restart(machine, node, _track(machine, node, now, policy))
+    for node in policy.nodes:
+        if machine.view.report(node).heard or not _may_request(machine, node, now):
+            continue
+        why = _why_restart(machine, node, now, policy)
+        if why:
+            machine = _request(machine, node, why, now, policy)
+    return machine
+
+
+def restart_effects(machine: Machine) -> Iterator[effects.Restart]:
+    """Yield the requested restarts. A primary waits until its dead-man switch is disarmed."""
+    for node, restart in sorted(machine.restarts.items()):
+        armed = machine.dead_man is not None and machine.dead_man.node == node
+        if restart.request is not None and _state_allows(machine, node) and not armed:
+            yield restart.request
+
+
+def is_restarting_primary(machine: Machine) -> bool:
+    """Return whether a restart of the primary is in progress, so that no failover may begin."""
+    restart = (
+        None if machine.memory.primary is None else machine.restarts.get(machine.memory.primary)
+    )
+    if restart is None or machine.diagnosis is Diagnosis.UNREACHABLE:
+        return False
+    if restart.phase is RestartPhase.STARTED:
+        return machine.primary_report.began_at <= restart.since
+    return restart.phase in (RestartPhase.REQUESTED, RestartPhase.FAILED)
+
+
+def record_restart(machine: Machine, reply: Replied, effect: effects.Restart, now: Now) -> Machine:
+    """Record the result of a start."""
+    restart = machine.restarts.get(effect.node)
+    if restart is None or restart.request != effect:
+        return machine
+    restart = replace(restart, request=None, since=now.monotonic)
+    match reply.result:
+        case results.Restarted(last_error=last_error):
+            restart = replace(restart, phase=RestartPhase.STARTED, last_error=last_error)
+        case results.EffectFailed(reason=results.NOT_STARTED, evidence=evidence):
+            restart = _failed(restart, effect.node, evidence.sentence, now)
+        case result:
+            restart = _refused(restart, result.evidence.sentence, now)
+    return _with_restart(machine, effect.node, restart)
+
+
+def restart_change_text(before: Machine, after: Machine) -> str:
+    """Describe the restarts that this step requested or gave up, or return ""."""
+    sentences: list[str] = []
+    for node, restart in sorted(after.restarts.items()):
+        old = before.restarts.get(node)
+        if old is not None and (old.phase, old.number) == (restart.phase, restart.number):
+            continue
+        if restart.phase is RestartPhase.REQUESTED:
+            role = "the primary" if restart.as_primary else "a standby"
+            sentences.append(f"Starting {node} as {role}, because {restart.why}.")
+        elif restart.phase is RestartPhase.GAVE_UP:
+            sentences.append(f"{as_sentence(restart.why)} To try again: failoverd ack")
+    return " ".join(sentences)
+
+
+def _with_restart(machine: Machine, node: NodeName, restart: ServerRestart | None) -> Machine:
+    if restart is machine.restarts.get(node):
+        return machine
+    others = {name: other for name, other in machine.restarts.items() if name != node}
+    return replace(machine, restarts=others if restart is None else {**others, node: restart})
+
+
+def _state_allows(machine: Machine, node: NodeName) -> bool:
+    """A standby may also start while a failover is blocked, since it may be what is missing."""
+    if node == machine.memory.primary:
+        return isinstance(machine.state, (Suspect, Blocked)) and not machine.in_procedure
+    is_known = machine.memory.primary is not None
+    return is_known and isinstance(machine.state, (Watching, Suspect, Blocked))
+
+
+def _may_request(machine: Machine, node: NodeName, now: Now) -> bool:
+    restart = machine.restarts.get(node)
+    if restart is not None:
+        waits = restart.retry_at is not None and now.monotonic < restart.retry_at
+        in_progress = restart.phase in (RestartPhase.REQUESTED, RestartPhase.STARTED)
+        if waits or in_progress or machine.view.report(node).began_at <= restart.since:
+            return False
+    return _state_allows(machine, node)
+
+
+def _why_restart(machine: Machine, node: NodeName, now: Now, policy: Policy) -> str:
+    """Return the reason to restart the node now, or "" if it is not to be restarted."""
+    facts = down_facts(machine, node)
+    cause = None if facts is None else down_cause(machine, node, facts)
+    if cause is None or why_not_restart(machine, node, policy):
+        return ""
+    if node != machine.memory.primary:
+        return cause
+    if machine.diagnosis not in {*SEEN_DEAD, Diagnosis.UNCLEAR}:
+        return ""
+    restart = machine.restarts.get(node)
+    if cause is not DownCause.CRASHED or (restart and restart.phase is RestartPhase.FAILED):
+        return cause
+    if policy.on_crash is OnCrash.RESTART:
+        return f"{cause} and failover.on_crash is restart"
+    # Right after a crash, the diagnosis is unclear until the standbys have noticed it too.
+    obstacle = why_restart_instead(machine, now, policy) if machine.diagnosis in SEEN_DEAD else ""
+    return f"{cause} and {obstacle}" if obstacle else ""
+
+
+def _request(machine: Machine, node: NodeName, why: str, now: Now, policy: Policy) -> Machine:
+    machine, old = with_epoch(machine), machine.restarts.get(node)
+    as_primary, number = node == machine.memory.primary, 0 if old is None else old.number + 1
+    request = effects.Restart(node, Epoch(machine.epoch), machine.memory.timeline, attempt=number)
+    if as_primary:
+        request = replace(
+            request,
+            as_primary=True,
+            required_position=required_position(machine),
+            fenced=frozenset(filter(machine.kept_out, policy.nodes)),
+            unreachable=frozenset(unseen_nodes(machine, policy)),
+            frozen=frozenset(machine.saved),
+            off_timeline=frozenset(
+                other
+                for other in policy.nodes
+                if machine.memory.standby_timelines.get(other) != machine.memory.timeline
+            ),
+        )
+    earlier = () if old is None else old.failed_starts
+    recent = tuple(at for at in earlier if at > now.wall - FAILED_STARTS_WINDOW_S)
+    restart = ServerRestart(
+        RestartPhase.REQUESTED, as_primary, why, number, (*recent, now.wall), now.monotonic
+    )
+    return _with_restart(machine, node, replace(restart, request=request))
+
+
+def _track(machine: Machine, node: NodeName, now: Now, policy: Policy) -> ServerRestart | None:
+    """Return the node's record as the latest probe leaves it, or None if it is obsolete."""
+    restart, report = machine.restarts[node], machine.view.report(node)
+    changed_role = restart.as_primary != (node == machine.memory.primary)
+    if node not in policy.nodes or changed_role or machine.kept_out(node):
+        return None
+    if restart.phase is RestartPhase.REQUESTED:
+        return _track_request(restart, machine, node, now, policy)
+    if restart.phase is RestartPhase.RUNNING:
+        recent = any(at > now.wall - FAILED_STARTS_WINDOW_S for at in restart.failed_starts)
+        return restart if recent else None
+    if report.began_at <= restart.since:
+        return restart
+    if restart.phase is RestartPhase.STARTED:
+        return _track_start(restart, machine, node, now)
+    if report.server is not None:
+        return replace(restart, phase=RestartPhase.RUNNING, retry_at=None)
+    if restart.phase is RestartPhase.FAILED and (why := why_not_restart(machine, node, policy)):
+        return replace(restart, phase=RestartPhase.REFUSED, why=f"{restart.why}; {why}")
+    return restart
+
+
+def _track_request(
+    restart: ServerRestart, machine: Machine, node: NodeName, now: Now, policy: Policy
+) -> ServerRestart:
+    """Withdraw a request that could not be sent yet, if it is no longer safe or wanted."""
+    armed = machine.dead_man is not None and machine.dead_man.node == node
+    is_held_back = armed or not _state_allows(machine, node)
+    if restart.request is not None and not is_held_back:
+        return restart
+    why = why_not_restart(machine, node, policy)
+    if restart.request is not None and _state_allows(machine, node) and not why:
+        return restart
+    withdrawn = replace(restart, request=None, since=now.monotonic)
+    return replace(_refused(withdrawn, why or "the start was interrupted", now), retry_at=None)
+
+
+def _track_start(
+    restart: ServerRestart, machine: Machine, node: NodeName, now: Now
+) -> ServerRestart:
+    facts, report = down_facts(machine, node), machine.view.report(node)
+    if facts is not None and down_cause(machine, node, facts) is not None:
+        logged = f": {restart.last_error}" if restart.last_error else ""
+        return _failed(restart, node, f"it stopped again right after starting{logged}", now)
+    is_stable = report.server is not None and report.began_at - restart.since >= STABLE_AFTER_S
+    if is_stable or facts is not None:  # It is up, or was stopped deliberately.
+        return replace(
+            restart, phase=RestartPhase.RUNNING, failed_starts=restart.failed_starts[:-1]
+        )
+    return restart
+
+
+def _failed(restart: ServerRestart, node: NodeName, why: str, now: Now) -> ServerRestart:
+    if len(restart.failed_starts) < MAX_FAILED_STARTS:
+        retry_at = in_seconds(now, FAILED_RETRY_S)
+        return replace(restart, phase=RestartPhase.FAILED, why=why, retry_at=retry_at)
+    summary = (
+        f"{node} failed to start {MAX_FAILED_STARTS} times within {span(FAILED_STARTS_WINDOW_S)},"
+        f" so failoverd has stopped trying ({why})"
+    )
+    return replace(restart, phase=RestartPhase.GAVE_UP, why=summary, retry_at=None)
+
+
+def _refused(restart: ServerRestart, why: str, now: Now) -> ServerRestart:
+    """Nothing was started, so the attempt does not count as a failed start."""
+    return replace(
+        restart,
+        phase=RestartPhase.REFUSED,
+        why=why,
+        failed_starts=restart.failed_starts[:-1],
+        retry_at=in_seconds(now, REFUSED_RETRY_S),
+    )
