@@ -134,6 +134,7 @@ clusters:
       #      ttl: 5
       #      key: {name: failoverd, algorithm: hmac-sha256, secret: {file: /etc/failoverd/tsig}}
       #  - command: {argv: [/usr/local/bin/redirect], check: false}
+    # health_checks: {listen: 192.0.2.1, ports: {pg1: 8001, pg2: 8002}}   # docs/load-balancers.md
 daemon:
   listen: 127.0.0.1:9187                # status page, metrics and API; read-only without a token
   # tls: {cert_file: /etc/failoverd/tls.crt, key_file: /etc/failoverd/tls.key, client_ca_file: /etc/failoverd/ca.crt}

@@ -68,6 +68,7 @@ def check_together(configuration: models.Configuration) -> Iterator[Problem]:
         yield ("daemon", "token_file"), f"{message}; write {instead}"
     yield from _check_notify(daemon.notify)
     yield from _check_leadership(daemon.leadership)
+    yield from _check_health_ports(configuration)
     taken: dict[tuple[str, int], str] = {}
     for name, cluster in configuration.clusters.items():
         all_settings = {node: node_settings(cluster, node) for node in cluster.nodes}
@@ -90,6 +91,24 @@ def check_together(configuration: models.Configuration) -> Iterator[Problem]:
         yield from check_targets(name, cluster)
         yield from _check_dead_man(name, cluster)
         yield from _check_slot_names(name, cluster)
+
+
+def _check_health_ports(configuration: models.Configuration) -> Iterator[Problem]:
+    """Check that each health check port belongs to a known node, and to only one."""
+    owners: dict[tuple[str, int], str] = {}
+    for name, cluster in configuration.clusters.items():
+        if cluster.health_checks is None:
+            continue
+        for node, port in cluster.health_checks.ports.items():
+            at: Place = ("clusters", name, "health_checks", "ports", node)
+            owner = owners.setdefault((cluster.health_checks.listen, port), f"{name}.{node}")
+            if node not in cluster.nodes:
+                yield (
+                    at,
+                    f"is not a node of this cluster; write {' or '.join(sorted(cluster.nodes))}",
+                )
+            elif owner != f"{name}.{node}":
+                yield at, f"is also the port of {owner} (got {port}); write another port"
 
 
 def _check_slot_names(name: str, cluster: models.Cluster) -> Iterator[Problem]:

@@ -1259,6 +1259,15 @@ class Switchover(Section):
     """
 
 
+class HealthChecks(Section):
+    """Patroni-compatible health checks that the daemon serves, with one port per node."""
+
+    listen: Host = "127.0.0.1"
+    """Address on which failoverd listens for health checks."""
+    ports: Annotated[dict[Name, Port], Field(min_length=1)]
+    """Maps each node to the port on which the load balancer checks it."""
+
+
 class Cluster(Section):
     """One primary and its standbys."""
 
@@ -1298,6 +1307,8 @@ class Cluster(Section):
 
     None is needed if applications use target_session_attrs.
     """
+    health_checks: HealthChecks | None = None
+    """Serves /primary, /replica and similar paths to load balancers (docs/load-balancers.md)."""
 
 
 class Configuration(Section):

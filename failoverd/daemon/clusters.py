@@ -16,6 +16,7 @@ from typing import Any
 from failoverd import clock
 from failoverd.api.events import EventStream
 from failoverd.api.haproxy_agent import ports_of, serve_agent_checks
+from failoverd.api.health_checks import serve_health_checks
 from failoverd.api.page import MANY_CLUSTERS
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
@@ -179,12 +180,18 @@ class Clusters:
         at_once = {n for n in names if self._stopping or self.supervisors[n].in_procedure}
         for name, after_s in start_times(names, frozenset(at_once)):
             watch, readiness = self.supervisors[name].run, self.readiness[name].run
-            self._tasks.begin(name, watch, readiness, self._agent_checks(name), after_s)
+            self._tasks.begin(name, watch, readiness, self._balancer_checks(name), after_s)
 
-    def _agent_checks(self, name: str) -> Work:
-        """Return the task function that serves this cluster's HAProxy agent checks."""
-        machine = functools.partial(self.machine_of, name)
-        return functools.partial(serve_agent_checks, ports_of(self._section_of(name)), machine)
+    def _balancer_checks(self, name: str) -> Work:
+        """Return the task function that serves this cluster's agent checks and health checks."""
+        section, machine = self._section_of(name), functools.partial(self.machine_of, name)
+
+        async def serve() -> None:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(serve_agent_checks(ports_of(section), machine))
+                group.create_task(serve_health_checks(section.health_checks, machine))
+
+        return serve
 
     def _ended(self, name: str) -> None:
         """Forget a cluster that was removed from the configuration. Its journal is kept."""
@@ -301,7 +308,7 @@ class Clusters:
         for name, setup in setups.items():
             self.supervisors[name].reload(setup)
         log.logger().info(f"configuration reloaded; cluster changes: {diff}")
-        await self._move_agent_checks(diff.changed, before)
+        await self._move_balancer_checks(diff.changed, before)
         await self._remove(diff.removed)
         return None
 
@@ -316,10 +323,11 @@ class Clusters:
         machines = {name: self.machine_of(name) for name in diff.removed}
         return why_not_removed(diff.removed, machines)
 
-    async def _move_agent_checks(self, names: tuple[str, ...], before: Configuration) -> None:
+    async def _move_balancer_checks(self, names: tuple[str, ...], before: Configuration) -> None:
         for name in names:
-            if ports_of(before.clusters[name]) != ports_of(self._section_of(name)):
-                await self._tasks.replace_agent_checks(name, self._agent_checks(name))
+            old, new = before.clusters[name], self._section_of(name)
+            if (ports_of(old), old.health_checks) != (ports_of(new), new.health_checks):
+                await self._tasks.replace_agent_checks(name, self._balancer_checks(name))
 
     async def _remove(self, names: tuple[str, ...]) -> None:
         """Stop monitoring these clusters.

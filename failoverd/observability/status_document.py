@@ -24,6 +24,7 @@ from failoverd.core.reporting.advice import (
     expectation,
     why_not_to_stop_yet,
 )
+from failoverd.core.reporting.health import is_synchronous
 from failoverd.core.reporting.sentences import primary_message, state_sentence
 from failoverd.core.state.jobs import NodeJob
 from failoverd.core.state.machine import Machine, mode_of
@@ -254,7 +255,7 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "lsn": None if position is None else str(position),
         "lag_bytes": lag_bytes(report, machine),
         "lag_s": server.replay_lag_s if server is not None and server.in_recovery else None,
-        "synchronous": _is_synchronous(name, machine),
+        "synchronous": is_synchronous(machine, name),
         "replay_backlog_bytes": backlog_bytes(server),
         "replay": backlog_sentence(server, machine.memory.replay_stands.get(name)),
         "replay_paused": server is not None and server.replay_paused,
@@ -305,18 +306,6 @@ def _maintenance(node: NodeName, machine: Machine, policy: Policy) -> Maintenanc
         "wait": why_not_to_stop_yet(machine, node, policy),
         "commits_would_hang": commits_would_hang(machine, node, policy),
     }
-
-
-def _is_synchronous(name: NodeName, machine: Machine) -> bool:
-    """Return whether the primary reports the node as a synchronous standby."""
-    if machine.memory.primary is None:
-        return False
-    primary = machine.view.server(machine.memory.primary)
-    application_name = machine.memory.name_on_primary(name)
-    return primary is not None and any(
-        sender.sync_state in ("sync", "quorum") and sender.application_name == application_name
-        for sender in primary.senders
-    )
 
 
 def _follows(server: ServerFacts | None, policy: Policy) -> str | None:

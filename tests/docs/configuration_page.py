@@ -25,7 +25,8 @@ ORDER = (
     "Cluster", "Node", "Postgres", "Sql", "Secret", "Ssh", "Detection", "Failover", "Fencing",
     "Rung", "Agent", "OwnCommand", "DeadMan", "NodeAgent", "Limits", "Target", "Haproxy",
     "AgentCheck", "PgBouncer", "VirtualIp", "Dns", "DnsKey", "RedirectCommand", "Replication",
-    "Switchover", "Daemon", "Tls", "Log", "Leadership", "Notify", "Webhook", "NotifyCommand",
+    "Switchover", "HealthChecks",
+    "Daemon", "Tls", "Log", "Leadership", "Notify", "Webhook", "NotifyCommand",
 )  # fmt: skip
 
 
@@ -86,6 +87,7 @@ _KEY = {
             "Switchover",
         )
     },
+    "HealthChecks": "clusters.NAME.health_checks",
     "Daemon": "daemon",
     "Tls": "daemon.tls",
     "Log": "daemon.log",
