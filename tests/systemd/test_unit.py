@@ -61,7 +61,7 @@ def started(machine):
 @pytest.mark.systemd
 def test_start_returns_when_it_is_ready_and_says_what_it_does(started):
     assert started.show("ActiveState") == "active"
-    assert "main: Looking at every server" in started.wait_for(
+    assert "main: Probing every node" in started.wait_for(
         "StatusText", lambda text: "main:" in text
     )
 
@@ -188,7 +188,7 @@ def test_it_is_restarted_when_it_reaches_its_memory_limit(started):
     give_memory_back(started)
     started.wait_for("MainPID", lambda pid: pid not in ("0", before))
     started.wait_for("ActiveState", lambda state: state == "active")
-    assert "main: Looking at every server" in started.wait_for(
+    assert "main: Probing every node" in started.wait_for(
         "StatusText", lambda text: "main:" in text
     )
 

@@ -67,8 +67,8 @@ def test_a_failover_can_be_watched_on_the_page(lab):
         w.pg1.kill9_postmaster()
         w.wait(lambda: "pg1 crashed, pg2 took over" in browser.words, 30, "the page shows it")
         w.wait(lambda: browser.run(CROSSED_OUT) == ["pg1"], 30, "pg1 is crossed out")
-        w.wait(lambda: "pg2 is the primary now" in browser.words, 10, "its log, too")
-        w.wait(lambda: "pg2 takes writes" in browser.words, 15, "the incident is told")
+        w.wait(lambda: "pg2 is now the primary" in browser.words, 10, "its log, too")
+        w.wait(lambda: "pg2 accepts writes" in browser.words, 15, "the incident is told")
         browser.run("document.querySelector('#log').open = false")
         photograph(browser, "status-page", 850)
         browser.run("document.querySelector('#log').open = true")
@@ -98,7 +98,7 @@ def test_it_can_be_read_on_a_telephone_by_keyboard_and_by_a_screen_reader(lab, d
         assert browser.run("return document.querySelectorAll('main h1, h1').length") == 1
         assert browser.run("return matchMedia('(prefers-color-scheme: dark)').matches") is dark
         browser.press(TAB)
-        assert browser.run(FOCUSED) == "To the clusters"
+        assert browser.run(FOCUSED) == "Skip to the clusters"
         assert all(URL.rstrip("/") in one for one in browser.run(REQUESTED))
 
 
@@ -111,15 +111,15 @@ def test_without_javascript_it_is_whole_comes_anew_by_itself_and_is_used_by_keyb
         assert "live" not in browser.words.split("main")[0]
         w.pg1.kill9_postmaster()
         w.wait_until_failed_over()
-        w.wait(lambda: "pg2 takes writes" in browser.words, 30, "it has come anew")
+        w.wait(lambda: "pg2 accepts writes" in browser.words, 30, "it has come anew")
         # From its top, by keys alone: past what is above, to the incident, and into it.
         browser.open(URL)
         browser.press(TAB)
-        assert browser.run(FOCUSED) == "To the clusters"
+        assert browser.run(FOCUSED) == "Skip to the clusters"
         browser.press(ENTER)
         assert browser.run("return location.hash") == "#main"
         browser.press(TAB)
-        assert "Its report" in browser.run(FOCUSED)
+        assert "Full report" in browser.run(FOCUSED)
         assert browser.run(OUTLINED) is True
         browser.press(ENTER)
         w.wait(lambda: "What to do next" in browser.words, 15, "the report is there")

@@ -103,7 +103,7 @@ def test_an_unguard_whose_answer_was_lost_is_asked_again(lab):
     watched_as_before(w)
     w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "ok", 30, "nothing is owed any more")
     assert unguarded(w.pg1)
-    said = "Could not let pg1 be a primary again: its host did not answer (lost)"
+    said = "Could not allow pg1 to start as a primary again: its host did not respond (lost)"
     assert said in w.daemon.log_text
     assert not w.pg1.run(["ls", "/opt/own"]).stdout.count("answer_is_lost")
     nothing_was_lost_on(w, w.pg1)
@@ -175,7 +175,7 @@ def assert_proved_again_before_the_promotion(lab):
     entered = [
         entry["sentence"]
         for entry in told[first:last]
-        if "making sure that pg1 is stopped" in entry["sentence"]
+        if "Failing over: fencing pg1." in entry["sentence"]
     ]
     (again,) = entered
     return again

@@ -74,7 +74,7 @@ def test_killed_where_it_matters_most_it_finishes_after_a_restart(lab):
     s = stage(lab)
     for procedure, point in MATTER_MOST:
         assert tried(s, procedure, point), f"{procedure} never came by: {point.name}"
-    assert "each came out the same" in lab.monitor.failoverd("explain").stdout
+    assert "each gave the same result" in lab.monitor.failoverd("explain").stdout
     explained = json.loads(lab.monitor.failoverd("explain", "1", "--json").stdout)
     assert explained["same"]
     assert explained["decisions"][0]["decided"].startswith("Failing over")

@@ -103,7 +103,7 @@ def test_no_secret_is_in_any_output(lab):
     said["status at last"] = lab.monitor.failoverd("status", "--json").stdout
     said |= files_for_people(lab)
     said["log"] = "\n".join(daemon.log_text for daemon in lab.monitor.daemons)
-    assert "webhook could not be told" in said["log"]
+    assert "could not notify webhook" in said["log"]
     kinds = [json.loads(line)["kind"] for line in said["told"].splitlines() if line]
     assert kinds[:2] == ["begun", "succeeded"]
     assert len(said["/"]) > 1000

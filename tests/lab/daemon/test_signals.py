@@ -88,7 +88,7 @@ def held_in_a_failover(lab):
 
 def told_to_stop(w):
     w.daemon.signal(signal.SIGTERM)
-    w.wait(lambda: "stopping after it" in w.daemon.log_text, 15, "the first SIGTERM waits")
+    w.wait(lambda: "waiting for the failover" in w.daemon.log_text, 15, "the first SIGTERM waits")
     assert w.daemon.exit_status is None
 
 

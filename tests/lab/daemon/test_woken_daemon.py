@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 
 import pytest
@@ -46,7 +47,7 @@ def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab
     order = ("failover", "--to", "pg3", "--yes", "--accept-loss", "1GB")
     elsewhere.failoverd(*order, check=False)
     # It knows of the freeze before it begins, or learns of it when nobody can be frozen by it.
-    told = ("prepared by another failoverd", "another server writes, or may be taking over")
+    told = ("detached by another failoverd", "another server accepts writes or may be taking over")
     lab.monitor.wait_until(
         lambda: len(writable()) == 1 or any(word in other.log_text for word in told),
         60,
@@ -59,7 +60,7 @@ def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab
         return status["state"] == "watching" and [status["primary"]] == writable()
 
     def waits_for_a_word() -> bool:
-        return "another failoverd has acted there" in w.status()["sentence"]
+        return re.search("another failoverd has .* acted on", w.status()["sentence"]) is not None
 
     w.wait(lambda: follows() or waits_for_a_word(), 90, "the sleeper has seen what was done")
     if not follows():
@@ -93,4 +94,4 @@ def test_woken_after_an_operator_has_finished_it_by_hand_it_follows_what_was_don
     )
     assert w.pg2.in_recovery
     assert w.pg1.postmaster is None
-    assert "promoting pg2" not in w.daemon.log_text
+    assert "Promoting pg2" not in w.daemon.log_text

@@ -79,7 +79,7 @@ OURS: tuple[Condition, ...] = (
         make_room,
         prepare=small_state_directory,
         own=True,
-        said="the journal failed, and failoverd does nothing without it",
+        said="the journal cannot be written; all actions are suspended",
         note="as soon as something was to be journaled; the status says so, and nothing is done",
     ),
     Condition(

@@ -121,7 +121,7 @@ CHECKPOINTS = Again(checkpoint_under_load)
 STRAINED = frozenset({"busy", "unclear", "half_hung", "partitioned", "unwritable", "blind"})
 PASSING = frozenset({"unclear", "busy", "recovering", "stopped", "crashed"})
 
-READS = r"it reads [0-9A-F]{24}\) for \d+ s \(recovery_limit is 300 s\)"
+READS = r"replaying [0-9A-F]{24}\) for \d+ s \(recovery_limit is 300 s\)"
 
 REFUSING = (
     Condition(
@@ -181,7 +181,7 @@ REFUSING = (
         "misconfigured",
         turn_us_away,
         let_us_in,
-        detail="it said: pg_hba.conf rejects connection",
+        detail="pg_hba.conf rejects connection",
     ),
     Condition(
         "our role may not log in",

@@ -19,7 +19,7 @@ def test_a_crash_is_acted_on_only_when_it_can_be_journaled(lab):
     w = watched(lab, synchronous=False, rate=50, prepare=small_state_directory)
     fill(w)
     w.pg1.kill9_postmaster()
-    w.wait(lambda: "the journal failed" in w.daemon.log_text, 15, "the log says so")
+    w.wait(lambda: "all actions are suspended" in w.daemon.log_text, 15, "the log says so")
     w.wait(lambda: w.status()["journal_failing"], 15, "the status says so")
     seen = looks(lab)
     w.wait(lambda: looks(lab) >= seen + 9, 60, "nine more looks at pg1")

@@ -36,8 +36,8 @@ def test_an_old_primary_of_debians_is_disabled_and_not_even_a_boot_starts_it(lab
     w = watched(lab, rate=50, kind=DebianHost, nodes=DEBIAN, rejoin="manual")
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
-    w.wait(lambda: "pg1 stays down (" in w.daemon.log_text, 30, "pg1 was told to stay down")
-    assert f"pg1 stays down (disabled in {ETC}/start.conf" in w.daemon.log_text
+    w.wait(lambda: "pg1 is kept down (" in w.daemon.log_text, 30, "pg1 was told to stay down")
+    assert f"pg1 is kept down (disabled in {ETC}/start.conf" in w.daemon.log_text
     assert word_of(w.pg1) == ["disabled"]
     refused = w.pg1.run(["pg_ctlcluster", "15", "main", "start"], check=False)
     assert "Cluster is disabled" in refused.stderr
@@ -58,7 +58,7 @@ def test_a_unit_that_runs_other_clusters_too_is_refused_and_never_stopped(lab):
     named = {"pg1": {"postgres": {"service": "postgresql"}}}
     w = planned(lab, servers=servers, rate=50, nodes=named)
     rows = lab.monitor.failoverd("check", check=False).stdout.splitlines()
-    (told,) = [row for row in rows if "would be stopped with this one" in row]
+    (told,) = [row for row in rows if "which a failover would stop too" in row]
     assert told.startswith("FAIL")
     assert "postgresql@15-main" in told
     other = ["cat", "/var/lib/postgresql/15/other/postmaster.pid"]

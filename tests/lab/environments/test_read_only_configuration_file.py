@@ -29,5 +29,5 @@ def test_a_configuration_file_of_root_keeps_no_old_primary_from_being_rewound(la
     lab.heal()
     w.wait_until_failed_over()
     wait_until_all_stream(w, 120)
-    assert "half way" not in w.daemon.log_text
+    assert "failed partway through" not in w.daemon.log_text
     assert "it was rewound" in w.daemon.log_text

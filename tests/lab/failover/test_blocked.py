@@ -59,10 +59,10 @@ def test_an_operator_may_vouch_for_it(lab):
     lab.monitor.failoverd("confirm-fenced", "pg1", "--reason", "I pulled its plug", "--yes")
     w.wait_until_failed_over(40)
     assert (
-        f"{UNPRIVILEGED} confirms that pg1 is off"
+        f"{UNPRIVILEGED} confirmed that pg1 is off"
         in lab.monitor.failoverd("report", "--full").stdout
     )
     assert (
-        "confirms that pg1 is off: I pulled its plug"
+        "confirmed that pg1 is off: I pulled its plug"
         in lab.monitor.failoverd("report", "--full").stdout
     )

@@ -67,7 +67,7 @@ def test_a_way_back_that_has_failed_does_not_fill_the_new_primary(lab):
     pg1.kill9_postmaster()
     w.wait_until_failed_over()
     lab.monitor.failoverd("rejoin", "pg1", "--yes", "--no-wait", check=False)
-    given_up = "could not be brought back, and stays stopped"
+    given_up = "could not rejoin and remains stopped"
     w.wait(lambda: given_up in w.status()["nodes"]["pg1"]["job_detail"], 240, "it is given up")
     for _ in range(14):
         fill(pg2, 50)

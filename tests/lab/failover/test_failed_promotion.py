@@ -21,8 +21,8 @@ def test_a_candidate_that_hangs_is_stopped_and_the_next_one_takes_over(lab):
     assert (pg2.data / "standby.signal").exists()
     pg2.start()
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "stopping pg2, before another one is told to take over" in report
-    assert "pg2 is stopped, and was not promoted" in report
+    assert "stopping pg2 before another standby is promoted" in report
+    assert "pg2 is stopped and was not promoted" in report
     ledger.wait_for_node("pg3", 15)
     ledger.wait_for(20, 30)
     assert ledger.check(pg3, enough=60).lost == ()

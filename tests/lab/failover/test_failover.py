@@ -48,10 +48,10 @@ def test_a_lost_primary_is_replaced_and_no_acknowledged_commit_is_missing(lab, f
 
 def rounds_of_pg1(entries):
     """Why each round began on which a step up to the fence was decided."""
-    because = "pg1: was looked at because "
+    because = "pg1: probed "
     for entry in entries:
         said = [line for line in entry["seen"] if line.startswith(because)]
-        yield said[0].removeprefix(because) if said else "its beat"
+        yield said[0].removeprefix(because) if said else "on schedule"
         if entry["to_state"] == "fencing":
             return
 
@@ -63,10 +63,12 @@ def test_a_killed_primary_is_acted_on_before_the_second_poll(lab):
     entries = json.loads(lab.monitor.failoverd("report", "--json").stdout)["entries"]
     first, *_, last = rounds = list(rounds_of_pg1(entries))
     # The kill may fall into a poll; then that one was the first.
-    assert first in ("the held session died", "its beat"), rounds
+    assert first in ("because the persistent session ended", "on schedule"), rounds
     # A look that finds some of its processes still there is followed by another at once.
-    assert last in ("a second look at conclusive evidence", "the primary is in doubt"), rounds
-    assert rounds.count("its beat") <= 1, rounds
+    assert last in ("a second time to confirm the failure", "because the primary is suspect"), (
+        rounds
+    )
+    assert rounds.count("on schedule") <= 1, rounds
     w.ledger.wait_for(600)
     assert w.ledger.check(w.pg2).lost == ()
 
@@ -77,7 +79,7 @@ def test_the_report_proves_each_line_of_the_manual_procedure(lab):
     w.wait_until_failed_over()
     report = lab.monitor.failoverd("report", "--full").stdout
     for words in (
-        "pg1 can't take writes any more",
+        "Fenced pg1: no PostgreSQL processes remain",
         "standby.signal",
         "pg_promote",
         "received promote request",
@@ -142,7 +144,7 @@ def test_a_primary_that_answers_again_before_the_threshold_is_left_alone(lab):
     assert alarm["outcome"] == "false_alarm"
     report = lab.monitor.failoverd("report", alarm["id"], "--full").stdout
     assert report.startswith(f"# False alarm {alarm['id']} of cluster main")
-    assert "no answer within the time limit" in report
+    assert "timed out" in report
 
 
 def test_a_primary_that_only_the_monitor_cannot_reach_is_left_alone(lab):

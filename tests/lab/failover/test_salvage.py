@@ -47,7 +47,7 @@ def test_a_connection_that_is_cut_in_the_middle_is_made_anew(lab):
     w.wait(lambda: some_has_arrived(w), 30, "some of it has arrived")
     lab.network.cut_sessions(lab.monitor, w.pg2, 22)
     nothing_lost(w)
-    assert "lacks WAL up to" in lab.monitor.failoverd("report", "--full").stdout
+    assert "is missing WAL up to" in lab.monitor.failoverd("report", "--full").stdout
 
 
 def test_what_is_lost_is_measured_when_the_disk_can_be_read_again(lab):
@@ -60,7 +60,7 @@ def test_what_is_lost_is_measured_when_the_disk_can_be_read_again(lab):
     assert lab.monitor.metric("failoverd_wal_lost_exact") == 0
     estimated = lab.monitor.metric("failoverd_wal_lost_bytes")
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "Estimated, in bytes of WAL" in report
+    assert "Estimated (in bytes of WAL" in report
     assert "could not be read" in report
     away.rename(wal)
     w.wait(lambda: lab.monitor.metric("failoverd_wal_lost_exact") == 1, 40, "it is measured")
@@ -68,7 +68,7 @@ def test_what_is_lost_is_measured_when_the_disk_can_be_read_again(lab):
     assert 3_000_000 < lost <= estimated
     assert lab.monitor.metric("failoverd_wal_lost_bytes") == lost
     told = lab.monitor.failoverd("report", "1", "--full").stdout
-    assert "Proven, in bytes of WAL, which are not commits: " in told
+    assert "Proven (in bytes of WAL, not in commits): " in told
 
 
 def test_zero_is_proof_or_no_promotion(lab):

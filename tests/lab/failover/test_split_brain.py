@@ -79,7 +79,7 @@ def test_an_isolated_primary_that_comes_back_is_alerted_and_its_own_commits_are_
     assert lab.monitor.metric("failoverd_diagnosis", diagnosis="split_brain") == 1
     assert lab.monitor.metric("failoverd_split_brains_total") == 1
     said = [line for line in w.daemon.log_text.splitlines() if '"level": "error"' in line]
-    assert any("pg1 (timeline 1) and pg2 (timeline 2) take writes" in line for line in said)
+    assert any("pg1 (timeline 1) and pg2 (timeline 2) accept writes" in line for line in said)
     found = w.wait(lambda: w.status()["nodes"]["pg1"]["divergence"], 20, "it is counted")
     assert found["commits"] == len(only_there)
     assert found["complete"]

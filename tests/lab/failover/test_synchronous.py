@@ -28,7 +28,7 @@ def test_a_lost_standby_is_dropped_and_restored_and_a_crash_then_loses_nothing(l
     pg3.pg_ctl_stop("immediate")
     pg1.wait_for_sql(NAMES, 'ANY 1 ("pg2")', 20)
     decided, done = (
-        'Commits wait for ANY 1 ("pg2") from now on, since',
+        'Commits now wait for ANY 1 ("pg2"), because',
         "pg1 now has synchronous_standby_names = 'ANY 1 (\"pg2\")'.",
     )
     lab.monitor.wait_until(lambda: done in journaled(lab), 10, "the answer is journaled")

@@ -150,7 +150,7 @@ def to_do(w: Watched) -> tuple[str, str]:
 
 def types(w: Watched, line: str, note: str) -> None:
     """At a terminal, and confirms it; or on the host that the line names."""
-    there = re.match(r"on (\w+) as the owner", note)
+    there = re.match(r"on (\w+), as the owner", note)
     if there:
         of(w, there[1]).run(["sh", "-ec", line], user="postgres")
         return

@@ -67,7 +67,7 @@ def test_an_isolated_primary_ends_itself_and_nothing_is_acknowledged_there_after
     assert account.lost == ()
     assert account.outage_ms < 15_000
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "its dead-man has stopped it" in report
+    assert "its dead-man switch has stopped it" in report
     tried = {"node": "pg1", "rung": "dead_man", "outcome": "fenced"}
     assert lab.monitor.metric("failoverd_fence_attempts_total", **tried) == 1
     assert w.status()["nodes"]["pg1"]["job"] == "owed_guard"
@@ -100,10 +100,10 @@ def test_a_daemon_that_was_killed_arms_it_anew_and_can_count_on_it(lab):
         lambda: dead_man.status().fields.get("arming") != second, 20, "it is armed anew, once lost"
     )
     until_armed(w)
-    assert "The dead-man on pg1 was lost" in w.daemon.log_text
+    assert "The dead-man switch on pg1 was lost" in w.daemon.log_text
     lab.link_down(w.pg1)
     w.wait_until_failed_over(40)
-    assert "its dead-man has stopped it" in lab.monitor.failoverd("report", "--full").stdout
+    assert "its dead-man switch has stopped it" in lab.monitor.failoverd("report", "--full").stdout
 
 
 @pytest.mark.campaign
@@ -140,7 +140,7 @@ def test_it_is_armed_on_the_new_primary_once_somebody_could_take_over_from_it(la
 def test_without_an_arming_that_was_acknowledged_its_silence_proves_nothing(lab):
     w = watched(lab, rate=100, fencing=LADDER, postgres={"superuser": "nobody_of_that_name"})
     w.wait(
-        lambda: "Could not switch on the dead-man on pg1" in w.daemon.log_text,
+        lambda: "Could not arm the dead-man switch on pg1" in w.daemon.log_text,
         15,
         "it cannot be armed",
     )
@@ -150,7 +150,7 @@ def test_without_an_arming_that_was_acknowledged_its_silence_proves_nothing(lab)
     lab.link_down(w.pg1)
     status = lab.monitor.wait_for_state("blocked", 40)
     assert status["blocked"]["reason"] == "no_fence_proof"
-    assert "dead_man: its dead-man was off" in status["blocked"]["why"]
+    assert "dead_man: its dead-man switch was not armed" in status["blocked"]["why"]
     assert w.pg2.in_recovery
     assert is_up(w.pg1)
 
@@ -167,7 +167,7 @@ def test_a_restart_by_hand_does_no_harm_paused_or_not(lab):
     )
     lab.monitor.failoverd("pause")
     w.wait(lambda: dead_man.status().verdict == "disarmed", 5, "it is disarmed")
-    assert "has paused failoverd" in w.status()["dead_man"]["why"]
+    assert "failoverd is paused by" in w.status()["dead_man"]["why"]
     w.pg1.pg_ctl_stop("fast")
     stopped_s = uptime_s()
     dead_man.wait_until_past(stopped_s + AND_THEN_SOME_S)

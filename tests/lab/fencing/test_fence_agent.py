@@ -52,7 +52,7 @@ def test_a_host_that_is_cut_off_is_turned_off_and_nothing_is_acknowledged_there_
     w.ledger.wait_for(100)
     assert w.ledger.check(w.pg2, enough=100).lost == ()
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "its fence agent turned its host off" in report
+    assert "its fence agent powered off its host" in report
     assert "fence_ipmilan action=off" in report
     assert PASSWORD not in report + w.daemon.log_text
     tried = lab.monitor.metric(
@@ -105,8 +105,8 @@ def test_without_an_agent_that_says_off_nothing_is_promoted(lab, fault):
     lab.link_down(w.pg1)
     status = lab.monitor.wait_for_state("blocked", 60)
     assert status["blocked"]["reason"] == "no_fence_proof"
-    assert "stop: its host did not answer" in status["blocked"]["why"]
-    assert "agent: its fence agent says unknown, not off" in status["blocked"]["why"]
+    assert "stop: its host did not respond" in status["blocked"]["why"]
+    assert "agent: its fence agent reports power state unknown, not off" in status["blocked"]["why"]
     assert "failoverd confirm-fenced pg1" in status["blocked"]["advice"]
     assert w.pg2.in_recovery
     assert controller.is_on
@@ -118,11 +118,11 @@ while IFS='=' read -r key value; do [ $key != action ] || action=$value; done
 AGENTS = {
     "says off and leaves it on": (
         "case $action in off | status) [ $action = off ] || exit 2 ;; esac; exit 0",
-        "its fence agent says that it is off, but",
+        "its fence agent reports that it is off, but",
     ),
-    "turns nothing off": ("exit 0", "its fence agent says on, not off"),
-    "hangs": ("exec sleep 600", "no end within 2 s: it was killed"),
-    "is killed": ("kill -9 $$", "says unknown, not off"),
+    "turns nothing off": ("exit 0", "its fence agent reports power state on, not off"),
+    "hangs": ("exec sleep 600", "timed out after 2 s and was killed"),
+    "is killed": ("kill -9 $$", "reports power state unknown, not off"),
 }
 LIES, *FAILS = AGENTS
 
@@ -159,7 +159,7 @@ exit 2
     lab.link_down(w.pg1)
     w.pg1.kill9_all()
     w.wait_until_failed_over(60)
-    assert "no fence agent says that pg1 is still off" in w.daemon.log_text
+    assert "no fence agent confirms that pg1 is still off" in w.daemon.log_text
     fenced = lab.monitor.metric(
         "failoverd_fence_attempts_total", node="pg1", rung="agent", outcome="fenced"
     )

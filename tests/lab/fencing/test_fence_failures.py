@@ -114,9 +114,11 @@ def sudo_refuses(w: Watched) -> None:
 
 
 FAILURES = {
-    "sshd refuses": Failure(stop_sshd, "its host did not answer (refused)"),
-    "the key is revoked": Failure(revoke_key, "its host did not answer (misconfigured)"),
-    "the host key has changed": Failure(change_host_key, "its host did not answer (misconfigured)"),
+    "sshd refuses": Failure(stop_sshd, "its host did not respond (refused)"),
+    "the key is revoked": Failure(revoke_key, "its host did not respond (misconfigured)"),
+    "the host key has changed": Failure(
+        change_host_key, "its host did not respond (misconfigured)"
+    ),
     "PostgreSQL's programs are gone": Failure(
         remove_programs,
         f"pg_controldata: timeout: failed to run command '{OWN_BIN_DIR}/pg_controldata'",
@@ -133,7 +135,7 @@ FAILURES = {
     ),
     "sudo refuses": Failure(
         sudo_refuses,
-        "its host did not answer (misconfigured): sudo: a password is required",
+        "its host did not respond (misconfigured): sudo: a password is required",
         {"postgres": {"become": BECOME}, "ssh": {"user": UNPRIVILEGED}},
         another_user_who_may_sudo,
     ),
@@ -214,7 +216,7 @@ def test_a_command_of_ones_own_vouches_and_what_it_is_told_is_documented(lab):
         "FAILOVERD_NODE", "FAILOVERD_PORT", "FAILOVERD_SYSTEM_IDENTIFIER",
     ]  # fmt: skip
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "pg1 is off, as /etc/failoverd/off says" in report
+    assert "pg1 is off according to /etc/failoverd/off" in report
     assert "/etc/failoverd/off pdu7" in report
     assert "its socket is off" in report
     lab.heal()
@@ -229,7 +231,7 @@ def test_a_command_that_fails_promotes_nobody_and_its_words_are_told(lab):
     lab.link_down(w.pg1)
     status = lab.monitor.wait_for_state("blocked", 60)
     assert (
-        "command: the command /etc/failoverd/off ended with 3: no route to pdu7"
+        "command: the command /etc/failoverd/off exited with status 3: no route to pdu7"
         in (status["blocked"]["why"])
     )
     assert w.pg2.in_recovery
@@ -238,7 +240,7 @@ def test_a_command_that_fails_promotes_nobody_and_its_words_are_told(lab):
 def test_where_nobody_can_take_over_any_more_the_old_primary_is_started_again(lab):
     w = watched(lab, rate=50)
     old_primary_takes_writes_again(lab, w, w.pg1.kill9_all)
-    assert "started again as the primary" in w.daemon.log_text
+    assert "was restarted as the primary" in w.daemon.log_text
 
 
 @pytest.mark.campaign
@@ -257,7 +259,7 @@ def test_a_failover_that_cannot_be_proved_may_be_given_up_by_hand(lab):
         "pg1 is watched again",
     )
     assert w.status()["primary"] == "pg1"
-    assert f"{UNPRIVILEGED} asked to start pg1 again" in w.daemon.log_text
+    assert f"{UNPRIVILEGED} requested that pg1 be restarted" in w.daemon.log_text
     assert w.pg2.in_recovery
     w.ledger.wait_for(50)
     assert w.ledger.check(w.pg1, enough=50).lost == ()
@@ -282,8 +284,8 @@ def test_of_two_primaries_an_operator_adopts_one_and_fences_the_other(lab):
     w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "quarantined", 20, "pg1 is quarantined")
     assert w.pg1.postmaster is None
     assert (w.pg1.data / "failoverd.guard").exists()
-    assert f"{UNPRIVILEGED} asked to stop pg1" in w.daemon.log_text
-    assert f"{UNPRIVILEGED} says that pg2 is the primary" in w.daemon.log_text
+    assert f"{UNPRIVILEGED} requested that pg1 be fenced" in w.daemon.log_text
+    assert f"{UNPRIVILEGED} accepted pg2 as the primary" in w.daemon.log_text
     w.wait_until_up_read_only(w.pg1)
 
 
@@ -298,7 +300,7 @@ def test_beside_another_manager_nothing_is_done(lab, program):
     prepare(lab)
     lab.monitor.write_config(lab.servers)
     lab.monitor.start_daemon()
-    said = f"{program} also manages pg2, so failoverd only watches"
+    said = f"{program} also manages pg2, so failoverd only monitors"
     lab.monitor.wait_until(
         lambda: said in lab.monitor.status().get("outlook", {}).get("obstacles", []),
         20,

@@ -40,11 +40,11 @@ class WithoutMask(SystemdHost):
 
 
 def kept_down(w, how):
-    w.wait(lambda: "pg1 stays down (" in w.daemon.log_text, 30, "pg1 was told to stay down")
+    w.wait(lambda: "pg1 is kept down (" in w.daemon.log_text, 30, "pg1 was told to stay down")
     said = w.daemon.log_text
-    assert f"pg1 stays down ({how})" in said
+    assert f"pg1 is kept down ({how})" in said
     # None of it delays a promotion.
-    assert said.index("pg2 was promoted in") < said.index("pg1 stays down (")
+    assert said.index("pg2 was promoted in") < said.index("pg1 is kept down (")
     assert w.pg1.postmaster is None
     assert w.pg1.show("ActiveState") in ("inactive", "failed")
     assert w.status()["nodes"]["pg1"]["job"] == "quarantined"
@@ -99,7 +99,7 @@ def test_without_the_right_to_mask_the_guard_holds_over_a_boot(lab):
     w.wait_until_failed_over(40)
     kept_down(
         w,
-        "by its standby.signal alone, since systemctl mask postgresql-lab: sudo: a"
+        "by standby.signal only, because systemctl mask postgresql-lab: sudo: a"
         " password is required",
     )
     boot_id = w.pg1.run(["cat", "/proc/sys/kernel/random/boot_id"]).stdout
@@ -116,7 +116,7 @@ def test_without_the_right_to_mask_the_guard_holds_over_a_boot(lab):
 def test_where_nobody_can_take_over_any_more_its_unit_starts_the_old_primary_again(lab):
     w = watched(lab, rate=50, kind=SlowToRestart, nodes=BY_UNIT, rejoin="manual")
     old_primary_takes_writes_again(lab, w, lambda: w.pg1.systemctl("stop", UNIT))
-    assert "started again as the primary" in w.daemon.log_text
+    assert "was restarted as the primary" in w.daemon.log_text
     assert w.pg1.postmaster is not None
     assert w.pg1.show("MainPID") == str(w.pg1.postmaster.pid)
 

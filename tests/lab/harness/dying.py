@@ -295,7 +295,7 @@ def dead_or_over(w: Watched, injection: str, over: Callable[[], bool]) -> bool:
 
 def held(w: Watched) -> bool:
     """The daemon waits for a write that is on disk; without its answer it does nothing."""
-    return "nothing is done without it" in w.daemon.log_text
+    return "all actions are suspended" in w.daemon.log_text
 
 
 # What must be true.

@@ -577,7 +577,7 @@ def left_behind(w: Watched) -> list[str]:
     ]
 
 
-GIVEN_UP, GIVEN_UP_S = "could not be brought back", 10.0
+GIVEN_UP, GIVEN_UP_S = "could not rejoin", 10.0
 
 
 def wait_until_all_are_back(w: Watched) -> None:

@@ -128,7 +128,7 @@ class Several:
             for one in self.monitors
             for daemon in one.daemons
             for line in daemon.log_text.splitlines()
-            if f'"event": "fencing {self.pg1.name} ' in line
+            if f'"cluster": "{self.cluster}", "state": "fencing", "kind": "transition"' in line
         ]
 
     def writable(self) -> list[DatabaseHost]:

@@ -57,13 +57,13 @@ def test_a_standby_that_was_installed_anew_is_left_alone_until_one_command_accep
     refused = monitor.failoverd("accept", "pg1", "--yes", check=False)
     assert (refused.returncode, refused.stderr) == (
         1,
-        "refused: pg1 is the one that failoverd knows\n",
+        "refused: the identity of pg1 has not changed\n",
     )
     done = monitor.run(
         [*python_tree.failoverd_command(), "accept", "pg2", "--yes"], env=python_tree.ENVIRONMENT
     ).stdout
     assert "SHA256:" in done
-    assert f"its data directory was {DATA_DIR} and is {ELSEWHERE} now" in done
+    assert f"its data directory has changed from {DATA_DIR} to {ELSEWHERE}" in done
     monitor.wait_until(
         lambda: (now := monitor.status()["nodes"]["pg2"])["calibrated"] and now["host"] == "ok",
         60,

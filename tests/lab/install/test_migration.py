@@ -162,7 +162,7 @@ def observes_beside(someone, tool, *files):
     named = " ".join(f"--from {file}" for file in files)
     told = someone.types(f"cd /root; failoverd setup {named} --yes")
     written(someone.lab.directory, "setup.txt", told.stdout + told.stderr)
-    assert f"{tool} goes on as before, and failoverd only observes beside it" in told.stdout
+    assert f"{tool} stays in control, and failoverd only observes" in told.stdout
     status = someone.lab.monitor.status
     someone.sees(lambda: status().get("primary") == "pg1", "it watches")
     assert status()["mode"] == "observe"

@@ -36,13 +36,13 @@ def test_without_etcd_the_cluster_goes_on_nobody_acts_and_when_it_is_back_it_is_
     w.wait(lambda: not any(map(w.leads, w.monitors)), LEASE_S + 10, "all hold back")
     for one in w.monitors:
         sentence = one.status()["leadership"]["sentence"]
-        assert "etcd cannot be used" in sentence
-        assert "the cluster goes on" in sentence
+        assert "etcd is unavailable" in sentence
+        assert "PostgreSQL keeps running" in sentence
         assert one.metric("failoverd_leader") == 0
         assert one.fetch("/readyz")[0] == 200
         refused = one.failoverd("failover", "--yes", check=False)
         assert refused.returncode == 1
-        assert "etcd cannot be used" in refused.stdout + refused.stderr
+        assert "etcd is unavailable" in refused.stdout + refused.stderr
     before = len(w.ledger.acknowledgements())
     w.wait(lambda: len(w.ledger.acknowledgements()) > before + 100, 30, "the application writes")
     w.crash()

@@ -27,7 +27,10 @@ def test_a_leader_that_is_killed_in_the_middle_of_a_failover_is_followed_by_one_
     follower = w.others(leader)[0]
     told = follower.failoverd("switchover", "--yes", check=False)
     assert told.returncode == 1
-    assert f"{leader.name} (http://{leader.name}.example:9187) leads" in told.stdout + told.stderr
+    assert (
+        f"{leader.name} (http://{leader.name}.example:9187) is the leader"
+        in told.stdout + told.stderr
+    )
     assert [one.metric("failoverd_leader") for one in w.others(leader)] == [0, 0]
     assert leader.metric("failoverd_leader") == 1
 
@@ -109,5 +112,5 @@ def test_from_one_daemon_to_two_and_back_what_was_owed_is_still_done(lab):
     assert second.status()["leadership"]["kind"] == "none"
     quarantined(second)
     assert second.status()["primary"] == "pg2"
-    refused = [one for one in second.daemons if "another failoverd has acted there" in one.log_text]
+    refused = [one for one in second.daemons if "acted on this host" in one.log_text]
     assert refused == []

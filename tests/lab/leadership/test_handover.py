@@ -38,7 +38,7 @@ def test_a_dead_man_is_armed_anew_by_the_next_leader_and_ends_an_isolated_primar
     lab.link_down(w.pg1)
     w.wait_until_failed_over(next_leader)
     assert w.pg1.processes("postgres") == []
-    assert "its dead-man has stopped it" in next_leader.failoverd("report", "--full").stdout
+    assert "its dead-man switch has stopped it" in next_leader.failoverd("report", "--full").stdout
     w.nothing_is_lost()
 
 

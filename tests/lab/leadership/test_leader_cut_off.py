@@ -16,7 +16,7 @@ def test_a_leader_that_is_cut_from_etcd_hands_over_and_the_next_one_fails_over(l
     leader = w.leader()
     w.cut_from_etcd(leader)
     next_leader = w.leader(w.others(leader))
-    assert "etcd cannot be used" in leader.status()["leadership"]["sentence"]
+    assert "etcd is unavailable" in leader.status()["leadership"]["sentence"]
     w.crash()
     w.wait_until_failed_over(next_leader)
     assert leader.name not in w.fenced_by()
@@ -72,7 +72,7 @@ def test_where_nobody_but_another_daemon_reaches_the_primary_nothing_is_done(lab
     lab.part(second, w.pg1)
     w.wait(lambda: leader.status().get("diagnosis") == "partitioned", 30, "it is partitioned")
     seen = " ".join(str(leader.status()) for _ in range(50))
-    assert '"unreachable"' not in seen
+    assert "'diagnosis': 'unreachable'" not in seen
     assert w.fenced_by() == []
     # Now nobody reaches it: the diagnosis is another one, and without a proof nothing is promoted.
     lab.part(first, w.pg1)
@@ -92,6 +92,6 @@ def test_a_leader_whose_disk_is_full_hands_over_in_the_middle_of_a_crash(lab):
     leader.run(["dd", "if=/dev/zero", f"of={STATE_DIR}/fill", "bs=4k"], check=False)
     w.crash()
     w.next_leader_fails_over(leader)
-    assert "the journal failed" in w.daemon_of(leader).log_text
+    assert "all actions are suspended" in w.daemon_of(leader).log_text
     assert leader.name not in w.fenced_by()
     w.nothing_is_lost()

@@ -49,7 +49,7 @@ def wakes_and_finishes_nothing(w, leader, next_leader, sleeper):
     w.wait(lambda: leader.status()["primary"] == "pg2", 20, "it sees the new primary")
     woken = sleeper.log_text[before:]
     assert "promoting" not in woken
-    assert "making sure that pg1 is stopped" not in woken
+    assert "Failing over: fencing pg1." not in woken
     w.nothing_is_lost()
 
 

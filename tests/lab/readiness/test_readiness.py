@@ -110,7 +110,7 @@ def test_another_failoverd_and_another_manager_on_a_database_host_are_told(lab):
     other = w.pg1.run_failoverd(lab, "automatic")
     for node in ("pg1", "pg2"):
         told = checks.becomes("fail", "other_failoverd", node)
-        assert f"another failoverd watches it from {w.pg1.address}" in told["sentence"]
+        assert f"another failoverd monitors it from {w.pg1.address}" in told["sentence"]
         assert "failover.mode: observe" in told["fix"]
     assert lab.monitor.metric("failoverd_ready") == 0
     assert lab.monitor.metric("failoverd_ready_check", check="other_failoverd") == 0
@@ -127,7 +127,7 @@ def test_another_failoverd_and_another_manager_on_a_database_host_are_told(lab):
     w.pg2.run(["cp", shutil.which("sleep") or "/bin/sleep", "/opt/repmgrd"])
     manager = w.pg2.spawn(["/opt/repmgrd", "600"])
     told = checks.becomes("fail", "other_manager", "pg2")
-    assert told["sentence"].startswith("repmgrd runs there")
+    assert told["sentence"].startswith("repmgrd runs on it")
     assert "systemctl disable --now repmgrd   # on pg2 as root" in told["fix"]
     w.pg2.run(["pkill", "-x", "repmgrd"])
     manager.communicate(timeout=10)

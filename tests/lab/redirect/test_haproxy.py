@@ -44,7 +44,7 @@ def test_an_application_behind_haproxy_goes_on_with_the_new_primary(lab, fault):
     wait_for_new_primary(w)
     went_on(w)
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "[x] Applications were sent over: haproxy: pg2 of postgres takes sessions" in report
+    assert "[x] Applications were sent over: haproxy: backend postgres routes to pg2" in report
     assert lab.monitor.metric("failoverd_redirect_leads_to_primary", target="haproxy") == 1
     closed = "haproxy: postgres/pg1 is in maintenance"
     assert (closed in w.daemon.log_text) == (fault == "hung")
@@ -56,9 +56,9 @@ def test_haproxy_that_is_down_during_the_failover_is_put_right_when_it_is_back(l
     haproxy.kill()
     w.pg1.kill9_postmaster()
     wait_for_new_primary(w)
-    assert "haproxy does not lead there yet. That is tried again" in w.daemon.log_text
+    assert "haproxy does not point at it yet. Retrying." in w.daemon.log_text
     assert lab.monitor.metric("failoverd_redirect_leads_to_primary", target="haproxy") == 0
-    assert "haproxy: it cannot be reached" in w.daemon.log_text
+    assert "haproxy: cannot connect" in w.daemon.log_text
     haproxy.start()
     wait_for_timeline(w.ledger, 2, w, 40)
     went_on(w)
@@ -70,7 +70,9 @@ def test_haproxy_that_forgot_what_it_was_told_is_told_again(lab):
     haproxy.kill()
     haproxy.start()
     w.ledger.wait_for(100, 45)
-    assert "haproxy does not lead to pg1 any more: no server of postgres" in w.daemon.log_text
+    assert (
+        "haproxy no longer points at pg1: backend postgres routes to no server" in w.daemon.log_text
+    )
     assert w.failovers_begun() == 0
 
 

@@ -71,7 +71,7 @@ def test_pgbouncer_that_is_down_during_the_failover_starts_with_the_new_primary(
     w.pg1.kill9_postmaster()
     wait_for_new_primary(w)
     assert "host=192.0.2.12" in pooler.databases
-    assert "its console cannot be reached" in w.daemon.log_text
+    assert "cannot connect to its admin console" in w.daemon.log_text
     assert lab.monitor.metric("failoverd_redirect_leads_to_primary", target="pgbouncer") == 0
     pooler.start()
     wait_for_timeline(w.ledger, 2, w)
@@ -84,7 +84,7 @@ def test_a_daemon_that_dies_while_pgbouncer_is_paused_resumes_it_at_its_next_sta
     w, pooler = through_pgbouncer(lab)
     pooler.console("PAUSE postgres")
     w.pg1.kill9_postmaster()
-    w.wait(lambda: "confirmed: pg2 is the primary" in w.daemon.log_text, 20, "it is confirmed")
+    w.wait(lambda: "pg2 is now the primary" in w.daemon.log_text, 20, "it is confirmed")
     w.daemon.kill()
     pooler.console("PAUSE postgres")
     w.restart()
@@ -104,7 +104,7 @@ def test_a_pause_of_an_operator_is_left_alone_and_shown(lab):
         "the pause is shown",
     )
     assert pooler.paused
-    assert "does not lead" not in w.daemon.log_text
+    assert "no longer points at" not in w.daemon.log_text
     pooler.console("RESUME postgres")
     w.ledger.wait_for(100)
 
@@ -151,7 +151,7 @@ def pause(lab, action):
 def test_for_a_switchover_clients_wait_and_keep_their_sessions(lab):
     w, pooler = through_pgbouncer(lab)
     sessions = pooler.console("SHOW CLIENTS")
-    assert pause(lab, "close") == "TargetClosed pgbouncer: postgres: clients wait"
+    assert pause(lab, "close") == "TargetClosed pgbouncer: postgres: paused, so clients wait"
     assert pooler.paused
     count = w.ledger.count
     assert "application" in sessions
@@ -166,7 +166,7 @@ def test_a_transaction_that_does_not_end_is_not_cut_for_a_switchover_and_nothing
     w, pooler = through_pgbouncer(lab)
     session = open_transaction(lab, w)
     said = pause(lab, "close")
-    assert said == "EffectFailed pgbouncer: transactions of postgres did not end in time"
+    assert said == "EffectFailed pgbouncer: timed out waiting for transactions in postgres"
     assert not pooler.paused
     assert w.pg1.sql(BUSY).strip() == "1"
     w.ledger.wait_for(100)

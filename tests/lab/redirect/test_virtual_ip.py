@@ -58,7 +58,7 @@ def test_an_application_at_a_virtual_ip_goes_on_with_the_new_primary(lab, fault)
     assert not has_it(w.pg1)
     went_on(w)
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "[x] Applications were sent over: virtual_ip: pg2 has 192.0.2.100/24" in report
+    assert "[x] Applications were sent over: virtual_ip: 192.0.2.100/24 is on pg2" in report
 
 
 @pytest.mark.campaign
@@ -69,7 +69,7 @@ def test_it_is_never_added_while_the_old_host_answers_and_keeps_it(lab):
     wait_for_new_primary(w)
     assert has_it(w.pg1)
     assert not has_it(w.pg2)
-    assert "pg1 still has it: 192.0.2.100/24 is still here" in w.daemon.log_text
+    assert "from pg1: 192.0.2.100/24 is still on the interface" in w.daemon.log_text
     w.pg1.run(["sh", "-c", "cat >/etc/sudoers.d/failoverd"], input=RIGHTS)
     wait_for_timeline(w.ledger, 2, w, 40)
     assert has_it(w.pg2)
@@ -82,12 +82,12 @@ def test_with_the_old_host_out_of_reach_it_is_added_only_where_nobody_on_the_wir
     """sshd of the old host is gone, its server stopped: it still answers to the address."""
     w = at_the_address(lab, limits={"redirect": "3s"})
     w.pg1.kill9_postmaster()
-    w.wait(lambda: "confirmed: pg2 is the primary" in w.daemon.log_text, 20, "it is confirmed")
+    w.wait(lambda: "pg2 is now the primary" in w.daemon.log_text, 20, "it is confirmed")
     lab.drop(lab.monitor, w.pg1, port=22)
     w.pg1.run_in_network(["ip", "addr", "replace", f"{ADDRESS}/24", "dev", "eth0"])
     w.pg2.run_in_network(["ip", "addr", "flush", "to", f"{ADDRESS}/32"])
     w.wait(
-        lambda: "another host on this wire answers to 192.0.2.100" in w.daemon.log_text,
+        lambda: "another host on this network is using 192.0.2.100" in w.daemon.log_text,
         60,
         "it is refused",
     )
@@ -108,7 +108,7 @@ def test_an_address_that_somebody_took_away_is_put_back(lab):
     w = at_the_address(lab)
     w.pg1.run_in_network(["ip", "addr", "del", f"{ADDRESS}/24", "dev", "eth0"])
     w.wait(lambda: has_it(w.pg1), 45, "it is put back")
-    assert "virtual_ip does not lead to pg1 any more: nobody has" in w.daemon.log_text
+    assert "no longer points at pg1: 192.0.2.100/24 is on no host" in w.daemon.log_text
     w.wait(lambda: all_lead_to(lab, "pg1"), 15, "it leads to pg1")
     w.ledger.wait_for(100)
 

@@ -23,7 +23,7 @@ def test_a_standby_that_is_worked_on_takes_over_only_once_somebody_says_so(lab):
     w = planned(lab)
     said = lab.monitor.failoverd("maintenance", "on", "pg2", "--reason", "a new kernel").stdout
     assert "pg2 may be stopped or rebooted now" in said
-    assert "If pg1 died now, nobody would take over" in said
+    assert "If pg1 failed now, no standby would take over" in said
     assert "maintenance until" in lab.monitor.failoverd("status").stdout
     dies_and_is_replaced_once_somebody_says_so(w, w.pg1, "pg2")
 

@@ -66,7 +66,8 @@ def test_a_standby_that_is_ahead_of_the_new_primary_is_reported_and_rewound(lab,
         w.wait(lambda: w.status()["nodes"]["pg3"]["job"] == "diverged", 60, "it is reported")
         said = w.status()["nodes"]["pg3"]["job_detail"]
         assert said == (
-            "pg3 has WAL that the new primary lacks, and can't follow it: failoverd rejoin pg3"
+            "pg3 has WAL that the new primary lacks, so it cannot replicate from it."
+            " To bring it back: failoverd rejoin pg3"
         )
         assert "never_seen" in pg3.sql("select relname from pg_class where relname = 'never_seen'")
         for name in ("pg3", "pg1"):
@@ -103,7 +104,7 @@ def test_a_way_back_that_fails_leaves_it_fenced_and_says_why(lab):
         60,
         "it is given up",
     )
-    assert "stays stopped" in w.status()["nodes"]["pg1"]["job_detail"]
+    assert "could not rejoin and remains stopped" in w.status()["nodes"]["pg1"]["job_detail"]
     assert (w.pg1.data / "standby.signal").exists()
     assert w.pg1.processes("postgres") == []
 

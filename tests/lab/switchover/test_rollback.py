@@ -80,11 +80,13 @@ class Point:
 
 
 POINTS = {
-    "no checkpoint": Point(stop_the_checkpointer, lambda _: None, "no checkpoint"),
+    "no checkpoint": Point(
+        stop_the_checkpointer, lambda _: None, "the checkpoint did not complete"
+    ),
     "the candidate dies before the stop": Point(
         stop_the_checkpointer,
         before_the_stop(lambda w: w.pg2.kill9_all()),
-        "the switchover was given up, since ",
+        "the switchover was aborted because ",
     ),
     "the candidate dies before it is elected": Point(
         lambda w: hold_its_stop(w.pg1), in_the_stop(lambda w: w.pg2.kill9_all()), "pg2"
@@ -154,7 +156,7 @@ def test_once_it_was_asked_to_promote_there_is_no_way_back_and_another_takes_ove
         90,
         "pg3 is the primary",
     )
-    assert "stopping pg2, before another one is told to take over" in w.daemon.log_text
+    assert "stopping pg2 before another standby is promoted" in w.daemon.log_text
     w.wait(lambda: w.status()["nodes"]["pg1"]["receiver"] == "streaming", 60, "pg1 follows it")
     w.ledger.wait_for_node("pg3", 30)
     (pg3,) = [one for one in lab.servers if one.name == "pg3"]

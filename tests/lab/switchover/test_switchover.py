@@ -36,10 +36,10 @@ def test_a_switchover_loses_nothing_and_the_old_primary_is_a_standby_after_it(la
     assert w.status()["cooldown_remaining_s"] == 0
     report = lab.monitor.failoverd("report", "--full").stdout
     for words in (
-        "asked for a switchover to pg3",
-        "its control file says 'shut down'",
+        "requested a switchover to pg3",
+        "control file state: 'shut down'",
         "No data is lost",
-        "Nobody could write for",
+        "Writes were unavailable for",
     ):
         assert words in report, words
     history = json.loads(lab.monitor.failoverd("history", "--json").stdout)
@@ -56,7 +56,7 @@ def test_what_is_not_ready_is_refused_with_its_reasons_and_nothing_is_touched(la
     assert "pg2" in refused.stderr
     dry = lab.monitor.failoverd("switchover", "--dry-run", check=False)
     assert dry.returncode == 1
-    assert "Now it would be refused" in dry.stdout
+    assert "It would be refused now" in dry.stdout
     assert w.failovers_begun() == 0
     assert not (w.pg1.data / "standby.signal").exists()
 
@@ -70,7 +70,7 @@ def test_with_nobody_to_promote_after_the_fence_the_old_primary_writes_again(lab
     assert said.returncode == 1, said.stdout
     os.kill(receiver.outer_pid, signal.SIGCONT)
     w.wait(lambda: is_over(w.status()), 60, "over")
-    assert "making sure that pg1 is stopped" in w.daemon.log_text
+    assert "Switching over: stopping pg1." in w.daemon.log_text
     assert "reverting" in w.daemon.log_text
     assert not w.pg1.in_recovery
     assert not (w.pg1.data / "standby.signal").exists()
@@ -101,7 +101,7 @@ def test_a_scheduled_one_survives_a_restart_and_is_cancelled_or_done(lab):
 def test_a_drill_goes_there_and_back_and_says_what_it_cost(lab):
     w = planned(lab)
     said = lab.monitor.failoverd("drill", "--yes", timeout_s=240).stdout
-    assert said.count("Nobody could write for") >= 2
+    assert said.count("Writes were unavailable for") >= 2
     assert "The drill is over: pg1 is the primary again" in said
     wait_until_all_stream(w)
     w.ledger.wait_for(50)
