@@ -30,7 +30,7 @@ WITH_TOKEN = "  token_file: {0}/automation\n"
 
 @pytest.fixture
 def authority(tmp_path):
-    """The files of a daemon with TLS and a token; the authority of its certificate."""
+    """Write a daemon's TLS and token files, and return the CA that issued its certificate."""
     ours = issue("our authority")
     written(tmp_path, "authority", ours)
     written(tmp_path, "failoverd", issue("failoverd", ours)).chmod(0o600)
@@ -60,7 +60,7 @@ class Listening:
         return context
 
     async def post(self, path, tls, token=None):
-        """The status, and what was said."""
+        """Send a POST request, and return the status code and the raw response."""
         reader, writer = await asyncio.open_connection("127.0.0.1", self.port, ssl=tls)
         head = f"POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n"
         head += "" if token is None else f"Authorization: Bearer {token}\r\n"
@@ -81,7 +81,7 @@ class Listening:
 
 @contextlib.asynccontextmanager
 async def daemon(file):
-    """Its port and its fleet, as it has them; what it watches is nowhere."""
+    """Serve the API for this configuration file without starting to watch its clusters."""
     configuration = load(file, check_files=False)
     settings = configuration.daemon
     journal = Journal(settings.state_dir)

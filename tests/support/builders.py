@@ -1,6 +1,6 @@
-"""A few words to build views with: `view(primary=dead(), standby=streaming(lag=0), at=5)`.
+"""Builders for cluster views, such as `view(primary=dead(), standby=streaming(lag=0), at=5)`.
 
-Each word is what one node is like in one round; a case states only what matters for it.
+Each builder describes one node in one probe round, so a test states only what matters to it.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ PAIR = Policy(nodes={name: NodePolicy(HOSTS[name]) for name in (PG1, PG2)})
 TRIO = Policy(nodes={name: NodePolicy(HOSTS[name]) for name in (PG1, PG2, PG3)})
 SYSTEM = SystemIdentifier("7000000000000000001")
 HERE = 0x5000000
-"""Where the primary's WAL ends."""
+"""The end of the primary's WAL."""
 WORDS = Evidence("said")
 OWN = SavedSettings((("primary_conninfo", "host=192.0.2.11"),))
 
@@ -155,7 +155,7 @@ def healthy(
 
 
 def dead(control: ControlState = ControlState.IN_PRODUCTION, **more: object) -> NodeIs:
-    """Its host answers: nothing of it runs."""
+    """Describe a server whose host responds and shows no PostgreSQL processes."""
 
     def node(name: NodeName, at: float) -> NodeReport:
         on_host = host(at, runs=False, control=control, socket=Outcome.REFUSED, **more)  # type: ignore[arg-type]
@@ -165,21 +165,21 @@ def dead(control: ControlState = ControlState.IN_PRODUCTION, **more: object) -> 
 
 
 def hung(socket: Outcome = Outcome.TIMED_OUT) -> NodeIs:
-    """Its processes are there, and say nothing."""
+    """Describe a server whose processes exist but do not respond."""
     return lambda name, at: report(
         name, at, Outcome.TIMED_OUT, None, host(at, socket=socket), held=look(Outcome.TIMED_OUT, at)
     )
 
 
 def gone() -> NodeIs:
-    """Neither it nor its host answers."""
+    """Describe a node on which neither the server nor the host responds."""
     return lambda name, at: report(
         name, at, Outcome.TIMED_OUT, None, HostReport(look(Outcome.TIMED_OUT, at))
     )
 
 
 def says(outcome: Outcome) -> NodeIs:
-    """It answers with a refusal of this kind."""
+    """Describe a server that rejects connections with this outcome."""
     return lambda name, at: report(name, at, outcome, None, host(at), held=look(outcome, at))
 
 
@@ -202,18 +202,18 @@ def streaming(
 
 
 def cut_off(lag: int = 0, *, reach: Outcome = Outcome.REFUSED, **more: object) -> NodeIs:
-    """A standby whose stream has ended, and whose host tried the primary."""
+    """Describe a standby that has lost its stream and whose host has probed the primary."""
     return streaming(lag, reach=reach, **{"receiver": None, **more})  # type: ignore[arg-type]
 
 
 def held_down(name: NodeName, at: float) -> NodeReport:
-    """The old primary, started by somebody under our guard."""
+    """Report an old primary that was started with the guard in place, so it is in recovery."""
     facts = server(at, in_recovery=True)
     return report(name, at, Outcome.OK, facts, host(at, guard=Guard.OURS))
 
 
 def frozen_elsewhere(name: NodeName, at: float) -> NodeReport:
-    """A standby that another daemon has frozen."""
+    """Report a standby that another daemon has frozen."""
     seen = cut_off()(name, at)
     assert seen.server is not None
     facts = replace(seen.server, primary_slot_name="failoverd_frozen_7")
@@ -221,7 +221,7 @@ def frozen_elsewhere(name: NodeName, at: float) -> NodeReport:
 
 
 def sender(node: NodeName, sync: str = "async", lsn: int = HERE, *, name: str = "") -> Sender:
-    """What the primary says of a standby that streams; it calls itself by its node's name."""
+    """Return a pg_stat_replication row. The application name defaults to the node's name."""
     return Sender(name or node, HOSTS[node], "streaming", sync, Lsn(lsn))
 
 
@@ -253,7 +253,7 @@ ALIVE = StillAlive(Evidence("it answers"))
 
 @dataclass
 class Daemon:
-    """Steps as the supervisor makes them; keeps what is asked for now."""
+    """Drives the state machine as the supervisor does, and exposes the requested effects."""
 
     policy: Policy = PAIR
     machine: Machine = field(default_factory=Machine)
@@ -271,7 +271,7 @@ class Daemon:
 
     @property
     def asks(self) -> tuple[Effect, ...]:
-        """What it wants done; what only one of two primaries has is counted beside that."""
+        """The currently requested effects, except for divergence measurements."""
         wanted = wanted_effects(self.machine, self.policy)
         return tuple(effect for effect in wanted if not isinstance(effect, MeasureDivergence))
 
@@ -294,17 +294,17 @@ class Daemon:
         return self.happens(command)
 
     def asked(self, kind: type[Asked]) -> list[Asked]:
-        """What of that kind it wants done now."""
+        """Return the currently requested effects of this type."""
         return [effect for effect in self.asks if isinstance(effect, kind)]
 
     def restarted(self, away_s: float = 0.0) -> Daemon:
-        """Killed, and another process goes on with its journal, so many seconds later."""
+        """Simulate a crash of the daemon and a restart from its journal `away_s` later."""
         self.at += away_s
         self.machine = restore_machine(self.machine, self.now.monotonic, away_s)
         return self
 
     def answered(self, kind: type[Effect], result: Result, visit: int | None = None) -> Daemon:
-        """The first effect of that kind that is asked for now is answered."""
+        """Deliver a result for the first requested effect of this type."""
         asked = self.asked(kind)[0]
         return self.happens(Replied(self.machine.visit if visit is None else visit, asked, result))
 
@@ -313,7 +313,7 @@ class Daemon:
         return self.answered(Fence, Fenced(found))
 
     def froze(self, positions: Mapping[NodeName, int]) -> Daemon:
-        """Every standby that is to be frozen: its settings are read, then it stands still."""
+        """Answer the settings read and the freeze of each standby, at the given positions."""
         for node, lsn in positions.items():
             ask = next(effect for effect in self.asked(ReadSettings) if effect.node == node)
             self.happens(Replied(self.machine.visit, ask, SettingsRead(OWN, WORDS)))
@@ -324,7 +324,7 @@ class Daemon:
 
 
 def watching(policy: Policy = PAIR, *, primary: NodeIs | None = None) -> Daemon:
-    """A daemon that has watched a healthy cluster for three seconds, calibrated."""
+    """Return a calibrated daemon that has watched a healthy cluster for three seconds."""
     daemon = Daemon(policy)
     third = streaming() if PG3 in policy.nodes else None
     for _ in range(3):
@@ -333,6 +333,6 @@ def watching(policy: Policy = PAIR, *, primary: NodeIs | None = None) -> Daemon:
 
 
 def crashed(policy: Policy = PAIR) -> Daemon:
-    """Two looks 200 ms apart have found the primary dead: it is being fenced."""
+    """Return a daemon that is fencing after two probes, 200 ms apart, found a crash."""
     third = cut_off() if PG3 in policy.nodes else None
     return watching(policy).sees(dead(), cut_off(), third).sees(dead(), cut_off(), third, 0.21)

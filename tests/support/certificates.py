@@ -18,7 +18,7 @@ def named(name):
 
 
 def issue(name, issuer=None, *, days_left=5, address="127.0.0.1"):
-    """A certificate and its key; without an issuer: of an authority of its own."""
+    """Return a certificate and its key. Without an issuer, it is a self-signed CA."""
     key = ec.generate_private_key(ec.SECP256R1())
     now = dt.datetime.now(dt.UTC)
     builder = (

@@ -1,4 +1,4 @@
-"""A dead-man that is armed, and what its primary looks like."""
+"""Builders for a daemon with an armed dead-man switch."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from tests.support.scripted_failover import failover
 
 
 def decisions(story=None):
-    """One record for each journaled step of a failover, with what it was made from."""
+    """Yield a record, with its decision inputs, for each journaled step of a failover."""
     story = story or failover()
     for before, event, after, entry, now in story.steps:
         if entry is not None:

@@ -1,4 +1,4 @@
-"""Where a failover stands: a daemon taken to each step of it by real answers."""
+"""Builders that advance a daemon to each stage of a failover."""
 
 from __future__ import annotations
 
@@ -54,12 +54,12 @@ def failed_over():
 
 
 def three_promoting(policy=TRIO):
-    """pg2 is asked to promote; pg3, a little behind it, could take over as well."""
+    """Return a daemon that is promoting pg2. pg3 lags slightly and is also eligible."""
     return crashed(policy).fenced().froze({PG2: HERE, PG3: HERE - 10}).answered(Salvage, NOTHING)
 
 
 def asked_in_vain(times=2):
-    """pg2 was asked to promote in so many visits; pg3 could take over as well."""
+    """Return a daemon whose promotion of pg2 has failed `times` times. pg3 is also eligible."""
     daemon = three_promoting().answered(Promote, FAILED)
     for _ in range(times - 1):
         while isinstance(daemon.state, Blocked):
@@ -71,7 +71,7 @@ def asked_in_vain(times=2):
 
 
 def three_failed_over(slots=()):
-    """To pg2; pg3 was a little behind it."""
+    """Return a daemon that has failed over to pg2, with pg3 slightly behind."""
     daemon = crashed(TRIO)
     memory = replace(daemon.machine.memory, slots=slots)
     daemon.machine = replace(daemon.machine, memory=memory)

@@ -1,4 +1,4 @@
-"""Small fakes that keep the promises of what the applications go by."""
+"""Fake hosts and an effect context for testing redirect targets."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ def address(host: str) -> SqlAddress:
 
 @dataclass
 class FakeHost:
-    """A database host that has the address or not, or does not answer."""
+    """A database host that may hold the virtual IP and may be unreachable."""
 
     node: NodeName
     has: bool = False
     answers: bool = True
     keeps: bool = False
-    """It may not take the address away."""
+    """Whether removing the address fails."""
     announced: str = ""
     asked: list[tuple[str, str]] = field(default_factory=list)
 

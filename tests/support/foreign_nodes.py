@@ -23,7 +23,7 @@ def beside_patroni(*, there: bool = True):
 
 
 def of_another_cluster(scene):
-    """As after pg_upgrade: another system identifier, and timeline 1."""
+    """Wrap a node builder so that it reports another system identifier, as after pg_upgrade."""
 
     def seen(name, at):
         report = scene(name, at)

@@ -1,4 +1,4 @@
-"""Who asks an agent check, as HAProxy does."""
+"""A client that queries an agent check as HAProxy does."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support.waiting import in_vain
 
 
 async def word(port, timeout_s=20):
-    """What is answered on this port, once somebody listens there."""
+    """Wait until the port accepts connections, and return the agent's reply."""
     try:
         async with asyncio.timeout(timeout_s):
             while True:

@@ -9,7 +9,7 @@ from tests.support.builders import PAIR
 
 
 class Teller:
-    """A daemon whose steps are told as the supervisor tells them."""
+    """Records a daemon's steps in journal entries, metrics and the log, as the supervisor does."""
 
     def __init__(self, daemon):
         self.daemon, self.rows, self.metrics = daemon, [], Metrics()

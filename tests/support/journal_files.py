@@ -11,7 +11,7 @@ CHECKOUT = Path(__file__).parents[2]
 
 
 def in_a_file_system(prepare, program, place):
-    """Mounted by ourselves in namespaces of our own, which needs no right of root."""
+    """Run a program on a file system mounted in a private namespace, without needing root."""
     script = f'{prepare} && exec "$0" -c "$1" "$2"'
     done = subprocess.run(
         ["unshare", "--map-root-user", "--mount", "sh", "-ec", script,

@@ -23,7 +23,7 @@ async def keep(journal, story, cluster="main"):
 
 
 def all_records(history, cluster="main"):
-    """All its records, oldest first."""
+    """Return all records of the cluster, oldest first."""
     rows = history.select(f"{READ} ORDER BY id", {"cluster": cluster})
     return [history._record(cluster, row) for row in rows]
 
@@ -33,7 +33,7 @@ def without_view(machine):
 
 
 async def all_upkeep(journal):
-    """How many steps it took."""
+    """Run journal maintenance to completion, and return the number of steps."""
     steps = 0
     while await journal.keep_up():
         steps += 1

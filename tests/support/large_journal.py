@@ -14,7 +14,7 @@ INSERT INTO records (cluster, at, epoch, incident, version, entry, machine)
 SELECT cluster, at, :epoch + n * :each, :epoch > 0, version, entry, :machine
 FROM number, (SELECT * FROM records WHERE cluster = 'main' AND epoch > 0 ORDER BY id LIMIT 1)
 """
-"""Copies of one record, in as many incidents or in one."""
+"""SQL that inserts copies of one record, in one incident or in one incident each."""
 
 
 def fill(path, *, epoch=0, each=0, machine=PADDED, many=MANY):

@@ -8,7 +8,7 @@ from failoverd.observability import log
 
 
 def written(reader, writer):
-    """What came out, once the log has stopped."""
+    """Stop logging, and return the lines that were written."""
     log.stop_logging()
     os.set_blocking(reader, False)
     text = b""

@@ -8,7 +8,7 @@ from failoverd.observability.metrics import Metrics, exposition
 
 
 def told(story, metrics=None):
-    """The metrics after a story, as a daemon would have kept them."""
+    """Return the metrics that a daemon would have after the scripted steps."""
     if metrics is None:
         metrics = Metrics()
         metrics.add("main", story.policy)
@@ -22,7 +22,7 @@ def told(story, metrics=None):
 
 
 def served(metrics):
-    """Every sample by name and labels."""
+    """Return the value of every sample, keyed by name and labels."""
     return {
         (sample.name, frozenset(sample.labels.items())): sample.value
         for family in text_string_to_metric_families(b"".join(exposition(metrics)).decode())

@@ -1,4 +1,4 @@
-"""What the alerts and the dashboard ask for, held against what is served."""
+"""Compare the queries of the alerts and the dashboard with the exported metrics."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ OF_PROMETHEUS = {"instance", "job", "le"}
 
 
 def alerts():
-    """Every alert, as it is written."""
+    """Return every alert rule in the rules file."""
     return [
         rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]
     ]
@@ -34,7 +34,7 @@ def dashboard():
 
 
 def drawn() -> Iterator[tuple[str, str]]:
-    """Each query of the dashboard, and the words that are written beside what it finds."""
+    """Yield each dashboard query with its legend format."""
     for panel in dashboard()["panels"]:
         yield from ((target["expr"], target["legendFormat"]) for target in panel["targets"])
     for annotation in dashboard()["annotations"]["list"]:
@@ -46,7 +46,7 @@ def queries() -> Iterator[str]:
 
 
 def legends() -> Iterator[tuple[str, str]]:
-    """A query, and a label that its legend names."""
+    """Yield each query with each label that its legend uses."""
     for query, legend in drawn():
         for label in LEGEND.findall(legend):
             yield query, label
@@ -60,7 +60,7 @@ def samples(exposition: str):
 
 
 def unserved(query: str, exposition: str) -> list[str]:
-    """What a query names and nobody serves: metrics, labels, values of labels."""
+    """Return the metrics, labels and label values that a query uses but are not exported."""
     served = samples(exposition)
     wrong = []
     for name, matchers in SELECTOR.findall(query):

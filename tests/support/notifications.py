@@ -17,7 +17,7 @@ WITHIN_S = 30
 
 @contextlib.asynccontextmanager
 async def telling(told, directory, metrics=None):
-    """As a daemon does from its start to its end."""
+    """Run a notifier for these destinations, as the daemon does."""
     running = Notifications([Notify(**one) for one in told], directory, metrics or Metrics())
     task = asyncio.create_task(running.run())
     try:
@@ -31,7 +31,7 @@ async def telling(told, directory, metrics=None):
 
 @contextlib.asynccontextmanager
 async def hook(answers, tls=None):
-    """A webhook that answers as it is told, and what it was sent."""
+    """Serve a webhook that replies with these statuses. Yield its URL and its request queue."""
     got = asyncio.Queue()
 
     async def post(request):

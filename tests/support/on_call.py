@@ -1,6 +1,7 @@
-"""What somebody on call reads: a notice, then `status`, `history`, `report`, `explain`, `check`.
+"""The output that an on-call operator reads during an incident.
 
-It is made by the program's own code from real steps over scripted views.
+The notification, `status`, `history`, `report`, `explain` and `check` are rendered by the real code
+from scripted views.
 """
 
 from __future__ import annotations
@@ -35,11 +36,11 @@ from tests.support.builders import PG1, Daemon
 
 @dataclass
 class Watched(Daemon):
-    """A daemon that keeps a journal, as the real one does."""
+    """A test daemon that keeps a journal in memory."""
 
     journal: list[tuple[int | None, Record]] = field(default_factory=list)
     noticed: str = ""
-    """What a webhook was told last."""
+    """The text of the most recent notification."""
 
     def happens(self, event: Event) -> Watched:
         before = self.machine
@@ -56,7 +57,7 @@ class Watched(Daemon):
 
     @property
     def happened(self) -> dict[int | str, list[Record]]:
-        """Incidents, false alarms and refusals by their number, as the journal has them."""
+        """The journal records of each incident, false alarm and refusal, keyed by ID."""
         found: dict[int | str, list[Record]] = {}
         told = [TimedEntry(record.at, record.entry) for _, record in self.journal]
         for number in sorted({number for number, _ in self.journal if number}):
@@ -75,7 +76,7 @@ class Watched(Daemon):
         return found
 
     def reads(self) -> dict[str, str]:
-        """Each command with what it prints now."""
+        """Return the current output of each command."""
         records = self.happened
         told = {n: [(one.at, one.entry) for one in found] for n, found in records.items()}
         lines = [summary("main", n, found) for n, found in told.items()]
@@ -96,7 +97,7 @@ class Watched(Daemon):
         }
 
     def _readiness(self) -> dict[str, object]:
-        """Of hosts on which all is well, as far as they answer."""
+        """Return the readiness document, assuming that every reachable host is set up well."""
         found = ReadinessFindings(own=DaemonHostReadiness(state_dir="/x", state_free_bytes=2 << 30))
         for name, report in self.machine.view.nodes.items():
             found.server_looks[name], found.host_looks[name] = report.fresh, report.host.look

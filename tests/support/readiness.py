@@ -1,4 +1,4 @@
-"""A pair that no check finds fault with, and what may be changed in it."""
+"""A survey of a pair that passes every readiness check, and functions that modify it."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def facts(report):
 
 
 def healthy() -> Survey:
-    """A pair that nothing is wrong with, where every check applies."""
+    """Return a survey of a healthy pair to which every check applies."""
     story = Story().all_well()
     sees = story.machine.view
     one, two = sees.report(PG1), sees.report(PG2)
@@ -196,7 +196,7 @@ def no_server(node, outcome, detail=""):
 
 
 def sees(node, **changed):
-    """In what the watch sees of the server by SQL."""
+    """Return a modifier that changes the server facts from the regular SQL probe."""
 
     def change(s):
         report = s.view.report(node)
@@ -233,7 +233,7 @@ def other_directory(s):
 
 
 def restoring_in_vain(s):
-    """By a program that is not there: its shell ends with 127."""
+    """Give pg2 a restore_command whose program is missing, so the shell exits with 127."""
     return of_host(PG2, restore_command_ends=127)(of_server(PG2, restore_command="get %f %p")(s))
 
 
@@ -258,13 +258,13 @@ def target(outcome, *points_at):
 
 
 def stop_alone(change):
-    """No rung of the ladder but the first."""
+    """Apply a change to a survey whose fencing ladder has only the `stop` rung."""
     alone = whole(means=FailoverTiming((RungTiming("stop"),)))
     return lambda s: change(finds(rungs={})(alone(s)))
 
 
 def known_as(change):
-    """And failoverd's own key can be read."""
+    """Apply a change to a survey in which failoverd's own public key is readable."""
     login = Login("postgres", "ssh-ed25519 AAAA")
     return lambda s: finds(logins={PG1: login})(change(s))
 

@@ -1,4 +1,4 @@
-"""The release before this one, from git: what an upgrade begins with, and a way back leads to."""
+"""The previous release, extracted from git, for upgrade and downgrade tests."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 BEFORE = "466497b76a74e91a7f8e4931b05e7f10841e9358"
-"""Version 0.1.0. To be raised with the version."""
+"""The commit of version 0.1.0. Update it with each release."""
 
 
 def package_before() -> Path:
-    """For a test, which is skipped where there is no history."""
+    """Return the previous release's directory, or skip the test if git history is missing."""
     try:
         return release_before()
     except NoHistoryError as missing:
@@ -26,11 +26,11 @@ def package_before() -> Path:
 
 
 class NoHistoryError(Exception):
-    """This checkout doesn't have that commit."""
+    """This checkout does not contain the previous release's commit."""
 
 
 def release_before() -> Path:
-    """A folder with its package: first in PYTHONPATH, `python -m failoverd` is that release."""
+    """Extract the previous release, and return the directory to put first in PYTHONPATH."""
     place = ROOT / ".cache" / "release-before" / BEFORE[:12]
     if place.is_dir():
         return place
@@ -47,7 +47,7 @@ def release_before() -> Path:
 
 
 def host_program_before(pinned: Mapping[str, str]) -> bytes:
-    """The file that it has made for a database host."""
+    """Return the host program that the previous release installs on a database host."""
     made = [sys.executable, "-c", _MAKE_HOST_PROGRAM, json.dumps(dict(pinned))]
     environment = {"PYTHONPATH": str(package_before())}
     return subprocess.run(made, env=environment, cwd="/", capture_output=True, check=True).stdout

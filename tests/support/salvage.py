@@ -1,4 +1,4 @@
-"""A standby that lags when its primary dies, and what salvage may answer of it."""
+"""Builders for a standby that lags when its primary crashes, and for salvage results."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ NO_LOSS = replace(PAIR, max_data_loss_bytes=0)
 
 
 def unreachable(name, at):
-    """What its host said last is known; it answers no more."""
+    """Report a node whose host no longer responds but whose last facts are known."""
     return replace(gone()(name, at), host=replace(host(at), look=gone()(name, at).fresh))
 
 
 def behind(policy=PAIR, lag=50 * MEGABYTE):
-    """Crashed with a standby that is 50 MB behind, by default more than may be lost."""
+    """Return a daemon after a crash. By default the standby lags by more than max_data_loss."""
     daemon = Daemon(policy)
     third = [streaming(lag=2 * lag)] if PG3 in policy.nodes else []
     for _ in range(3):

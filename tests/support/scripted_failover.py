@@ -1,4 +1,4 @@
-"""A failover as the core tells it: real steps over scripted views and answers."""
+"""A scripted failover: the real state machine run on scripted views and replies."""
 
 from __future__ import annotations
 
@@ -152,7 +152,7 @@ def dead(name: NodeName, number: int, at: float) -> NodeReport:
 
 @dataclass
 class Story:
-    """Steps, each journaled as the daemon would."""
+    """Runs steps and records the journal entry that the daemon would write for each."""
 
     machine: Machine = field(default_factory=Machine)
     policy: Policy = POLICY
@@ -189,7 +189,7 @@ class Story:
         return self
 
     def primary_dies(self) -> Story:
-        """Seen in two conclusive looks."""
+        """Report the primary as crashed in two consecutive probes."""
         for _ in range(2):
             self.rounds += 1
             self.at += 0.25
@@ -201,7 +201,7 @@ class Story:
         return self
 
     def stumbles(self) -> Story:
-        """The primary does not answer in one round, and its host says that it runs."""
+        """Report one round in which the primary times out while its host shows it running."""
         self.rounds += 1
         self.at += 1
         silent = look(Outcome.TIMED_OUT, self.at, "no answer")
@@ -210,7 +210,7 @@ class Story:
         return self
 
     def answers(self, *results: type, limit: int = 30) -> Story:
-        """Answer what is asked, until nothing is; `results` replace the good answers."""
+        """Answer effects until none are pending. `results` override the successful replies."""
         other = {kind.__name__: kind for kind in results}
         for _ in range(limit):
             asked = effects_of_state(self.machine)
@@ -279,7 +279,7 @@ SIMPLY: dict[type[Effect], Callable[[Evidence], Result]] = {
 
 
 def failover() -> Story:
-    """Three good rounds, a crash, and the whole procedure."""
+    """Run three healthy rounds, a crash and the complete failover."""
     return Story().all_well().primary_dies().answers()
 
 

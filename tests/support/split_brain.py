@@ -20,7 +20,7 @@ def counts(daemon):
 
 
 def isolated(policy=PAIR):
-    """pg1 was cut off, somebody promoted pg2, and that was taken for the primary."""
+    """Return a daemon that adopted pg2, promoted externally while pg1 was unreachable."""
     daemon = watching(policy).sees(gone(), cut_off()).sees(gone(), NEW)
     daemon.sees(gone(), NEW).sees(gone(), NEW)
     assert daemon.machine.memory.primary == PG2

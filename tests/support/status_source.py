@@ -15,7 +15,7 @@ def shown(story, incidents=(), name="main"):
 
 
 class Source:
-    """As the daemon has it."""
+    """Provides the interface through which the HTTP API reads the daemon's state."""
 
     def __init__(self):
         self.live = EventStream(WallTime(1000.0))

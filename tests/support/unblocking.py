@@ -43,13 +43,13 @@ from tests.support.failover_stages import NEW_PRIMARY
 
 @dataclass
 class Cluster:
-    """Two nodes that do as they are told, and the daemon that watches them."""
+    """Two simulated nodes that carry out effects, and the daemon that watches them."""
 
     daemon: Daemon
     pg1: object
     pg2: object
     disk: object = None
-    """What comes of reading the disk of the old primary."""
+    """The result of salvaging from the old primary's disk."""
 
     @property
     def status(self):
@@ -61,7 +61,7 @@ class Cluster:
         return self.status["blocked"]
 
     def asked(self, _daemon, method, where, body=None, *_):
-        """As the API answers the command line."""
+        """Answer a request from the command line as the API would."""
         daemon = self.daemon
         if method == "GET":
             return 200, {"clusters": [self.status]} if where.endswith("clusters") else self.status
@@ -71,7 +71,7 @@ class Cluster:
         return 200, {"ok": refused is None, "message": refused or "done"}
 
     def types(self, line):
-        """What is answered, and the exit status."""
+        """Run a command line, and return its output and exit status."""
         words = shlex.split(line, comments=True)
         if words[0] == "psql":
             self.pg1 = NEW_PRIMARY if "pg_promote" in line else self.pg1
@@ -89,7 +89,7 @@ class Cluster:
         return self.status
 
     def answers(self, effect: Effect):
-        """What is silent can't be fenced; all else is done."""
+        """Return the effect's result. Fencing an unreachable host fails; the rest succeeds."""
         node = node_of(effect)
         match effect:
             case Fence() | Retire() if getattr(self, node)(node, 0).host.look.ok:
@@ -107,7 +107,7 @@ class Cluster:
         return story.answer(effect, self.daemon.now, {})
 
     def goes_on(self):
-        """Until nothing is left to be done, and two looks have changed nothing."""
+        """Run until no effect is pending and two probes have changed nothing."""
         daemon, looks = self.daemon, 0
         for _ in range(60):
             if asked := effects_of_state(daemon.machine):

@@ -1,6 +1,6 @@
-"""Waiting for what is to come, for every kind of test: until it is there, and bounded.
+"""Wait for a condition, with a timeout, in any kind of test.
 
-A wait in vain says so in one way, `not within`, with what was seen last.
+Every timeout raises an error that starts with `not within` and includes the last observation.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ Found = TypeVar("Found")
 
 
 class NotYetError(AssertionError):
-    """Whoever was asked does not answer. In a wait it is asked again; else it is a failure."""
+    """No answer is available yet. A wait retries on this error; elsewhere it fails the test."""
 
 
 def wait_until(
@@ -25,9 +25,9 @@ def wait_until(
     evidence: Callable[[], str] = str,
     interval_s: float = 0.02,
 ) -> Found:
-    """The first true answer of `predicate`; AssertionError with `evidence()` when there is none.
+    """Return the first truthy result of `predicate`, or fail with `evidence()` on timeout.
 
-    Whoever is slow to answer is asked less often: on a busy machine it has other things to do.
+    A slow predicate is polled less often, to reduce the load on a busy machine.
     """
     wait = _Wait(predicate, timeout_s, what, evidence)
     asked_at = time.monotonic()
@@ -46,7 +46,7 @@ async def until(
     evidence: Callable[[], str] = str,
     interval_s: float = 0.01,
 ) -> Found:
-    """The same, of what tasks beside this one do."""
+    """Wait like `wait_until`, but let other tasks run between polls."""
     wait = _Wait(predicate, timeout_s, what, evidence)
     for _ in wait.tries():
         await asyncio.sleep(interval_s)
@@ -71,7 +71,7 @@ class _Wait(Generic[Found]):
         self._timeout_s, self._what = timeout_s, what
 
     def tries(self) -> Iterator[None]:
-        """Once for each try in vain; at an end when it has come, or it is too late."""
+        """Yield after each failed poll. Return on success, and raise on timeout."""
         deadline = time.monotonic() + self._timeout_s
         while True:
             last = ""

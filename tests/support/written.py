@@ -1,8 +1,8 @@
-"""The commands that are written in README.md and docs/, and are run by tests.
+"""Extract the commands in README.md and docs/ that tests run.
 
-The first line of a block says by which: `sh run` stands alone and is run by
-tests/docs/test_commands_of_the_pages.py, `sh lab` by tests/lab/install/test_newcomer.py, and
-`sh run by FILE` by the test of that file, on real servers.
+A block's info string selects the test. `sh run` is self-contained and is run by
+tests/docs/test_commands_of_the_pages.py. `sh lab` is run by tests/lab/install/test_newcomer.py. `sh
+run by FILE` is run by that file, on real servers.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ UNMARKED = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 @dataclass(frozen=True)
 class Block:
     where: str
-    """Page and line."""
+    """The page and line number."""
     mark: str
-    """`run`: anywhere; `lab`: in order, as a newcomer does, by test_newcomer.py."""
+    """`run` for a self-contained block, or `lab` for one that test_newcomer.py runs in order."""
     how: str
-    """Of the lab: the host, or how; empty: on the monitoring host, to its end."""
+    """The host or mode of a lab block. If empty, it runs to completion on the monitoring host."""
     text: str
     shown: tuple[str, ...]
-    """Patterns of the lines that the page shows of its output: figures differ from run to run."""
+    """Patterns for the output lines that the page shows. Numbers match any value."""
 
 
 def _shown(rest: str) -> tuple[str, ...]:
-    """Of the next block, if that has no mark. Three dots stand for what is left out."""
+    """Return patterns for the next block if it is unmarked. `...` marks omitted text."""
     _, fence, told = rest.partition("\n```")
     if not fence or not told.startswith("\n"):
         return ()
@@ -45,7 +45,7 @@ def _shown(rest: str) -> tuple[str, ...]:
 
 
 def blocks(mark: str) -> Iterator[Block]:
-    """Those with that mark, in the order of the pages."""
+    """Yield the blocks with this mark, in page order."""
     for page in PAGES:
         text = page.read_text()
         for found in FENCED.finditer(text):
@@ -56,9 +56,9 @@ def blocks(mark: str) -> Iterator[Block]:
 
 
 def block(page: str, words: str, by: str, **instead: str) -> str:
-    """The one block of docs/`page` with those words that the test in file `by` runs.
+    """Return the only block in docs/`page` that contains `words` and is run by the file `by`.
 
-    `instead`: what its placeholders stand for on the hosts of the test.
+    `instead` maps the block's placeholders to their values on the test hosts.
     """
     (text,) = (
         found[2]

@@ -1,6 +1,6 @@
-"""Text stays the text that it was, for a shell and for a reader of Markdown.
+"""Quoting for the shell and for Markdown preserves the text.
 
-PostgreSQL reads it in tests/cluster/test_text.py.
+Quoting for PostgreSQL is tested in tests/cluster/test_text.py.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from markdown_it import MarkdownIt
 from failoverd.text import markdown, shell_word, visible
 
 UNICODE = st.characters(exclude_characters="\0", exclude_categories=["Cs"])
-"""What UTF-8 has and an argument of a program may hold."""
+"""Characters that UTF-8 can encode and that a program argument can contain."""
 AWKWARD = st.text(st.sampled_from("ab1 \\`*_~<>[](){}!&;:#'\"$/-"), max_size=12)
 
 

@@ -1,4 +1,4 @@
-"""Waiting says what was seen last; and `make ci` never tries once more what breaks a promise."""
+"""Timeouts report the last observation, and `make ci` never reruns a violated guarantee."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MAKEFILE = Path(__file__).parents[2] / "Makefile"
 
 
 def is_final(failure):
-    """As the plugin sees it."""
+    """Return whether pytest-rerunfailures would exclude this failure from reruns."""
     return re.search(FINAL, f"{type(failure).__name__}: {failure}") is not None
 
 
@@ -67,7 +67,7 @@ def test_whoever_does_not_answer_is_asked_again_in_a_wait_and_nowhere_else():
 
 
 def test_make_passes_the_pattern_on_as_it_stands():
-    """Through a make that calls a make: what has a meaning for a shell would be lost."""
+    """Shell metacharacters in the pattern could be lost in the recursive make call."""
     said = subprocess.run(
         ["make", "-n", "ci"], cwd=MAKEFILE.parent, capture_output=True, text=True, check=True
     ).stdout

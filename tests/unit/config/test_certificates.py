@@ -1,4 +1,4 @@
-"""What is renewed on disk holds for the next connection, and its end is told beforehand."""
+"""Certificates renewed on disk apply to the next connection, and their expiry is reported."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ DAY_S = 86400.0
 
 
 async def shown_by(port: int, authority_file: Path) -> bytes | None:
-    """The certificate that the daemon shows, in a handshake that believes that authority alone."""
+    """Return the daemon's certificate from a handshake that trusts only the given CA."""
     context = verifying_context(authority_file)
     _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
     tls = writer.get_extra_info("ssl_object")
@@ -38,7 +38,7 @@ async def test_the_daemon_shows_a_renewed_certificate_without_a_restart(tmp_path
     async with daemon(configured(tmp_path, TLS)) as listening:
         before = await shown_by(listening.port, ours)
         renewed = written(tmp_path, "renewed", issue("failoverd", authority))
-        # The certificate first: until its key is there, too, the pair before is shown.
+        # Replace only the certificate. The old pair is served until the new key arrives too.
         renewed.with_suffix(".crt").rename(tmp_path / "failoverd.crt")
         assert await shown_by(listening.port, ours) == before
         renewed.rename(tmp_path / "failoverd.pem")

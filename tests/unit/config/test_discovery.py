@@ -1,4 +1,4 @@
-"""What is found out of a server fills in what the configuration leaves out, and nothing else."""
+"""Discovered server settings fill in only what the configuration omits."""
 
 from __future__ import annotations
 

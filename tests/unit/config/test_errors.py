@@ -1,4 +1,4 @@
-"""A mistake in the configuration is told with its line, and with what to write instead."""
+"""Configuration errors give their location and what to write instead."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A password that `failoverd grants` sets is told to nobody, and is the one that logs in."""
+"""`failoverd grants` prints a valid SCRAM verifier and never the password."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SALT = base64.b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
 
 
 def test_it_is_what_the_standard_says():
-    """Source: RFC 7677, section 3, whose exchange needs these two keys."""
+    """The expected keys are those of the example exchange in RFC 7677, section 3."""
     told = verifier("pencil", SALT)
     keys = (
         "WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="

@@ -1,4 +1,4 @@
-"""What is written is what holds, for the file, for each node and for the policy."""
+"""Configured values reach the cluster settings, the node settings and the policy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An ordinary user may run a daemon of his own; a cluster has one daemon on a machine."""
+"""An unprivileged user can run a daemon, and only one daemon per machine watches a cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.config_files import SHORT
 
 @pytest.fixture
 def own(tmp_path, monkeypatch):
-    """Of a user who may write nowhere else."""
+    """Return the state directory of a user who cannot write to the system directories."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr("failoverd.config.load.may_make", lambda _: False)
     return tmp_path / "state" / "failoverd"

@@ -1,4 +1,4 @@
-"""Which daemon may act, until when, and whose act a host refuses."""
+"""Which daemon may act, for how long, and which requests a host refuses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Somebody else acted while the daemon was away, or beside it."""
+"""An operator or another daemon changes the cluster while this daemon is down or running."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def test_a_demoted_primary_that_its_operator_stops_is_not_failed_over_from():
         assert daemon.asked(Fence) + daemon.asked(Freeze) == []
 
 
-# Another daemon acts on the same cluster: it is not acted against.
+# This daemon does not work against another daemon that acts on the same cluster.
 
 
 def test_nothing_is_begun_beside_a_daemon_that_has_frozen_a_standby():
@@ -196,14 +196,14 @@ def test_an_order_that_another_daemon_was_quicker_than_takes_a_later_number():
     assert [effect.epoch for effect in daemon.asked(Fence)] == [first + 1]
 
 
-# Of two daemons without a lease, the one whose later number bars the other's fence.
+# Two daemons run without a lease, and the other's higher epoch blocks this one's fence.
 
 
 OVERTAKEN = EffectFailed(STALE_EPOCH, WORDS)
 
 
 def barred() -> Daemon:
-    """It has asked pg2, does not hear what came of it, and may not fence pg1 any more."""
+    """Return a daemon whose promotion of pg2 got no reply and whose epoch is now stale."""
     daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
     daemon.sees(dead(), gone(), after=2).answered(Fence, OVERTAKEN)
     assert isinstance(daemon.state, Blocked)
@@ -239,7 +239,7 @@ def test_a_look_from_before_it_was_barred_does_not_count():
 
 
 def test_a_fence_that_fails_for_another_reason_is_proved_as_before():
-    """Nobody else acts: what it has asked for is confirmed beside a proof, and not merely seen."""
+    """No other daemon is acting, so seeing the candidate writable is not enough."""
     daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
     daemon.sees(dead(), gone(), after=2).answered(Fence, EffectFailed("no answer", WORDS))
     daemon.sees(dead(), NEW_PRIMARY)

@@ -1,4 +1,4 @@
-"""What happens when a primary dies, step by step."""
+"""The state transitions of a failover, step by step."""
 
 from __future__ import annotations
 

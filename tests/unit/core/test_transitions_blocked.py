@@ -1,4 +1,4 @@
-"""Blocked: nothing goes forward; what is said meanwhile, and what ends it."""
+"""The blocked state: what it reports, and what ends it."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def full(name, at):
 
 
 def not_fenced_though_it_answers():
-    """It cannot be written, which is reason enough here, and could not be fenced."""
+    """Return a daemon that failed to fence a primary that responds but cannot write."""
     daemon = watching(replace(PAIR, on_unwritable=Choice.FAILOVER))
     while not isinstance(daemon.state, Fencing):
         daemon.sees(full, streaming())

@@ -1,4 +1,4 @@
-"""A failover that comes to nothing leaves everything as it was."""
+"""A failover that cannot complete undoes its changes."""
 
 from __future__ import annotations
 

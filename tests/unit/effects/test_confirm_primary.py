@@ -1,4 +1,4 @@
-"""Where the old timeline was left, by the history file of a new one."""
+"""Reading the switch point from the history file of the new timeline."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def switch_point(*parents):
 
 
 async def test_of_a_candidate_that_was_promoted_twice_it_is_where_the_first_one_left_it():
-    """What the old primary wrote after that is lost, whatever came in between."""
+    """Everything that the old primary wrote after that point is lost."""
     told = ("1 0/3000000", "2 0/5000000", "3 0/6000000")
     assert await switch_point(*told) == Lsn(0x5000000)
 

@@ -1,4 +1,4 @@
-"""A standby is led to another host, and keeps whatever else its conninfo says."""
+"""Repointing a conninfo changes its host and port, and keeps every other option."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class _Option(ctypes.Structure):
 
 @pytest.fixture(scope="module")
 def libpq():
-    """What libpq reads in a conninfo, or why it refuses it."""
+    """Return a function that parses a conninfo with libpq, giving the options or the error."""
     beside = binaries_by_major()[0].directory.parent / "lib" / "libpq.so.5"
     library = ctypes.CDLL(str(beside) if beside.exists() else "libpq.so.5")
     library.PQconninfoParse.restype = ctypes.POINTER(_Option)

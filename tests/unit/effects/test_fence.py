@@ -1,4 +1,4 @@
-"""The rung `dead_man`, where it has no proof to give: why, and whether it is worth another try."""
+"""The `dead_man` rung when it has no proof, and the advice for fencing by hand."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LIFE = ServerRun("boot", 10, "1700000000")
 
 
 def nobody(name):
-    """An address at which nothing listens."""
+    """Return a node at an address where nothing listens."""
     address = SqlAddress(
         "127.0.0.1", 1, "failoverd", "postgres", lambda: None, "disable", None, "test"
     )
@@ -81,7 +81,7 @@ def test_a_named_standby_that_is_not_configured_any_more_is_not_frozen(monkeypat
     assert "pg3 is not in the configuration any more" in str(said)
 
 
-# What a human is told to type is right for the way the server is run.
+# The advice matches how the server is managed.
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""What a failover asks first was begun before it began."""
+"""Reading standby settings ahead of a failover."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ READ = ReadSettings(PG2, Epoch(1))
 
 
 class Standby:
-    """It has no settings of its own."""
+    """A standby host that has none of the saved settings set."""
 
     node = PG2
 
@@ -33,7 +33,7 @@ class Standby:
         self.asked, self.hangs = 0, hangs
 
     def open_ahead(self, timeout_s):
-        """Nothing takes long there."""
+        """Do nothing, because this host has no connection to open."""
 
     async def call(self, verb, arguments, *, timeout_s, data=None):
         assert timeout_s > 0
@@ -101,7 +101,7 @@ async def test_nobody_waits_for_what_a_standby_that_hangs_was_asked_ahead(over):
 
 
 async def test_a_standby_that_was_just_detached_need_not_be_asked_for_the_time():
-    """What is brought to it, or put back there, expires by its clock."""
+    """Later salvage and thaw requests expire by that clock, and need no extra call."""
     standby, context = Standby(), world(None)
     at = context.monotonic()
     context.clocks[PG2] = HostClockReading("b", 8.0, at, at)

@@ -1,4 +1,4 @@
-"""What a server may say to a promotion that it has just carried out."""
+"""How the replies and errors of a promotion request are interpreted."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OVER = "ObjectNotInPrerequisiteStateError: recovery is not in progress", "55000"
 
 
 class Session:
-    """A server that recovers when it is asked, and whose recovery ends in the same moment."""
+    """A session whose promotion request fails with the given error."""
 
     def __init__(self, says, role):
         self.says, self.role, self.at = says, role, 100.0
@@ -72,7 +72,7 @@ MAY_NOT = "InsufficientPrivilegeError: permission denied for function pg_promote
 
 
 class OnItsHost:
-    """A host that can be looked at; what becomes of `pg_ctl promote` there is told in order."""
+    """A host that answers `status`, and returns scripted answers to `pg_ctl promote`."""
 
     def __init__(self, *answers):
         self.answers = list(answers)
@@ -126,7 +126,7 @@ async def test_what_a_host_refuses_at_first_was_not_asked():
 
 
 class HeldUp(Session):
-    """What it is asked first arrives when that has expired; after that it does as it is asked."""
+    """A session whose first promotion request arrives expired, and whose later ones succeed."""
 
     def __init__(self):
         super().__init__(("", ""), "standby")
@@ -147,7 +147,7 @@ class HeldUp(Session):
 
 
 async def test_what_was_held_up_is_asked_again_only_once_everybody_was_looked_at_again(monkeypatch):
-    """This daemon may have stood still in between, and somebody has started the old primary."""
+    """The old primary may have been started while this daemon was stalled."""
     session = HeldUp()
 
     async def serves(attempt):
@@ -159,7 +159,7 @@ async def test_what_was_held_up_is_asked_again_only_once_everybody_was_looked_at
     done = await asked(session, beside=(PG1,))
     assert isinstance(done, StillAlive)
     assert "pg1 takes writes" in done.evidence.sentence
-    # By its own clock what is asked counts from before the looks, and not from after them.
+    # The expiry is read from the server's clock before the probes, not after them.
     assert session.order == ["clock", "look", "ask", "clock", "look"]
 
 

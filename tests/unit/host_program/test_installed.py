@@ -1,4 +1,4 @@
-"""The host program as the only command of a key: what is asked of it by whoever has the key."""
+"""The host program installed as the forced command of an SSH key."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def streamed(text):
 
 def test_it_answers_what_the_daemon_asks_as_the_program_that_travels_does(file):
     answer = ask(file, REQUEST, program(PLAIN))
-    # There is no data directory: the program itself says so, after all checks.
+    # The request passes all checks, and the program reports the missing data directory.
     assert answer.stdout.decode().splitlines()[0] == "begin=n0nce"
     assert "no data directory at /nowhere/data" in answer.stdout.decode()
     assert answer.stdout.decode().splitlines()[-1] == "nonce=n0nce"
@@ -70,7 +70,7 @@ def test_a_value_of_any_text_arrives_as_it_is(file):
 def test_what_a_newer_daemon_asks_beside_is_done_without(file, monkeypatch):
     monkeypatch.setattr(program_module, "NEWER_ARGUMENTS", frozenset({"colour", "expires"}))
     asked = program({**PLAIN, "colour": "it's blue", "expires": "x"})
-    # Known and wrong, it is told by the program itself; unknown, it is passed over.
+    # An invalid value of a known argument is reported. An unknown argument is ignored.
     assert "expires has a character" in ask(file, REQUEST, asked).stdout.decode()
     asked = program({**PLAIN, "colour": "it's blue"})
     assert ask(file, REQUEST, asked).stdout == ask(file, REQUEST, program(PLAIN)).stdout
@@ -155,7 +155,7 @@ def test_it_takes_no_argument_that_leads_elsewhere(file, what):
 
 
 def test_of_units_only_the_one_that_it_was_made_for_counts(file):
-    """A server that is started by systemd today was started by hand when the file was made."""
+    """The way a server is started can change after the program was installed."""
     made = installed({**PINS, "service": "postgresql-17"})
     file.write_text(made.partition("# ---- the program\n")[0] + 'echo "$FD_service"\n')
     asked = lines(service="ssh") + "#!/bin/sh\n"
@@ -182,7 +182,7 @@ VALUES = {
 @pytest.mark.parametrize("name", VALUES)
 @pytest.mark.parametrize("how", ["installed", "travelling"])
 def test_what_other_hosts_told_cannot_become_sql_or_arithmetic(file, tmp_path, name, how):
-    """Also where the program is not installed: what a primary said goes to its standbys."""
+    """This applies even without installation, because a primary's values reach its standbys."""
     text = program({**PLAIN, name: VALUES[name]})
     if how == "installed":
         answer = ask(file, REQUEST, text)
@@ -201,7 +201,7 @@ def test_it_knows_every_verb_and_argument_of_the_program():
     assert not {"program", "file", "lines"} & names()
 
 
-# The installed program takes every text that the daemon may quote.
+# The installed program accepts any text that the daemon can quote.
 
 
 @pytest.mark.parametrize(

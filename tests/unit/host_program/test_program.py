@@ -1,4 +1,4 @@
-"""The text that is fed to a host's shell, and how its answer is read."""
+"""The script that is sent to a host's shell, and the parsing of its answer."""
 
 import base64
 import re

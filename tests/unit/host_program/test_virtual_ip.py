@@ -1,4 +1,4 @@
-"""What each program called `arping` prints is understood: their exit statuses differ."""
+"""The output of each `arping` implementation is understood, as their exit statuses differ."""
 
 import os
 import subprocess
@@ -28,7 +28,7 @@ ASKED = {
 
 
 def ran(text, prints):
-    """A function of the program, over an arping that prints that and ends so."""
+    """Run shell code with an `arping` that gives the output and exit status in `prints`."""
     output, status = prints
     functions = f"""
         cannot() {{ echo unknown; exit; }}

@@ -1,4 +1,4 @@
-"""A host that tells nothing is not waited for twice; what its socket says in time is kept."""
+"""A probe does not wait twice for a silent host, but keeps a timely socket result."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.builders import PG1
 
 
 class HalfSilentHost:
-    """Its `status` is lost at once; an attempt on its socket takes as long as it is given."""
+    """A host whose `status` times out at once and whose socket check takes the given time."""
 
     node = PG1
 

@@ -1,4 +1,4 @@
-"""An address is the same one however a program writes it."""
+"""Different spellings of an address identify the same node."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_another_address_is_another_one(other):
 
 
 def names(monkeypatch, **known):
-    """A name server that knows these."""
+    """Make the event loop resolve only the given names."""
 
     async def getaddrinfo(host, port, **_):
         if host not in known:

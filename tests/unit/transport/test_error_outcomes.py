@@ -1,4 +1,4 @@
-"""The one table from failures to outcomes: made-up errors, and real ones where they come easily."""
+"""The mapping from errors to outcomes, tested with constructed and real errors."""
 
 import asyncio
 import errno
@@ -16,12 +16,12 @@ from failoverd.transport.postgres import SqlAddress, connect
 
 
 def said(sqlstate, message="words", **told):
-    """An error as a server sends it."""
+    """Return an error as sent by a server."""
     return asyncpg.PostgresError.new({"S": "FATAL", "C": sqlstate, "M": message, **told})
 
 
 def dropped(cause=None):
-    """An error as asyncpg makes it when a session ends under a statement."""
+    """Return the error that asyncpg raises when a session ends during a statement."""
     error = asyncpg.ConnectionDoesNotExistError("connection was closed in the middle of operation")
     error.__cause__ = cause
     return error

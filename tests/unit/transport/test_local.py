@@ -1,4 +1,4 @@
-"""Programs of operators: whatever they do, they end in time, and what they say can be shown."""
+"""Operator-supplied programs always end in time, and their output is safe to display."""
 
 from __future__ import annotations
 

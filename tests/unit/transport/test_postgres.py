@@ -1,4 +1,4 @@
-"""A server whose certificate is not the right one never gets to see who we are."""
+"""TLS for SQL connections: a server with a wrong certificate never receives credentials."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from failoverd.transport.postgres import SqlAddress, SqlSession, certificate_end
 from tests.support.certificates import issue, written
 
 SSL_REQUEST = 8
-"""Its length. Source: PostgreSQL documentation, "Message Formats"."""
+"""The length of the request. Source: PostgreSQL documentation, "Message Formats"."""
 
 
 class Server:
-    """Speaks TLS as PostgreSQL does, and keeps what it was told inside."""
+    """Negotiates TLS as PostgreSQL does, and records what the client sends afterwards."""
 
     def __init__(self, chain: Path | None) -> None:
         self.heard = b""
@@ -50,7 +50,7 @@ class Server:
 
 
 async def attempt(chain, sslmode, root):
-    """What a look came to, and what the server heard of it."""
+    """Try to connect, and return the probe result and the bytes that the server received."""
     server = Server(chain)
     listening = await asyncio.start_server(server.serve, "127.0.0.1", 0)
     port = listening.sockets[0].getsockname()[1]
@@ -114,7 +114,7 @@ async def test_verify_ca_takes_another_name(tmp_path, ours):
     assert b"failoverd" in heard
 
 
-# A file of ours that is missing is our fault, and never evidence against a server.
+# A missing local file is a fault on the daemon's side, never evidence against a server.
 
 
 SSL_REQUEST_PACKET = struct.pack("!ii", 8, 80877103)
@@ -141,7 +141,7 @@ async def test_what_we_cannot_read_is_our_fault(address):
 
 
 async def test_a_server_that_announces_a_message_without_end_is_let_go_of():
-    """PostgreSQL sends `R` and the length of what follows it."""
+    """PostgreSQL sends `R` followed by the length of the message."""
     left = asyncio.Event()
 
     async def announce(reader, writer):
@@ -164,9 +164,10 @@ REFUSED = b"SFATAL\0C28000\0Mno pg_hba.conf entry, no encryption\0\0"
 
 
 async def connected(sslmode: str, timeout_s: float, *answers: bytes):
-    """To a server that gives these errors one after the other, and then none; and how it is asked.
+    """Connect to a server that sends one of these errors per connection and is then silent.
 
-    The open session has no TLS.
+    The existing session has no TLS. Return the probe result and, for each connection, whether it
+    requested TLS.
     """
     asked, over = [], []
 
@@ -205,7 +206,7 @@ def test_a_password_is_not_in_the_words_that_an_address_is_told_with():
     assert "hunter2" not in repr(address)
 
 
-# Until when the certificate is good that a server shows in a real TLS handshake.
+# The expiry of the certificate that a server presents in a real TLS handshake.
 
 
 ENDS = datetime(2031, 2, 3, 4, 5, 6, tzinfo=UTC)
@@ -239,7 +240,7 @@ def server_context(directory):
 
 
 def client_after_handshake(context):
-    """As `sslmode: require` has it: encrypted, and nothing is verified."""
+    """Return a client after a handshake without verification, as with `sslmode: require`."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trusting.check_hostname = False

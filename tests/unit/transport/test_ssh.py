@@ -1,4 +1,4 @@
-"""Calls that share one attempt to connect."""
+"""Concurrent calls share one connection attempt."""
 
 import asyncio
 import signal
@@ -18,7 +18,7 @@ def _stands_still(*_: object) -> None:
 
 @pytest.fixture
 def _no_endless_loop():
-    """Nothing within the loop could end a call that never lets it go on."""
+    """Fail by SIGALRM, because an asyncio timeout cannot interrupt a blocked event loop."""
     before = signal.signal(signal.SIGALRM, _stands_still)
     signal.alarm(10)
     yield

@@ -1,4 +1,4 @@
-"""What is wrong with the primary, by name."""
+"""The diagnosis of the primary for each combination of probe results."""
 
 from __future__ import annotations
 
@@ -79,14 +79,14 @@ def listening(name, at):
 
 
 def elsewhere(name, at):
-    """Its processes run, and nothing is on the port and the socket that we know."""
+    """Report running processes, but no listener on the configured port or socket."""
     on_host = host(at, socket=Outcome.REFUSED)
     facts = replace(on_host.facts, listener=False)
     return report(name, at, Outcome.REFUSED, None, replace(on_host, facts=facts))
 
 
 def orphaned(name, at):
-    """A busy backend outlives its postmaster."""
+    """Report a busy backend that has outlived its postmaster."""
     node = elsewhere(name, at)
     facts = replace(node.host.facts, processes=((11, "R"),))
     return replace(node, host=replace(node.host, facts=facts))
@@ -217,7 +217,7 @@ def stopped_as(letters):
     [("TT", 0.6, 2), ("TT", 1.0, 3), ("TS", 0.6, 3), ("DD", 0.6, 3), ("tt", 0.6, 3)],
 )
 def test_a_busy_server_stopped_by_a_signal_needs_no_third_failed_round(letters, heard_s, rounds):
-    """`heard_s`: before the first failed round, by a standby or by our own last look."""
+    """`heard_s` is the time from the last sign of life to the first failed round."""
     daemon = watching()
     daemon.policy = replace(PAIR, interval_s=1.0, failures=3)
     memory = replace(daemon.machine.memory, last_alive_at=Instant(daemon.at + 1 - heard_s))

@@ -1,4 +1,4 @@
-"""What is remembered from one view to the next."""
+"""What the daemon remembers from one probe round to the next."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What other daemons see of the primary counts; who only watches decides nothing."""
+"""Reports from other daemons affect the diagnosis, and a follower makes no decisions."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def another(at, *, heard, primary=PG1):
 
 
 def sees(daemon, daemons, rounds=1):
-    """The primary and its host do not answer; of the standby, the host was refused there."""
+    """Run rounds in which the primary is silent and refuses the standby host's connections."""
     for _ in range(rounds):
         daemon.at += 1.0
         found = replace(view(gone(), cut_off(), at=daemon.at), daemons=daemons(daemon.at))
@@ -93,7 +93,7 @@ def test_the_report_has_what_other_daemons_saw_and_the_journal_reads_it_back():
     assert loads(ClusterView, dumps(found)) == found
 
 
-# Who takes up what another daemon has left.
+# Taking over from another daemon.
 
 
 def test_a_failover_is_taken_up_with_its_fence_proved_anew():
@@ -148,7 +148,7 @@ def test_who_follows_looks_anew_where_the_primary_is_another():
     assert not shown.looked_at
 
 
-# Who does not lead decides nothing.
+# A follower makes no decisions.
 
 
 def parts_of(course, daemon, event, *, held_back=False):
@@ -204,7 +204,7 @@ def test_who_leads_again_asks_again_for_what_it_had_asked_for():
 
 
 def test_who_takes_up_that_a_standby_was_asked_fences_the_primary_before_it_is_asked_again():
-    """Also where nobody ever asked it: whoever writes to etcd can have that believed, no more."""
+    """A promotion request forged in etcd must not be able to bypass the fence."""
     forged = replace(crashed().machine, promotion_requested=frozenset({PG2}))
     own = watching()
     own.machine = take_over_machine(forged, own.machine, own.now.monotonic)

@@ -1,4 +1,4 @@
-"""What makes a daemon act, and what does not: evidence, not time-outs."""
+"""The evidence that starts a failover, and the evidence that does not."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_the_only_writable_node_is_the_primary_and_nobody_is_waited_for():
 
 
 def on_timeline_two(name, at):
-    """A standby that followed a later primary, which is out of sight."""
+    """Report a standby that followed a later primary, which is now unreachable."""
     seen = cut_off()(name, at)
     facts = replace(seen.host.facts, control_timeline=Timeline(2))
     return replace(seen, host=replace(seen.host, facts=facts))
@@ -142,7 +142,7 @@ def test_blindness_is_no_news_of_the_primary():
 def test_what_was_seen_before_we_were_blind_for_long_and_after_it_did_not_last_all_the_time(
     outcome, reached
 ):
-    """It was restarted for a moment, and is again: between the two it may have been well."""
+    """The primary may have restarted twice and been healthy while the daemon was blind."""
 
     def blind(after):
         daemon.at += after

@@ -1,4 +1,4 @@
-"""How fast a primary writes: lately, not ever; journaled seldom, and not told smaller for that."""
+"""The peak WAL rate decays, is journaled rarely, and is not underestimated after a restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When an expired dead-man is a proof, and when it is only silence."""
+"""The time window in which an expired dead-man switch proves that the primary is fenced."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where two lineages parted, and what lies beyond."""
+"""The fork point of two timeline histories, and the WAL after it."""
 
 import pytest
 
@@ -17,7 +17,7 @@ FIRST = lineage(T1, ())
         (lineage(T2, [(T1, A)]), lineage(T3, [(T1, A), (T2, B)]), B),
         (lineage(T2, [(T1, A)]), lineage(T3, [(T1, B)]), A),
         (lineage(T3, [(T1, A)]), lineage(T2, [(T1, A)]), A),
-        # Promoted apart, and both took the same number.
+        # Promoted independently, and both chose the same timeline ID.
         (lineage(T2, [(T1, A)]), lineage(T2, [(T1, B)]), A),
         (lineage(T2, [(T1, A)]), lineage(T2, [(T1, A)]), A),
         (FIRST, FIRST, None),
@@ -37,7 +37,7 @@ def test_what_lies_beyond_the_fork_is_read_timeline_by_timeline():
         Branch(T2, A, B),
         Branch(T3, B, None),
     )
-    # Left exactly where the other went on: nothing of that timeline is its own.
+    # The timeline ends exactly at the fork, so none of its WAL has diverged.
     assert branches(came_far, A) == (Branch(T2, A, B), Branch(T3, B, None))
 
 

@@ -1,4 +1,4 @@
-"""What was promised to commits holds until another promise is seen in force."""
+"""A synchronous replication guarantee applies until a new one is observed in force."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_a_promise_is_the_new_one_as_soon_as_it_is_seen_in_force():
     assert isinstance(daemon.state, Fencing)
 
 
-# What synchronous_standby_names promises.
+# Parsing synchronous_standby_names.
 
 
 @pytest.mark.parametrize(

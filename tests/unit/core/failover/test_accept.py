@@ -1,4 +1,4 @@
-"""`failoverd accept`: what a node is known by, when it is another."""
+"""`failoverd accept`: accepting a node's new data directory, cluster or host key."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_another_data_directory_is_refused_nobody_else_and_accepted_once():
 
 
 def test_an_upgraded_cluster_is_accepted_by_its_primary_alone():
-    """And with it its standbys, wherever they lie now."""
+    """Accepting the primary also accepts its standbys, wherever their data now is."""
     upgraded = of_another_cluster(healthy()), of_another_cluster(streaming())
     cluster = Cluster(watching().sees(*upgraded).sees(*upgraded), *upgraded)
     for node in ("pg1", "pg2"):

@@ -1,4 +1,4 @@
-"""Who takes over, and why not each of the others."""
+"""Which standby is elected, and why each of the others is rejected."""
 
 from __future__ import annotations
 
@@ -199,7 +199,7 @@ def test_what_is_seen_dead_on_its_host_has_written_nothing_since():
     assert memory.doubt.dead_at == first_seen_dead
     unseen = first_seen_dead - seen_at
     assert loss.lost_bytes == pytest.approx(1000 + 1000 * unseen, rel=0.01)
-    # Nobody looked whether it was started again before its host was turned off.
+    # A power-off does not rule out that the server was restarted just before it.
     turned_off = proof(daemon.at + 5, kind=ProofKind.POWERED_OFF)
     unseen = daemon.at + 5 - seen_at
     loss = wal_loss(Lsn(HERE), memory, turned_off)
@@ -236,7 +236,7 @@ def test_a_promised_commit_may_be_on_a_standby_that_is_further():
 
 
 def test_what_a_cure_is_hoped_for_is_not_said_to_be_without_loss():
-    """The further one may hold a commit that was promised; the WAL that lacks is still to come."""
+    """The standby that is ahead may hold an acknowledged commit that is not salvaged yet."""
     never = {**TRIO.nodes, PG2: NodePolicy(HOSTS[PG2], never=True)}
     terms = ElectionTerms(
         16 * MB, frozen=standing(pg2=HERE, pg3=HERE - 4096), proof=proof(200), curable=True
@@ -250,7 +250,7 @@ def test_what_a_cure_is_hoped_for_is_not_said_to_be_without_loss():
 
 
 def suspended(letter="T", fresh=Outcome.TIMED_OUT):
-    """Its held session answers; its postmaster was sent SIGSTOP, or is only slow."""
+    """Report a standby whose open session works but whose postmaster is stopped or slow."""
 
     def node(name, at):
         on_host = host(at)
@@ -310,7 +310,7 @@ def test_a_standby_under_its_default_name_is_known_by_its_address():
     assert memory.primary == PG1
 
 
-# The other criteria, each where the ones before it leave a tie.
+# Tie-breakers, each tested with the earlier criteria equal.
 
 
 def test_between_equals_whoever_was_promised_the_commits_comes_first():

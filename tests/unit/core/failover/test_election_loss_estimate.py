@@ -1,4 +1,4 @@
-"""What was written while nobody looked counts as lost."""
+"""WAL that may have been written while the primary was not probed counts as lost."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.support.salvage import MEGABYTE, WHOLE
 
 
 def back_after_a_while(*, seen_again: bool) -> Daemon:
-    """It was stopped while all was well, and the primary dies; salvage is off."""
+    """Restart the daemon after an hour of downtime, then crash the primary. Salvage is off."""
     daemon = Daemon(replace(PAIR, salvage=False))
     for second in range(4):
         daemon.sees(healthy(HERE + second * MEGABYTE), streaming())
@@ -64,7 +64,7 @@ def test_a_daemon_killed_while_the_primary_was_in_doubt_goes_by_what_it_had_seen
 
 
 def test_what_a_primary_that_was_cut_off_wrote_while_the_daemon_was_killed_counts_as_lost():
-    """Its applications may have reached it until it was turned off."""
+    """Applications may have reached the primary until it was powered off."""
     daemon = Daemon(replace(PAIR, salvage=False))
     for second in range(4):
         daemon.sees(healthy(HERE + second * MEGABYTE), streaming())
@@ -78,7 +78,7 @@ def test_what_a_primary_that_was_cut_off_wrote_while_the_daemon_was_killed_count
 
 
 def test_what_is_written_to_a_primary_that_was_just_promoted_is_counted_by_the_one_before():
-    """It was looked at once, and nothing of its own tells how fast the applications write."""
+    """The new primary was probed only once, so it has no WAL rate of its own yet."""
     daemon = Daemon()
     for second in range(4):
         daemon.sees(healthy(HERE + second * MEGABYTE), streaming())

@@ -1,4 +1,4 @@
-"""Whoever was asked to promote is the only one who is, until it is proved stopped."""
+"""After a promotion request, no other node is promoted until that candidate is proved stopped."""
 
 from __future__ import annotations
 
@@ -260,7 +260,7 @@ def test_after_another_one_took_over_whoever_was_asked_in_vain_is_said_to_be_sto
 
 
 def test_whoever_was_promoted_and_is_down_is_not_given_up_and_must_be_started():
-    """Its disk shows the promotion: it may hold commits that nobody else has."""
+    """Its control file shows the promotion, so it may hold commits that no other node has."""
     daemon = three_promoting().answered(Promote, FAILED)
     for _ in range(4):
         while isinstance(daemon.state, Blocked):

@@ -1,4 +1,4 @@
-"""Standbys stand still beside the fence, and are told of nothing that was not read before."""
+"""Standbys are frozen in parallel with the fence, and only after their settings are saved."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ from tests.support.salvage import replied
 
 
 def freezes_while_fencing(daemon):
-    """What is asked of pg2 once its settings are known, while the fence is under way."""
+    """Answer pg2's settings read during fencing, and return the freezes then requested."""
     daemon.answered(ReadSettings, SettingsRead(OWN, WORDS))
     assert isinstance(daemon.state, Fencing)
     return daemon.asked(Freeze)
@@ -168,7 +168,7 @@ def test_a_standby_is_not_kept_from_a_primary_that_speaks_again():
 
 
 def test_the_old_primary_stays_down_while_a_node_that_somebody_promoted_may_come_back():
-    """Its standby shows that there was one, though it was never seen and is down now."""
+    """The standby's timeline shows that another node was promoted, and it may return."""
     daemon = electing()
     daemon.answered(ReadSettings, SettingsRead(OWN, WORDS))
     later = FrozenAt(Frozen(PG2, Lsn(HERE), Timeline(2), OWN), WORDS)
@@ -183,11 +183,11 @@ def test_the_old_primary_stays_down_while_a_node_that_somebody_promoted_may_come
     assert daemon.asked(Unfence)
 
 
-# A standby that has more WAL than the others, and could not be frozen, is asked once more.
+# A failed freeze is retried once if that standby has more WAL than the others.
 
 
 def turned_off(*frozen, failed=(), policy=TRIO):
-    """pg1 was turned off; pg3 is 8192 bytes behind pg2. `failed`: who could not be frozen."""
+    """Power off pg1 with pg3 8192 bytes behind pg2. The freeze fails on the `failed` nodes."""
     daemon = watching(policy)
     for _ in range(2):
         daemon.sees(dead(), cut_off(), cut_off(lag=8192), after=0.21)

@@ -1,4 +1,4 @@
-"""A node that somebody works on: nobody counts on it, nobody is alarmed, and it always ends."""
+"""A node in maintenance is not relied on and raises no alerts, and maintenance always expires."""
 
 from __future__ import annotations
 

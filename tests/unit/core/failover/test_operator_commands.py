@@ -1,4 +1,4 @@
-"""What an operator may ask for, and when it is refused."""
+"""Operator commands, and the conditions under which they are refused."""
 
 from __future__ import annotations
 
@@ -275,7 +275,7 @@ def test_an_acknowledgement_of_two_primaries_at_the_start_chooses_neither():
     assert daemon.machine.memory.primary is None
 
 
-# What an operator does by hand about one node, and beside whom nothing is done at all.
+# Commands that act on one node, and clusters that another tool also manages.
 
 
 def why_not(daemon, command):
@@ -288,7 +288,7 @@ def why_not(daemon, command):
 
 
 def split():
-    """Two nodes take writes, and nobody is recorded as superseded."""
+    """Return a daemon that sees two writable nodes, neither recorded as superseded."""
     return watching().sees(healthy(), healthy(timeline=2))
 
 

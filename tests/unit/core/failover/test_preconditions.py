@@ -1,4 +1,4 @@
-"""What is asked before anything is touched."""
+"""The checks that run before a failover changes anything."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_a_primary_never_seen_healthy_is_failed_over_by_order_only():
 
 
 def test_a_primary_on_which_no_write_ever_worked_was_never_seen_healthy():
-    """It was full before this daemon first saw it: somebody knows, and may be at it."""
+    """The disk was full before the daemon started, so an operator may be working on it."""
 
     def full(name, at):
         return replace(healthy()(name, at), write=look(Outcome.FAILING, at))
@@ -171,7 +171,7 @@ def test_back_off_doubles_up_to_half_a_minute_for_ever():
     assert waits == [1, 2, 16, 30, 30]
 
 
-# What would be done if the primary died this second, and what stands in the way.
+# The preview: what would happen if the primary failed now, and what would block it.
 
 
 def seen(story):

@@ -1,4 +1,4 @@
-"""Applications follow the primary: what is asked of each way, when, and when it is over."""
+"""When redirect targets are pointed at the primary, closed and retried."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def answer(daemon: Daemon, target: TargetName, result: object, visit: int | None
 
 
 def well() -> Daemon:
-    """Watching, and both ways were seen to lead to the primary."""
+    """Return a watching daemon whose two targets both point at the primary."""
     return answer(answer(watching(WAYS), PROXY, LED), POOLER, LED)
 
 
@@ -205,7 +205,7 @@ def test_when_it_cannot_be_fenced_it_is_opened_again_and_not_closed_at_every_att
 
 
 def test_an_answer_of_an_earlier_visit_is_not_believed():
-    """It may be older than what was closed since."""
+    """The target may have been closed after that reply was sent."""
     daemon = watching(WAYS)
     answer(daemon, PROXY, LED, visit=daemon.machine.visit - 1)
     assert PROXY in asked(daemon)
@@ -289,7 +289,7 @@ def test_an_agent_check_is_told_only_what_is_known():
     assert words() == ("", "")
 
 
-# What is shown of it.
+# Status, metrics and reports.
 
 
 def test_the_status_says_where_each_way_leads_and_what_is_tried_again():

@@ -1,4 +1,4 @@
-"""What salvage finds, held against the limit: nothing is promoted on the hope of a cure."""
+"""The salvage result is checked against the loss limit before any promotion."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def test_without_its_disk_the_most_advanced_other_standby_is_read():
     end = replace(END, end=Lsn(FAR))
     daemon.answered(Salvage, Salvaged(WalLoss(0, True, "nothing"), WORDS, end))
     assert isinstance(daemon.state, Promoting)
-    # Against the primary it is an estimate still, from the position that was carried to.
+    # The loss relative to the primary is still an estimate, from the salvaged position.
     assert not daemon.state.loss.proven
     assert 50 * MEGABYTE <= daemon.state.loss.lost_bytes < 51 * MEGABYTE
     assert daemon.state.position == Lsn(HERE - 100 * MEGABYTE), "its receiver knows nothing of it"
@@ -207,7 +207,7 @@ def test_a_promise_that_could_not_be_kept_is_no_better_for_a_salvage_that_failed
 
 
 def test_what_is_known_to_be_missing_may_have_been_promised():
-    """A few bytes, well within max_data_loss, and measured: a promise is no matter of size."""
+    """A loss within max_data_loss may still contain an acknowledged commit."""
     daemon = watching(TRIO, primary=healthy(sync="ANY 1 (pg2, pg3)"))
     for _ in range(2):
         daemon.sees(dead(), cut_off(), gone(), after=0.21)
@@ -218,7 +218,7 @@ def test_what_is_known_to_be_missing_may_have_been_promised():
 
 @pytest.mark.parametrize("found", [UNREADABLE, NotSalvaged(WORDS, replace(END, end=Lsn(HERE)))])
 def test_what_one_that_may_never_take_over_alone_was_promised_is_not_given_up(found):
-    """It is further by a commit that was acknowledged for it; whoever may, has no room for it."""
+    """pg3 alone has an acknowledged commit, and salvage cannot copy it to pg2."""
     nodes = {**TRIO.nodes, PG3: replace(TRIO.nodes[PG3], never=True)}
     both = (sender(PG2, "quorum"), sender(PG3, "quorum"))
     primary = healthy(sync="ANY 1 (pg2, pg3)", senders=both)
@@ -282,7 +282,7 @@ def ends_at(lsn):
 
 @pytest.mark.parametrize("policy", [PAIR, NO_LOSS])
 def test_where_wal_is_missing_on_the_old_disk_its_end_is_not_where_the_files_end(policy):
-    """Somebody made room in pg_wal: what the primary was seen to have written is not there."""
+    """Files were deleted from pg_wal, so it ends before the primary's last known LSN."""
     daemon = salvaging(policy)
     daemon.answered(Salvage, replace(WHOLE, end=ends_at(FAR)))
     assert isinstance(daemon.state, Reverting)
@@ -303,7 +303,7 @@ def test_a_record_that_the_primary_had_only_begun_to_write_is_not_missing():
 
 
 def after_a_minute(result, *, accept_loss_bytes=None):
-    """Longer than a proof lasts."""
+    """Answer the salvage after a minute, when the fence proof has expired."""
     daemon = salvaging()
     incident = replace(daemon.machine.incident, accept_loss_bytes=accept_loss_bytes)
     daemon.machine = replace(daemon.machine, incident=incident)

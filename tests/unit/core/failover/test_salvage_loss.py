@@ -1,4 +1,4 @@
-"""What a promotion has lost: by its switch point, and by the old primary's disk later on."""
+"""Data loss is measured from the switch point, and later from the old primary's disk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What salvage had proved of a candidate, where that one or another has to be asked again."""
+"""Whether a salvage result remains valid when a promotion is retried."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.support.salvage import END, WHOLE, replied, salvaging
 
 
 def asked_in_vain():
-    """It was given all that the old primary's disk had, and did not answer."""
+    """Return a daemon whose candidate got all WAL but did not answer the promotion request."""
     daemon = salvaging(lag=4096).answered(Salvage, WHOLE).answered(Promote, FAILED)
     assert isinstance(daemon.state, Blocked)
     return daemon
@@ -88,7 +88,7 @@ def test_what_was_turned_off_has_no_guard_and_may_have_been_turned_on_again():
 
 
 def test_what_was_proved_of_one_candidate_is_not_said_of_the_next():
-    """pg2 had all of it and was never asked; pg3 lacks some, and that disk is read no more."""
+    """pg2 got all WAL but refused the promotion. pg3 lags, and the disk is now unavailable."""
     policy = replace(TRIO, max_data_loss_bytes=1 << 40)
     daemon = salvaging(policy, lag=4096).answered(Salvage, WHOLE)
     assert daemon.state.candidate == PG2

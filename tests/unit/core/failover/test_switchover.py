@@ -1,4 +1,4 @@
-"""On purpose: asked in full before anything is touched, without loss, and back where it fails."""
+"""A switchover is checked before it starts, loses no data, and is reverted if it fails."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def checkpointed(policy=READY, command=NOW):
 
 
 def clean(daemon):
-    """Its stop was clean, and the standby has all of it."""
+    """Answer the fence with a clean shutdown whose checkpoint the standby has received."""
     return daemon.fenced(control=ControlState.SHUT_DOWN, checkpoint=HERE - 100)
 
 
@@ -145,7 +145,7 @@ def test_a_daemon_that_was_held_up_for_a_moment_goes_on_with_its_next_look():
     assert isinstance(daemon.state, Fencing)
     assert not daemon.asked(Fence)
     assert daemon.sees(healthy(), streaming()).asked(Fence)
-    # Applications may wait meanwhile: not for long.
+    # Applications may be paused meanwhile, so a long stall cancels the switchover.
     daemon = asked()
     daemon.at += READY.threshold_s + 1
     assert isinstance(held_up(daemon).state, Reverting)
@@ -277,7 +277,7 @@ def test_a_drill_ends_where_a_switchover_was_taken_back():
 
 
 def confirmed(daemon):
-    """The standby that was elected is the primary; what is said of it."""
+    """Promote and confirm the elected standby, and return the message that announces it."""
     if isinstance(daemon.state, Salvaging):
         daemon.answered(Salvage, NotConfigured(WORDS))
     before = daemon.answered(Promote, Promoted(WORDS)).machine

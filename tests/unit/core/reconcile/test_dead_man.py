@@ -1,4 +1,4 @@
-"""When a dead-man is armed, and when it is let go."""
+"""When the dead-man switch is armed and disarmed."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_what_is_journaled_of_it_is_read_back():
 
 @pytest.mark.parametrize(("names", "is_armed"), [("ANY 1 (pg2, pg9)", False), ("pg2", True)])
 def test_it_is_off_where_nobody_could_take_over_without_the_old_primarys_disk(names, is_armed):
-    """A commit may be on pg9 alone, and after a crash salvage brings it over from the disk."""
+    """A commit may exist only on pg9, and only salvage from the primary could recover it."""
     pg2 = replace(sender(PG2), sync_state="quorum", flush_lsn=Lsn(HERE))
     daemon = watching(BOTH, primary=healthy(senders=(pg2,), sync=names))
     assert trial_election(None, daemon.machine, BOTH).candidate == PG2

@@ -1,4 +1,4 @@
-"""A failover from a primary with a dead-man: who is frozen for it, and what it proves."""
+"""Failover with a dead-man switch: which standbys are frozen, and what expiry proves."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ from tests.support.dead_man import BOTH, armed, watched, well
 
 
 def cut(policy=BOTH):
-    """Armed, and neither the primary nor its host answers any more: it is being fenced."""
+    """Return a daemon that is fencing an unreachable primary whose switch is armed."""
     daemon = armed(policy)
     for _ in range(5):
         daemon.sees(gone(), cut_off(reach=Outcome.TIMED_OUT))
@@ -152,7 +152,7 @@ def test_it_is_disarmed_before_what_was_fenced_is_started_again():
 
 
 def fired(*, started=False):
-    """Its dead-man has ended it; `started` again since, by whoever, as a standby of nobody."""
+    """Report a primary stopped by its switch, and if `started`, restarted as a standby."""
 
     def node(name, at):
         found = dead(guard=Guard.OURS)(name, at)

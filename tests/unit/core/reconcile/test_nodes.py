@@ -1,4 +1,4 @@
-"""What is owed to a node is done in the end, and nothing else is."""
+"""Pending jobs for nodes are eventually completed, and no other action is taken."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_the_new_primary_gets_its_own_settings_back_and_the_others_are_told_to_f
 
 
 def repointed():
-    """A primary and a standby that was told to follow it, and is not seen to do so yet."""
+    """Return a daemon that has repointed pg3 but has not seen it stream yet."""
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     return daemon.answered(Repoint, Repointed(WORDS)).answered(
         PreparePrimary, PrimaryPrepared(WORDS)
@@ -131,7 +131,7 @@ def test_a_standby_that_does_not_stream_is_told_again():
 
 
 def test_settings_that_are_just_being_changed_are_not_read_ahead_of_a_failover():
-    """They would be given back after it, and lead the standby to a server that is long gone."""
+    """Restoring those settings later would point the standby at a former primary."""
     daemon = repointed().sees(gone(), NEW_PRIMARY, cut_off(), after=13)
     daemon.sees(gone(), dead(), cut_off())
     assert isinstance(daemon.state, Suspect)
@@ -163,7 +163,7 @@ def test_a_standby_that_comes_back_late_and_was_led_to_the_fenced_node_is_told_t
 
 
 def test_a_standby_that_was_taken_out_of_the_configuration_is_owed_nothing():
-    """A look that began before that still shows it."""
+    """A probe that started before the removal still reports the standby."""
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     daemon.machine = replace(daemon.machine, jobs={PG1: daemon.machine.jobs[PG1]}, saved={})
     nodes = {name: node for name, node in daemon.policy.nodes.items() if name != PG3}

@@ -1,4 +1,4 @@
-"""When a fenced node comes back by itself, how often that is tried, and what stops it."""
+"""When a fenced node rejoins automatically, how often it is retried, and what prevents it."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_a_standby_that_is_ahead_and_a_primary_replaced_by_hand_come_back_alike(
 
 @pytest.mark.parametrize(("wrote_on", "copied"), [(2, True), (1, False)])
 def test_whoever_wrote_under_the_number_of_the_primarys_timeline_is_copied(wrote_on, copied):
-    """Promoted beside it: what is told apart by its number alone could fit in by chance."""
+    """Two nodes promoted separately can share a timeline ID, so their WAL may seem to match."""
     daemon = quarantined()
     wrote = divergence(node=PG2, against=PG1, timeline=Timeline(wrote_on))
     memory = replace(daemon.machine.memory, timeline=Timeline(2))
@@ -147,13 +147,13 @@ def test_started_read_write_by_somebody_it_is_fenced_again():
 
 
 def under_guard(name, at):
-    """It streams, and our marker still lies beside its standby.signal."""
+    """Report a streaming standby that still has the guard marker next to standby.signal."""
     found = streaming()(name, at)
     return replace(found, host=host(at, guard=Guard.OURS))
 
 
 def test_one_that_streams_under_our_guard_is_not_back_before_the_marker_is_gone():
-    """A late look had found it taking writes on its way back, which ends that way."""
+    """This happens when a late probe finds the node writable and interrupts its rejoin."""
     daemon = quarantined().sees(healthy(), under_guard)
     assert daemon.machine.jobs[PG2].job is Job.QUARANTINED
     assert command_refusal(daemon.machine, REJOIN, AUTO) is None
@@ -162,7 +162,7 @@ def test_one_that_streams_under_our_guard_is_not_back_before_the_marker_is_gone(
 
 
 def test_nobody_is_fenced_for_one_that_is_kept_out():
-    """It would not be frozen: the failover would be for nothing."""
+    """A quarantined standby is never frozen, so the failover could not succeed."""
     daemon = quarantined().sees(healthy(), under_guard)
     for _ in range(3):
         daemon.sees(dead(), cut_off())
@@ -221,7 +221,7 @@ def test_without_a_primary_there_is_nobody_to_follow():
     ("total_kb", "told"), [(8 << 10, "3 MB of 8 MB"), (2 << 10, "2 MB of 2 MB")]
 )
 async def test_of_a_copy_the_databases_are_told_as_their_total_is(tmp_path, total_kb, told):
-    """Its WAL arrives beside them, and they may have grown since they were measured."""
+    """WAL is copied alongside the databases, which may have grown since they were measured."""
     work = tmp_path / "data.failoverd"
     for name, megabytes in (("base", 3), ("pg_wal", 16)):
         (work / "new" / name).mkdir(parents=True)

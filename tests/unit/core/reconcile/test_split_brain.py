@@ -1,4 +1,4 @@
-"""Two that take writes: seen at once or not at all, alerted, counted, and fenced by right only."""
+"""Split brain: detection, alerting, counting diverged commits, and when a node is fenced."""
 
 from dataclasses import replace
 
@@ -49,7 +49,7 @@ def test_two_that_were_never_seen_writing_at_one_moment_are_no_split_brain():
     daemon = watching()
     old = healthy()(PG1, daemon.at + 1.0)
     daemon.at += 2.0
-    # Stopped by hand in between, and the other promoted: our look at pg1 is of before.
+    # pg1 was stopped and pg2 promoted by hand. The probe of pg1 predates both.
     daemon.happens(Observed(ClusterView({PG1: old, PG2: NEW(PG2, daemon.at)})))
     assert daemon.machine.diagnosis is not Diagnosis.SPLIT_BRAIN
     assert daemon.state == Watching()
@@ -228,7 +228,7 @@ def test_a_guarded_old_primary_started_again_takes_no_writes_and_is_counted_once
 
 
 def test_what_has_begun_to_follow_is_not_counted_once_more_by_the_timeline_that_it_follows():
-    """Else the new primary's commits are taken for its own, and it is copied anew for them."""
+    """Otherwise the new primary's commits would count as diverged and force a full copy."""
     daemon = isolated()
     daemon.sees(dead(guard=Guard.OURS), NEW)
     assert len(counts(daemon)) == 1

@@ -1,4 +1,4 @@
-"""`synchronous: managed`: the names follow the standbys that keep up, and the promise with them."""
+"""`synchronous: managed`: the standby names and the guarantee track the standbys that keep up."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ def asked(daemon):
 
 
 def both_named():
-    """Both standbys are waited for, and have flushed what there is."""
+    """Return a daemon whose two standbys are both synchronous and caught up."""
     whole = primary(BOTH, member(PG2), member(PG3))
     return watching(MANAGED, primary=whole)
 
 
 def one_dropped():
-    """pg3 was lost, and the primary has taken the setting that names pg2 alone."""
+    """Return a daemon that has lost pg3 and has set the names to pg2 alone."""
     daemon = both_named()
     for _ in range(5):
         daemon.sees(primary(BOTH, member(PG2)), streaming(), gone())
@@ -219,7 +219,7 @@ def test_a_promise_is_in_force_by_what_is_flushed_and_not_by_a_name(sync, flushe
 
 
 def nameless(*nodes):
-    """Who streams without an application_name of its own has PostgreSQL's."""
+    """Report a primary whose standbys all use the default application_name."""
     rows = [sender(n, "quorum", name="walreceiver") for n in nodes]
     return primary('ANY 2 ("walreceiver", "walreceiver")', *rows)
 

@@ -1,4 +1,4 @@
-"""The sentences that a person reads, and what is worth writing down at all."""
+"""Which steps are journaled, and the text of their entries."""
 
 from __future__ import annotations
 

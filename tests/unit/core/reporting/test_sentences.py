@@ -1,4 +1,4 @@
-"""Every answer, every command and every state has its sentence."""
+"""The text that describes each reply, command and state."""
 
 from __future__ import annotations
 
@@ -178,7 +178,7 @@ def test_one_more_standby_that_stands_still_is_no_new_election():
     assert state_change_text(before, after, None) == ""
 
 
-# What each vantage point said, and how old it was.
+# Observations: the result and age of each probe.
 
 
 def said(report, at=10.0):

@@ -1,4 +1,4 @@
-"""Somebody sets the clock of failoverd's machine: what was to last a time still lasts that time."""
+"""Durations keep their length when the wall clock of the daemon's machine is stepped."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SET = pytest.mark.parametrize("by_s", [-HOUR, HOUR, 86400.0])
 
 
 class Clocked:
-    """One process with its journal, and the two clocks of its machine."""
+    """A daemon with a journal, a monotonic clock and a wall clock that can be stepped."""
 
     def __init__(self, daemon):
         self.daemon = daemon
@@ -122,7 +122,7 @@ def test_a_pause_goes_on_while_the_journal_cannot_tell_of_the_clock():
 
 
 def test_a_clock_set_back_while_no_daemon_ran_makes_no_pause_longer():
-    """That it was set forward can't be told from time that has passed."""
+    """A forward step during downtime cannot be distinguished from elapsed time."""
     daemon = watching()
     daemon.told(OperatorPause("ann", WallTime(daemon.now.wall + 600)))
     daemon.wall_ahead -= HOUR

@@ -1,4 +1,4 @@
-"""A node that a reload has taken out of the configuration, whatever it was there for."""
+"""A reload removes a node that has a role in the current state."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_who_was_to_be_given_up_and_is_configured_no_more_is_told_as_well():
     assert daemon.state.retires == PG2
     daemon.policy = without_pg2()
     told_of_pg2(daemon.sees(dead(), gone(), cut_off()))
-    # Vouched for by somebody, it is in nobody's way.
+    # Once an operator confirms that it is fenced, it no longer blocks the failover.
     daemon.told(OperatorVouches("me", PG2, "it is scrap"))
     while isinstance(daemon.state, Blocked):
         daemon.sees(dead(), gone(), cut_off(), after=31)

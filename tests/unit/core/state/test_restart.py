@@ -1,4 +1,4 @@
-"""A daemon that was killed goes on where its journal left it, once it has looked at every node."""
+"""A restarted daemon resumes from its journal after probing every node."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def test_a_restart_forgets_how_long_it_was_silent_and_not_how_far_the_primary_wa
 
 
 def superseded():
-    """It knows pg1 as replaced by a failover, and fences such a one where it writes."""
+    """Return a daemon that records pg1 as superseded by a failover to pg2."""
     daemon = watching()
     jobs = {PG1: NodeJob(Job.SUPERSEDED, Epoch(1), timeline=Timeline(1))}
     memory = replace(daemon.machine.memory, primary=PG2, timeline=Timeline(2))

@@ -1,4 +1,4 @@
-"""A command of the operator's own leads the applications, and is asked where it can be."""
+"""A redirect target that runs an operator's command, with an optional check."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""HAProxy is led to the new primary by its runtime API, and asked what came of it."""
+"""HAProxy is redirected through its runtime API, and the result is verified."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.fake_targets import COLUMNS, HOSTS, WAY, led, world
 
 @dataclass
 class RuntimeApiServer:
-    """What `set server` and `show servers state` of HAProxy 2.6 do to two servers."""
+    """Emulates `set server` and `show servers state` of HAProxy 2.6 for two servers."""
 
     states: dict[str, int] = field(default_factory=lambda: {"pg1": 4, "pg2": 5})
     addresses: dict[str, str] = field(default_factory=lambda: {"pg1": "192.0.2.11:5432"})

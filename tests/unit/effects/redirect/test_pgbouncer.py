@@ -1,4 +1,4 @@
-"""PgBouncer is led to the new primary by its file, whether its console answers or not."""
+"""PgBouncer is redirected by rewriting its databases file, even if its console is down."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def bouncer(file) -> PgBouncer:
 
 @pytest.fixture
 def home(tmp_path, monkeypatch):
-    """Where the local host keeps its epoch."""
+    """Use a temporary home directory, where the local host stores its epoch."""
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     (tmp_path / "home").mkdir()
     return tmp_path
@@ -67,7 +67,7 @@ async def test_a_file_that_is_right_is_not_written_again(home):
 
 
 async def test_a_daemon_that_slept_does_not_lead_it_back(home):
-    """The host keeps the highest epoch, of this cluster."""
+    """The host stores the highest epoch that it has seen for this cluster."""
     file = home / "databases.ini"
     await led(bouncer(file))
     later = world(bouncer(file))
@@ -75,7 +75,7 @@ async def test_a_daemon_that_slept_does_not_lead_it_back(home):
     assert "host=192.0.2.12" in file.read_text()
 
 
-# Names and words of PgBouncer's databases: taken as they are, or refused with the cause.
+# Database names and options are either used unchanged or rejected with a reason.
 
 
 HERE = {"host": "192.0.2.6", "file": "/etc/pgbouncer/f.ini"}
@@ -91,7 +91,7 @@ def refused(**databases):
 
 @pytest.mark.parametrize("name", ["my.app", "my app", "größe", "a$b"])
 def test_a_database_with_another_name_is_led_or_told_why_not(name):
-    """PgBouncer takes every name in quotes (its documentation, "Section [databases]")."""
+    """PgBouncer accepts any quoted name (see "Section [databases]" in its documentation)."""
     told = refused(**{name: ""})
     assert told == "" or "letters" in told, told
 

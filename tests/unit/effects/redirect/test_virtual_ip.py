@@ -1,4 +1,4 @@
-"""A virtual IP is on one host at the most, and on the new primary's in the end."""
+"""A virtual IP is on at most one host, and ends up on the new primary's."""
 
 from __future__ import annotations
 
