@@ -10,9 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from failoverd.api import server as listening
 from failoverd.api.commands import tcp_application
-from failoverd.api.server import limited
+from failoverd.api.server import limited, listen, runner_of
 from failoverd.clock import monotonic
 from failoverd.config.certificates import verifying_context
 from failoverd.config.files import server_tls
@@ -31,13 +30,13 @@ WITH_TOKEN = "  token_file: {0}/automation\n"
 @pytest.fixture
 def authority(tmp_path):
     """Write a daemon's TLS and token files, and return the CA that issued its certificate."""
-    ours = issue("our authority")
-    written(tmp_path, "authority", ours)
-    written(tmp_path, "failoverd", issue("failoverd", ours)).chmod(0o600)
+    ca = issue("our authority")
+    written(tmp_path, "authority", ca)
+    written(tmp_path, "failoverd", issue("failoverd", ca)).chmod(0o600)
     token = tmp_path / "automation"
     token.write_text(f"{TOKEN}\n")
     token.chmod(0o600)
-    return ours
+    return ca
 
 
 def configured(folder, *lines, more=""):
@@ -85,11 +84,11 @@ async def daemon(file):
     configuration = load(file, check_files=False)
     settings = configuration.daemon
     journal = Journal(settings.state_dir)
-    fleet = Clusters(configuration, file, journal, Metrics())
-    runner = listening.runner_of(tcp_application(fleet, settings, limited(monotonic)))
+    clusters = Clusters(configuration, file, journal, Metrics())
+    runner = runner_of(tcp_application(clusters, settings, limited(monotonic)))
     await runner.setup()
     context = None if settings.tls is None else server_tls(settings.tls)
-    server = await listening.listen(runner, "127.0.0.1", 0, context)
+    server = await listen(runner, "127.0.0.1", 0, context)
     try:
         yield Listening(file.parent, server.sockets[0].getsockname()[1])
     finally:

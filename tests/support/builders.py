@@ -129,11 +129,11 @@ def report(
 ) -> NodeReport:
     taken = 1.0 if sql is Outcome.TIMED_OUT else 0.01
     held = Outcome.OK if sql is Outcome.OK else Outcome.LOST
-    whole = NodeReport(
+    node_report = NodeReport(
         name, int(at * 10) + 1, Instant(at), look(held, at), look(sql, at, taken),
         facts, facts, host=on_host or HostReport(),
     )  # fmt: skip
-    return replace(whole, **more)  # type: ignore[arg-type]
+    return replace(node_report, **more)  # type: ignore[arg-type]
 
 
 def healthy(
@@ -309,8 +309,8 @@ class Daemon:
         return self.happens(Replied(self.machine.visit if visit is None else visit, asked, result))
 
     def fenced(self, **more: object) -> Daemon:
-        found = proof(self.at, epoch=self.machine.epoch, **more)  # type: ignore[arg-type]
-        return self.answered(Fence, Fenced(found))
+        fence_proof = proof(self.at, epoch=self.machine.epoch, **more)  # type: ignore[arg-type]
+        return self.answered(Fence, Fenced(fence_proof))
 
     def froze(self, positions: Mapping[NodeName, int]) -> Daemon:
         """Answer the settings read and the freeze of each standby, at the given positions."""

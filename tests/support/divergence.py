@@ -8,8 +8,8 @@ T1, T2, T3 = Timeline(1), Timeline(2), Timeline(3)
 
 
 def divergence(**changes):
-    known = {
+    defaults = {
         "node": NodeName("pg1"), "against": NodeName("pg2"), "timeline": T1, "fork": A,
         "commits": 7, "wal_bytes": 900, "complete": True, "running": False, "commands": ("look",),
     }  # fmt: skip
-    return Divergence(**{**known, **changes})
+    return Divergence(**{**defaults, **changes})

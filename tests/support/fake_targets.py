@@ -63,14 +63,14 @@ class FakeHost:
             return HostAnswer(Outcome.OK, 11, {"reason": ("it is still here",)}, run)
         self.has = {"add": True, "remove": False}.get(arguments["mode"], self.has)
         self.announced = "" if arguments["mode"] == "add" else self.announced
-        said = {"verdict": ("here" if self.has else "absent",), "announced": (self.announced,)}
-        return HostAnswer(Outcome.OK, 0, {**said, "boot_id": ("b",), "uptime": ("5.0",)}, run)
+        fields = {"verdict": ("here" if self.has else "absent",), "announced": (self.announced,)}
+        return HostAnswer(Outcome.OK, 0, {**fields, "boot_id": ("b",), "uptime": ("5.0",)}, run)
 
     async def close(self):
         pass
 
 
-def world(way, hosts=None) -> EffectContext:
+def world(target, hosts=None) -> EffectContext:
     hosts = hosts or {name: FakeHost(name) for name in HOSTS}
     nodes = {name: Node(name, hosts[name], address(HOSTS[name]), {}) for name in HOSTS}
     memory = Memory(primary=PG2, system_identifier=SystemIdentifier("7"))
@@ -83,10 +83,10 @@ def world(way, hosts=None) -> EffectContext:
         boottime=monotonic,
         poll_timeout_s=1.0,
         owner="us",
-        targets={WAY: way},
+        targets={WAY: target},
         cluster="main",
     )
 
 
-async def led(way, hosts=None):
-    return await redirect(Redirect(PG2, WAY, Epoch(3), 1), world(way, hosts))
+async def led(target, hosts=None):
+    return await redirect(Redirect(PG2, WAY, Epoch(3), 1), world(target, hosts))

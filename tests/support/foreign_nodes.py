@@ -15,9 +15,9 @@ from tests.support.builders import (
 
 def beside_patroni(*, there: bool = True):
     def node(name, at):
-        known = healthy()(name, at)
+        report = healthy()(name, at)
         facts = replace(host(at).facts, other_manager="patroni" if there else "")
-        return replace(known, host=replace(known.host, facts=facts))
+        return replace(report, host=replace(report.host, facts=facts))
 
     return node
 

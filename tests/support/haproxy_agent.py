@@ -17,8 +17,8 @@ async def word(port, timeout_s=20):
                 except OSError:
                     await asyncio.sleep(0.01)
                     continue
-                said = await reader.read()
+                reply = await reader.read()
                 writer.close()
-                return said
+                return reply
     except TimeoutError:
         raise in_vain(timeout_s, "somebody listens") from None

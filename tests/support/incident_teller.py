@@ -16,7 +16,7 @@ class Teller:
         self.metrics.add("main", PAIR)
         happens = daemon.happens
 
-        def told(event: Event):
+        def record_step(event: Event):
             before, now = daemon.machine, daemon.now
             happens(event)
             entry = journal_entry(before, event, daemon.machine, PAIR)
@@ -27,7 +27,9 @@ class Teller:
                 self.rows.append((number, now.wall, entry))
             return daemon
 
-        daemon.happens = told
+        daemon.happens = record_step
 
     def of(self, number):
-        return [(at, entry) for found, at, entry in self.rows if found == number]
+        return [
+            (at, entry) for incident_number, at, entry in self.rows if incident_number == number
+        ]

@@ -13,11 +13,11 @@ CHECKOUT = Path(__file__).parents[2]
 def in_a_file_system(prepare, program, place):
     """Run a program on a file system mounted in a private namespace, without needing root."""
     script = f'{prepare} && exec "$0" -c "$1" "$2"'
-    done = subprocess.run(
+    process = subprocess.run(
         ["unshare", "--map-root-user", "--mount", "sh", "-ec", script,
          sys.executable, program, str(place)],
         cwd=CHECKOUT, capture_output=True, text=True, timeout=100, check=False,
         env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "PYTHONPATH": str(CHECKOUT)},
     )  # fmt: skip
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    assert process.returncode == 0, process.stderr
+    return process.stdout

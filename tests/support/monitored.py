@@ -62,25 +62,25 @@ def samples(exposition: str):
 def unserved(query: str, exposition: str) -> list[str]:
     """Return the metrics, labels and label values that a query uses but are not exported."""
     served = samples(exposition)
-    wrong = []
+    problems = []
     for name, matchers in SELECTOR.findall(query):
-        found = [sample for sample in served if sample.name == name]
-        if not found:
-            wrong.append(name)
+        matching = [sample for sample in served if sample.name == name]
+        if not matching:
+            problems.append(name)
             continue
         for label, relation, value in MATCHER.findall(matchers):
-            values = {sample.labels.get(label) for sample in found}
+            values = {sample.labels.get(label) for sample in matching}
             wanted = value.split("|") if relation == "=~" else [value]
-            for one in wanted:
-                if label not in found[0].labels and label not in OF_PROMETHEUS:
-                    wrong.append(f"{name} has no label {label}")
-                elif not one.startswith(("$", ".")) and one not in values:
-                    wrong.append(f"{name}: {label} is never {one}")
-        known = set().union(*(sample.labels for sample in found)) | OF_PROMETHEUS
+            for wanted_value in wanted:
+                if label not in matching[0].labels and label not in OF_PROMETHEUS:
+                    problems.append(f"{name} has no label {label}")
+                elif not wanted_value.startswith(("$", ".")) and wanted_value not in values:
+                    problems.append(f"{name}: {label} is never {wanted_value}")
+        labels = set().union(*(sample.labels for sample in matching)) | OF_PROMETHEUS
         for group in GROUPED.findall(query):
-            wrong += [
+            problems += [
                 f"{name} has no label {label}"
                 for label in (word.strip() for word in group.split(","))
-                if label not in known
+                if label not in labels
             ]
-    return wrong
+    return problems

@@ -16,9 +16,11 @@ WITHIN_S = 30
 
 
 @contextlib.asynccontextmanager
-async def telling(told, directory, metrics=None):
+async def telling(destinations, directory, metrics=None):
     """Run a notifier for these destinations, as the daemon does."""
-    running = Notifications([Notify(**one) for one in told], directory, metrics or Metrics())
+    running = Notifications(
+        [Notify(**destination) for destination in destinations], directory, metrics or Metrics()
+    )
     task = asyncio.create_task(running.run())
     try:
         yield running
@@ -32,12 +34,12 @@ async def telling(told, directory, metrics=None):
 @contextlib.asynccontextmanager
 async def hook(answers, tls=None):
     """Serve a webhook that replies with these statuses. Yield its URL and its request queue."""
-    got = asyncio.Queue()
+    requests = asyncio.Queue()
 
     async def post(request):
         body = await request.read()
         status = answers.pop(0) if answers else 200
-        got.put_nowait((status, dict(request.headers), body))
+        requests.put_nowait((status, dict(request.headers), body))
         return web.Response(status=status)
 
     app = web.Application()
@@ -45,7 +47,7 @@ async def hook(answers, tls=None):
     server = TestServer(app, scheme="http" if tls is None else "https")
     await server.start_server(ssl=tls)
     async with server:
-        yield str(server.make_url("/hook")), got
+        yield str(server.make_url("/hook")), requests
 
 
 async def next_of(queue):

@@ -30,7 +30,7 @@ from failoverd.observability import explanation
 from failoverd.observability.headline import HISTORY, history_row
 from failoverd.observability.incident_report import markdown, summary
 from failoverd.observability.status_document import readiness_document, status_document
-from tests.support import readiness as survey
+from tests.support import readiness
 from tests.support.builders import PG1, Daemon
 
 
@@ -51,37 +51,39 @@ class Watched(Daemon):
             record = Record("main", self.now.wall, Epoch(0), entry, self.machine, basis)
             number, at = incident_of_step(before, event, self.machine), self.now.wall
             self.journal.append((number, record))
-            told = notice("main", before, self.machine, entry, number, at, self.policy)
-            self.noticed = self.noticed if told is None else told["sentence"]
+            notification = notice("main", before, self.machine, entry, number, at, self.policy)
+            self.noticed = self.noticed if notification is None else notification["sentence"]
         return self
 
     @property
     def happened(self) -> dict[int | str, list[Record]]:
         """The journal records of each incident, false alarm and refusal, keyed by ID."""
-        found: dict[int | str, list[Record]] = {}
-        told = [TimedEntry(record.at, record.entry) for _, record in self.journal]
+        records: dict[int | str, list[Record]] = {}
+        entries = [TimedEntry(record.at, record.entry) for _, record in self.journal]
         for number in sorted({number for number, _ in self.journal if number}):
             own = [at for at, (of, _) in enumerate(self.journal) if of == number]
-            first = own[0] - len(records_leading_to(told[: own[0]]))
-            found[number] = [self.journal[at][1] for at in [*range(first, own[0]), *own]]
+            first = own[0] - len(records_leading_to(entries[: own[0]]))
+            records[number] = [self.journal[at][1] for at in [*range(first, own[0]), *own]]
         doubtful = [
-            (at, bool(number), told[at])
+            (at, bool(number), entries[at])
             for at, (number, record) in enumerate(self.journal)
             if "suspect" in (record.entry.from_state, record.entry.to_state)
             or (not number and record.entry.outcome is not None)
         ]
         for alarm in false_alarms(doubtful):
-            of_it = [at for at, one in enumerate(told) if one in alarm.told]
-            found[f"s{alarm.number}"] = [self.journal[at][1] for at in of_it]
-        return found
+            indexes = [at for at, entry in enumerate(entries) if entry in alarm.told]
+            records[f"s{alarm.number}"] = [self.journal[at][1] for at in indexes]
+        return records
 
     def reads(self) -> dict[str, str]:
         """Return the current output of each command."""
         records = self.happened
-        told = {n: [(one.at, one.entry) for one in found] for n, found in records.items()}
-        lines = [summary("main", n, found) for n, found in told.items()]
-        lines.sort(key=lambda one: one["began"], reverse=True)
-        last = next((one for one in lines if isinstance(one["id"], int)), None)
+        entries = {
+            n: [(record.at, record.entry) for record in group] for n, group in records.items()
+        }
+        lines = [summary("main", n, group) for n, group in entries.items()]
+        lines.sort(key=lambda line: line["began"], reverse=True)
+        last = next((line for line in lines if isinstance(line["id"], int)), None)
         number = lines[0]["id"] if lines else 0
         explained = records.get(number, [record for _, record in self.journal])
         checks = self._readiness()
@@ -91,19 +93,21 @@ class Watched(Daemon):
             "notice": self.noticed,
             "status": status_screen(status),
             "history": "\n".join(table([HISTORY, *map(history_row, lines)])) if lines else "",
-            "report": markdown("main", number, told[number], full=False) if lines else "",
-            "explain": explanation.text("main", number, [replay(one) for one in explained]),
+            "report": markdown("main", number, entries[number], full=False) if lines else "",
+            "explain": explanation.text("main", number, [replay(record) for record in explained]),
             "check": "\n".join(check_lines("main", checks, everything=False)),
         }
 
     def _readiness(self) -> dict[str, object]:
         """Return the readiness document, assuming that every reachable host is set up well."""
-        found = ReadinessFindings(own=DaemonHostReadiness(state_dir="/x", state_free_bytes=2 << 30))
+        findings = ReadinessFindings(
+            own=DaemonHostReadiness(state_dir="/x", state_free_bytes=2 << 30)
+        )
         for name, report in self.machine.view.nodes.items():
-            found.server_looks[name], found.host_looks[name] = report.fresh, report.host.look
+            findings.server_looks[name], findings.host_looks[name] = report.fresh, report.host.look
             if report.server is not None:
-                found.servers[name] = survey.server(PG1 if name == PG1 else NodeName("pg2"))
+                findings.servers[name] = readiness.server(PG1 if name == PG1 else NodeName("pg2"))
             if report.host.look.ok:
-                found.hosts[name] = survey.host()
-        seen = survey_of(found, self.machine, self.now, self.policy, FailoverTiming())
-        return readiness_document(run_checks(seen), seen.objectives, 0.0)
+                findings.hosts[name] = readiness.host()
+        cluster_survey = survey_of(findings, self.machine, self.now, self.policy, FailoverTiming())
+        return readiness_document(run_checks(cluster_survey), cluster_survey.objectives, 0.0)

@@ -91,29 +91,31 @@ def host() -> HostReadiness:
 
 
 def facts(report):
-    found = well(report.name, 9, report.began_at).host.facts
-    assert found is not None
-    return found
+    host_facts = well(report.name, 9, report.began_at).host.facts
+    assert host_facts is not None
+    return host_facts
 
 
 def healthy() -> Survey:
     """Return a survey of a healthy pair to which every check applies."""
     story = Story().all_well()
     sees = story.machine.view
-    one, two = sees.report(PG1), sees.report(PG2)
+    primary, standby = sees.report(PG1), sees.report(PG2)
     limits = (("max_connections", 100),)
-    assert one.server is not None and two.server is not None
+    assert primary.server is not None and standby.server is not None
     senders = (Sender("pg2", ADDRESSES[PG2], "streaming", "async", None),)
     slots = (Slot("pg2", active=True, wal_status="reserved", retained_bytes=0),)
-    one = replace(one, server=replace(one.server, limits=limits, senders=senders, slots=slots))
-    two = replace(
-        two,
+    primary = replace(
+        primary, server=replace(primary.server, limits=limits, senders=senders, slots=slots)
+    )
+    standby = replace(
+        standby,
         server=replace(
-            two.server, limits=limits, primary_slot_name="pg2", upstream_host=ADDRESSES[PG1],
+            standby.server, limits=limits, primary_slot_name="pg2", upstream_host=ADDRESSES[PG1],
         ),
     )  # fmt: skip
-    hosts = {node: replace(r.host, facts=facts(r)) for node, r in ((PG1, one), (PG2, two))}
-    one, two = replace(one, host=hosts[PG1]), replace(two, host=hosts[PG2])
+    hosts = {node: replace(r.host, facts=facts(r)) for node, r in ((PG1, primary), (PG2, standby))}
+    primary, standby = replace(primary, host=hosts[PG1]), replace(standby, host=hosts[PG2])
     target = TargetName("haproxy")
     policy = replace(
         POLICY, can_rejoin=True, targets={target: TargetPolicy()}, dead_man=DeadManPolicy(5.0)
@@ -129,7 +131,7 @@ def healthy() -> Survey:
     fine = look(Outcome.OK, story.at)
     return Survey(
         at=WallTime(WALL),
-        view=replace(sees, nodes={PG1: one, PG2: two}),
+        view=replace(sees, nodes={PG1: primary, PG2: standby}),
         memory=memory,
         policy=policy,
         found=Findings(
@@ -148,7 +150,9 @@ def healthy() -> Survey:
         dead_man="",
         means=means,
         objectives=tuple(
-            one for one in objectives(policy, means, Backlog()) if one.worst_s is not None
+            objective
+            for objective in objectives(policy, means, Backlog())
+            if objective.worst_s is not None
         ),
     )
 
@@ -227,8 +231,8 @@ def wants(rto_s):
 
 def other_directory(s):
     report = s.view.report(PG2)
-    found = replace(report.host.facts, system_identifier="1")
-    seen = replace(report, host=replace(report.host, facts=found))
+    host_facts = replace(report.host.facts, system_identifier="1")
+    seen = replace(report, host=replace(report.host, facts=host_facts))
     return replace(s, view=replace(s.view, nodes={**s.view.nodes, PG2: seen}))
 
 
@@ -270,4 +274,4 @@ def known_as(change):
 
 
 def checks_of(survey, name):
-    return [one for one in run_checks(survey) if one.name == name]
+    return [check for check in run_checks(survey) if check.name == name]

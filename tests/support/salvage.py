@@ -47,8 +47,8 @@ def behind(policy=PAIR, lag=50 * MEGABYTE):
     return daemon.sees(dead(), cut_off(lag=lag), *third, after=0.21)
 
 
-def salvaging(policy=PAIR, lag=50 * MEGABYTE, **of_proof):
-    daemon = behind(policy, lag).fenced(**of_proof)
+def salvaging(policy=PAIR, lag=50 * MEGABYTE, **proof_options):
+    daemon = behind(policy, lag).fenced(**proof_options)
     positions = {PG2: HERE - lag}
     if PG3 in policy.nodes:
         positions[PG3] = HERE - 2 * lag

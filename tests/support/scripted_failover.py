@@ -239,29 +239,29 @@ def fenced(effect: Fence, now: Now, other: dict[str, type]) -> Fenced | StillAli
 
 
 def answer(effect: Effect, now: Now, other: dict[str, type]) -> Result:
-    said = evidence(f"{type(effect).__name__} was done", node_of(effect))
+    done = evidence(f"{type(effect).__name__} was done", node_of(effect))
     match effect:
         case Fence():
             return fenced(effect, now, other)
         case ReadSettings() if "EffectFailed" in other:
             return EffectFailed("not_read", evidence("its settings could not be read"))
         case ReadSettings():
-            return SettingsRead(SAVED, said)
+            return SettingsRead(SAVED, done)
         case Freeze(node=node, saved=saved):
-            return FrozenAt(Frozen(node, Lsn(0x3000148), Timeline(1), saved), said)
+            return FrozenAt(Frozen(node, Lsn(0x3000148), Timeline(1), saved), done)
         case Salvage() if "Salvaged" in other:
-            return Salvaged(WalLoss(0, True, "nothing"), said)
+            return Salvaged(WalLoss(0, True, "nothing"), done)
         case Salvage():
             return NotConfigured(Evidence("salvage: there is no disk to read from"))
         case Promote():
-            return Promoted(said)
+            return Promoted(done)
         case Confirm():
             lines = ("LOG:  received promote request", "LOG:  selected new timeline ID: 2")
-            return Confirmed(Timeline(2), Lsn(0x3000200), False, lines, "", said)
+            return Confirmed(Timeline(2), Lsn(0x3000200), False, lines, "", done)
         case Redirect():
             return NotConfigured(Evidence(""))
         case _:
-            return SIMPLY[type(effect)](said)
+            return SIMPLY[type(effect)](done)
 
 
 SIMPLY: dict[type[Effect], Callable[[Evidence], Result]] = {

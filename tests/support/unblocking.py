@@ -28,7 +28,7 @@ from failoverd.core.state.results import FrozenAt
 from failoverd.core.state.states import Blocked, Watching
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.observability.status_document import status_document
-from tests.support import scripted_failover as story
+from tests.support import scripted_failover
 from tests.support.builders import (
     FAILED,
     HERE,
@@ -104,19 +104,19 @@ class Cluster:
                 setattr(self, node, NEW_PRIMARY)
             case Unfence():
                 setattr(self, node, healthy())
-        return story.answer(effect, self.daemon.now, {})
+        return scripted_failover.answer(effect, self.daemon.now, {})
 
     def goes_on(self):
         """Run until no effect is pending and two probes have changed nothing."""
-        daemon, looks = self.daemon, 0
+        daemon, probes = self.daemon, 0
         for _ in range(60):
             if asked := effects_of_state(daemon.machine):
                 answer = self.answers(asked[0])
                 daemon.happens(Replied(daemon.machine.visit, asked[0], answer))
-                looks = 0
-            elif looks < 2 or not isinstance(daemon.state, (Watching, Blocked)):
+                probes = 0
+            elif probes < 2 or not isinstance(daemon.state, (Watching, Blocked)):
                 daemon.sees(self.pg1, self.pg2)
-                looks += 1
+                probes += 1
             else:
                 return
         raise AssertionError(f"it does not come to an end: {daemon.state}")

@@ -30,11 +30,11 @@ def wait_until(
     A slow predicate is polled less often, to reduce the load on a busy machine.
     """
     wait = _Wait(predicate, timeout_s, what, evidence)
-    asked_at = time.monotonic()
+    polled_at = time.monotonic()
     for _ in wait.tries():
-        took_s = time.monotonic() - asked_at
+        took_s = time.monotonic() - polled_at
         time.sleep(max(interval_s, min(4 * took_s, 2.0)))
-        asked_at = time.monotonic()
+        polled_at = time.monotonic()
     return wait.found
 
 

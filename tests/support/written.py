@@ -36,10 +36,10 @@ class Block:
 
 def _shown(rest: str) -> tuple[str, ...]:
     """Return patterns for the next block if it is unmarked. `...` marks omitted text."""
-    _, fence, told = rest.partition("\n```")
-    if not fence or not told.startswith("\n"):
+    _, fence, following = rest.partition("\n```")
+    if not fence or not following.startswith("\n"):
         return ()
-    lines = told.partition("\n```")[0].splitlines()
+    lines = following.partition("\n```")[0].splitlines()
     parts = [re.escape(" ".join(line.removesuffix("...").split())) for line in lines]
     return tuple(re.sub(r"(?<![\w.])\d+(\\\.\d+)?", r"[\\d.]+", part) for part in parts if part)
 
@@ -48,11 +48,11 @@ def blocks(mark: str) -> Iterator[Block]:
     """Yield the blocks with this mark, in page order."""
     for page in PAGES:
         text = page.read_text()
-        for found in FENCED.finditer(text):
-            if found[1] == mark:
-                line = text[: found.start()].count("\n") + 1
+        for match in FENCED.finditer(text):
+            if match[1] == mark:
+                line = text[: match.start()].count("\n") + 1
                 where = f"{page.name}:{line}"
-                yield Block(where, mark, found[2] or "", found[3], _shown(text[found.end() :]))
+                yield Block(where, mark, match[2] or "", match[3], _shown(text[match.end() :]))
 
 
 def block(page: str, words: str, by: str, **instead: str) -> str:
@@ -61,9 +61,9 @@ def block(page: str, words: str, by: str, **instead: str) -> str:
     `instead` maps the block's placeholders to their values on the test hosts.
     """
     (text,) = (
-        found[2]
-        for found in BY.finditer((ROOT / "docs" / page).read_text())
-        if words in found[2] and (ROOT / found[1]) == Path(by)
+        match[2]
+        for match in BY.finditer((ROOT / "docs" / page).read_text())
+        if words in match[2] and (ROOT / match[1]) == Path(by)
     )
     for placeholder, value in instead.items():
         assert placeholder in text, f"no {placeholder} in {page}: {text}"

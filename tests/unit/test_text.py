@@ -23,15 +23,15 @@ AWKWARD = st.text(st.sampled_from("ab1 \\`*_~<>[](){}!&;:#'\"$/-"), max_size=12)
 @settings(max_examples=50, deadline=None, derandomize=True)
 @given(st.lists(st.text(UNICODE), min_size=5, max_size=20))
 @example(["o'brien", "$HOME", "it's $HOME", 'say "it"', "a!b 'c'", "\\", "'\\", "*", ""])
-def test_a_word_of_the_shell_is_one_word_and_the_same(texts):
-    said = subprocess.run(
+def test_shell_word_is_read_back_as_one_unchanged_word(texts):
+    process = subprocess.run(
         ["sh", "-c", f"printf '%s\\0' {' '.join(map(shell_word, texts))}"],
         capture_output=True, check=True,
     )  # fmt: skip
-    assert said.stdout.decode().split("\0")[:-1] == texts
+    assert process.stdout.decode().split("\0")[:-1] == texts
 
 
-def test_what_is_pasted_reads_well():
+def test_shell_word_uses_readable_quoting():
     assert shell_word("select pg_reload_conf()") == "'select pg_reload_conf()'"
     assert shell_word("alter system set x = 'y'") == "\"alter system set x = 'y'\""
     assert shlex.split(shell_word('it\'s "$HOME"')) == ['it\'s "$HOME"']
@@ -40,29 +40,29 @@ def test_what_is_pasted_reads_well():
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(AWKWARD | st.text(UNICODE, max_size=20))
 @example("user <app> of __x__ `y` &lt; [a](b) ![c](d) <http://x>")
-def test_markdown_shows_what_was_said(text):
-    said = " ".join(visible(text).split())
-    (inline,) = MarkdownIt("commonmark").enable("strikethrough").parseInline(markdown(said))
-    assert {one.type for one in inline.children} <= {"text"}
-    assert "".join(one.content for one in inline.children) == said
+def test_markdown_renders_as_original_text(text):
+    plain = " ".join(visible(text).split())
+    (inline,) = MarkdownIt("commonmark").enable("strikethrough").parseInline(markdown(plain))
+    assert {token.type for token in inline.children} <= {"text"}
+    assert "".join(token.content for token in inline.children) == plain
 
 
-def test_words_of_ours_are_no_harder_to_read_in_markdown():
-    said = "blocked (no_fence_proof): pg1 -> pg2, 5 * 3 < 20 & [1], failoverd_frozen_7"
-    assert markdown(said) == said
+def test_markdown_does_not_escape_ordinary_messages():
+    message = "blocked (no_fence_proof): pg1 -> pg2, 5 * 3 < 20 & [1], failoverd_frozen_7"
+    assert markdown(message) == message
 
 
 @settings(deadline=None, derandomize=True)
 @given(st.text(st.characters(codec=None)))
 @example("\x1b[31mred\x07 \x00 \ud83d \ufffe \x85 \u202egnp")
-def test_what_is_visible_can_be_encoded_shown_and_drawn(text):
+def test_visible_text_is_safe_for_utf8_terminals_and_xml(text):
     shown = visible(text)
     assert visible(shown) == shown
     assert "\x1b" not in shown.encode().decode()
     ET.fromstring(f"<x>{shown.replace('&', '').replace('<', '')}</x>")
 
 
-def test_a_byte_that_is_no_letter_is_told_as_it_is():
+def test_undecodable_byte_is_shown_as_hex_escape():
     typed = b"Stecker gezogen, Gru\xdf".decode(errors="surrogateescape")
     assert visible(typed) == r"Stecker gezogen, Gru\xdf"
     assert visible("größer\tals\r\n日本") == "größer\tals\n日本"

@@ -12,7 +12,7 @@ from failoverd.values import replace
     [(Memory(version=150020), {"blinded": True}), (NOT_TRIED, {"outcome": Outcome.OK})],
     ids=["of many fields", "with slots"],
 )
-def test_a_changed_value_is_that_of_dataclasses(value: Memory | Look, changes: dict[str, object]):
+def test_replace_matches_dataclasses_replace(value: Memory | Look, changes: dict[str, object]):
     before = dataclasses.replace(value)
     changed = replace(value, **changes)  # type: ignore[arg-type]
     assert changed == dataclasses.replace(value, **changes)  # type: ignore[arg-type]

@@ -39,25 +39,25 @@ def a_program_that_does_not_end():
 @pytest.mark.parametrize(
     "waits", [a_wait_of_a_test, a_wait_for_servers, a_program_that_does_not_end]
 )
-def test_what_waited_in_vain_says_so_and_is_tried_again(waits):
+def test_timeout_is_reported_and_may_be_rerun(waits):
     with pytest.raises(Exception, match="not within") as failed:
         waits()
     assert not is_final(failed.value)
 
 
-async def test_a_task_that_waited_in_vain_says_what_was_seen_last():
+async def test_async_timeout_reports_last_observation():
     with pytest.raises(AssertionError, match="nothing came") as failed:
         await until(lambda: False, "it comes", 0, evidence=lambda: "nothing came")
     assert not is_final(failed.value)
 
 
-def test_a_lost_commit_is_final():
+def test_lost_commit_is_never_rerun():
     with pytest.raises(AssertionError) as failed:
         assert Lost([4]) == ()
     assert is_final(failed.value)
 
 
-def test_whoever_does_not_answer_is_asked_again_in_a_wait_and_nowhere_else():
+def test_missing_answer_is_retried_only_inside_a_wait():
     answers = [Unanswered(), Unanswered(), {"state": "watching"}]
     with pytest.raises(NotYetError, match="'state' is not known"):
         answers.pop(0)["state"]
@@ -66,9 +66,9 @@ def test_whoever_does_not_answer_is_asked_again_in_a_wait_and_nowhere_else():
         wait_until(lambda: Unanswered()["state"], 0, "it answers")
 
 
-def test_make_passes_the_pattern_on_as_it_stands():
+def test_make_passes_rerun_pattern_unchanged():
     """Shell metacharacters in the pattern could be lost in the recursive make call."""
-    said = subprocess.run(
+    output = subprocess.run(
         ["make", "-n", "ci"], cwd=MAKEFILE.parent, capture_output=True, text=True, check=True
     ).stdout
-    assert f"--rerun-except '{FINAL}'" in said
+    assert f"--rerun-except '{FINAL}'" in output

@@ -23,34 +23,38 @@ def cluster_of(tmp_path, text=TWO_LINES):
     return load(file, check_files=False).clusters["main"]
 
 
-def remember(memory, found):
-    report = NodeReport(PG1, 1, installation=found)
+def remember(memory, installation):
+    report = NodeReport(PG1, 1, installation=installation)
     return observe(memory, ClusterView({PG1: report}), Policy({}))
 
 
-def test_two_lines_a_node_are_enough(tmp_path):
+def test_discovery_completes_minimal_configuration(tmp_path):
     cluster = cluster_of(tmp_path)
     before = nodes_of("main", cluster)[PG1].arguments
     assert (before["data_dir"], before["bin_dir"]) == ("", "")
-    whole = with_installations(cluster, remember(Memory(), FOUND))
-    found = node_settings(whole, "pg1").postgres
-    assert (found.data_dir, found.port) == (Path("/data"), 5433)
-    assert to_policy(whole).nodes[PG1].has_service
-    assert nodes_of("main", whole)[PG1].address.port == 5433
-    assert node_settings(whole, "pg2").postgres.port == 5432
+    completed = with_installations(cluster, remember(Memory(), FOUND))
+    postgres = node_settings(completed, "pg1").postgres
+    assert (postgres.data_dir, postgres.port) == (Path("/data"), 5433)
+    assert to_policy(completed).nodes[PG1].has_service
+    assert nodes_of("main", completed)[PG1].address.port == 5433
+    assert node_settings(completed, "pg2").postgres.port == 5432
 
 
-def test_what_is_written_wins_over_what_was_found(tmp_path):
+def test_configured_values_override_discovered_values(tmp_path):
     text = TWO_LINES.replace("11}", "11, postgres: {port: 6000, bin_dir: /own}}")
-    whole = with_installations(cluster_of(tmp_path, text), Memory(installations={PG1: FOUND}))
-    found = node_settings(whole, "pg1").postgres
-    assert (found.port, found.bin_dir, found.data_dir) == (6000, Path("/own"), Path("/data"))
+    completed = with_installations(cluster_of(tmp_path, text), Memory(installations={PG1: FOUND}))
+    postgres = node_settings(completed, "pg1").postgres
+    assert (postgres.port, postgres.bin_dir, postgres.data_dir) == (
+        6000,
+        Path("/own"),
+        Path("/data"),
+    )
     text = text.replace("/own", "/own, data_dir: /own")
     cluster = cluster_of(tmp_path, text)
     assert with_installations(cluster, Memory(installations={PG1: FOUND})) == cluster
 
 
-def test_another_data_directory_is_left_alone_until_it_is_accepted(tmp_path):
+def test_changed_data_directory_is_not_used_until_accepted(tmp_path):
     cluster, memory = cluster_of(tmp_path), remember(Memory(), FOUND)
     memory = remember(memory, replace(FOUND, bin_dir="/usr/lib/postgresql/18/bin"))
     assert memory.installations[PG1].bin_dir.endswith("18/bin")

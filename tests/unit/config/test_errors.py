@@ -21,13 +21,13 @@ from tests.support.config_files import SHORT
 SECRET = "hunter2"
 
 
-def mistakes(tmp_path, text):
+def errors_of(tmp_path, text):
     file = tmp_path / "config.yaml"
     file.write_text(text)
     return told(file, check_files=False)
 
 
-def test_every_mistake_is_told_at_once_with_its_line_and_what_to_write(tmp_path):
+def test_all_errors_are_reported_together_with_location_and_fix(tmp_path):
     text = SHORT.replace("192.0.2.12", "192.0.2.11") + (
         "    detection: {intervall: 1s, timeout: fast, failures: 1}\n"
         "    failover:\n"
@@ -36,7 +36,7 @@ def test_every_mistake_is_told_at_once_with_its_line_and_what_to_write(tmp_path)
         "      salvage: perhaps\n"
         "    rejoin: never\n"
     )
-    assert mistakes(tmp_path, text) == [
+    assert errors_of(tmp_path, text) == [
         "config.yaml:5:13: clusters.main.nodes.pg2.host: is the address of main.pg1, too"
         " (got 192.0.2.11:5432); write another host or postgres: {port: N}",
         "config.yaml:10:17: clusters.main.detection.intervall: there is no such key;"
@@ -56,14 +56,14 @@ def test_every_mistake_is_told_at_once_with_its_line_and_what_to_write(tmp_path)
     ]
 
 
-def way(targets):
+def redirect(targets):
     return f"    redirect: [{targets}]\n"
 
 
 ETCD = "kind: etcd, endpoints: ['https://192.0.2.21:2379']"
 
 
-def led(words):
+def leadership(words):
     return f"daemon: {{leadership: {{{words}}}}}\n"
 
 
@@ -72,7 +72,7 @@ def ladder(rung):
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("", "the file is empty; write clusters:"),
         ("# only a comment\n", "the file is empty"),
@@ -154,46 +154,46 @@ def ladder(rung):
         (SHORT + "    redirect: [haproxy]\n", "is no target (got 'haproxy'); write {haproxy:"),
         (SHORT + "    redirect: haproxy\n",
          "is no list (got 'haproxy'); write one, such as [a, b]"),
-        (SHORT + way("{}"), "redirect.0: must be one target (got keys); write {haproxy:"),
-        (SHORT + way("{haproxy: {}}"), "redirect.0.haproxy.backend: is missing"),
-        (SHORT + way("{haproxy: {backend: a}}"),
+        (SHORT + redirect("{}"), "redirect.0: must be one target (got keys); write {haproxy:"),
+        (SHORT + redirect("{haproxy: {}}"), "redirect.0.haproxy.backend: is missing"),
+        (SHORT + redirect("{haproxy: {backend: a}}"),
          "must be reached in one way (got keys); write socket"),
-        (SHORT + way("{haproxy: {backend: a b, host: h}}"), "backend: is no name in HAProxy"),
-        (SHORT + way("{haproxy: {backend: a, host: h, servers: {pg3: x}}}"),
+        (SHORT + redirect("{haproxy: {backend: a b, host: h}}"), "backend: is no name in HAProxy"),
+        (SHORT + redirect("{haproxy: {backend: a, host: h, servers: {pg3: x}}}"),
          "haproxy.servers.pg3: is no node of this cluster; write pg1 or pg2"),
-        (SHORT.replace("192.0.2.12", "db2") + way("{haproxy: {backend: a, host: h, server: x}}"),
+        (SHORT.replace("192.0.2.12", "db2") + redirect("{haproxy: {backend: a, host: h, server: x}}"),
          "redirect.0.haproxy.addresses: has no IP address for pg2 (got db2)"),
-        (SHORT + way("{haproxy: {backend: a, host: h}}, {haproxy: {backend: b, host: h}}"),
+        (SHORT + redirect("{haproxy: {backend: a, host: h}}, {haproxy: {backend: b, host: h}}"),
          "redirect.1.name: is called like another (got haproxy); write a name for each"),
-        (SHORT + way("{pgbouncer: {host: h, file: /f, databases: {a: password=x}}}"),
+        (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {a: password=x}}}"),
          "databases has a password"),
-        (SHORT + way("{pgbouncer: {host: h, file: /f, databases: {a: host=x}}}"),
+        (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {a: host=x}}}"),
          "databases has a host or a port"),
-        (SHORT + way("{pgbouncer: {host: h, file: /f, databases: {}}}"), "databases: are too few"),
-        (SHORT + way("{pgbouncer: {host: h, file: /f, databases: {a: ''}, password: S3cret}}"),
+        (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {}}}"), "databases: are too few"),
+        (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {a: ''}, password: S3cret}}"),
          "must say where the password is kept, never what it is"),
-        (SHORT + way("{virtual_ip: {address: 192.0.2.100, interface: eth0}}"),
+        (SHORT + redirect("{virtual_ip: {address: 192.0.2.100, interface: eth0}}"),
          "is no IPv4 address with its prefix (got '192.0.2.100')"),
-        (SHORT + way("{virtual_ip: {address: 'fd00::1/64', interface: eth0}}"),
+        (SHORT + redirect("{virtual_ip: {address: 'fd00::1/64', interface: eth0}}"),
          "is no IPv4 address"),
-        (SHORT + way("{virtual_ip: {address: 192.0.2.100/24, interface: 'a b'}}"),
+        (SHORT + redirect("{virtual_ip: {address: 192.0.2.100/24, interface: 'a b'}}"),
          "is no interface"),
-        (SHORT + way("{dns: {server: h, zone: z, record: r, key: {name: k}}}"),
+        (SHORT + redirect("{dns: {server: h, zone: z, record: r, key: {name: k}}}"),
          "secret: is missing"),
-        (SHORT + way("{command: {argv: []}}"), "redirect.0.command.argv: are too few"),
-        (SHORT + led("kind: etcd"), "leadership: has no endpoints"),
-        (SHORT + led("kind: consul"), "leadership.kind"),
-        (SHORT + led("ttl: 5s"), "does nothing with kind: none"),
-        (SHORT + led("kind: etcd, endpoints: ['https://a:2379', b]"), "is no address of etcd"),
-        (SHORT + led("kind: etcd, endpoints: ['http://192.0.2.21:2379']"),
+        (SHORT + redirect("{command: {argv: []}}"), "redirect.0.command.argv: are too few"),
+        (SHORT + leadership("kind: etcd"), "leadership: has no endpoints"),
+        (SHORT + leadership("kind: consul"), "leadership.kind"),
+        (SHORT + leadership("ttl: 5s"), "does nothing with kind: none"),
+        (SHORT + leadership("kind: etcd, endpoints: ['https://a:2379', b]"), "is no address of etcd"),
+        (SHORT + leadership("kind: etcd, endpoints: ['http://192.0.2.21:2379']"),
          "would be spoken to in clear (got http://192.0.2.21:2379)"),
-        (SHORT + led(f"{ETCD}, ttl: 3s"), "is too short (got 3s)"),
-        (SHORT + led(f"{ETCD}, ttl: 1min"), "is too long (got 60s)"),
-        (SHORT + led(f"{ETCD}, ttl: 4500ms"), "has a fraction of a second (got 4.5s)"),
-        (SHORT + led(f"{ETCD}, user: failoverd"), "has no password_file beside it"),
-        (SHORT + led(f"{ETCD}, cert_file: /etc/hostname"), "has no key_file beside it"),
-        (SHORT + led(f"{ETCD}, prefix: failoverd"), "is no prefix of keys"),
-        (SHORT + led("kind: etcd, endpoints: ['http://127.0.0.1:2379'], ca_file: /etc/passwd"),
+        (SHORT + leadership(f"{ETCD}, ttl: 3s"), "is too short (got 3s)"),
+        (SHORT + leadership(f"{ETCD}, ttl: 1min"), "is too long (got 60s)"),
+        (SHORT + leadership(f"{ETCD}, ttl: 4500ms"), "has a fraction of a second (got 4.5s)"),
+        (SHORT + leadership(f"{ETCD}, user: failoverd"), "has no password_file beside it"),
+        (SHORT + leadership(f"{ETCD}, cert_file: /etc/hostname"), "has no key_file beside it"),
+        (SHORT + leadership(f"{ETCD}, prefix: failoverd"), "is no prefix of keys"),
+        (SHORT + leadership("kind: etcd, endpoints: ['http://127.0.0.1:2379'], ca_file: /etc/passwd"),
          "does nothing with http://"),
         (SHORT + "daemon: {listen: '127.0.0.1:99999'}\n", "is no address with a port"),
         (SHORT + f"daemon: {{control_socket: /{'a' * 107}}}\n", "is too long for a Unix socket"),
@@ -202,15 +202,15 @@ def ladder(rung):
         (SHORT + "    sql: {password_file: /b, password: {env: A}}\n", "has password and password"),
     ],
 )  # fmt: skip
-def test_a_mistake_is_named(tmp_path, text, said):
-    found = mistakes(tmp_path, text)
-    assert len(found) == 1, found
-    assert said in found[0]
-    assert "S3cret" not in found[0]
+def test_invalid_setting_gives_one_specific_error(tmp_path, text, expected):
+    errors = errors_of(tmp_path, text)
+    assert len(errors) == 1, errors
+    assert expected in errors[0]
+    assert "S3cret" not in errors[0]
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("clusters:\n\tmain: 1\n", "config.yaml:2:1: this is not YAML: found character '\\t'"),
         ("clusters: {\n", "config.yaml:2:1: this is not YAML"),
@@ -227,18 +227,18 @@ def test_a_mistake_is_named(tmp_path, text, said):
          "has more than 100000 values"),
     ],
 )  # fmt: skip
-def test_what_is_no_yaml_for_us_is_told_with_its_place(tmp_path, text, said):
-    found = mistakes(tmp_path, text)
-    assert any(said in one for one in found), found
+def test_invalid_or_unsupported_yaml_is_reported_with_location(tmp_path, text, expected):
+    errors = errors_of(tmp_path, text)
+    assert any(expected in error for error in errors), errors
 
 
-def test_a_file_in_another_encoding_is_told_with_the_first_line_that_shows_it(tmp_path):
+def test_non_utf8_file_is_reported_at_first_invalid_byte(tmp_path):
     file = tmp_path / "config.yaml"
     file.write_bytes(b"clusters:\n  m\xe4in: 1\n")
     assert told(file) == ["config.yaml:2:4: is not UTF-8 here; write the file in UTF-8"]
 
 
-def test_words_that_other_readers_of_yaml_take_for_truth_values_are_good_names(tmp_path):
+def test_yaml_boolean_words_are_valid_names(tmp_path):
     file = tmp_path / "config.yaml"
     file.write_text(SHORT.replace("main:", "no:").replace("pg1:", "on:").replace("pg2:", "int:"))
     configuration = load(file, check_files=False)
@@ -246,16 +246,16 @@ def test_words_that_other_readers_of_yaml_take_for_truth_values_are_good_names(t
     assert list(configuration.clusters["no"].nodes) == ["on", "int"]
 
 
-def test_a_file_that_is_too_large_or_nested_too_deeply_is_refused_in_a_line(tmp_path):
+def test_oversized_or_deeply_nested_file_gives_one_error(tmp_path):
     long = SHORT + "#" * (4 << 20)
-    assert mistakes(tmp_path, long) == ["config.yaml: is larger than 4MB; write less"]
+    assert errors_of(tmp_path, long) == ["config.yaml: is larger than 4MB; write less"]
     deep = f"clusters: {'[' * 1000}{']' * 1000}\ndaemon: {{control_socket: {tmp_path}/socket}}\n"
-    told = "config.yaml:1:1: is nested too deeply; write it flatter"
-    assert mistakes(tmp_path, deep) == [told]
+    expected = "config.yaml:1:1: is nested too deeply; write it flatter"
+    assert errors_of(tmp_path, deep) == [expected]
     assert socket_path(str(tmp_path / "config.yaml"), None) == f"{tmp_path}/socket"
 
 
-def test_a_file_that_is_not_there_is_said_so(tmp_path):
+def test_missing_file_is_reported(tmp_path):
     assert told(tmp_path / "no.yaml") == ["no.yaml: cannot be read: No such file or directory"]
 
 
@@ -274,10 +274,10 @@ def test_a_file_that_is_not_there_is_said_so(tmp_path):
         SHORT.replace("12}", f"12, sql: {{password: {SECRET}}}}}"),
     ],
 )
-def test_a_password_that_was_written_into_the_file_is_never_repeated(tmp_path, text):
-    found = mistakes(tmp_path, text)
-    assert found
-    assert SECRET not in "".join(found)
+def test_errors_never_repeat_an_inline_password(tmp_path, text):
+    errors = errors_of(tmp_path, text)
+    assert errors
+    assert SECRET not in "".join(errors)
 
 
 def with_files(tmp_path):
@@ -293,7 +293,7 @@ def with_files(tmp_path):
     return tmp_path / "config.yaml"
 
 
-def test_a_configuration_whose_files_are_there_and_private_is_taken(tmp_path):
+def test_configuration_with_existing_private_files_loads(tmp_path):
     file = with_files(tmp_path)
     (tmp_path / "known").chmod(0o644)
     assert set(load(file).clusters) == {"main"}
@@ -301,29 +301,27 @@ def test_a_configuration_whose_files_are_there_and_private_is_taken(tmp_path):
 
 @pytest.mark.parametrize("name", ["key", "password"])
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620])
-def test_a_secret_that_others_may_touch_is_refused_with_the_command_that_mends_it(
-    tmp_path, name, mode
-):
+def test_secret_accessible_to_others_is_rejected_with_chmod_hint(tmp_path, name, mode):
     file = with_files(tmp_path)
     (tmp_path / name).chmod(mode)
-    (found,) = told(file)
-    assert f"run: chmod 600 {tmp_path}/{name}" in found
+    (error,) = told(file)
+    assert f"run: chmod 600 {tmp_path}/{name}" in error
 
 
-def test_files_that_are_missing_empty_or_no_files_are_told_all_at_once(tmp_path):
+def test_missing_empty_and_irregular_files_are_reported_together(tmp_path):
     file = with_files(tmp_path)
     (tmp_path / "key").unlink()
     (tmp_path / "known").unlink()
     os.mkfifo(tmp_path / "known")
     (tmp_path / "password").write_text("")
-    found = told(file)
-    assert len(found) == 3
-    assert f"{tmp_path}/key cannot be read: No such file" in "".join(found)
-    assert f"{tmp_path}/known is no file" in "".join(found)
-    assert f"{tmp_path}/password is empty" in "".join(found)
+    errors = told(file)
+    assert len(errors) == 3
+    assert f"{tmp_path}/key cannot be read: No such file" in "".join(errors)
+    assert f"{tmp_path}/known is no file" in "".join(errors)
+    assert f"{tmp_path}/password is empty" in "".join(errors)
 
 
-def test_files_are_looked_at_even_where_keys_are_wrong(tmp_path):
+def test_files_are_checked_even_if_keys_are_invalid(tmp_path):
     file = with_files(tmp_path)
     (tmp_path / "key").unlink()
     file.write_text(file.read_text() + "    detection: {intervall: 1s}\n")
@@ -333,7 +331,7 @@ def test_files_are_looked_at_even_where_keys_are_wrong(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("keys", "said"),
+    ("keys", "expected"),
     [
         ("user: failoverd, password_file: /nowhere", "password_file: /nowhere cannot be read"),
         ("user: failoverd, password_file: /etc/passwd", "is open to others than its owner"),
@@ -341,19 +339,19 @@ def test_files_are_looked_at_even_where_keys_are_wrong(tmp_path):
         ("ca_file: /etc/passwd", "has no authorities"),
     ],
 )
-def test_a_file_of_the_leadership_is_looked_at(tmp_path, keys, said):
+def test_leadership_files_are_checked(tmp_path, keys, expected):
     file = with_files(tmp_path)
-    file.write_text(file.read_text() + led(f"{ETCD}, {keys}"))
-    (found,) = told(file)
-    assert said in found
+    file.write_text(file.read_text() + leadership(f"{ETCD}, {keys}"))
+    (error,) = told(file)
+    assert expected in error
 
 
-def test_a_file_of_a_node_is_told_where_the_node_names_it(tmp_path):
+def test_error_in_node_file_points_at_node_override(tmp_path):
     file = with_files(tmp_path)
     text = file.read_text().replace("12}", f"12, ssh: {{key_file: {tmp_path}/none}}}}")
     file.write_text(text)
-    (found,) = told(file)
-    assert "config.yaml:5:37: clusters.main.nodes.pg2.ssh.key_file: " in found
+    (error,) = told(file)
+    assert "config.yaml:5:37: clusters.main.nodes.pg2.ssh.key_file: " in error
 
 
 ANYTHING = st.recursive(
@@ -371,7 +369,7 @@ ANYTHING = st.recursive(
 )
 
 
-def configuration_or_mistakes(text):
+def assert_loads_or_reports_errors(text):
     with tempfile.TemporaryDirectory() as directory:
         file = Path(directory) / "config.yaml"
         file.write_bytes(text.encode(errors="surrogatepass"))
@@ -383,10 +381,10 @@ def configuration_or_mistakes(text):
 
 
 @pytest.mark.long
-@settings(deadline=None)  # how long it takes says how busy the machine is
+@settings(deadline=None)  # The run time depends on the machine's load.
 @given(st.text())
-def test_whatever_is_in_the_file_is_a_configuration_or_told_mistakes(text):
-    configuration_or_mistakes(text)
+def test_arbitrary_text_loads_or_reports_errors(text):
+    assert_loads_or_reports_errors(text)
 
 
 PLACES = [
@@ -402,14 +400,14 @@ PLACES = [
 
 @settings(deadline=None)
 @given(ANYTHING, st.sampled_from(PLACES))
-def test_whatever_stands_in_place_of_a_value_is_taken_or_told(thing, place):
+def test_arbitrary_value_loads_or_reports_errors(value, place):
     data = {"clusters": {"main": yaml.safe_load(SHORT)["clusters"]["main"]}, "daemon": {}}
-    here = data
+    section = data
     for part in place[:-1]:
-        here = here.setdefault(part, {})
+        section = section.setdefault(part, {})
     if place:
-        here[place[-1]] = thing
-    configuration_or_mistakes(yaml.safe_dump(data if place else thing, allow_unicode=True))
+        section[place[-1]] = value
+    assert_loads_or_reports_errors(yaml.safe_dump(data if place else value, allow_unicode=True))
 
 
 @pytest.mark.parametrize(
@@ -419,18 +417,18 @@ def test_whatever_stands_in_place_of_a_value_is_taken_or_told(thing, place):
         ("    limits: {stop_fast: 14s}\n", "14 s"),
     ],
 )
-def test_a_fence_is_given_the_time_of_its_own_waits(tmp_path, more, clean):
-    (told,) = mistakes(tmp_path, SHORT + more)
-    assert f"is shorter than the waits in it: a clean stop {clean}, stop_immediate 2 s" in told
+def test_fence_limit_must_cover_its_stop_timeouts(tmp_path, more, clean):
+    (error,) = errors_of(tmp_path, SHORT + more)
+    assert f"is shorter than the waits in it: a clean stop {clean}, stop_immediate 2 s" in error
 
 
-def test_a_stop_command_has_its_own_limit_and_a_fence_must_be_longer(tmp_path):
+def test_fence_limit_must_cover_stop_command_timeout(tmp_path):
     own = "data_dir: /data\n      stop_command: /opt/stop\n      command_timeout: 30s"
-    (told,) = mistakes(tmp_path, SHORT.replace("data_dir: /data", own))
-    assert "a clean stop 30 s" in told
-    assert "write at least 37s" in told
+    (error,) = errors_of(tmp_path, SHORT.replace("data_dir: /data", own))
+    assert "a clean stop 30 s" in error
+    assert "write at least 37s" in error
 
 
-def test_a_cluster_of_debians_is_written_as_pg_lsclusters_has_it(tmp_path):
+def test_debian_cluster_must_be_version_and_name(tmp_path):
     wrong = SHORT.replace("data_dir: /data", "data_dir: /data\n      debian_cluster: main")
-    assert "such as 15/main" in mistakes(tmp_path, wrong)[0]
+    assert "such as 15/main" in errors_of(tmp_path, wrong)[0]

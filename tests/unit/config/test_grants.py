@@ -16,48 +16,48 @@ from failoverd.transport import postgres
 SALT = base64.b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
 
 
-def test_it_is_what_the_standard_says():
+def test_verifier_matches_rfc_7677():
     """The expected keys are those of the example exchange in RFC 7677, section 3."""
-    told = verifier("pencil", SALT)
+    actual = verifier("pencil", SALT)
     keys = (
         "WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="
     )
-    assert told == f"SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==${keys}"
+    assert actual == f"SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==${keys}"
 
 
-def test_no_two_are_the_same():
+def test_verifiers_of_same_password_differ():
     assert verifier("pencil") != verifier("pencil")
 
 
 @pytest.mark.parametrize("password", ["größer", "a\tb", "a\u00a0b"])
-def test_what_would_have_to_be_prepared_is_refused_and_not_repeated(password):
+def test_password_needing_saslprep_is_rejected_without_being_shown(password):
     with pytest.raises(ValueError, match="printable ASCII") as caught:
         verifier(password)
     assert password not in str(caught.value)
 
 
-def test_the_sql_has_what_postgres_keeps_and_never_the_password(tmp_path):
+def test_sql_contains_verifier_and_not_password(tmp_path):
     file = tmp_path / "password"
     file.write_text("hunter2\n")
-    said = CliRunner().invoke(cli, ["grants", "--version", "15", "--password-file", str(file)])
-    assert said.exit_code == 0
-    assert "PASSWORD 'SCRAM-SHA-256$4096:" in said.output
-    assert "hunter2" not in said.output
-    assert "\\password" not in said.output
+    result = CliRunner().invoke(cli, ["grants", "--version", "15", "--password-file", str(file)])
+    assert result.exit_code == 0
+    assert "PASSWORD 'SCRAM-SHA-256$4096:" in result.output
+    assert "hunter2" not in result.output
+    assert "\\password" not in result.output
 
 
-def test_a_file_that_is_not_there_is_told(tmp_path):
-    said = CliRunner().invoke(cli, ["grants", "--password-file", str(tmp_path / "none")])
-    assert said.exit_code == 2
-    assert "--password-file" in said.output
+def test_missing_password_file_is_usage_error(tmp_path):
+    result = CliRunner().invoke(cli, ["grants", "--password-file", str(tmp_path / "none")])
+    assert result.exit_code == 2
+    assert "--password-file" in result.output
 
 
-def test_a_second_login_with_a_password_does_not_hash_it_again():
+def test_second_login_reuses_cached_password_hash():
     login = protocol.SCRAMAuthentication(b"SCRAM-SHA-256")
-    kept = postgres.asyncpg.protocol.protocol.hashlib.pbkdf2_hmac
-    before = kept.cache_info()
+    cached_hash = postgres.asyncpg.protocol.protocol.hashlib.pbkdf2_hmac
+    before = cached_hash.cache_info()
     for _ in range(2):
         salted = login._generate_salted_password("pencil", base64.b64encode(SALT), 4096)
         assert salted == hashlib.pbkdf2_hmac("sha256", b"pencil", SALT, 4096)
-    now = kept.cache_info()
-    assert (now.misses - before.misses, now.hits - before.hits) == (1, 1)
+    after = cached_hash.cache_info()
+    assert (after.misses - before.misses, after.hits - before.hits) == (1, 1)

@@ -34,13 +34,13 @@ from tests.support.config_files import SHORT, write
 ROOT = Path(__file__).parents[3]
 
 
-def test_the_short_form_is_enough(tmp_path):
+def test_minimal_configuration_loads(tmp_path):
     configuration = load(write(tmp_path, SHORT), check_files=False)
     assert list(configuration.clusters["main"].nodes) == ["pg1", "pg2"]
 
 
 @pytest.mark.parametrize(
-    ("typed", "meant"),
+    ("typed", "canonical"),
     [
         ("    detection:\n    redirect:\n    rejoin: AUTO\n", ""),
         ("    detection: {fast_path: off, write_check: 'Yes', failures: '5'}\n",
@@ -60,21 +60,21 @@ def test_the_short_form_is_enough(tmp_path):
          "daemon: {listen: '[2001:db8::11]:9187'}\n"),
     ],
 )  # fmt: skip
-def test_what_people_type_is_what_they_mean(tmp_path, typed, meant):
-    found, wanted = (
-        load(write(tmp_path, SHORT + more), check_files=False) for more in (typed, meant)
+def test_alternative_spellings_equal_canonical_form(tmp_path, typed, canonical):
+    actual, expected = (
+        load(write(tmp_path, SHORT + more), check_files=False) for more in (typed, canonical)
     )
-    assert found == wanted
+    assert actual == expected
 
 
 @pytest.mark.parametrize("host", ["::1", "[::1]", "'[::1]'", "2001:db8::11", "[2001:db8::11]"])
-def test_an_address_of_version_6_may_have_its_brackets(tmp_path, host):
+def test_ipv6_host_is_accepted_with_or_without_brackets(tmp_path, host):
     text = SHORT.replace("192.0.2.12", host)
     nodes = load(write(tmp_path, text), check_files=False).clusters["main"].nodes
     assert nodes["pg2"].host == host.strip("[]'")
 
 
-def test_the_example_is_valid_and_shows_every_default():
+def test_example_is_valid_and_shows_every_default():
     example = load(ROOT / "config.yaml", check_files=False)
     assert example.daemon == Daemon()
     cluster = example.clusters["main"]
@@ -88,13 +88,13 @@ def test_the_example_is_valid_and_shows_every_default():
             assert value == field.get_default() or field.get_default() is None, (section, key)
 
 
-def test_the_example_is_taken_where_its_files_are_there(tmp_path):
+def test_example_loads_when_its_files_exist(tmp_path):
     text = (ROOT / "config.yaml").read_text()
     for name in ("password", "id_ed25519", "known_hosts"):
         (tmp_path / name).write_text("something")
         (tmp_path / name).chmod(0o600)
-    taken = load(write(tmp_path, text.replace("/etc/failoverd", str(tmp_path))))
-    assert set(taken.clusters) == {"main"}
+    configuration = load(write(tmp_path, text.replace("/etc/failoverd", str(tmp_path))))
+    assert set(configuration.clusters) == {"main"}
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_the_example_is_taken_where_its_files_are_there(tmp_path):
         *((("daemon", key), Daemon.model_fields[key].annotation) for key in ("log", "leadership")),
     ],
 )
-def test_the_example_has_each_key_in_its_own_section(place, model):
+def test_example_has_each_key_in_its_section(place, model):
     text = (ROOT / "config.yaml").read_text()
     section = yaml.safe_load(text)
     for part in place:
@@ -121,7 +121,7 @@ def test_the_example_has_each_key_in_its_own_section(place, model):
     assert set(model.model_fields) - set(section) <= in_comments
 
 
-def test_the_example_has_every_key_that_there_is():
+def test_example_mentions_every_key():
     text = (ROOT / "config.yaml").read_text()
     definitions = schema()["$defs"]
     keys = {key for part in definitions.values() for key in part.get("properties", {})}
@@ -129,11 +129,11 @@ def test_the_example_has_every_key_that_there_is():
     assert missing == set()
 
 
-def test_the_page_on_configuration_is_made_from_the_models():
+def test_configuration_page_matches_models():
     assert (ROOT / "docs" / "configuration.md").read_text() == page(), "run: make docs"
 
 
-def test_a_node_may_differ_from_its_cluster(tmp_path):
+def test_node_overrides_cluster_settings(tmp_path):
     text = SHORT.replace("12}", "12, priority: never, postgres: {port: 5433}}")
     cluster = load(write(tmp_path, text), check_files=False).clusters["main"]
     assert node_settings(cluster, "pg1").postgres.port == 5432
@@ -144,27 +144,27 @@ def test_a_node_may_differ_from_its_cluster(tmp_path):
     assert policy.nodes[NodeName("pg2")].port == 5433
 
 
-def test_the_core_has_the_same_defaults_as_the_file(tmp_path):
+def test_policy_defaults_match_configuration_defaults(tmp_path):
     policy = to_policy(load(write(tmp_path, SHORT), check_files=False).clusters["main"])
     assert policy == Policy(policy.nodes)
 
 
 @pytest.mark.parametrize(
-    ("rung", "wanted"),
+    ("rung", "expected"),
     [
         ("{dead_man: {}}", DeadManPolicy(5.0)),
         ("{dead_man: {ttl: 8s, standbys: [pg2]}}", DeadManPolicy(8.0, frozenset({"pg2"}))),
     ],
 )
-def test_a_dead_man_is_part_of_the_ladder_and_of_the_policy(tmp_path, rung, wanted):
+def test_dead_man_rung_appears_in_ladder_and_policy(tmp_path, rung, expected):
     text = SHORT + f"    fencing: {{ladder: [stop, {rung}]}}\n"
     cluster = load(write(tmp_path, text), check_files=False).clusters["main"]
-    assert to_policy(cluster).dead_man == wanted
+    assert to_policy(cluster).dead_man == expected
     ladder = nodes_of("main", cluster)[NodeName("pg1")].rungs
-    assert [one.name for one in ladder] == ["stop", "dead_man"]
+    assert [step.name for step in ladder] == ["stop", "dead_man"]
 
 
-def test_a_password_is_read_when_it_is_used_and_never_shown(tmp_path, monkeypatch):
+def test_password_is_read_on_use_and_never_shown(tmp_path, monkeypatch):
     file = tmp_path / "password"
     file.write_text("hunter2\n")
     text = SHORT + f"    sql: {{password_file: {file}}}\n"
@@ -182,7 +182,7 @@ def test_a_password_is_read_when_it_is_used_and_never_shown(tmp_path, monkeypatc
     )
 
 
-def test_a_secret_that_is_not_there_says_from_where_and_never_what(tmp_path, monkeypatch):
+def test_missing_secret_error_names_its_source(tmp_path, monkeypatch):
     empty = tmp_path / "empty"
     empty.touch()
     with pytest.raises(SecretMissing, match="no secret in its first line"):
@@ -198,16 +198,20 @@ def test_a_secret_that_is_not_there_says_from_where_and_never_what(tmp_path, mon
     assert reveal(Secret(credential="password")) == "hunter4"
 
 
-def test_a_password_of_a_node_takes_the_place_of_the_clusters_wherever_that_is_kept(tmp_path):
+def test_node_password_replaces_cluster_password_from_any_source(tmp_path):
     text = SHORT.replace("12}", "12, sql: {password: {env: OTHER}}}")
     text += "    sql: {user: watcher, password_file: /password}\n"
     cluster = load(write(tmp_path, text), check_files=False).clusters["main"]
-    own = node_settings(cluster, "pg2").sql
-    assert (own.user, own.password_file, own.password) == ("watcher", None, Secret(env="OTHER"))
+    node_sql = node_settings(cluster, "pg2").sql
+    assert (node_sql.user, node_sql.password_file, node_sql.password) == (
+        "watcher",
+        None,
+        Secret(env="OTHER"),
+    )
     assert node_settings(cluster, "pg1").sql == cluster.sql
 
 
-def test_what_a_node_does_not_write_is_the_clusters_even_where_the_cluster_has_no_default(tmp_path):
+def test_node_inherits_non_default_cluster_settings(tmp_path):
     text = SHORT.replace("/data", "/data\n      port: 6000")
     text = text.replace("12}", "12, transport: local, postgres: {service: pg}}")
     cluster = load(write(tmp_path, text), check_files=False).clusters["main"]
@@ -216,7 +220,7 @@ def test_what_a_node_does_not_write_is_the_clusters_even_where_the_cluster_has_n
     assert (pg2.postgres.port, pg2.postgres.service, pg2.transport) == (6000, "pg", "local")
 
 
-def test_a_node_alone_may_give_the_default_back(tmp_path):
+def test_node_can_override_setting_back_to_default(tmp_path):
     text = SHORT.replace("/data", "/data\n      port: 6000").replace(
         "12}", "12, postgres: {port: 5432}}"
     )
@@ -225,25 +229,25 @@ def test_a_node_alone_may_give_the_default_back(tmp_path):
 
 
 @given(st.integers(0, 8000), st.sampled_from(["ms", "s", "min", "h"]))
-def test_durations_read_as_they_are_written(number, unit):
+def test_duration_is_parsed_in_each_unit(number, unit):
     seconds = {"ms": 0.001, "s": 1, "min": 60, "h": 3600}[unit]
     assert duration(f"{number}{unit}") == pytest.approx(number * seconds)
 
 
 @given(st.integers(0, 10**6), st.sampled_from(["B", "kB", "MB", "GB"]))
-def test_sizes_are_powers_of_1024_as_postgresql_has_them(number, unit):
+def test_size_units_are_powers_of_1024(number, unit):
     power = {"B": 0, "kB": 1, "MB": 2, "GB": 3}[unit]
     assert size(f"{number}{unit}") == number * 1024**power
 
 
 @given(st.integers(1, 10**9))
-def test_what_is_shown_as_a_quantity_reads_as_the_same(number):
+def test_formatted_duration_and_size_round_trip(number):
     assert duration(show_duration(number / 1000)) == pytest.approx(number / 1000)
     assert size(typed_size(number)) == number
 
 
 @given(st.text())
-def test_whatever_is_written_is_a_quantity_or_a_told_mistake(text):
+def test_arbitrary_text_parses_as_quantity_or_gives_hint(text):
     for read in (duration, size):
         try:
             read(text)
@@ -251,7 +255,7 @@ def test_whatever_is_written_is_a_quantity_or_a_told_mistake(text):
             assert "; write a" in str(error)
 
 
-def test_the_schema_describes_every_key_and_shows_defaults_as_they_are_written():
+def test_schema_describes_every_key_and_shows_defaults_with_units():
     definitions = schema()["$defs"]
     for name, part in definitions.items():
         for key, field in part.get("properties", {}).items():

@@ -14,37 +14,42 @@ from tests.support.config_files import SHORT
 
 
 @pytest.fixture
-def own(tmp_path, monkeypatch):
+def user_state_dir(tmp_path, monkeypatch):
     """Return the state directory of a user who cannot write to the system directories."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr("failoverd.config.load.may_make", lambda _: False)
     return tmp_path / "state" / "failoverd"
 
 
-def test_state_and_socket_of_an_ordinary_user_lie_in_his_own_folder(tmp_path, own, monkeypatch):
+def test_unprivileged_user_gets_state_and_socket_in_own_directory(
+    tmp_path, user_state_dir, monkeypatch
+):
     file = tmp_path / "config.yaml"
     file.write_text(SHORT)
     daemon = load(file, check_files=False).daemon
-    assert (daemon.state_dir, daemon.control_socket) == (own, own / "control.sock")
-    own.mkdir(parents=True)
+    assert (daemon.state_dir, daemon.control_socket) == (
+        user_state_dir,
+        user_state_dir / "control.sock",
+    )
+    user_state_dir.mkdir(parents=True)
     daemon.control_socket.touch()
     monkeypatch.setattr("failoverd.cli.client.CONTROL_SOCKET", tmp_path / "none")
     assert socket_path(str(file), None) == str(daemon.control_socket)
 
 
-def test_what_is_written_is_used_whoever_runs_it(tmp_path, own):
+def test_configured_paths_override_per_user_defaults(tmp_path, user_state_dir):
     file = tmp_path / "config.yaml"
     file.write_text(SHORT + "daemon: {state_dir: /s, control_socket: /c}\n")
     daemon = load(file, check_files=False).daemon
     assert (str(daemon.state_dir), str(daemon.control_socket)) == ("/s", "/c")
 
 
-def test_whoever_may_write_above_a_folder_may_make_it(tmp_path):
+def test_directory_can_be_created_if_an_ancestor_is_writable(tmp_path):
     assert places.may_make(tmp_path / "a" / "b")
     assert places.may_make(tmp_path)
 
 
-def test_a_second_daemon_on_this_machine_is_told_of_the_first(tmp_path):
+def test_second_daemon_for_same_cluster_is_refused(tmp_path):
     first, second = WatchedClusters(), WatchedClusters()
     try:
         first.hold("main", f"{os.getpid()}1", "10.0.0.1:5432")

@@ -30,17 +30,17 @@ def held(since=100.0, ttl_s=5.0):
     return Lease(Term(7), Instant(since), ttl_s)
 
 
-def test_without_a_lease_nobody_acts():
+def test_daemon_without_lease_may_not_act():
     assert not may_act(None, Instant(0.0))
 
 
-def test_a_lease_counts_from_before_it_was_asked_for_and_ends_before_it_is_anybody_elses():
+def test_permission_to_act_ends_before_lease_expires():
     assert may_act(held(), Instant(102.99))
     assert not may_act(held(), Instant(103.0))
 
 
 @given(st.floats(SHORTEST_TTL_S, 60), st.floats(0, 120))
-def test_no_act_of_one_holder_is_begun_on_its_target_when_another_may_hold_the_lease(ttl, later):
+def test_actions_expire_before_another_daemon_can_hold_lease(ttl, later):
     lease, now = held(ttl_s=ttl), Instant(100.0 + later)
     if may_act(lease, now):
         assert now + ACTS_EXPIRE_S <= lease.renewed_at + lease.ttl_s + 1e-9
@@ -51,24 +51,24 @@ def test_no_act_of_one_holder_is_begun_on_its_target_when_another_may_hold_the_l
     [
         ((0, ""), (1, A), True),
         ((4, A), (4, A), True),
-        ((4, A), (4, B), True),  # who takes an incident up goes on under its number
-        ((4, B), (4, A), False),  # and whoever had it before is refused from then on
+        ((4, A), (4, B), True),  # A new leader continues an incident under the same epoch.
+        ((4, B), (4, A), False),  # The previous leader is refused from then on.
         ((4, B), (3, B), False),
         ((4, B), (5, A), True),
         ((4, A), (4, STRANGER), False),
-        ((4, LONER), (4, A), True),  # the daemon that was alone is now one of several
+        ((4, LONER), (4, A), True),  # A standalone daemon has joined a group.
         ((4, A), (4, LONER), False),
         ((4, ""), (4, STRANGER), True),
     ],
 )
-def test_a_host_acts_for_the_latest_epoch_and_within_it_for_the_latest_term(seen, asked, admitted):
+def test_host_admits_latest_epoch_then_latest_term(seen, asked, admitted):
     assert admits(seen, asked) is admitted
 
 
 @given(
     st.lists(st.tuples(st.integers(1, 3), st.integers(1, 4)), min_size=1, max_size=12),
 )
-def test_what_a_host_has_acted_for_never_goes_back(asks):
+def test_admitted_epoch_and_term_never_decrease(asks):
     seen = (Epoch(0), "")
     for number, term in asks:
         asked = (Epoch(number), owner("c0ffee", Term(term)))
@@ -77,7 +77,7 @@ def test_what_a_host_has_acted_for_never_goes_back(asks):
             assert (seen[0], split_owner(seen[1])[1]) >= (before[0], split_owner(before[1])[1])
 
 
-def test_who_reaches_nothing_leaves_it_to_one_that_says_just_now_that_it_does():
+def test_blind_leader_steps_down_only_for_daemon_with_fresh_view():
     able = [DaemonReport("b", NodeName("pg1"), False, Instant(104.0))]
     assert should_step_down(Instant(100.0), able, Instant(105.0))
     assert not should_step_down(Instant(101.0), able, Instant(105.0))
@@ -85,11 +85,11 @@ def test_who_reaches_nothing_leaves_it_to_one_that_says_just_now_that_it_does():
     assert not should_step_down(Instant(90.0), [], Instant(105.0))
     assert not should_step_down(
         Instant(90.0), able, Instant(110.0)
-    )  # it has not said so for a while
+    )  # The other daemon's report is stale.
     assert not should_step_down(Instant(90.0), [replace(able[0], blind=True)], Instant(105.0))
 
 
-def test_the_mark_of_a_frozen_standby_tells_the_holders_of_one_incident_apart():
+def test_frozen_slot_name_distinguishes_leaders_of_one_incident():
     assert frozen_slot(Epoch(4), A) == "failoverd_frozen_4_7"
     assert frozen_slot(Epoch(4), B) == "failoverd_frozen_4_9"
     assert frozen_slot(Epoch(4), LONER) == "failoverd_frozen_4"

@@ -57,7 +57,7 @@ from tests.support.failover_stages import (
 )
 
 
-def test_somebody_elses_promotion_ends_an_incident_that_asked_nobody():
+def test_external_promotion_ends_incident_without_promotion_request():
     for daemon in (crashed(), electing(), electing().restarted(), blocked_without_proof()):
         daemon.sees(dead(), NEW_PRIMARY)
         assert daemon.state == Starting()
@@ -66,7 +66,7 @@ def test_somebody_elses_promotion_ends_an_incident_that_asked_nobody():
         assert daemon.machine.jobs[PG1].job is Job.QUARANTINED
 
 
-def test_whoever_put_the_cluster_right_by_hand_meanwhile_is_left_alone():
+def test_cluster_repaired_manually_during_downtime_is_not_fenced():
     daemon = promoting().restarted()
     daemon.sees(healthy(HERE + 500, timeline=3), streaming(timeline=3), after=86400)
     assert daemon.asked(Fence) == []
@@ -78,7 +78,7 @@ def test_whoever_put_the_cluster_right_by_hand_meanwhile_is_left_alone():
     assert daemon.machine.memory.primary == PG1
 
 
-def test_an_old_primary_that_was_made_a_standby_of_whom_we_asked_is_left_alone():
+def test_old_primary_made_standby_of_candidate_is_not_fenced():
     def standby_of_pg2(name, at):
         facts = server(at, in_recovery=True, timeline=2)
         return report(name, at, Outcome.OK, facts, host(at))
@@ -90,7 +90,7 @@ def test_an_old_primary_that_was_made_a_standby_of_whom_we_asked_is_left_alone()
     assert daemon.machine.memory.primary == PG2
 
 
-def test_nobody_is_promoted_beside_a_node_that_takes_writes():
+def test_failover_is_blocked_while_another_node_is_writable():
     daemon = watching(TRIO)
     for _ in range(3):
         daemon.sees(dead(), cut_off(), healthy(HERE + 50))
@@ -99,21 +99,21 @@ def test_nobody_is_promoted_beside_a_node_that_takes_writes():
     assert "pg3 takes writes, and there must not be two" in daemon.state.why
 
 
-def test_an_election_ends_where_somebody_else_takes_writes():
+def test_election_reverts_when_another_node_becomes_writable():
     daemon = crashed(TRIO).fenced()
     daemon.sees(dead(), cut_off(), healthy(HERE + 50))
     assert isinstance(daemon.state, Reverting)
     assert daemon.asked(Promote) == []
 
 
-def test_an_unconfirmed_promotion_is_over_when_somebody_promotes_another():
+def test_external_promotion_ends_unconfirmed_promotion():
     daemon = three_promoting()
     daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, FAILED)
     daemon.sees(dead(), gone(), NEW_PRIMARY)
     assert daemon.state == Starting()
 
 
-def test_applications_are_not_sent_to_one_of_two_that_write():
+def test_no_redirect_while_two_nodes_are_writable():
     daemon = three_promoting()
     daemon.answered(Promote, Promoted(WORDS))
     daemon.sees(dead(), NEW_PRIMARY, healthy(HERE + 50, timeline=1))
@@ -124,13 +124,13 @@ def test_applications_are_not_sent_to_one_of_two_that_write():
     assert daemon.asked(Redirect) == []
 
 
-def test_a_superseded_primary_is_not_adopted_when_its_successor_is_out_of_sight():
+def test_superseded_primary_is_not_adopted_while_successor_is_unreachable():
     daemon = crashed().sees(dead(), NEW_PRIMARY).sees(healthy(), NEW_PRIMARY)
     daemon.sees(healthy(), gone(), after=3).sees(healthy(), gone())
     assert daemon.machine.memory.primary != PG1
 
 
-def test_a_demoted_primary_that_its_operator_stops_is_not_failed_over_from():
+def test_stopping_demoted_primary_does_not_start_failover():
     def a_standby(name, at):
         return report(name, at, Outcome.OK, server(at, in_recovery=True), host(at))
 
@@ -148,7 +148,7 @@ def test_a_demoted_primary_that_its_operator_stops_is_not_failed_over_from():
 # This daemon does not work against another daemon that acts on the same cluster.
 
 
-def test_nothing_is_begun_beside_a_daemon_that_has_frozen_a_standby():
+def test_failover_is_blocked_if_another_daemon_froze_standby():
     daemon = watching()
     for _ in range(4):
         daemon.sees(dead(), frozen_elsewhere)
@@ -157,7 +157,7 @@ def test_nothing_is_begun_beside_a_daemon_that_has_frozen_a_standby():
     assert daemon.asked(Fence) == []
 
 
-def test_the_old_primary_is_not_started_again_while_another_daemon_may_be_promoting():
+def test_old_primary_is_not_restarted_while_another_daemon_may_promote():
     daemon = crashed(TRIO).fenced()
     for ask in daemon.asks:
         failed = EffectFailed(FROZEN_ALREADY, WORDS)
@@ -170,7 +170,7 @@ def test_the_old_primary_is_not_started_again_while_another_daemon_may_be_promot
     assert "may be taking over" in daemon.state.why
 
 
-def test_who_is_refused_for_another_daemon_lets_go_of_the_standbys():
+def test_stale_epoch_refusal_thaws_standbys():
     stale = EffectFailed(STALE_EPOCH, WORDS)
     daemon = crashed(TRIO)
     for ask in daemon.asked(ReadSettings):
@@ -183,12 +183,12 @@ def test_who_is_refused_for_another_daemon_lets_go_of_the_standbys():
     assert daemon.asked(Freeze) == []
 
 
-def test_an_order_that_another_daemon_was_quicker_than_takes_a_later_number():
+def test_only_manual_failover_retries_with_higher_epoch():
     stale = EffectFailed(STALE_EPOCH, WORDS)
-    by_itself = crashed().answered(Fence, stale)
-    assert isinstance(by_itself.state, Blocked)
-    assert isinstance(by_itself.state.returns_to, Fencing)
-    assert by_itself.state.returns_to.incident.epoch == by_itself.machine.epoch
+    automatic = crashed().answered(Fence, stale)
+    assert isinstance(automatic.state, Blocked)
+    assert isinstance(automatic.state.returns_to, Fencing)
+    assert automatic.state.returns_to.incident.epoch == automatic.machine.epoch
     daemon = watching().sees(dead(), cut_off()).told(OperatorFailover(Trigger.COMMAND, "me"))
     first = daemon.machine.epoch
     daemon.answered(Fence, stale).sees(dead(), cut_off(), after=2)
@@ -211,25 +211,25 @@ def barred() -> Daemon:
     return daemon
 
 
-def test_whoever_it_had_asked_and_is_the_only_primary_now_is_watched():
+def test_overtaken_daemon_adopts_its_candidate_as_only_writer():
     daemon = barred().sees(dead(), NEW_PRIMARY).sees(dead(), NEW_PRIMARY)
     assert daemon.machine.memory.primary == PG2
     assert daemon.machine.incident is None
 
 
-def test_while_nobody_takes_writes_it_waits_on():
+def test_overtaken_daemon_waits_while_no_node_is_writable():
     daemon = barred().sees(dead(), gone()).sees(dead(), cut_off())
     assert isinstance(daemon.state, (Blocked, Fencing))
     assert daemon.machine.memory.primary == PG1
 
 
-def test_beside_the_old_primary_nobody_is_believed():
+def test_overtaken_daemon_does_not_adopt_while_old_primary_is_writable():
     daemon = barred().sees(healthy(), NEW_PRIMARY).sees(healthy(), NEW_PRIMARY)
     assert isinstance(daemon.state, (Blocked, Fencing))
     assert daemon.machine.memory.primary == PG1
 
 
-def test_a_look_from_before_it_was_barred_does_not_count():
+def test_overtaken_daemon_ignores_probe_from_before_refusal():
     daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
     seen = NEW_PRIMARY(PG2, daemon.at)
     daemon.sees(dead(), NEW_PRIMARY, after=2).answered(Fence, OVERTAKEN)
@@ -238,7 +238,7 @@ def test_a_look_from_before_it_was_barred_does_not_count():
     assert Instant(daemon.state.since) > seen.began_at
 
 
-def test_a_fence_that_fails_for_another_reason_is_proved_as_before():
+def test_other_fence_failure_still_requires_proof():
     """No other daemon is acting, so seeing the candidate writable is not enough."""
     daemon = promoting().answered(Promote, EffectFailed("no_answer", WORDS))
     daemon.sees(dead(), gone(), after=2).answered(Fence, EffectFailed("no answer", WORDS))

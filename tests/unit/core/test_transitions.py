@@ -62,7 +62,7 @@ from tests.support.failover_stages import (
 )
 
 
-def test_the_whole_way_from_a_crash_to_the_new_primary():
+def test_crash_leads_through_every_state_to_new_primary():
     daemon = electing()
     assert daemon.asks == (ReadSettings(PG2, daemon.machine.epoch),)
     daemon = salvaging()
@@ -80,7 +80,7 @@ def test_the_whole_way_from_a_crash_to_the_new_primary():
     assert len(machine.failovers) == 1
 
 
-def test_what_a_failover_asks_first_is_read_while_the_second_look_is_waited_for():
+def test_settings_are_prefetched_while_confirming_crash():
     daemon = watching().sees(dead(), cut_off())
     ahead = effects_ahead(daemon.machine, daemon.policy)
     assert ahead
@@ -89,7 +89,7 @@ def test_what_a_failover_asks_first_is_read_while_the_second_look_is_waited_for(
     assert not effects_ahead(daemon.machine, daemon.policy)
 
 
-def test_nothing_is_read_ahead_of_a_failover_that_would_not_begin_by_itself():
+def test_settings_are_not_prefetched_in_manual_mode_or_for_hang():
     manual = replace(watching().policy, mode=Mode.MANUAL)
     daemon = watching(manual).sees(dead(), cut_off())
     assert not effects_ahead(daemon.machine, manual)
@@ -97,58 +97,58 @@ def test_nothing_is_read_ahead_of_a_failover_that_would_not_begin_by_itself():
     assert not effects_ahead(daemon.machine, daemon.policy)
 
 
-def fence_proof(daemon, **spoilt):
-    return Fenced(proof(daemon.at, **{"epoch": daemon.machine.epoch, **spoilt}))
+def fence_proof(daemon, **overrides):
+    return Fenced(proof(daemon.at, **{"epoch": daemon.machine.epoch, **overrides}))
 
 
-@pytest.mark.parametrize("spoilt", [{"node": PG2}, {"epoch": 99}])
-def test_a_proof_of_another_node_or_another_epoch_is_none(spoilt):
+@pytest.mark.parametrize("overrides", [{"node": PG2}, {"epoch": 99}])
+def test_proof_for_other_node_or_epoch_is_rejected(overrides):
     daemon = crashed()
     attempt = daemon.state.attempt
-    daemon.answered(Fence, fence_proof(daemon, **spoilt))
+    daemon.answered(Fence, fence_proof(daemon, **overrides))
     assert isinstance(daemon.state, Fencing)
     assert daemon.state.attempt == attempt + 1
 
 
-def test_a_proof_that_comes_when_it_is_too_old_is_none():
+def test_proof_expired_on_arrival_is_rejected():
     daemon = crashed()
-    attempt, found = daemon.state.attempt, fence_proof(daemon)
+    attempt, result = daemon.state.attempt, fence_proof(daemon)
     daemon.at += 31
-    daemon.answered(Fence, found)
+    daemon.answered(Fence, result)
     assert isinstance(daemon.state, Fencing)
     assert daemon.state.attempt == attempt + 1
 
 
-def test_a_proof_lasts_half_a_minute():
+def test_proof_expires_after_thirty_seconds():
     daemon = electing()
     assert not isinstance(daemon.wakes(30).state, Fencing)
     assert isinstance(daemon.wakes(0.1).state, Fencing)
 
 
-def test_what_is_carried_longer_than_a_proof_lasts_is_not_cut_off_and_proved_anew():
+def test_salvage_outlasting_proof_finishes_before_new_fence():
     daemon = salvaging().wakes(45)
     assert isinstance(daemon.state, Salvaging)
     daemon.answered(Salvage, Salvaged(WalLoss(0, True, "nothing"), WORDS))
     assert isinstance(daemon.state, Fencing)
 
 
-def test_a_late_answer_of_an_earlier_visit_is_dropped():
+def test_late_reply_from_earlier_visit_is_dropped():
     daemon = crashed()
-    asked, visit, found = daemon.asks[0], daemon.machine.visit, fence_proof(daemon)
+    asked, visit, result = daemon.asks[0], daemon.machine.visit, fence_proof(daemon)
     daemon.answered(Fence, FAILED)
     assert isinstance(daemon.state, Blocked)
-    daemon.happens(Replied(visit, asked, found))
+    daemon.happens(Replied(visit, asked, result))
     assert isinstance(daemon.state, Blocked)
 
 
-def test_an_old_primary_seen_writable_voids_the_proof():
+def test_writable_old_primary_voids_proof():
     for daemon in (electing(), salvaging(), promoting()):
         daemon.sees(healthy(), cut_off())
         assert isinstance(daemon.state, Fencing)
         assert daemon.state.mode is StopMode.IMMEDIATE
 
 
-def test_applications_wait_for_a_confirmed_primary():
+def test_redirect_waits_for_confirmation():
     daemon = confirming().answered(Confirm, FAILED)
     assert isinstance(daemon.state, Blocked)
     assert not daemon.asked(Redirect)
@@ -156,7 +156,7 @@ def test_applications_wait_for_a_confirmed_primary():
     assert isinstance(daemon.state, Confirming)
 
 
-def test_a_look_from_before_the_promotion_is_no_news_of_the_new_primary():
+def test_probe_from_before_promotion_is_ignored():
     daemon = failed_over()
     daemon.sees(dead(), cut_off(), after=-0.5)
     assert daemon.state == Watching()
@@ -164,7 +164,7 @@ def test_a_look_from_before_the_promotion_is_no_news_of_the_new_primary():
     assert daemon.state == Watching()
 
 
-def test_a_crash_of_the_new_primary_is_a_failover_of_its_own():
+def test_crash_of_new_primary_starts_new_incident():
     daemon = failed_over()
     second = daemon.machine.epoch + 1
     standby = streaming(upstream="192.0.2.12", timeline=2)
@@ -179,7 +179,7 @@ def test_a_crash_of_the_new_primary_is_a_failover_of_its_own():
     assert daemon.machine.jobs[PG2].job is Job.OWED_UNGUARD
 
 
-def test_an_operators_failover_of_a_well_primary_is_a_clean_stop_or_nothing():
+def test_manual_failover_of_healthy_primary_reverts_unless_lossless():
     daemon = watching().told(OperatorFailover(Trigger.SIGNAL, "SIGUSR1"))
     assert daemon.asks[0] == Fence(PG1, StopMode.FAST, daemon.machine.epoch, 0, Lsn(HERE))
     lossless = replace(daemon, machine=daemon.machine)
@@ -191,13 +191,15 @@ def test_an_operators_failover_of_a_well_primary_is_a_clean_stop_or_nothing():
     assert daemon.state.restart
 
 
-def test_an_operators_failover_of_an_ill_primary_waits_for_no_threshold():
+def test_manual_failover_of_unhealthy_primary_skips_threshold():
     daemon = watching().sees(hung(), QUIET)
     daemon.told(OperatorFailover(Trigger.COMMAND, "me"))
     assert isinstance(daemon.state, Fencing)
     assert daemon.state.mode is StopMode.IMMEDIATE
 
 
-def test_each_state_has_the_function_that_is_made_for_it():
-    takes = {kind: typing.get_type_hints(one)["state"] for kind, one in SUCCESSOR_OF.items()}
+def test_every_state_has_successor_function_of_matching_type():
+    takes = {
+        kind: typing.get_type_hints(function)["state"] for kind, function in SUCCESSOR_OF.items()
+    }
     assert takes == {kind: kind for kind in typing.get_args(State)}

@@ -30,7 +30,7 @@ from tests.support.builders import (
 from tests.support.failover_stages import QUIET, blocked_without_proof
 
 
-def test_without_a_proof_it_says_what_a_human_can_do_and_tries_again():
+def test_failed_fence_blocks_with_advice_and_retries():
     daemon = blocked_without_proof()
     assert daemon.state.advice == "do it by hand"
     assert daemon.asks == ()
@@ -38,13 +38,13 @@ def test_without_a_proof_it_says_what_a_human_can_do_and_tries_again():
     assert isinstance(daemon.state, Fencing)
 
 
-def test_a_primary_that_is_well_again_is_unguarded():
+def test_recovered_primary_is_unguarded():
     daemon = blocked_without_proof().sees(healthy(), streaming())
     assert isinstance(daemon.state, Reverting)
     assert daemon.asks == (Unguard(PG1, daemon.machine.epoch),)
 
 
-def test_a_look_from_before_it_was_blocked_is_no_news():
+def test_probe_from_before_block_is_ignored():
     daemon = blocked_without_proof()
     daemon.sees(healthy(), streaming(), after=-0.5)
     assert isinstance(daemon.state, Blocked)
@@ -64,12 +64,12 @@ def test_a_look_from_before_it_was_blocked_is_no_news():
         (held_down, cut_off(), Fencing),
     ],
 )
-def test_it_fences_again_only_if_what_is_seen_now_still_calls_for_it(primary, standby, after):
+def test_fence_is_retried_only_if_current_diagnosis_calls_for_it(primary, standby, after):
     daemon = blocked_without_proof().sees(primary, standby, after=5)
     assert isinstance(daemon.state, after)
 
 
-def test_it_does_not_fence_again_where_nobody_could_take_over_any_more():
+def test_fence_is_not_retried_without_candidate():
     daemon = watching()
     while not isinstance(daemon.state, Fencing):
         daemon.sees(hung(), QUIET)
@@ -94,21 +94,21 @@ def not_fenced_though_it_answers():
     return daemon.answered(Fence, FAILED)
 
 
-def test_a_primary_that_answers_is_looked_at_once_more_before_it_is_fenced_again():
+def test_responding_primary_is_probed_again_before_fence_retry():
     daemon = not_fenced_though_it_answers().sees(full, streaming(), after=0.5).wakes(1)
     assert isinstance(daemon.state, Blocked)
-    assert daemon.last.wake_at is None  # the next look wakes it
+    assert daemon.last.wake_at is None  # The next probe wakes the daemon.
     daemon.sees(healthy(), streaming(), after=0.1)
     assert isinstance(daemon.state, Reverting)
 
 
-def test_a_primary_that_answers_and_is_no_better_is_fenced_again_by_the_next_look():
+def test_still_unwritable_primary_is_fenced_after_next_probe():
     daemon = not_fenced_though_it_answers().wakes(1).sees(full, streaming(), after=0.1)
     assert isinstance(daemon.state, Fencing)
     assert daemon.state.attempt == 1
 
 
-def test_no_deadline_lies_in_the_past_while_it_waits():
+def test_blocked_state_never_sets_deadline_in_the_past():
     daemons = (
         blocked_without_proof().sees(gone(), gone(), after=60),
         watching()
@@ -123,7 +123,7 @@ def test_no_deadline_lies_in_the_past_while_it_waits():
         assert daemon.last.wake_at is None or daemon.last.wake_at > daemon.at
 
 
-def test_it_stays_blocked_without_flapping_until_somebody_can_take_over():
+def test_stays_blocked_without_flapping_until_candidate_appears():
     daemon = watching().sees(dead(), gone()).sees(dead(), gone())
     since, visit = daemon.state.since, daemon.machine.visit
     for _ in range(10):
@@ -136,7 +136,7 @@ def test_it_stays_blocked_without_flapping_until_somebody_can_take_over():
     assert isinstance(daemon.sees(dead(), cut_off()).state, Fencing)
 
 
-def test_recovery_has_its_whole_budget_however_long_it_was_blocked_before():
+def test_time_spent_blocked_does_not_count_towards_recovery_limit():
     daemon = watching().sees(dead(), gone()).sees(dead(), gone()).sees(dead(), gone(), after=400)
     daemon.sees(says(Outcome.STARTING_UP), streaming())
     assert isinstance(daemon.state, Blocked)
@@ -147,7 +147,7 @@ def test_recovery_has_its_whole_budget_however_long_it_was_blocked_before():
     assert isinstance(daemon.state, Fencing)
 
 
-def test_the_cooldown_ends_by_itself_or_by_an_operators_word():
+def test_cooldown_ends_on_expiry_or_ack():
     daemon = watching()
     daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
     daemon.sees(dead(), cut_off()).sees(dead(), cut_off())
@@ -159,7 +159,7 @@ def test_the_cooldown_ends_by_itself_or_by_an_operators_word():
     assert isinstance(daemon.state, Fencing)
 
 
-def test_a_wall_clock_set_back_begins_the_cooldown_anew_once():
+def test_clock_set_back_restarts_cooldown_once():
     daemon = watching()
     daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
     daemon.wall_ahead -= 100_000

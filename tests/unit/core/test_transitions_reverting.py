@@ -29,7 +29,7 @@ from tests.support.failover_stages import NEW_PRIMARY, electing, salvaging
 FAR_END = WalEnd(Timeline(1), Lsn(HERE), Lsn(HERE + (1 << 40)))
 
 
-def test_a_primary_found_alive_by_the_last_look_is_left_alone():
+def test_primary_found_alive_by_fence_is_unguarded():
     daemon = crashed().answered(Fence, ALIVE)
     assert isinstance(daemon.state, Reverting)
     assert daemon.asks == (Unguard(PG1, daemon.machine.epoch),)
@@ -40,7 +40,7 @@ def test_a_primary_found_alive_by_the_last_look_is_left_alone():
     assert daemon.machine.memory.failed_rounds == 0
 
 
-def test_no_candidate_after_the_fence_goes_all_the_way_back_at_once():
+def test_no_candidate_after_fence_restarts_old_primary():
     daemon = electing().answered(ReadSettings, FAILED)
     assert isinstance(daemon.state, Reverting)
     daemon.answered(Unfence, Unfenced(WORDS))
@@ -49,7 +49,7 @@ def test_no_candidate_after_the_fence_goes_all_the_way_back_at_once():
     assert daemon.sees(healthy(), streaming()).state == Watching()
 
 
-def test_going_back_ends_with_the_last_thing_owed_and_needs_no_other_event():
+def test_reverting_ends_with_last_pending_reply():
     daemon = salvaging()
     daemon.answered(Salvage, NotSalvaged(WORDS, FAR_END))
     assert isinstance(daemon.state, Reverting)
@@ -62,7 +62,7 @@ def test_going_back_ends_with_the_last_thing_owed_and_needs_no_other_event():
     assert daemon.machine.saved == {}
 
 
-def test_what_cannot_be_thawed_is_left_to_upkeep_and_not_forgotten():
+def test_failed_thaw_stays_pending_after_reverting_ends():
     daemon = salvaging()
     daemon.answered(Salvage, NotSalvaged(WORDS, FAR_END))
     daemon.answered(Unfence, Unfenced(WORDS))
@@ -74,7 +74,7 @@ def test_what_cannot_be_thawed_is_left_to_upkeep_and_not_forgotten():
     assert daemon.asked(Thaw)
 
 
-def test_an_old_primary_that_cannot_be_started_again_is_replaced_if_somebody_can():
+def test_failover_is_retried_if_old_primary_cannot_restart():
     daemon = electing().answered(ReadSettings, FAILED)
     while isinstance(daemon.state, Reverting):
         daemon.answered(Unfence, FAILED)
@@ -86,20 +86,20 @@ def test_an_old_primary_that_cannot_be_started_again_is_replaced_if_somebody_can
     assert isinstance(daemon.state, Fencing)
 
 
-def test_an_old_primary_that_our_guard_holds_down_is_started_again_on_the_way_back():
+def test_reverting_restarts_primary_that_came_up_guarded():
     daemon = crashed().answered(Fence, ALIVE).sees(held_down, cut_off())
     assert isinstance(daemon.state, Reverting)
     assert daemon.asked(Unfence)
 
 
-def test_nothing_is_started_beside_a_node_that_takes_writes():
+def test_old_primary_is_not_restarted_while_another_node_is_writable():
     daemon = electing().answered(ReadSettings, FAILED)
     daemon.sees(dead(), NEW_PRIMARY)
     assert not daemon.asked(Unfence)
     assert daemon.machine.jobs[PG1].job is Job.QUARANTINED
 
 
-def test_a_way_back_that_somebody_bars_is_said_and_not_waited_for():
+def test_revert_prevented_by_another_writer_blocks_with_reason():
     daemon = crashed(TRIO).fenced()
     for ask in daemon.asks:
         daemon.happens(Replied(daemon.machine.visit, ask, FAILED))
@@ -109,7 +109,7 @@ def test_a_way_back_that_somebody_bars_is_said_and_not_waited_for():
     assert "another server writes, or may be taking over" in daemon.state.why
 
 
-def test_a_guard_is_not_taken_back_beside_a_new_primary():
+def test_guard_is_not_removed_while_new_primary_exists():
     daemon = crashed().answered(Fence, ALIVE)
     while isinstance(daemon.state, Reverting):
         daemon.answered(Unguard, FAILED).wakes(31)

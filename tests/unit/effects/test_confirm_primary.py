@@ -37,12 +37,12 @@ async def switch_point(*parents):
     return await _switch_point(Confirm(PG2, Timeline(2)), Attempt(world, PG2, ""), Timeline(4))
 
 
-async def test_of_a_candidate_that_was_promoted_twice_it_is_where_the_first_one_left_it():
+async def test_switch_point_after_two_promotions_is_end_of_old_primarys_timeline():
     """Everything that the old primary wrote after that point is lost."""
-    told = ("1 0/3000000", "2 0/5000000", "3 0/6000000")
-    assert await switch_point(*told) == Lsn(0x5000000)
+    history = ("1 0/3000000", "2 0/5000000", "3 0/6000000")
+    assert await switch_point(*history) == Lsn(0x5000000)
 
 
-@pytest.mark.parametrize("told", [(), ("3 0/6000000",), ("2 nowhere",), ("2",)])
-async def test_a_history_that_does_not_tell_it_tells_nothing(told):
-    assert await switch_point(*told) is None
+@pytest.mark.parametrize("history", [(), ("3 0/6000000",), ("2 nowhere",), ("2",)])
+async def test_missing_or_malformed_history_gives_no_switch_point(history):
+    assert await switch_point(*history) is None

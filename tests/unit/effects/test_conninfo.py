@@ -61,14 +61,14 @@ def test_only_host_and_port_change(before, after):
 
 
 @pytest.mark.parametrize("broken", ["host", "host='old", "=x", "postgres://u@h:5?x"])
-def test_what_libpq_would_not_take_is_refused_and_not_told(broken):
+def test_invalid_conninfo_is_rejected_without_being_shown(broken):
     with pytest.raises(NotUnderstood) as refused:
         conninfo_to(broken, "new", 5432)
     assert broken not in str(refused.value)
 
 
 @given(st.dictionaries(st.from_regex(r"[a-z_]+", fullmatch=True), TEXT))
-def test_what_is_written_is_read_back(options):
+def test_conninfo_round_trips(options):
     assert parse_conninfo(write_conninfo(options)) == options
 
 
@@ -85,20 +85,20 @@ class _Option(ctypes.Structure):
 @pytest.fixture(scope="module")
 def libpq():
     """Return a function that parses a conninfo with libpq, giving the options or the error."""
-    beside = binaries_by_major()[0].directory.parent / "lib" / "libpq.so.5"
-    library = ctypes.CDLL(str(beside) if beside.exists() else "libpq.so.5")
+    bundled = binaries_by_major()[0].directory.parent / "lib" / "libpq.so.5"
+    library = ctypes.CDLL(str(bundled) if bundled.exists() else "libpq.so.5")
     library.PQconninfoParse.restype = ctypes.POINTER(_Option)
 
     def read(conninfo):
-        why = ctypes.c_char_p()
-        found = library.PQconninfoParse(conninfo.encode(), ctypes.byref(why))
-        if not found:
-            return why.value.decode(errors="replace")
-        options = itertools.takewhile(lambda one: one.keyword, found)
+        error = ctypes.c_char_p()
+        parsed = library.PQconninfoParse(conninfo.encode(), ctypes.byref(error))
+        if not parsed:
+            return error.value.decode(errors="replace")
+        options = itertools.takewhile(lambda option: option.keyword, parsed)
         return {
-            one.keyword.decode(): one.val.decode(errors="surrogateescape")
-            for one in options
-            if one.val is not None
+            option.keyword.decode(): option.val.decode(errors="surrogateescape")
+            for option in options
+            if option.val is not None
         }
 
     return read
@@ -120,7 +120,7 @@ URIS = st.lists(PART, max_size=12).map(lambda parts: "".join(["postgres://", *pa
 @pytest.mark.long
 @settings(max_examples=500, deadline=None)
 @given(PAIRS | URIS)
-def test_it_is_read_as_libpq_reads_it(libpq, conninfo):
+def test_parser_agrees_with_libpq(libpq, conninfo):
     expected = libpq(conninfo)
     if isinstance(expected, dict):
         assert parse_conninfo(conninfo) == expected

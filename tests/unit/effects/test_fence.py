@@ -12,7 +12,7 @@ from failoverd.core.facts.cluster import Epoch, Instant
 from failoverd.core.facts.dead_man import Arming, DeadMan, HostClockReading, Phase, ServerRun
 from failoverd.core.policy import StepLimits
 from failoverd.core.state.effects import Fence, StopMode
-from failoverd.effects import fence as rung
+from failoverd.effects import fence
 from failoverd.effects.context import Attempt, EffectContext, Node
 from failoverd.effects.fence import AfterNoProof, NoProof, advice, commands
 from failoverd.transport.local import LocalHost
@@ -24,7 +24,7 @@ FENCE = Fence(PG1, StopMode.IMMEDIATE, Epoch(2))
 LIFE = ServerRun("boot", 10, "1700000000")
 
 
-def nobody(name):
+def unreachable_node(name):
     """Return a node at an address where nothing listens."""
     address = SqlAddress(
         "127.0.0.1", 1, "failoverd", "postgres", lambda: None, "disable", None, "test"
@@ -41,7 +41,7 @@ def armed(life=LIFE, standby=PG2):
 def world(dead_man):
     machine = watching().machine
     return EffectContext(
-        {PG1: nobody(PG1), PG2: nobody(PG2)}, machine.memory, machine.view, StepLimits(),
+        {PG1: unreachable_node(PG1), PG2: unreachable_node(PG2)}, machine.memory, machine.view, StepLimits(),
         clock.monotonic, clock.boottime, 0.2, dead_man=dead_man,
     )  # fmt: skip
 
@@ -49,36 +49,36 @@ def world(dead_man):
 def answer(dead_man):
     attempt = Attempt(world(dead_man), PG1, "no_proof", FENCE.epoch)
     with pytest.raises(NoProof) as failed:
-        asyncio.run(rung.dead_man_expired(FENCE, attempt))
+        asyncio.run(fence.dead_man_expired(FENCE, attempt))
     return failed.value
 
 
-def test_without_an_arming_of_this_process_there_is_none_however_long_it_waits():
-    said = answer(None)
-    assert said.goes is AfterNoProof.VOID
-    assert "its dead-man was off" in str(said)
+def test_dead_man_rung_is_void_if_this_process_never_armed_it():
+    failure = answer(None)
+    assert failure.goes is AfterNoProof.VOID
+    assert "its dead-man was off" in str(failure)
 
 
 @pytest.mark.parametrize(
     "life", [replace(LIFE, boot_id="another"), replace(LIFE, postmaster_started="1700000500")]
 )
-def test_for_another_boot_or_another_start_there_is_none(life):
-    said = answer(armed(life))
-    assert said.goes is AfterNoProof.VOID
-    assert "restarted after its dead-man" in str(said)
+def test_dead_man_rung_is_void_after_reboot_or_server_restart(life):
+    failure = answer(armed(life))
+    assert failure.goes is AfterNoProof.VOID
+    assert "restarted after its dead-man" in str(failure)
 
 
-def test_a_named_standby_that_does_not_answer_might_answer_the_dead_man(monkeypatch):
-    monkeypatch.setattr(rung, "FROZEN_WITHIN_S", 0.3)
-    said = answer(armed())
-    assert said.goes is AfterNoProof.ON
-    assert str(said) == "pg2 does not answer, and may keep its dead-man from stopping it"
+def test_dead_man_rung_has_no_proof_while_named_standby_is_unreachable(monkeypatch):
+    monkeypatch.setattr(fence, "FROZEN_WITHIN_S", 0.3)
+    failure = answer(armed())
+    assert failure.goes is AfterNoProof.ON
+    assert str(failure) == "pg2 does not answer, and may keep its dead-man from stopping it"
 
 
-def test_a_named_standby_that_is_not_configured_any_more_is_not_frozen(monkeypatch):
-    monkeypatch.setattr(rung, "FROZEN_WITHIN_S", 0.0)
-    said = answer(armed(standby=PG3))
-    assert "pg3 is not in the configuration any more" in str(said)
+def test_dead_man_rung_has_no_proof_if_named_standby_was_removed(monkeypatch):
+    monkeypatch.setattr(fence, "FROZEN_WITHIN_S", 0.0)
+    failure = answer(armed(standby=PG3))
+    assert "pg3 is not in the configuration any more" in str(failure)
 
 
 # The advice matches how the server is managed.
@@ -97,19 +97,19 @@ def test_a_named_standby_that_is_not_configured_any_more_is_not_frozen(monkeypat
         ),
     ],
 )
-def test_it_is_stopped_by_hand_as_it_is_run(tmp_path, postgres, stop):
+def test_manual_stop_command_matches_server_management(tmp_path, postgres, stop):
     assert commands(node(tmp_path, postgres))[1] == stop
 
 
-def test_the_guard_comes_first_and_whoever_may_lay_it_is_named(tmp_path):
-    told = advice(node(tmp_path))
-    assert "as the owner of the data directory: touch /data/standby.signal; " in told
+def test_advice_creates_standby_signal_first_as_directory_owner(tmp_path):
+    text = advice(node(tmp_path))
+    assert "as the owner of the data directory: touch /data/standby.signal; " in text
     become = advice(node(tmp_path, "      become: sudo -n -u postgres"))
     assert "(on its host: sudo -n -u postgres touch /data/standby.signal; " in become
     assert become.endswith("/usr/bin/pg_ctl -D /data stop -m immediate)")
 
 
-def test_what_makes_the_user_the_owner_stands_before_everything_or_for_root_before_a_few(tmp_path):
+def test_become_is_passed_to_host_program_only_for_root_login(tmp_path):
     become = "      become: sudo -n -u postgres"
     assert node(tmp_path, become).arguments["become"] == ""
     assert node(tmp_path, become, ", user: root").arguments["become"] == "sudo -n -u postgres"

@@ -42,40 +42,38 @@ class Standby:
             await asyncio.Event().wait()
         if verb == "freeze":
             assert arguments["boot_id"] == "b"
-            told = {"position": "0/1", "timeline": "1", "boot_id": "b", "uptime": "9.0"}
-            fields = {name: (value,) for name, value in told.items()}
+            replies = {"position": "0/1", "timeline": "1", "boot_id": "b", "uptime": "9.0"}
+            fields = {name: (value,) for name, value in replies.items()}
             return HostAnswer(Outcome.OK, 0, fields, CommandRun(PG2, verb, "", 0.0, 0))
         none = {f"saved_{name}_unset": ("yes",) for name in SETTINGS}
         return HostAnswer(Outcome.OK, 0, none, CommandRun(PG2, verb, "", 0.0, 0))
 
 
-def runner_of(standby, told):
+def runner_of(standby, replies):
     context = world(None)
     nodes = {PG2: replace(context.nodes[PG2], host=standby)}
-    return EffectRunner(lambda: replace(context, nodes=nodes), told.append)
+    return EffectRunner(lambda: replace(context, nodes=nodes), replies.append)
 
 
 @pytest.mark.parametrize(("later_s", "asked"), [(0.0, 1), (JUST_NOW_S + 0.1, 2)])
-async def test_what_was_read_ahead_is_told_when_it_is_wanted_unless_it_is_old(
-    monkeypatch, later_s, asked
-):
-    standby, told = Standby(), []
-    runner = runner_of(standby, told)
+async def test_prefetched_result_is_delivered_on_request_unless_stale(monkeypatch, later_s, asked):
+    standby, replies = Standby(), []
+    runner = runner_of(standby, replies)
     async with asyncio.TaskGroup() as group:
         for _ in range(3):
             runner.begin_ahead(group, [READ])
         await asyncio.sleep(0)
         now = clock.monotonic()
         monkeypatch.setattr(clock, "monotonic", lambda: Instant(now + later_s))
-        assert not told
+        assert not replies
         runner.begin(group, EffectsToStart(7, (READ,)))
-    (reply,) = told
+    (reply,) = replies
     assert (reply.visit, reply.effect) == (7, READ)
     assert isinstance(reply.result, SettingsRead)
     assert standby.asked == asked
 
 
-async def test_what_was_read_ahead_is_known_once_it_is_answered_and_told_once():
+async def test_prefetched_result_is_available_once():
     runner = runner_of(Standby(), [])
     async with asyncio.TaskGroup() as group:
         runner.begin_ahead(group, [READ])
@@ -87,9 +85,9 @@ async def test_what_was_read_ahead_is_known_once_it_is_answered_and_told_once():
 
 @pytest.mark.timeout(20)
 @pytest.mark.parametrize("over", ["the primary answers again", "the daemon stops or is reloaded"])
-async def test_nobody_waits_for_what_a_standby_that_hangs_was_asked_ahead(over):
-    standby, told = Standby(hangs=True), []
-    runner = runner_of(standby, told)
+async def test_hanging_prefetch_is_cancelled(over):
+    standby, replies = Standby(hangs=True), []
+    runner = runner_of(standby, replies)
     async with asyncio.TaskGroup() as group:
         runner.begin_ahead(group, [READ])
         await until(lambda: standby.asked, "it is asked")
@@ -97,10 +95,10 @@ async def test_nobody_waits_for_what_a_standby_that_hangs_was_asked_ahead(over):
             runner.begin_ahead(group, [])
         else:
             runner.end()
-    assert not told
+    assert not replies
 
 
-async def test_a_standby_that_was_just_detached_need_not_be_asked_for_the_time():
+async def test_freeze_reply_updates_host_clock_reading():
     """Later salvage and thaw requests expire by that clock, and need no extra call."""
     standby, context = Standby(), world(None)
     at = context.monotonic()

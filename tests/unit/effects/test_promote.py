@@ -34,8 +34,8 @@ class Session:
         if statement == promote.GUARDED:
             began_at, (says, code) = self.monotonic(), self.says
             return SqlAnswer(Look(Outcome.MISCONFIGURED, began_at, self.at, says, code))
-        known = {"in_recovery": self.role == "standby", "left": 0, "at": "0/1"}
-        return SqlAnswer(Look(Outcome.OK, self.monotonic(), self.at), known)
+        row = {"in_recovery": self.role == "standby", "left": 0, "at": "0/1"}
+        return SqlAnswer(Look(Outcome.OK, self.monotonic(), self.at), row)
 
 
 async def asked(session, on_host=None, beside=()):
@@ -54,24 +54,24 @@ async def asked(session, on_host=None, beside=()):
         return ended.result
 
 
-async def test_recovery_that_ends_between_the_guard_and_the_request_is_a_promotion():
+async def test_recovery_ending_just_before_request_counts_as_promoted():
     assert isinstance(await asked(Session(OVER, "primary")), Promoted)
 
 
-async def test_a_server_that_says_so_and_is_in_recovery_all_the_same_was_not_promoted():
+async def test_not_in_recovery_error_from_standby_is_a_failure():
     assert isinstance(await asked(Session(OVER, "standby")), EffectFailed)
 
 
-async def test_any_other_error_leaves_unknown_what_became_of_the_request():
-    done = await asked(Session(("OutOfMemoryError: out of memory", "53200"), "primary"))
-    assert isinstance(done, EffectFailed)
-    assert done.reason == "no_answer"
+async def test_other_error_leaves_promotion_outcome_unknown():
+    result = await asked(Session(("OutOfMemoryError: out of memory", "53200"), "primary"))
+    assert isinstance(result, EffectFailed)
+    assert result.reason == "no_answer"
 
 
 MAY_NOT = "InsufficientPrivilegeError: permission denied for function pg_promote", "42501"
 
 
-class OnItsHost:
+class ScriptedHost:
     """A host that answers `status`, and returns scripted answers to `pg_ctl promote`."""
 
     def __init__(self, *answers):
@@ -81,14 +81,14 @@ class OnItsHost:
     async def call(self, verb, arguments, *, timeout_s, data=None):
         assert timeout_s
         if verb == "status":
-            return said(node_facts())
+            return host_answer(node_facts())
         self.acts.append(verb)
         return self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
 
 
-def said(fields, outcome=Outcome.OK, exit_status=0):
-    told = {name: (value,) for name, value in fields.items()}
-    return HostAnswer(outcome, exit_status, told, CommandRun(PG2, "", "", 0.1, exit_status))
+def host_answer(fields, outcome=Outcome.OK, exit_status=0):
+    values = {name: (value,) for name, value in fields.items()}
+    return HostAnswer(outcome, exit_status, values, CommandRun(PG2, "", "", 0.1, exit_status))
 
 
 def node_facts():
@@ -100,29 +100,29 @@ def node_facts():
     }  # fmt: skip
 
 
-ASKED = said({"verdict": "asked"})
-REFUSED = said({"verdict": "not_promoted", "reason": "it is not frozen"}, exit_status=11)
-PG_CTL_FAILED = said({"verdict": "maybe_asked", "reason": "pg_ctl: no end"}, exit_status=11)
-LOST = said({}, Outcome.LOST, None)
+ASKED = host_answer({"verdict": "asked"})
+REFUSED = host_answer({"verdict": "not_promoted", "reason": "it is not frozen"}, exit_status=11)
+PG_CTL_FAILED = host_answer({"verdict": "maybe_asked", "reason": "pg_ctl: no end"}, exit_status=11)
+LOST = host_answer({}, Outcome.LOST, None)
 
 
-async def test_a_request_by_the_host_whose_answer_is_lost_may_have_been_made():
+async def test_lost_reply_from_host_leaves_promotion_outcome_unknown():
     for answer in (LOST, PG_CTL_FAILED):
-        done = await asked(Session(MAY_NOT, "standby"), OnItsHost(answer))
-        assert isinstance(done, EffectFailed)
-        assert done.reason == "no_answer"
+        result = await asked(Session(MAY_NOT, "standby"), ScriptedHost(answer))
+        assert isinstance(result, EffectFailed)
+        assert result.reason == "no_answer"
 
 
-async def test_a_host_that_refuses_once_it_has_been_asked_does_not_take_that_back():
-    done = await asked(Session(MAY_NOT, "standby"), OnItsHost(ASKED, REFUSED))
-    assert isinstance(done, EffectFailed)
-    assert done.reason == "pending"
+async def test_later_refusal_by_host_leaves_promotion_pending():
+    result = await asked(Session(MAY_NOT, "standby"), ScriptedHost(ASKED, REFUSED))
+    assert isinstance(result, EffectFailed)
+    assert result.reason == "pending"
 
 
-async def test_what_a_host_refuses_at_first_was_not_asked():
-    done = await asked(Session(MAY_NOT, "standby"), OnItsHost(REFUSED))
-    assert isinstance(done, EffectFailed)
-    assert done.reason == "refused"
+async def test_initial_refusal_by_host_is_reported_as_refused():
+    result = await asked(Session(MAY_NOT, "standby"), ScriptedHost(REFUSED))
+    assert isinstance(result, EffectFailed)
+    assert result.reason == "refused"
 
 
 class HeldUp(Session):
@@ -146,7 +146,7 @@ class HeldUp(Session):
         return await super().row(statement, *arguments, timeout_s=timeout_s)
 
 
-async def test_what_was_held_up_is_asked_again_only_once_everybody_was_looked_at_again(monkeypatch):
+async def test_expired_request_is_repeated_only_after_probing_other_nodes(monkeypatch):
     """The old primary may have been started while this daemon was stalled."""
     session = HeldUp()
 
@@ -156,22 +156,22 @@ async def test_what_was_held_up_is_asked_again_only_once_everybody_was_looked_at
         return session.order.count("look") > 1
 
     monkeypatch.setattr(Attempt, "answers_as_primary", serves)
-    done = await asked(session, beside=(PG1,))
-    assert isinstance(done, StillAlive)
-    assert "pg1 takes writes" in done.evidence.sentence
+    result = await asked(session, beside=(PG1,))
+    assert isinstance(result, StillAlive)
+    assert "pg1 takes writes" in result.evidence.sentence
     # The expiry is read from the server's clock before the probes, not after them.
     assert session.order == ["clock", "look", "ask", "clock", "look"]
 
 
-async def test_before_it_is_asked_by_its_host_everybody_is_looked_at_again(monkeypatch):
-    looks = []
+async def test_other_nodes_are_probed_again_before_promoting_through_host(monkeypatch):
+    probed = []
 
     async def serves(attempt):
-        looks.append(attempt.name)
-        return len(looks) > 1
+        probed.append(attempt.name)
+        return len(probed) > 1
 
     monkeypatch.setattr(Attempt, "answers_as_primary", serves)
-    host = OnItsHost(ASKED)
-    done = await asked(Session(MAY_NOT, "standby"), host, beside=(PG1,))
-    assert isinstance(done, StillAlive)
+    host = ScriptedHost(ASKED)
+    result = await asked(Session(MAY_NOT, "standby"), host, beside=(PG1,))
+    assert isinstance(result, StillAlive)
     assert host.acts == []

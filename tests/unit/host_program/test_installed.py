@@ -44,7 +44,7 @@ def streamed(text):
                        f'exec 3<&0; eval "$(head -c {len(text)})"'))  # fmt: skip
 
 
-def test_it_answers_what_the_daemon_asks_as_the_program_that_travels_does(file):
+def test_installed_program_answers_plain_and_streamed_requests(file):
     answer = ask(file, REQUEST, program(PLAIN))
     # The request passes all checks, and the program reports the missing data directory.
     assert answer.stdout.decode().splitlines()[0] == "begin=n0nce"
@@ -54,32 +54,32 @@ def test_it_answers_what_the_daemon_asks_as_the_program_that_travels_does(file):
     assert ask(file, streamed(text), text + b"data behind it").stdout == answer.stdout
 
 
-def test_a_check_may_say_at_which_address_the_host_is_reached(file):
-    asked = {**PLAIN, "verb": "readiness", "address": "192.0.2.11"}
-    answer = ask(file, REQUEST, program(asked))
+def test_readiness_request_may_include_address(file):
+    arguments = {**PLAIN, "verb": "readiness", "address": "192.0.2.11"}
+    answer = ask(file, REQUEST, program(arguments))
     assert answer.stdout.decode().splitlines()[-1] == "nonce=n0nce"
 
 
-def test_a_value_of_any_text_arrives_as_it_is(file):
+def test_value_with_shell_syntax_is_not_executed(file):
     hostile = 'it\'s "a" $(touch owned) `touch owned` \\ \n second line'
     answer = ask(file, REQUEST, program({**PLAIN, "source_conninfo": hostile}))
     assert answer.stdout.decode().splitlines()[-1] == "nonce=n0nce"
     assert not (file.parent / "owned").exists()
 
 
-def test_what_a_newer_daemon_asks_beside_is_done_without(file, monkeypatch):
+def test_unknown_argument_from_newer_daemon_is_ignored(file, monkeypatch):
     monkeypatch.setattr(program_module, "NEWER_ARGUMENTS", frozenset({"colour", "expires"}))
-    asked = program({**PLAIN, "colour": "it's blue", "expires": "x"})
+    request = program({**PLAIN, "colour": "it's blue", "expires": "x"})
     # An invalid value of a known argument is reported. An unknown argument is ignored.
-    assert "expires has a character" in ask(file, REQUEST, asked).stdout.decode()
-    asked = program({**PLAIN, "colour": "it's blue"})
-    assert ask(file, REQUEST, asked).stdout == ask(file, REQUEST, program(PLAIN)).stdout
+    assert "expires has a character" in ask(file, REQUEST, request).stdout.decode()
+    request = program({**PLAIN, "colour": "it's blue"})
+    assert ask(file, REQUEST, request).stdout == ask(file, REQUEST, program(PLAIN)).stdout
 
 
-def test_the_program_of_the_release_before_answers_this_daemon(file):
+def test_previous_releases_program_answers_this_daemon(file):
     file.write_bytes(host_program_before(PINS))
-    told = program({**PLAIN, **dict.fromkeys(NEWER_ARGUMENTS, "")})
-    assert "no data directory at /nowhere/data" in ask(file, REQUEST, told).stdout.decode()
+    request = program({**PLAIN, **dict.fromkeys(NEWER_ARGUMENTS, "")})
+    assert "no data directory at /nowhere/data" in ask(file, REQUEST, request).stdout.decode()
 
 
 OTHER_COMMANDS = {
@@ -99,7 +99,7 @@ OTHER_COMMANDS = {
 
 
 @pytest.mark.parametrize("what", OTHER_COMMANDS)
-def test_it_does_nothing_else_than_what_the_daemon_asks_for(file, what):
+def test_other_ssh_commands_are_refused(file, what):
     answer = ask(file, OTHER_COMMANDS[what], program(PLAIN))
     assert answer.returncode == REFUSED
     assert answer.stdout == b""
@@ -147,19 +147,19 @@ TEXTS = {
 
 
 @pytest.mark.parametrize("what", TEXTS)
-def test_it_takes_no_argument_that_leads_elsewhere(file, what):
+def test_malformed_or_unpinned_arguments_are_refused(file, what):
     answer = ask(file, REQUEST, TEXTS[what])
     assert answer.returncode == REFUSED, answer
     assert answer.stdout == b""
     assert not (file.parent / "owned").exists()
 
 
-def test_of_units_only_the_one_that_it_was_made_for_counts(file):
+def test_pinned_service_overrides_requested_service(file):
     """The way a server is started can change after the program was installed."""
     made = installed({**PINS, "service": "postgresql-17"})
     file.write_text(made.partition("# ---- the program\n")[0] + 'echo "$FD_service"\n')
-    asked = lines(service="ssh") + "#!/bin/sh\n"
-    assert ask(file, REQUEST, asked).stdout == b"postgresql-17\n"
+    request = lines(service="ssh") + "#!/bin/sh\n"
+    assert ask(file, REQUEST, request).stdout == b"postgresql-17\n"
 
 
 VALUES = {
@@ -181,7 +181,7 @@ VALUES = {
 
 @pytest.mark.parametrize("name", VALUES)
 @pytest.mark.parametrize("how", ["installed", "travelling"])
-def test_what_other_hosts_told_cannot_become_sql_or_arithmetic(file, tmp_path, name, how):
+def test_values_cannot_inject_sql_or_shell_arithmetic(file, tmp_path, name, how):
     """This applies even without installation, because a primary's values reach its standbys."""
     text = program({**PLAIN, name: VALUES[name]})
     if how == "installed":
@@ -195,7 +195,7 @@ def test_what_other_hosts_told_cannot_become_sql_or_arithmetic(file, tmp_path, n
     assert not (tmp_path / "owned").exists()
 
 
-def test_it_knows_every_verb_and_argument_of_the_program():
+def test_installed_program_knows_verbs_and_arguments():
     assert {"status", "stop", "promote", "wal_receive", "databases", "rejoin_start"} <= verbs()
     assert {"data_dir", "epoch", "secret_passfile", "restore_primary_conninfo_b64"} <= names()
     assert not {"program", "file", "lines"} & names()
@@ -205,7 +205,7 @@ def test_it_knows_every_verb_and_argument_of_the_program():
 
 
 @pytest.mark.parametrize(
-    "where",
+    "data_dir",
     [
         "/srv/a b",
         "/srv/o'brien",
@@ -217,10 +217,10 @@ def test_it_knows_every_verb_and_argument_of_the_program():
         "/srv/-x;|&",
     ],
 )
-def test_an_odd_directory_is_the_one_that_was_said(tmp_path, where):
+def test_data_directory_with_special_characters_is_preserved(tmp_path, data_dir):
     file = tmp_path / "failoverd-host"
     pinned = {
-        "data_dir": where,
+        "data_dir": data_dir,
         "bin_dir": "/usr/lib/postgresql/15/bin",
         "port": "5432",
         "superuser": 'o\'x "y"',
@@ -228,7 +228,7 @@ def test_an_odd_directory_is_the_one_that_was_said(tmp_path, where):
     file.write_text(installed(pinned))
     file.chmod(0o755)
     sent = program({**pinned, "verb": "status", "nonce": "abc", "system_identifier": ""})
-    done = subprocess.run(
+    process = subprocess.run(
         [str(file)],
         input=sent,
         capture_output=True,
@@ -236,10 +236,10 @@ def test_an_odd_directory_is_the_one_that_was_said(tmp_path, where):
         check=False,
         env={"SSH_ORIGINAL_COMMAND": "timeout -k 2 9 sh -s", "PATH": os.environ["PATH"]},
     )
-    said = done.stdout.decode()
-    assert f"reason=no data directory at {where}" in said, (
-        done.returncode,
-        said,
-        done.stderr[-200:],
+    output = process.stdout.decode()
+    assert f"reason=no data directory at {data_dir}" in output, (
+        process.returncode,
+        output,
+        process.stderr[-200:],
     )
-    assert done.returncode == 12
+    assert process.returncode == 12

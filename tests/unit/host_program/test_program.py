@@ -58,29 +58,29 @@ def answered(output, exit_status=0):
 
 @settings(max_examples=25, deadline=None)
 @given(st.text(st.characters(blacklist_characters="\0", blacklist_categories=["Cs"])))
-def test_a_shell_reads_each_argument_as_it_was_given(value):
+def test_shell_receives_argument_unchanged(value):
     assignments = program({"value": value}).removesuffix(source_for("").encode())
-    said = subprocess.run(
+    process = subprocess.run(
         ["sh", "-s"],
         input=assignments + b'printf %s. "$FD_value"\n',
         capture_output=True,
         check=True,
     )
-    assert said.stdout == value.encode() + b"."
+    assert process.stdout == value.encode() + b"."
 
 
 @pytest.mark.parametrize("name", ["a b", "a;b", "$(a)", "A", "", "1a", "a=b", "a\nb", "a\n"])
-def test_a_name_that_is_not_one_is_refused(name):
+def test_invalid_argument_name_is_rejected(name):
     with pytest.raises(ValueError, match="not an argument"):
         program({name: "value"})
 
 
-def test_a_value_that_no_shell_can_hold_is_refused():
+def test_value_with_nul_is_rejected():
     with pytest.raises(ValueError, match="not an argument"):
         program({"value": "a\0b"})
 
 
-def test_every_file_is_part_of_the_program():
+def test_program_includes_every_shell_file():
     text = source()
     files = set(FOLDER.glob("*.sh")) - {FOLDER / "installed.sh"}
     assert all(file.read_text() in text for file in files)
@@ -88,15 +88,15 @@ def test_every_file_is_part_of_the_program():
 
 
 @pytest.mark.parametrize("verb", ["", "nonsense", "sh"])
-def test_a_verb_that_there_is_not_is_refused(verb):
+def test_unknown_verb_is_rejected(verb):
     whole = f"FD_verb={verb} FD_port=1\n{source()}".encode()
     for text in (program({"verb": verb, "port": "1"}), whole):
-        said = subprocess.run(["sh", "-s"], input=text, capture_output=True, check=False)
-        assert said.returncode == 16
-        assert f"no such verb: {verb}" in said.stdout.decode()
+        process = subprocess.run(["sh", "-s"], input=text, capture_output=True, check=False)
+        assert process.returncode == 16
+        assert f"no such verb: {verb}" in process.stdout.decode()
 
 
-def test_the_prologue_knows_every_argument_that_is_used():
+def test_prologue_declares_every_argument_used():
     declared = set(re.findall(r"\{(FD_\w+)=", (FOLDER / "prologue.sh").read_text()))
     used = set(re.findall(r"\$\{?(FD_[a-z]\w*)", source()))
     assert {name for name in used if not name.startswith("FD_restore_")} == declared
@@ -110,12 +110,12 @@ def run_within_the_program(script):
 
 
 @pytest.mark.parametrize("at", [0, 0xF, 0x1000000, 0xFFFFFFFF, 1 << 32, 0x7EDCBA98_01234567])
-def test_positions_and_segments_are_named_as_postgresql_names_them(at):
-    said = run_within_the_program(
+def test_lsns_and_segment_names_match_postgresql(at):
+    output = run_within_the_program(
         f"WAL_SEGMENT={1 << 24}; name_position {at}; segment_name 171 {at >> 24}\n"
         'echo "$POSITION"; echo "$SEGMENT"'
     )
-    assert said == [str(Lsn(at)), f"000000AB{at >> 32:08X}{at >> 24 & 0xFF:08X}"]
+    assert output == [str(Lsn(at)), f"000000AB{at >> 32:08X}{at >> 24 & 0xFF:08X}"]
 
 
 SSHD = "0      128    0.0.0.0:22 0.0.0.0:*\n0      128    [::]:22    [::]:*\n"
@@ -134,7 +134,7 @@ SSHD = "0      128    0.0.0.0:22 0.0.0.0:*\n0      128    [::]:22    [::]:*\n"
         ("", 0, False),
     ],
 )
-def test_ss_is_believed_only_where_all_that_it_says_is_understood(printed, status, free):
+def test_port_is_free_only_if_ss_output_is_fully_understood(printed, status, free):
     script = f"ss() {{ printf %s '{printed}'; return {status}; }}\n! is_port_free || echo free"
     assert run_within_the_program(script) == ["free"] * free
 
@@ -143,32 +143,32 @@ def defined(text):
     return set(re.findall(r"^([a-z]\w*)\(\)", text, re.MULTILINE))
 
 
-def test_what_is_sent_of_the_program_has_every_function_that_its_verb_comes_to():
-    whole = defined(source())
+def test_trimmed_program_defines_every_function_its_verb_calls():
+    all_functions = defined(source())
     for verb in verbs():
         sent = source_for(verb)
-        there = defined(sent)
-        assert f"verb_{verb}" in there
+        included = defined(sent)
+        assert f"verb_{verb}" in included
         bodies = sent.partition("\nsay begin")[2].rpartition('\ncommand -v "verb_')[0]
         called = set(
             re.findall(r"(?:^|[;&|!({]|then|do|else)[ \t]*([a-z]\w*)", bodies, re.MULTILINE)
         )
-        assert called & whole <= there
+        assert called & all_functions <= included
         subprocess.run(["sh", "-n"], input=sent.encode(), check=True)
 
 
-def test_what_is_sent_for_a_look_is_a_fraction_of_the_program():
+def test_probe_verbs_send_small_part_of_program():
     assert len(source_for("status")) < len(source()) / 6
     assert len(source_for("reach")) < len(source()) / 15
 
 
-def test_an_installed_program_has_done_a_look_before_a_shell_has_read_half_of_it():
+def test_probe_verbs_are_dispatched_in_first_half_of_program():
     read = source().partition("case $FD_verb in status | reach)")[0]
     assert len(read) < len(source()) / 2
     assert defined(source_for("status")) | defined(source_for("reach")) <= defined(read)
 
 
-def test_an_answer_counts_if_it_ends_with_our_nonce_whatever_the_exit_status():
+def test_answer_ending_with_nonce_is_valid_for_any_exit_status():
     for exit_status in (0, 11, 13):
         assert answered("verdict=seen\n", exit_status).outcome is Outcome.OK
     assert answered("", 0).done
@@ -193,46 +193,46 @@ def test_an_answer_counts_if_it_ends_with_our_nonce_whatever_the_exit_status():
         (126, "", Outcome.MISCONFIGURED),
     ],
 )
-def test_anything_else_is_unknown_and_never_done(exit_status, output, outcome):
+def test_incomplete_answer_is_never_done(exit_status, output, outcome):
     answer = call().answer(exit_status, output, 0.1)
     assert answer.outcome is outcome
     assert not answer.done
     assert host_facts(answer, Instant(0.0)) is None
 
 
-def test_what_a_login_shell_says_first_is_not_the_programs():
+def test_login_shell_output_is_ignored():
     noise = "Welcome!\nuser=somebody\nguard=foreign\n"
     answer = answered(f"{noise}begin={NONCE}\nuser=postgres\nguard=none\n")
     assert (answer.field("user"), answer.field("guard")) == ("postgres", "none")
     assert "Welcome" not in answer.run.output
 
 
-def test_repeated_keys_are_all_kept_and_absent_ones_are_empty():
+def test_repeated_keys_are_kept_and_absent_keys_are_empty():
     answer = answered("process=1 S\nprocess=2 S\n")
     assert answer.fields["process"] == ("1 S", "2 S")
     assert answer.field("process") == "1 S"
     assert answer.field("absent") == ""
 
 
-def test_secrets_are_in_no_command_no_output_and_no_repr():
-    spoken = call(
+def test_secrets_are_absent_from_command_output_and_repr():
+    request = call(
         data_dir="/data",
         restore_primary_conninfo_b64="c2VjcmV0",
         saved_primary_conninfo_b64="c2VjcmV0",
         empty="",
     )
-    answer = spoken.answer(0, f"saved_primary_conninfo_b64=c2VjcmV0\na=b\nnonce={NONCE}\n", 0.1)
+    answer = request.answer(0, f"saved_primary_conninfo_b64=c2VjcmV0\na=b\nnonce={NONCE}\n", 0.1)
     assert answer.field("saved_primary_conninfo_b64") == "c2VjcmV0"
     assert answer.run.command == "status data_dir=/data"
     assert answer.run.output == "a=b"
-    assert "c2VjcmV0" not in f"{answer!r} {spoken!r}"
+    assert "c2VjcmV0" not in f"{answer!r} {request!r}"
 
 
-def test_what_is_kept_of_an_answer_is_bounded():
+def test_stored_output_is_bounded():
     assert len(answered("x=" + "y" * 100_000 + "\n").run.output) == OUTPUT_LIMIT
 
 
-def test_a_status_is_read_as_facts():
+def test_status_is_parsed_into_facts():
     facts = host_facts(answered(STATUS), Instant(7.0))
     assert (facts.seen_at, facts.uptime_s, facts.user) == (7.0, 5467.53, "postgres")
     assert facts.control_state is ControlState.IN_PRODUCTION
@@ -242,12 +242,12 @@ def test_a_status_is_read_as_facts():
     assert (facts.listener, facts.guard, facts.guard_epoch, facts.epoch) == (True, Guard.OURS, 4, 5)
 
 
-def test_an_unknown_control_state_is_unknown():
+def test_unrecognized_control_state_is_unknown():
     text = STATUS.replace("in production", "unrecognized status code")
     assert host_facts(answered(text), Instant(0.0)).control_state is ControlState.UNKNOWN
 
 
-def test_a_server_that_is_down_has_facts_too():
+def test_status_of_stopped_server_is_parsed():
     text = "\n".join(line for line in STATUS.splitlines() if line.partition("=")[0] not in OPTIONAL)
     facts = host_facts(answered(f"{text}\n"), Instant(0.0))
     assert facts == replace(
@@ -256,10 +256,10 @@ def test_a_server_that_is_down_has_facts_too():
 
 
 @pytest.mark.parametrize("key", [line.partition("=")[0] for line in STATUS.splitlines()])
-def test_without_one_of_the_facts_there_are_none(key):
+def test_missing_required_key_gives_no_facts(key):
     without = "".join(f"{line}\n" for line in STATUS.splitlines() if line.partition("=")[0] != key)
-    found = host_facts(answered(without), Instant(0.0))
-    assert (found is not None) == (key in OPTIONAL)
+    facts = host_facts(answered(without), Instant(0.0))
+    assert (facts is not None) == (key in OPTIONAL)
 
 
 @pytest.mark.parametrize(
@@ -277,17 +277,17 @@ def test_without_one_of_the_facts_there_are_none(key):
         ("user=postgres", "user="),
     ],
 )
-def test_a_fact_that_is_not_understood_spoils_them_all(old, new):
+def test_malformed_value_gives_no_facts(old, new):
     assert old in STATUS
     assert host_facts(answered(STATUS.replace(old, new)), Instant(0.0)) is None
 
 
-def test_facts_are_read_from_a_refusal_too_since_it_tells_what_was_seen():
+def test_facts_are_parsed_from_refusal():
     assert host_facts(answered(STATUS, 13), Instant(0.0)) is not None
     assert {field.name for field in fields(host_facts(answered(STATUS), Instant(0.0)))}
 
 
-def test_a_line_of_a_server_log_is_told_as_it_was_written():
+def test_server_log_line_is_decoded():
     call = Call(NodeName("pg1"), "log", {}, "nonce")
     encoded = base64.b64encode(b"LOG:  selected new timeline ID: 2").decode()
     answer = call.answer(0, f"begin=nonce\nsize=1\nline_b64={encoded}\nnonce=nonce\n", 0.0)
@@ -296,11 +296,11 @@ def test_a_line_of_a_server_log_is_told_as_it_was_written():
     assert answer.field("line_b64") == encoded
 
 
-def test_an_answer_that_ends_after_its_first_line_is_lost():
+def test_answer_truncated_after_first_line_is_lost():
     assert call().answer(2, f"begin={NONCE}\n", 0.1).outcome is Outcome.LOST
 
 
-def test_what_refuses_to_make_us_the_owner_is_a_mistake_of_ours_and_is_told():
+def test_failing_become_command_is_reported_as_misconfiguration():
     refused = call().answer(1, "sudo: a password is required\n", 0.1, become=True)
     assert refused.outcome is Outcome.MISCONFIGURED
     assert refused.run.output == "sudo: a password is required"

@@ -14,7 +14,7 @@ REPLY = "Unicast reply from 192.0.2.9 [16:01:8D:54:04:79]  0.538ms\n"
 ANSWERED = REPLY + "Sent 1 probes (1 broadcast(s))\nReceived 1 response(s)"
 NOT_ALLOWED = "arping: socket: Operation not permitted"
 
-ASKED = {
+PROBE_CASES = {
     "iputils, nobody": (SENT, 0, "no"),
     "iputils s20190709, nobody": (SENT, 1, "no"),
     "iputils, somebody": (ANSWERED, 1, "yes"),
@@ -43,14 +43,14 @@ def ran(text, prints):
     ).stdout.strip()  # fmt: skip
 
 
-@pytest.mark.parametrize("case", ASKED)
-def test_whether_somebody_has_the_address(case):
-    output, status, expected = ASKED[case]
-    asks = "if somebody_answers; then echo yes; else echo no; fi"
-    assert ran(asks, (output, status)) == expected
+@pytest.mark.parametrize("case", PROBE_CASES)
+def test_arp_probe_detects_whether_address_is_in_use(case):
+    output, status, expected = PROBE_CASES[case]
+    script = "if somebody_answers; then echo yes; else echo no; fi"
+    assert ran(script, (output, status)) == expected
 
 
-TOLD = {
+ANNOUNCE_CASES = {
     "iputils": (SENT, 0, "told"),
     "iputils s20190709": (SENT, 1, "told"),
     "Habets": ("2 packets transmitted, 0 packets received, 100% unanswered (0 extra)", 1, "told"),
@@ -59,7 +59,7 @@ TOLD = {
 }
 
 
-@pytest.mark.parametrize("case", TOLD)
-def test_whether_the_neighbours_were_told(case):
-    output, status, expected = TOLD[case]
+@pytest.mark.parametrize("case", ANNOUNCE_CASES)
+def test_announce_detects_whether_arp_was_sent(case):
+    output, status, expected = ANNOUNCE_CASES[case]
     assert ran("announce && echo told || echo not told", (output, status)) == expected

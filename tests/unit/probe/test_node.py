@@ -38,7 +38,7 @@ class HalfSilentHost:
 
 
 @pytest.mark.parametrize(("takes_s", "outcome"), [(0.0, Outcome.OK), (30.0, Outcome.NOT_TRIED)])
-def test_what_a_socket_says_counts_only_while_the_round_lasts(takes_s, outcome):
+def test_socket_result_counts_only_within_the_round(takes_s, outcome):
     began = clock.monotonic()
     look = look_at_host(HalfSilentHost(takes_s), {}, clock.monotonic, 1.0, socket_s=30.0)
     report = asyncio.run(look)

@@ -13,7 +13,7 @@ from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(
-    ("one", "other"),
+    ("first", "second"),
     [
         ("192.0.2.12/32", "192.0.2.12"),
         ("2001:DB8::12", "2001:db8:0:0::12"),
@@ -23,27 +23,27 @@ from tests.support.waiting import until
         ("/run/postgresql", "/run/postgresql"),
     ],
 )
-def test_two_spellings_are_one_address(one, other):
-    assert same_address(one, other)
+def test_equivalent_spellings_are_same_address(first, second):
+    assert same_address(first, second)
 
 
 @pytest.mark.parametrize("other", ["192.0.2.1", "192.0.2.120", "2001:db8::12", "pg1", ""])
-def test_another_address_is_another_one(other):
+def test_different_addresses_do_not_match(other):
     assert not same_address("192.0.2.12", other)
 
 
-def names(monkeypatch, **known):
+def names(monkeypatch, **records):
     """Make the event loop resolve only the given names."""
 
     async def getaddrinfo(host, port, **_):
-        if host not in known:
+        if host not in records:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (known[host], port or 0))]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (records[host], port or 0))]
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
 
 
-async def test_a_node_is_known_by_each_of_its_addresses():
+async def test_node_is_matched_by_each_of_its_addresses():
     nodes = NodeAddresses([("2001:DB8::11", "198.51.100.11"), ("192.0.2.12", "192.0.2.12")])
     assert nodes.host_of("2001:db8::11") == "2001:DB8::11"
     assert nodes.host_of("198.51.100.11") == "2001:DB8::11"
@@ -52,7 +52,7 @@ async def test_a_node_is_known_by_each_of_its_addresses():
     assert nodes.host_of("") == ""
 
 
-async def test_a_node_with_a_name_is_known_by_its_address_as_soon_as_that_is_found(monkeypatch):
+async def test_named_node_is_matched_by_address_once_resolved(monkeypatch):
     names(monkeypatch, db1="192.0.2.11", db2="192.0.2.12", **{"pg2.internal": "192.0.2.12"})
     nodes = NodeAddresses([("db1", "db1"), ("db2", "db2")])
     assert nodes.host_of("192.0.2.12") == "192.0.2.12"
@@ -60,7 +60,7 @@ async def test_a_node_with_a_name_is_known_by_its_address_as_soon_as_that_is_fou
     await until(lambda: nodes.host_of("192.0.2.11") == "db1", "with all others")
 
 
-async def test_a_node_is_known_by_another_name(monkeypatch):
+async def test_node_is_matched_by_alias(monkeypatch):
     names(monkeypatch, **{"pg2.internal": "192.0.2.12"})
     nodes = NodeAddresses([("192.0.2.12", "192.0.2.12")])
     await until(lambda: nodes.host_of("PG2.internal") == "192.0.2.12", "the name is looked up")
@@ -68,6 +68,6 @@ async def test_a_node_is_known_by_another_name(monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["hooks..example", "a" * 64 + ".example", "no\udce4"])
-async def test_a_name_that_there_cannot_be_is_an_oserror(name):
+async def test_invalid_host_name_raises_oserror(name):
     with pytest.raises(OSError, match=r"."):
         await resolve(name, 1)

@@ -15,9 +15,9 @@ from failoverd.transport.error_outcomes import LONGEST_WORDS, os_outcome, sql_ou
 from failoverd.transport.postgres import SqlAddress, connect
 
 
-def said(sqlstate, message="words", **told):
+def server_error(sqlstate, message="words", **fields):
     """Return an error as sent by a server."""
-    return asyncpg.PostgresError.new({"S": "FATAL", "C": sqlstate, "M": message, **told})
+    return asyncpg.PostgresError.new({"S": "FATAL", "C": sqlstate, "M": message, **fields})
 
 
 def dropped(cause=None):
@@ -55,22 +55,22 @@ def dropped(cause=None):
     ],
 )
 @pytest.mark.parametrize("connecting", [True, False])
-def test_what_a_server_answers_is_sorted_by_its_sqlstate(sqlstate, message, outcome, connecting):
-    found, words, code = sql_outcome(said(sqlstate, message), connecting=connecting)
+def test_server_error_is_classified_by_sqlstate(sqlstate, message, outcome, connecting):
+    actual, detail, code = sql_outcome(server_error(sqlstate, message), connecting=connecting)
     assert code == sqlstate
-    assert found is outcome
-    assert words == f"{message} ({sqlstate})"
-    assert found in SPOKE or found is Outcome.FAILING
+    assert actual is outcome
+    assert detail == f"{message} ({sqlstate})"
+    assert actual in SPOKE or actual is Outcome.FAILING
 
 
-def test_a_disk_that_became_read_only_is_no_right_that_a_role_lacks():
-    assert sql_outcome(said("42501"), connecting=True)[0] is Outcome.FAILING
-    no_connect = said("42501", 'permission denied for database "postgres"', F="postinit.c")
+def test_file_permission_error_is_distinguished_from_missing_privilege():
+    assert sql_outcome(server_error("42501"), connecting=True)[0] is Outcome.FAILING
+    no_connect = server_error("42501", 'permission denied for database "postgres"', F="postinit.c")
     assert sql_outcome(no_connect, connecting=True)[0] is Outcome.MISCONFIGURED
-    in_french = said("42501", "n'a pas pu ouvrir le fichier", F="md.c")
+    in_french = server_error("42501", "n'a pas pu ouvrir le fichier", F="md.c")
     assert sql_outcome(in_french, connecting=False)[0] is Outcome.FAILING
-    assert sql_outcome(said("42501"), connecting=False)[0] is Outcome.MISCONFIGURED
-    read_only = said("42501", 'could not open file "base/5/1": Read-only file system')
+    assert sql_outcome(server_error("42501"), connecting=False)[0] is Outcome.MISCONFIGURED
+    read_only = server_error("42501", 'could not open file "base/5/1": Read-only file system')
     assert sql_outcome(read_only, connecting=False)[0] is Outcome.FAILING
 
 
@@ -79,15 +79,15 @@ def test_a_disk_that_became_read_only_is_no_right_that_a_role_lacks():
     [
         (dropped(), Outcome.LOST),
         (dropped(ConnectionResetError(errno.ECONNRESET, "reset")), Outcome.LOST),
-        (dropped(said("57P01", "due to administrator command")), Outcome.SHUTTING_DOWN),
-        (dropped(said("57P01", "due to unexpected postmaster exit")), Outcome.LOST),
-        (dropped(said("57P01", "wegen ...", F="be-secure.c")), Outcome.LOST),
-        (dropped(said("57P01", "aufgrund ...", F="postgres.c")), Outcome.SHUTTING_DOWN),
-        (said("57P01", "due to unexpected postmaster exit"), Outcome.LOST),
-        (dropped(said("53100")), Outcome.FAILING),
+        (dropped(server_error("57P01", "due to administrator command")), Outcome.SHUTTING_DOWN),
+        (dropped(server_error("57P01", "due to unexpected postmaster exit")), Outcome.LOST),
+        (dropped(server_error("57P01", "wegen ...", F="be-secure.c")), Outcome.LOST),
+        (dropped(server_error("57P01", "aufgrund ...", F="postgres.c")), Outcome.SHUTTING_DOWN),
+        (server_error("57P01", "due to unexpected postmaster exit"), Outcome.LOST),
+        (dropped(server_error("53100")), Outcome.FAILING),
     ],
 )
-def test_of_a_dropped_session_the_last_words_count(error, outcome):
+def test_dropped_session_is_classified_by_its_cause(error, outcome):
     assert sql_outcome(error, connecting=False)[0] is outcome
 
 
@@ -118,7 +118,7 @@ def test_of_a_dropped_session_the_last_words_count(error, outcome):
         (RuntimeError("of no kind"), Outcome.UNKNOWN),
     ],
 )
-def test_what_is_not_an_answer_is_silence_or_our_own_fault(error, outcome):
+def test_client_side_error_is_classified(error, outcome):
     assert sql_outcome(error, connecting=True)[0] is outcome
 
 
@@ -131,12 +131,12 @@ def test_what_is_not_an_answer_is_silence_or_our_own_fault(error, outcome):
         ((101, 101), Outcome.OUR_FAULT),
     ],
 )
-def test_of_a_name_with_several_addresses_the_strongest_word_counts(numbers, outcome):
+def test_most_conclusive_error_wins_for_multiple_addresses(numbers, outcome):
     failures = ", ".join(f"[Errno {number}] Connect call failed ('x', 1)" for number in numbers)
     assert os_outcome(OSError(f"Multiple exceptions: {failures}")) is outcome
 
 
-def test_no_failure_of_ours_counts_as_silence_of_a_server():
+def test_local_fault_is_neither_silence_nor_reply():
     assert Outcome.OUR_FAULT not in SILENT | SPOKE
 
 
@@ -156,11 +156,11 @@ def test_no_failure_of_ours_counts_as_silence_of_a_server():
         (FileNotFoundError(errno.ENOENT, "no such file", "/etc/key"), Outcome.OUR_FAULT),
     ],
 )
-def test_ssh_failures_are_sorted_and_none_is_done(error, outcome):
-    found, words, code = ssh_outcome(error)
+def test_ssh_error_is_classified(error, outcome):
+    actual, detail, code = ssh_outcome(error)
     assert (code == HOST_KEY) is isinstance(error, asyncssh.HostKeyNotVerifiable)
-    assert found is outcome
-    assert words
+    assert actual is outcome
+    assert detail
 
 
 def address(host, port):
@@ -173,13 +173,13 @@ async def outcome_of(host, port, timeout_s=5.0):
     return look.outcome
 
 
-async def test_a_closed_port_refuses():
+async def test_closed_port_is_refused():
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         assert await outcome_of("127.0.0.1", taken.getsockname()[1]) is Outcome.REFUSED
 
 
-async def test_a_name_with_two_addresses_that_both_refuse_refuses(monkeypatch):
+async def test_name_with_two_closed_ports_is_refused(monkeypatch):
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         port = taken.getsockname()[1]
@@ -193,36 +193,36 @@ async def test_a_name_with_two_addresses_that_both_refuse_refuses(monkeypatch):
         assert await outcome_of("db.example", port) is Outcome.REFUSED
 
 
-async def test_no_socket_file_refuses(tmp_path):
+async def test_missing_socket_file_is_refused(tmp_path):
     assert await outcome_of(str(tmp_path), 5432) is Outcome.REFUSED
 
 
 @pytest.mark.parametrize("name", ["a" * 64, "no..name"])
-async def test_a_name_that_cannot_be_one_is_an_outcome_and_no_traceback(name):
+async def test_invalid_host_name_gives_outcome_instead_of_exception(name):
     assert await outcome_of(name, 5432) is not Outcome.OK
 
 
-async def test_a_port_behind_which_nobody_answers_times_out():
+async def test_silent_listener_times_out():
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
         assert await outcome_of(*silent.getsockname(), timeout_s=0.2) is Outcome.TIMED_OUT
 
 
-async def test_a_server_that_hangs_up_is_lost():
+async def test_connection_closed_by_server_is_lost():
     server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     async with server:
         assert await outcome_of(*server.sockets[0].getsockname()) is Outcome.LOST
 
 
-async def test_a_password_file_that_is_missing_is_our_fault(tmp_path):
+async def test_missing_password_file_is_local_fault(tmp_path):
     missing = SqlAddress("127.0.0.1", 1, "failoverd", "postgres", (tmp_path / "password").read_text)
     look, _ = await connect(missing, lambda: Instant(time.monotonic()), 5.0)
     assert look.outcome is Outcome.OUR_FAULT
 
 
-def test_the_words_of_an_error_are_cut_where_they_come_in():
-    words = ssh_outcome(OSError("no way " * 100_000)).words
-    assert words.startswith("no way no way")
-    assert len(words) < LONGEST_WORDS + 10
-    assert "\n" not in words
+def test_long_error_message_is_truncated():
+    detail = ssh_outcome(OSError("no way " * 100_000)).words
+    assert detail.startswith("no way no way")
+    assert len(detail) < LONGEST_WORDS + 10
+    assert "\n" not in detail

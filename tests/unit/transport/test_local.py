@@ -14,28 +14,28 @@ async def ran(script, **limits):
     return await run_program(("sh", "-c", script), **{"timeout_s": 20, **limits})
 
 
-async def test_one_that_prints_without_end_takes_no_memory_and_is_ended():
+async def test_program_with_endless_output_is_killed_with_bounded_memory():
     tracemalloc.start()
     try:
-        done = await ran("yes", timeout_s=1)
-        _, most = tracemalloc.get_traced_memory()
+        result = await ran("yes", timeout_s=1)
+        _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert (done.exit_status, done.output) == (None, "no end within 1 s: it was killed")
-    assert most < 10_000_000
+    assert (result.exit_status, result.output) == (None, "no end within 1 s: it was killed")
+    assert peak_bytes < 10_000_000
 
 
-async def test_of_much_the_beginning_and_the_end_are_told():
-    done = await ran("echo it begins; yes | head -c 20000000; echo; echo it fails; exit 7")
-    assert done.exit_status == 7
-    assert done.output.startswith("it begins\ny\ny\n")
-    assert "\n[...]\n" in done.output
-    assert done.output.endswith("\ny\n\nit fails")
-    assert len(done.output) < OUTPUT_LIMIT + 10
+async def test_long_output_keeps_beginning_and_end():
+    result = await ran("echo it begins; yes | head -c 20000000; echo; echo it fails; exit 7")
+    assert result.exit_status == 7
+    assert result.output.startswith("it begins\ny\ny\n")
+    assert "\n[...]\n" in result.output
+    assert result.output.endswith("\ny\n\nit fails")
+    assert len(result.output) < OUTPUT_LIMIT + 10
 
 
 @pytest.mark.parametrize(
-    ("printed", "told"),
+    ("printed", "expected"),
     [
         (r"a\000b", r"a\x00b"),
         (r"gr\366\337e", r"gr\xf6\xdfe"),
@@ -43,18 +43,18 @@ async def test_of_much_the_beginning_and_the_end_are_told():
         ("größe\\n\\tjust so", "größe\n\tjust so"),
     ],
 )
-async def test_what_cannot_be_shown_is_spelled_out(printed, told):
-    assert (await ran(f"printf '{printed}'")).output == told
+async def test_unprintable_output_is_escaped(printed, expected):
+    assert (await ran(f"printf '{printed}'")).output == expected
 
 
-async def test_a_secret_that_it_prints_is_not_told_even_where_the_rest_is_cut():
+async def test_secret_is_hidden_even_in_truncated_output():
     script = "yes hunter2 | head -c 1000000; echo hunter2"
     assert "unter" not in (await ran(script, hidden=["hunter2"])).output
 
 
-async def test_one_that_cannot_be_run_says_why():
-    done = await run_program(("/no/such/program",), timeout_s=5)
-    assert done.exit_status is None
-    assert "No such file" in done.output
-    done = await run_program((sys.executable, "a\0b"), timeout_s=5)
-    assert done.exit_status is None
+async def test_program_that_cannot_start_reports_reason():
+    result = await run_program(("/no/such/program",), timeout_s=5)
+    assert result.exit_status is None
+    assert "No such file" in result.output
+    result = await run_program((sys.executable, "a\0b"), timeout_s=5)
+    assert result.exit_status is None

@@ -65,13 +65,13 @@ async def attempt(chain, sslmode, root):
 
 
 @pytest.fixture
-def ours():
+def authority():
     return issue("our authority")
 
 
-async def test_the_right_certificate_lets_the_conversation_begin(tmp_path, ours):
-    root = written(tmp_path, "root", ours).with_suffix(".crt")
-    chain = written(tmp_path, "server", issue("pg1", ours))
+async def test_valid_certificate_allows_startup_message(tmp_path, authority):
+    root = written(tmp_path, "root", authority).with_suffix(".crt")
+    chain = written(tmp_path, "server", issue("pg1", authority))
     look, heard = await attempt(chain, "verify-full", root)
     assert b"failoverd" in heard
     assert look.outcome is not Outcome.MISCONFIGURED
@@ -90,14 +90,14 @@ async def test_the_right_certificate_lets_the_conversation_begin(tmp_path, ours)
         ("no TLS at all", "verify-ca"),
     ],
 )
-async def test_a_wrong_certificate_is_our_configuration_and_hears_nothing(
-    tmp_path, ours, wrong, sslmode
+async def test_wrong_certificate_is_misconfiguration_and_nothing_is_sent(
+    tmp_path, authority, wrong, sslmode
 ):
-    root = written(tmp_path, "root", ours).with_suffix(".crt")
+    root = written(tmp_path, "root", authority).with_suffix(".crt")
     chains = {
         "another authority": lambda: issue("pg1", issue("our authority")),
-        "another name": lambda: issue("pg2", ours, address="192.0.2.1"),
-        "expired": lambda: issue("pg1", ours, days_left=-1),
+        "another name": lambda: issue("pg2", authority, address="192.0.2.1"),
+        "expired": lambda: issue("pg1", authority, days_left=-1),
         "its own authority": lambda: issue("pg1"),
     }
     chain = written(tmp_path, "server", chains[wrong]()) if wrong in chains else None
@@ -107,9 +107,9 @@ async def test_a_wrong_certificate_is_our_configuration_and_hears_nothing(
     assert "hunter2" not in look.detail
 
 
-async def test_verify_ca_takes_another_name(tmp_path, ours):
-    root = written(tmp_path, "root", ours).with_suffix(".crt")
-    chain = written(tmp_path, "server", issue("pg2", ours, address="192.0.2.1"))
+async def test_verify_ca_accepts_other_host_name(tmp_path, authority):
+    root = written(tmp_path, "root", authority).with_suffix(".crt")
+    chain = written(tmp_path, "server", issue("pg2", authority, address="192.0.2.1"))
     _, heard = await attempt(chain, "verify-ca", root)
     assert b"failoverd" in heard
 
@@ -134,22 +134,22 @@ def gone() -> str:
     ],
     ids=["password", "certificates"],
 )
-async def test_what_we_cannot_read_is_our_fault(address):
+async def test_unreadable_local_file_is_local_fault(address):
     look, session = await connect(address, monotonic, 1.0)
     assert session is None
     assert look.outcome is Outcome.OUR_FAULT
 
 
-async def test_a_server_that_announces_a_message_without_end_is_let_go_of():
+async def test_connection_is_closed_when_server_announces_huge_message():
     """PostgreSQL sends `R` followed by the length of the message."""
-    left = asyncio.Event()
+    disconnected = asyncio.Event()
 
     async def announce(reader, writer):
         await reader.read(8)
         writer.write(b"R" + struct.pack("!i", 1 << 30) + bytes(1000))
         while await reader.read(1000):
             pass
-        left.set()
+        disconnected.set()
         writer.close()
 
     async with await asyncio.start_server(announce, "127.0.0.1", 0) as server:
@@ -157,7 +157,7 @@ async def test_a_server_that_announces_a_message_without_end_is_let_go_of():
         address = SqlAddress("127.0.0.1", port, "failoverd", "postgres", lambda: "x", "disable")
         look, session = await connect(address, monotonic, 60.0)
         assert (session, look.ok) == (None, False)
-        await asyncio.wait_for(left.wait(), 20)
+        await asyncio.wait_for(disconnected.wait(), 20)
 
 
 REFUSED = b"SFATAL\0C28000\0Mno pg_hba.conf entry, no encryption\0\0"
@@ -169,13 +169,13 @@ async def connected(sslmode: str, timeout_s: float, *answers: bytes):
     The existing session has no TLS. Return the probe result and, for each connection, whether it
     requested TLS.
     """
-    asked, over = [], []
+    requests, handlers = [], []
 
     async def answer(reader, writer):
-        over.append(asyncio.current_task())
-        asked.append(await reader.read(8))
-        for said in answers[len(asked) - 1 : len(asked)]:
-            writer.write(b"E" + struct.pack("!i", len(said) + 4) + said)
+        handlers.append(asyncio.current_task())
+        requests.append(await reader.read(8))
+        for error in answers[len(requests) - 1 : len(requests)]:
+            writer.write(b"E" + struct.pack("!i", len(error) + 4) + error)
         while await reader.read(1000):
             pass
         writer.close()
@@ -185,23 +185,23 @@ async def connected(sslmode: str, timeout_s: float, *answers: bytes):
         address = SqlAddress("127.0.0.1", port, "failoverd", "postgres", lambda: "x", sslmode)
         before = SqlSession(SimpleNamespace(), monotonic)
         look, session = await connect(address, monotonic, timeout_s, like=before)
-        await asyncio.wait_for(asyncio.gather(*over), 20)
+        await asyncio.wait_for(asyncio.gather(*handlers), 20)
     assert session is None
-    return look, [one == SSL_REQUEST_PACKET for one in asked]
+    return look, [request == SSL_REQUEST_PACKET for request in requests]
 
 
-async def test_who_has_refused_us_is_not_silent_if_it_is_too_slow_to_do_so_again():
+async def test_rejection_is_kept_if_second_attempt_times_out():
     look, with_tls = await connected("prefer", 0.5, REFUSED)
     assert with_tls == [False, True]
     assert look.outcome is Outcome.MISCONFIGURED
 
 
-async def test_where_tls_is_required_nothing_is_said_without_it():
+async def test_sslmode_require_never_tries_plaintext():
     _, with_tls = await connected("require", 0.5)
     assert with_tls == [True]
 
 
-def test_a_password_is_not_in_the_words_that_an_address_is_told_with():
+def test_address_repr_hides_password():
     address = SqlAddress("127.0.0.1", 1, "failoverd", "postgres", lambda: "hunter2")
     assert "hunter2" not in repr(address)
 
@@ -256,10 +256,10 @@ def client_after_handshake(context):
     return client
 
 
-def test_the_end_of_a_certificate_is_read_even_where_nothing_is_verified(tmp_path):
+def test_certificate_expiry_is_read_without_verification(tmp_path):
     client = client_after_handshake(server_context(tmp_path))
     assert certificate_end(client) == ENDS.timestamp()
 
 
-def test_without_tls_there_is_none():
+def test_no_certificate_expiry_without_tls():
     assert certificate_end(None) is None

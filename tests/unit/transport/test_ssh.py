@@ -27,7 +27,7 @@ def _no_endless_loop():
 
 
 @pytest.mark.usefixtures("_no_endless_loop")
-async def test_a_call_that_comes_as_the_connection_opens_lets_the_loop_go_on(monkeypatch):
+async def test_call_arriving_as_connection_opens_does_not_block_event_loop(monkeypatch):
     connection = SimpleNamespace(
         is_closed=lambda: False, abort=lambda: None, set_keepalive=lambda *_: None
     )
@@ -43,6 +43,7 @@ async def test_a_call_that_comes_as_the_connection_opens_lets_the_loop_go_on(mon
     address = ssh.SshAddress("127.0.0.1", Ssh())
     host = ssh.SshHost(NodeName("pg1"), address, monotonic)
     first = asyncio.create_task(use(host))
-    await asyncio.sleep(0)  # it has begun the attempt, which runs next
-    second = asyncio.create_task(use(host))  # right after it, before whoever waits is told
+    await asyncio.sleep(0)  # The first call has started the connection task, which runs next.
+    # The second call runs right after it, before the first is woken.
+    second = asyncio.create_task(use(host))
     assert await second is await first

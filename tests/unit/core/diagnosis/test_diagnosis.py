@@ -45,12 +45,12 @@ D = Diagnosis
 
 
 def diagnosed(primary, standby, policy=PAIR, third=None, memory=None):
-    known = memory or watching(policy).machine.memory
+    previous = memory or watching(policy).machine.memory
     seen = view(primary, standby, third, at=110)
-    return diagnose(seen, observe(known, seen, policy), policy)
+    return diagnose(seen, observe(previous, seen, policy), policy)
 
 
-def written(outcome):
+def with_write_check(outcome):
     def node(name, at):
         return replace(healthy()(name, at), write=look(outcome, at))
 
@@ -65,7 +65,7 @@ def in_recovery(guard=Guard.NONE):
     return node
 
 
-def half(held=Outcome.OK):
+def half_hung(held=Outcome.OK):
     def node(name, at):
         return replace(hung()(name, at), held=look(held, at))
 
@@ -92,7 +92,7 @@ def orphaned(name, at):
     return replace(node, host=replace(node.host, facts=facts))
 
 
-def half_by_its_own_socket(socket):
+def half_hung_with_socket(socket):
     def node(name, at):
         return replace(hung(socket)(name, at), held=look(Outcome.OK, at))
 
@@ -115,8 +115,8 @@ GONE_QUIET = streaming(age=20, reach=Outcome.TIMED_OUT)
         (healthy(system_identifier="8"), streaming(), D.MISCONFIGURED),
         (healthy(read_only=True), streaming(), D.READ_ONLY),
         (healthy(sync="pg2", sync_waiters=3), gone(), D.SYNC_BLOCKED),
-        (written(Outcome.FAILING), streaming(), D.UNWRITABLE),
-        (written(Outcome.TIMED_OUT), streaming(), D.UNWRITABLE),
+        (with_write_check(Outcome.FAILING), streaming(), D.UNWRITABLE),
+        (with_write_check(Outcome.TIMED_OUT), streaming(), D.UNWRITABLE),
         (says(Outcome.TOO_MANY_CONNECTIONS), streaming(), D.BUSY),
         (says(Outcome.SHUTTING_DOWN), streaming(), D.BUSY),
         (says(Outcome.STARTING_UP), streaming(), D.RECOVERING),
@@ -129,37 +129,37 @@ GONE_QUIET = streaming(age=20, reach=Outcome.TIMED_OUT)
         (dead(boot="another"), cut_off(), D.UNCLEAR),
         (listening, cut_off(), D.UNCLEAR),
         (dead(ControlState.SHUT_DOWN), cut_off(), D.STOPPED),
-        (half(), GONE_QUIET, D.HALF_HUNG),
+        (half_hung(), GONE_QUIET, D.HALF_HUNG),
         (hung(), streaming(age=-0.5), D.HALF_HUNG),
         (hung(), GONE_QUIET, D.HUNG),
         (elsewhere, cut_off(), D.UNCLEAR),
         (elsewhere, cut_off(reach=Outcome.REFUSED), D.UNCLEAR),
         (orphaned, cut_off(), D.HUNG),
-        (half_by_its_own_socket(Outcome.OK), streaming(age=20), D.PARTITIONED),
-        (half_by_its_own_socket(Outcome.TIMED_OUT), cut_off(reach=Outcome.OK), D.PARTITIONED),
-        (half_by_its_own_socket(Outcome.NOT_TRIED), GONE_QUIET, D.UNCLEAR),
+        (half_hung_with_socket(Outcome.OK), streaming(age=20), D.PARTITIONED),
+        (half_hung_with_socket(Outcome.TIMED_OUT), cut_off(reach=Outcome.OK), D.PARTITIONED),
+        (half_hung_with_socket(Outcome.NOT_TRIED), GONE_QUIET, D.UNCLEAR),
         (hung(Outcome.REFUSED), streaming(age=-0.5), D.PARTITIONED),
         (gone(), GONE_QUIET, D.UNREACHABLE),
         (gone(), streaming(age=20), D.UNCLEAR),
         (dead(), healthy(timeline=2), D.CRASHED),
     ],
 )
-def test_the_facts_have_this_name(primary, standby, expected):
+def test_probe_results_give_expected_diagnosis(primary, standby, expected):
     assert diagnosed(primary, standby) is expected
 
 
-def test_every_diagnosis_has_one_row_and_the_last_one_always_matches():
+def test_every_diagnosis_has_one_row_and_unclear_is_last():
     assert [row.diagnosis for row in ROWS] == list(Diagnosis)
     assert ROWS[-1].diagnosis is D.UNCLEAR
     assert all(row.sentence.endswith(".") for row in ROWS)
 
 
-def test_an_uncalibrated_look_finds_nothing_dead():
+def test_uncalibrated_host_probe_cannot_show_a_crash():
     memory = replace(watching().machine.memory, calibrations={})
     assert diagnosed(dead(), cut_off(), memory=memory) is D.UNCLEAR
 
 
-def test_what_a_host_said_in_an_earlier_round_is_no_evidence():
+def test_host_report_from_earlier_round_is_ignored():
     memory = watching().machine.memory
     for earlier in (dead(), gone(), hung()):
         stale = replace(gone()(PG1, 110), host=earlier(PG1, 105).host)
@@ -167,33 +167,33 @@ def test_what_a_host_said_in_an_earlier_round_is_no_evidence():
         assert diagnose(seen, observe(memory, seen, PAIR), PAIR) is D.UNCLEAR
 
 
-def test_our_own_fault_is_blindness_whatever_else_is_seen():
+def test_fault_on_daemon_side_is_diagnosed_as_blind():
     memory = watching().machine.memory
-    ours = replace(dead()(PG1, 110), our_fault=True)
-    seen = ClusterView({PG1: ours, PG2: cut_off()(PG2, 110)})
+    faulty = replace(dead()(PG1, 110), our_fault=True)
+    seen = ClusterView({PG1: faulty, PG2: cut_off()(PG2, 110)})
     assert diagnose(seen, memory, PAIR) is D.BLIND
     down = replace(view(dead(), cut_off(), at=110), our_network_down=True)
     assert diagnose(down, memory, PAIR) is D.BLIND
 
 
-def test_a_standby_that_streams_from_another_one_does_not_keep_the_primary_from_being_dead():
+def test_cascading_standby_does_not_veto_crash_diagnosis():
     cascading = streaming(age=0, upstream=HOSTS[PG2])
     assert diagnosed(dead(), cut_off(), TRIO, cascading) is D.CRASHED
 
 
-def test_without_any_vantage_a_minute_of_silence_is_needed():
+def test_primary_is_unreachable_after_a_minute_without_corroboration():
     memory = watching().machine.memory
     seen = view(gone(), streaming(age=20), at=memory.last_alive_at + 61)
     assert diagnose(seen, observe(memory, seen, PAIR), PAIR) is D.UNREACHABLE
 
 
-def test_a_waiting_commit_is_no_block_while_a_synchronous_standby_is_there():
-    there = (Sender("pg2", "", "streaming", "sync", None),)
-    primary = healthy(sync="pg2", sync_waiters=1, senders=there)
+def test_waiting_commit_is_healthy_while_sync_standby_is_connected():
+    senders = (Sender("pg2", "", "streaming", "sync", None),)
+    primary = healthy(sync="pg2", sync_waiters=1, senders=senders)
     assert diagnosed(primary, streaming()) is D.HEALTHY
 
 
-def test_silence_counts_by_rounds_and_by_time():
+def test_threshold_requires_both_failed_rounds_and_elapsed_time():
     memory = watching().machine.memory
     failed = replace(memory, failed_rounds=3, last_alive_at=Instant(100))
     assert past_threshold(failed, PAIR, Instant(103))
@@ -216,7 +216,7 @@ def stopped_as(letters):
     ("letters", "heard_s", "rounds"),
     [("TT", 0.6, 2), ("TT", 1.0, 3), ("TS", 0.6, 3), ("DD", 0.6, 3), ("tt", 0.6, 3)],
 )
-def test_a_busy_server_stopped_by_a_signal_needs_no_third_failed_round(letters, heard_s, rounds):
+def test_busy_server_stopped_by_signal_is_fenced_after_two_rounds(letters, heard_s, rounds):
     """`heard_s` is the time from the last sign of life to the first failed round."""
     daemon = watching()
     daemon.policy = replace(PAIR, interval_s=1.0, failures=3)
@@ -229,7 +229,7 @@ def test_a_busy_server_stopped_by_a_signal_needs_no_third_failed_round(letters, 
 
 
 @pytest.mark.parametrize("diagnosis", list(Diagnosis))
-def test_what_never_calls_never_calls_and_what_calls_waits_for_its_time(diagnosis):
+def test_diagnosis_calls_for_failover_only_if_allowed_and_past_threshold(diagnosis):
     failed = replace(watching().machine.memory, failed_rounds=9, last_alive_at=Instant(0))
     calls = calls_for_failover(diagnosis, failed, PAIR, Instant(0), Instant(1000))
     waits_by_policy = {
@@ -242,7 +242,7 @@ def test_what_never_calls_never_calls_and_what_calls_waits_for_its_time(diagnosi
     assert not calls_for_failover(diagnosis, alive, PAIR, Instant(1000), Instant(1000))
 
 
-def test_policy_decides_on_a_clean_stop_a_half_hung_and_an_unwritable_primary():
+def test_policy_controls_failover_of_stopped_half_hung_and_unwritable_primary():
     failed = replace(watching().machine.memory, failed_rounds=9, last_alive_at=Instant(0))
 
     def calls(diagnosis, **policy):
@@ -254,9 +254,9 @@ def test_policy_decides_on_a_clean_stop_a_half_hung_and_an_unwritable_primary():
     assert calls(D.UNWRITABLE, on_unwritable="failover")
 
 
-def test_a_write_check_that_our_role_may_not_make_is_our_fault_and_hides_no_crash():
-    assert diagnosed(written(Outcome.MISCONFIGURED), streaming()) is D.MISCONFIGURED
-    assert diagnosed(written(Outcome.FAILING), streaming()) is D.UNWRITABLE
+def test_denied_write_check_is_misconfiguration_and_does_not_hide_crash():
+    assert diagnosed(with_write_check(Outcome.MISCONFIGURED), streaming()) is D.MISCONFIGURED
+    assert diagnosed(with_write_check(Outcome.FAILING), streaming()) is D.UNWRITABLE
 
     def crashed_after_it(name, at):
         return replace(dead()(name, at), write=look(Outcome.MISCONFIGURED, at))
@@ -264,7 +264,7 @@ def test_a_write_check_that_our_role_may_not_make_is_our_fault_and_hides_no_cras
     assert diagnosed(crashed_after_it, gone()) is diagnosed(dead(), gone()) is D.CRASHED
 
 
-def test_a_shutdown_that_never_ends_is_a_stop_once_its_time_is_up():
+def test_endless_shutdown_counts_as_clean_stop_after_recovery_limit():
     daemon = watching()
     waits, gives_up = replace(PAIR, on_clean_stop="wait"), daemon.at + 1 + PAIR.recovery_limit_s
     while daemon.at < gives_up - 1:
@@ -277,14 +277,14 @@ def test_a_shutdown_that_never_ends_is_a_stop_once_its_time_is_up():
     assert isinstance(daemon.sees(says(Outcome.SHUTTING_DOWN), streaming()).state, Fencing)
 
 
-def test_a_full_server_is_never_failed_over_however_long_it_is_full():
+def test_too_many_connections_never_causes_failover():
     daemon = watching()
     for _ in range(2 * round(PAIR.recovery_limit_s)):
         daemon.sees(says(Outcome.TOO_MANY_CONNECTIONS), streaming())
     assert isinstance(daemon.state, Suspect)
 
 
-def test_without_a_journal_it_is_blind():
+def test_failing_journal_is_diagnosed_as_blind():
     daemon = watching()
     seen = view(dead(), cut_off(), at=daemon.at + 1)
     failing = replace(seen, journal_failing="no space left on device")
@@ -293,6 +293,6 @@ def test_without_a_journal_it_is_blind():
     assert memory.failed_rounds == 0
 
 
-def test_no_override_goes_against_a_veto_or_our_own_blindness():
+def test_veto_and_blind_diagnoses_cannot_be_overridden():
     assert {D.BLIND, D.PARTITIONED, D.SPLIT_BRAIN, D.DEMOTED, D.UNCLEAR}.isdisjoint(OVERRIDABLE)
     assert FINE <= OVERRIDABLE

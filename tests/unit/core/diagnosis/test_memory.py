@@ -41,7 +41,7 @@ def rounds(daemon):
     return daemon.machine.memory.failed_rounds
 
 
-def test_a_failed_round_is_counted_once_however_often_it_is_seen():
+def test_failed_round_is_counted_once_if_observed_twice():
     daemon = watching().sees(hung(), streaming(age=20))
     primary = daemon.machine.view.report(PG1)
     again = ClusterView({PG1: primary, PG2: streaming(age=21)(PG2, daemon.at + 0.5)})
@@ -50,28 +50,28 @@ def test_a_failed_round_is_counted_once_however_often_it_is_seen():
     assert memory.failed_rounds == 1
 
 
-def test_a_round_that_our_own_fault_has_spoilt_is_not_counted():
+def test_round_with_fault_on_daemon_side_is_not_counted():
     daemon = watching()
-    ours = replace(hung()(PG1, daemon.at + 1), our_fault=True)
-    seen = ClusterView({PG1: ours, PG2: streaming()(PG2, daemon.at + 1)})
+    faulty = replace(hung()(PG1, daemon.at + 1), our_fault=True)
+    seen = ClusterView({PG1: faulty, PG2: streaming()(PG2, daemon.at + 1)})
     assert observe(daemon.machine.memory, seen, PAIR).failed_rounds == 0
-    spoilt = replace(view(hung(), streaming(), at=daemon.at + 1), our_network_down=True)
-    assert observe(daemon.machine.memory, spoilt, PAIR).failed_rounds == 0
+    network_down = replace(view(hung(), streaming(), at=daemon.at + 1), our_network_down=True)
+    assert observe(daemon.machine.memory, network_down, PAIR).failed_rounds == 0
 
 
-def test_any_well_formed_refusal_is_a_proof_of_life():
+def test_error_reply_from_server_resets_failed_rounds():
     for outcome in (Outcome.TOO_MANY_CONNECTIONS, Outcome.STARTING_UP, Outcome.MISCONFIGURED):
         daemon = watching().sees(hung(), streaming(age=20)).sees(says(outcome), streaming())
         assert rounds(daemon) == 0
         assert daemon.machine.memory.doubt is None
 
 
-def test_a_server_that_speaks_of_its_own_death_is_no_proof_of_life():
+def test_reply_reporting_server_failure_counts_as_failed_round():
     daemon = watching().sees(says(Outcome.FAILING), streaming(age=20))
     assert rounds(daemon) == 1
 
 
-def test_a_standby_that_heard_the_primary_after_the_round_began_keeps_it_alive():
+def test_message_received_by_standby_during_round_resets_failed_rounds():
     daemon = watching()
     for _ in range(5):
         daemon.sees(hung(), streaming(age=0.0))
@@ -84,14 +84,14 @@ def test_a_standby_that_heard_the_primary_after_the_round_began_keeps_it_alive()
         daemon.at += 0.5
 
 
-def test_a_walreceiver_row_alone_is_not_hearing():
+def test_walreceiver_without_recent_message_is_not_a_sign_of_life():
     daemon = watching()
     for age in (21.0, 22.0, 23.0):
         daemon.sees(hung(), streaming(age=age))
     assert rounds(daemon) == 3
 
 
-def test_what_a_cascading_standby_hears_is_its_own_upstream():
+def test_message_received_by_cascading_standby_is_not_a_sign_of_life():
     daemon = watching(TRIO)
     cascading = streaming(age=0.0, upstream=HOSTS[PG2])
     for _ in range(3):
@@ -99,7 +99,7 @@ def test_what_a_cascading_standby_hears_is_its_own_upstream():
     assert rounds(daemon) == 3
 
 
-def test_a_received_position_that_moves_is_hearing_and_a_replayed_one_is_not():
+def test_advancing_receive_lsn_is_a_sign_of_life_but_replay_lsn_is_not():
     receiving = watching()
     replaying = watching()
     for n in range(1, 5):
@@ -109,7 +109,7 @@ def test_a_received_position_that_moves_is_hearing_and_a_replayed_one_is_not():
     assert rounds(replaying) == 4
 
 
-def test_a_socket_that_answered_in_an_earlier_round_proves_nothing_of_this_one():
+def test_socket_reply_from_earlier_round_is_not_a_sign_of_life():
     daemon = watching().sees(hung(socket=Outcome.OK), streaming(age=20))
     stale = daemon.machine.view.report(PG1).host
     for _ in range(3):
@@ -120,7 +120,7 @@ def test_a_socket_that_answered_in_an_earlier_round_proves_nothing_of_this_one()
     assert rounds(daemon) == 3
 
 
-def test_a_host_is_calibrated_once_it_has_seen_the_server_that_sql_sees():
+def test_host_is_calibrated_when_host_and_sql_probes_see_same_server():
     calibration = watching().machine.memory.calibrations[PG1]
     assert (calibration.boot_id, calibration.postmaster_pid) == ("boot", 10)
     foreign = replace(healthy()(PG1, 1.0), server=None)
@@ -128,7 +128,7 @@ def test_a_host_is_calibrated_once_it_has_seen_the_server_that_sql_sees():
     assert not observe(blank, ClusterView({PG1: foreign}), PAIR).calibrations
 
 
-def test_a_look_at_a_directory_on_which_the_server_no_longer_runs_finds_nothing_dead():
+def test_crash_is_not_diagnosed_from_directory_the_server_no_longer_uses():
     daemon = watching()
     elsewhere = replace(healthy(postmaster_started="1700000900")(PG1, 104.0), host=host(104.0))
     daemon.happens(Observed(ClusterView({PG1: elsewhere, PG2: streaming()(PG2, 104.0)})))
@@ -136,7 +136,7 @@ def test_a_look_at_a_directory_on_which_the_server_no_longer_runs_finds_nothing_
     assert daemon.machine.diagnosis is Diagnosis.UNCLEAR
 
 
-def test_a_server_that_was_started_anew_is_calibrated_by_the_next_look_at_its_host():
+def test_restarted_server_is_recalibrated_by_next_host_probe():
     daemon = watching().sees(healthy(postmaster_started="1700000900"), streaming())
     assert PG1 not in daemon.machine.memory.calibrations
     again = healthy(postmaster_started="1700000900")(PG1, 105.0)
@@ -146,22 +146,22 @@ def test_a_server_that_was_started_anew_is_calibrated_by_the_next_look_at_its_ho
     assert daemon.machine.memory.calibrations[PG1].postmaster_started == "1700000900"
 
 
-def test_the_highest_epoch_of_any_host_is_remembered():
+def test_highest_epoch_of_any_host_is_remembered():
     assert watching(primary=healthy(epoch=7)).machine.next_epoch == 8
 
 
-def test_the_primary_is_at_least_where_its_last_checkpoint_was():
+def test_last_checkpoint_is_lower_bound_for_primary_lsn():
     memory = replace(watching().machine.memory, primary_lsn=None, primary_lsn_at=None)
     after = observe(memory, view(dead(), cut_off(), at=200), PAIR)
     assert after.primary_lsn == Lsn(HERE - 1000)
 
 
-def test_the_peak_rate_is_that_between_two_rounds():
+def test_peak_wal_rate_is_measured_between_two_rounds():
     daemon = watching().sees(healthy(HERE + 5000), streaming()).sees(healthy(HERE), streaming())
     assert 4900 < daemon.machine.memory.peak_wal_rate < 5100
 
 
-def test_a_standby_is_known_by_its_address_where_no_other_node_has_that():
+def test_standby_is_identified_by_address_only_if_it_is_unique():
     senders = (Sender("walreceiver", HOSTS[PG2], "streaming", "sync", Lsn(HERE)),)
     daemon = watching(primary=healthy(sync="*", senders=senders))
     assert daemon.machine.memory.application_names == {PG2: "walreceiver"}
@@ -170,7 +170,7 @@ def test_a_standby_is_known_by_its_address_where_no_other_node_has_that():
     assert watching(shared, primary=healthy(senders=senders)).machine.memory.application_names == {}
 
 
-def test_a_promise_outlives_the_standby_that_kept_it():
+def test_sync_guarantee_persists_after_standby_is_lost():
     senders = (Sender("pg2", "", "streaming", "sync", Lsn(HERE)),)
     daemon = watching(primary=healthy(sync="pg2", senders=senders))
     daemon.sees(healthy(sync="pg2"), gone())
@@ -181,12 +181,12 @@ def test_a_promise_outlives_the_standby_that_kept_it():
     assert daemon.machine.memory.promise is None
 
 
-def test_a_look_from_before_a_node_became_the_primary_is_not_of_the_primary():
+def test_probe_from_before_promotion_is_not_counted_against_primary():
     memory = replace(watching().machine.memory, primary_since=Instant(500.0))
     assert observe(memory, view(hung(), cut_off(), at=499), PAIR).failed_rounds == 0
 
 
-def test_the_one_writable_node_is_of_this_cluster_and_of_no_lower_timeline():
+def test_only_writer_must_match_cluster_and_not_be_on_older_timeline():
     memory = watching().machine.memory
     assert Machine(view=view(dead(), healthy(timeline=2)), memory=memory).only_writer == PG2
     assert Machine(view=view(healthy(), healthy(timeline=2)), memory=memory).only_writer is None

@@ -44,106 +44,106 @@ def sees(daemon, daemons, rounds=1):
     """Run rounds in which the primary is silent and refuses the standby host's connections."""
     for _ in range(rounds):
         daemon.at += 1.0
-        found = replace(view(gone(), cut_off(), at=daemon.at), daemons=daemons(daemon.at))
-        daemon.happens(Observed(found))
+        cluster_view = replace(view(gone(), cut_off(), at=daemon.at), daemons=daemons(daemon.at))
+        daemon.happens(Observed(cluster_view))
     return daemon
 
 
-def test_a_primary_that_another_daemon_reaches_is_partitioned_however_long_that_lasts():
+def test_primary_reachable_by_another_daemon_stays_partitioned():
     daemon = sees(watching(), lambda at: another(at + 0.1, heard=True), rounds=30)
     assert daemon.machine.diagnosis is Diagnosis.PARTITIONED
     assert daemon.machine.incident is None
 
 
-def test_a_primary_that_no_daemon_reaches_is_unreachable():
+def test_primary_that_no_daemon_reaches_is_unreachable():
     daemon = sees(watching(), lambda at: another(at + 0.1, heard=False), rounds=2)
     assert daemon.machine.diagnosis is Diagnosis.UNREACHABLE
 
 
-def test_a_daemon_that_is_there_is_heard_before_a_primary_is_called_unreachable():
-    of_before = another(100.0, heard=True)
-    daemon = sees(watching(), lambda _: of_before, rounds=5)
+def test_unreachable_diagnosis_waits_for_fresh_report_from_each_live_daemon():
+    stale_report = another(100.0, heard=True)
+    daemon = sees(watching(), lambda _: stale_report, rounds=5)
     assert daemon.machine.diagnosis is Diagnosis.UNCLEAR
     assert (
         sees(daemon, lambda _: {}).machine.diagnosis is Diagnosis.UNREACHABLE
-    )  # its lease has ended
+    )  # The other daemon's lease has expired.
 
 
 @pytest.mark.parametrize("heard", [True, False])
-def test_what_a_daemon_says_of_another_node_says_nothing_of_the_primary(heard):
+def test_daemon_report_about_another_node_is_ignored(heard):
     daemon = sees(watching(), lambda at: another(at, heard=heard, primary=PG2), rounds=2)
     assert daemon.machine.diagnosis is Diagnosis.UNREACHABLE
 
 
-def test_a_look_of_before_the_crash_does_not_hold_a_crash_up():
+def test_daemon_report_from_before_crash_does_not_delay_fencing():
     daemon = watching()
     before = another(daemon.at, heard=True)
     for after in (1.0, 0.21):
         daemon.at += after
-        found = replace(view(dead(), cut_off(), at=daemon.at), daemons=before)
-        daemon.happens(Observed(found))
+        cluster_view = replace(view(dead(), cut_off(), at=daemon.at), daemons=before)
+        daemon.happens(Observed(cluster_view))
     assert isinstance(daemon.state, Fencing)
 
 
-def test_the_report_has_what_other_daemons_saw_and_the_journal_reads_it_back():
-    found = replace(view(gone(), cut_off(), at=104.0), daemons=another(103.5, heard=True))
+def test_other_daemons_appear_in_observations_and_survive_serialization():
+    cluster_view = replace(view(gone(), cut_off(), at=104.0), daemons=another(103.5, heard=True))
     assert "the daemon monitor2 reaches pg1, 0.50 s before" in observation_lines(
-        found, Instant(104.0)
+        cluster_view, Instant(104.0)
     )
-    assert loads(ClusterView, dumps(found)) == found
+    assert loads(ClusterView, dumps(cluster_view)) == cluster_view
 
 
 # Taking over from another daemon.
 
 
-def test_a_failover_is_taken_up_with_its_fence_proved_anew():
-    left = crashed().fenced().machine
+def test_new_leader_resumes_failover_under_same_epoch():
+    previous = crashed().fenced().machine
     own = watching()
-    resumed = take_over_machine(left, own.machine, Instant(7.0))
+    resumed = take_over_machine(previous, own.machine, Instant(7.0))
     assert resumed.state == Starting(resuming=True)
-    assert (resumed.epoch, resumed.visit) == (left.epoch, left.visit + 1)
-    assert resumed.incident == left.incident
+    assert (resumed.epoch, resumed.visit) == (previous.epoch, previous.visit + 1)
+    assert resumed.incident == previous.incident
 
 
-def test_the_clock_of_whoever_led_before_dates_no_position_here():
-    left, own = watching(primary=healthy(HERE + 50)), watching()
+def test_new_leader_does_not_use_previous_leaders_lsn_timestamp():
+    previous, own = watching(primary=healthy(HERE + 50)), watching()
     own.at += 5
-    resumed = take_over_machine(left.machine, own.machine, Instant(own.at))
+    resumed = take_over_machine(previous.machine, own.machine, Instant(own.at))
     assert resumed.memory.primary_lsn == Lsn(HERE + 50)
     assert resumed.memory.primary_lsn_at == own.machine.memory.primary_lsn_at
     blind = replace(own.machine, memory=replace(own.machine.memory, primary_lsn_at=None))
-    assert take_over_machine(left.machine, blind, Instant(own.at)).memory.primary_lsn_at is None
+    assert take_over_machine(previous.machine, blind, Instant(own.at)).memory.primary_lsn_at is None
 
 
-def test_who_follows_shows_the_state_of_who_leads_with_times_of_its_own():
-    leads = crashed()
+def test_follower_shows_leaders_state_with_local_timestamps():
+    leader = crashed()
     own = watching()
-    shown = follower_machine(leads.machine, own.machine, Instant(7.0))
+    shown = follower_machine(leader.machine, own.machine, Instant(7.0))
     assert isinstance(shown.state, Fencing)
-    assert (shown.visit, shown.entered_at) == (leads.machine.visit, 7.0)
+    assert (shown.visit, shown.entered_at) == (leader.machine.visit, 7.0)
     assert shown.view == own.machine.view
-    later = follower_machine(leads.machine, shown, Instant(9.0))
+    later = follower_machine(leader.machine, shown, Instant(9.0))
     assert later.entered_at == 7.0
-    doubts = watching().sees(gone(), cut_off()).machine
-    assert isinstance(doubts.state, Suspect)
-    assert follower_machine(doubts, own.machine, Instant(7.0)).state == replace(
-        doubts.state, since=Instant(7.0), looked_at=Instant(7.0)
+    suspecting = watching().sees(gone(), cut_off()).machine
+    assert isinstance(suspecting.state, Suspect)
+    assert follower_machine(suspecting, own.machine, Instant(7.0)).state == replace(
+        suspecting.state, since=Instant(7.0), looked_at=Instant(7.0)
     )
 
 
-def test_who_follows_never_renews_what_who_leads_has_armed():
-    leads = armed().machine
-    assert leads.dead_man.name
-    shown = follower_machine(leads, watching().machine, Instant(7.0))
+def test_follower_does_not_renew_leaders_dead_man_switch():
+    leader = armed().machine
+    assert leader.dead_man.name
+    shown = follower_machine(leader, watching().machine, Instant(7.0))
     assert shown.dead_man is not None
     assert shown.dead_man.name == ""
 
 
-def test_who_follows_looks_anew_where_the_primary_is_another():
-    leads = watching()
-    there = replace(leads.machine, memory=replace(leads.machine.memory, primary=PG2))
+def test_follower_discards_its_probes_when_primary_changes():
+    leader = watching()
+    switched = replace(leader.machine, memory=replace(leader.machine.memory, primary=PG2))
     own = watching().machine
-    shown = follower_machine(there, own, Instant(500.0))
+    shown = follower_machine(switched, own, Instant(500.0))
     assert shown.memory.primary == PG2
     assert not shown.looked_at
 
@@ -151,59 +151,59 @@ def test_who_follows_looks_anew_where_the_primary_is_another():
 # A follower makes no decisions.
 
 
-def parts_of(course, daemon, event, *, held_back=False):
-    turn, told, parts = course.turn(event, daemon.now, daemon.policy), None, []
+def parts_of(journaled, daemon, event, *, held_back=False):
+    turn, reply, parts = journaled.turn(event, daemon.now, daemon.policy), None, []
     while True:
         try:
-            part = turn.send(told)
+            part = turn.send(reply)
         except StopIteration as end:
             return parts, end.value
         parts.append(part)
         at = daemon.now.monotonic
-        told = JournalWritten("", at, held_back) if isinstance(part, tuple) else None
+        reply = JournalWritten("", at, held_back) if isinstance(part, tuple) else None
 
 
-def test_who_follows_journals_nothing_asks_for_nothing_and_shows_what_it_sees():
+def test_follower_updates_diagnosis_without_journaling_or_acting():
     daemon = watching()
-    course = JournaledMachine("main", daemon.machine)
-    course.follow(daemon.machine)
+    journaled = JournaledMachine("main", daemon.machine)
+    journaled.follow(daemon.machine)
     for after in (1.0, 0.21):
         daemon.at += after
-        parts, done = parts_of(course, daemon, Observed(view(dead(), cut_off(), at=daemon.at)))
-        assert [type(one) for one in parts] == [StepDone]
+        parts, done = parts_of(journaled, daemon, Observed(view(dead(), cut_off(), at=daemon.at)))
+        assert [type(part) for part in parts] == [StepDone]
         assert not done
-    assert isinstance(course.machine.state, Watching)
-    assert course.machine.diagnosis is Diagnosis.CRASHED
-    assert parts_of(course, daemon, OperatorPause("me")) == ([], False)
-    assert course.resume(daemon.policy).effects == ()
+    assert isinstance(journaled.machine.state, Watching)
+    assert journaled.machine.diagnosis is Diagnosis.CRASHED
+    assert parts_of(journaled, daemon, OperatorPause("me")) == ([], False)
+    assert journaled.resume(daemon.policy).effects == ()
 
 
-def test_who_loses_the_lease_while_it_writes_does_nothing_of_it_and_its_journal_has_not_failed():
+def test_losing_lease_during_write_drops_step_without_journal_failure():
     daemon = watching()
-    course = JournaledMachine("main", daemon.machine)
+    journaled = JournaledMachine("main", daemon.machine)
     daemon.at += 1.0
-    parts_of(course, daemon, Observed(view(dead(), cut_off(), at=daemon.at)))
+    parts_of(journaled, daemon, Observed(view(dead(), cut_off(), at=daemon.at)))
     daemon.at += 0.21
     event = Observed(view(dead(), cut_off(), at=daemon.at))
-    parts, done = parts_of(course, daemon, event, held_back=True)
-    assert not any(isinstance(one, EffectsToStart) for one in parts)
+    parts, done = parts_of(journaled, daemon, event, held_back=True)
+    assert not any(isinstance(part, EffectsToStart) for part in parts)
     assert not done
-    assert not course.leads
-    assert course.journal_failing == ""
-    assert not isinstance(course.machine.state, Fencing)
+    assert not journaled.leads
+    assert journaled.journal_failing == ""
+    assert not isinstance(journaled.machine.state, Fencing)
 
 
-def test_who_leads_again_asks_again_for_what_it_had_asked_for():
+def test_reelected_leader_requests_pending_effects_again():
     daemon = crashed()
-    course = JournaledMachine("main", daemon.machine)
-    asked = course.resume(daemon.policy).effects
+    journaled = JournaledMachine("main", daemon.machine)
+    asked = journaled.resume(daemon.policy).effects
     assert asked
-    course.follow(daemon.machine)
-    course.lead(daemon.machine)
-    assert course.resume(daemon.policy).effects == asked
+    journaled.follow(daemon.machine)
+    journaled.lead(daemon.machine)
+    assert journaled.resume(daemon.policy).effects == asked
 
 
-def test_who_takes_up_that_a_standby_was_asked_fences_the_primary_before_it_is_asked_again():
+def test_new_leader_fences_primary_before_repeating_inherited_promotion():
     """A promotion request forged in etcd must not be able to bypass the fence."""
     forged = replace(crashed().machine, promotion_requested=frozenset({PG2}))
     own = watching()

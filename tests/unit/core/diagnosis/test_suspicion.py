@@ -32,7 +32,7 @@ from tests.support.builders import (
 from tests.support.failover_stages import NEW_PRIMARY, QUIET
 
 
-def test_the_only_writable_node_is_the_primary_and_nobody_is_waited_for():
+def test_startup_adopts_primary_only_if_exactly_one_node_is_writable():
     assert Daemon().sees(dead(), streaming()).state == Starting()
     assert watching().machine.memory.primary == PG1
     assert isinstance(Daemon().sees(healthy(), healthy()).state, Blocked)
@@ -45,7 +45,7 @@ def on_timeline_two(name, at):
     return replace(seen, host=replace(seen.host, facts=facts))
 
 
-def test_a_first_start_adopts_nobody_whose_timeline_another_node_has_left_behind():
+def test_first_start_does_not_adopt_primary_on_superseded_timeline():
     daemon = Daemon(TRIO).sees(healthy(), gone(), on_timeline_two)
     assert daemon.state.reason is BlockReason.DEMOTED
     assert "pg3 has seen timeline 2" in daemon.state.why
@@ -56,7 +56,7 @@ def test_a_first_start_adopts_nobody_whose_timeline_another_node_has_left_behind
     assert (daemon.state, daemon.machine.memory.primary) == (Watching(), PG1)
 
 
-def test_a_crash_is_acted_on_at_the_second_look_150_ms_after_the_first_began():
+def test_crash_is_fenced_on_second_probe_150_ms_after_first():
     daemon = watching().sees(dead(), cut_off())
     assert isinstance(daemon.state, Suspect)
     assert isinstance(daemon.sees(dead(), cut_off(), after=0.14).state, Suspect)
@@ -66,19 +66,19 @@ def test_a_crash_is_acted_on_at_the_second_look_150_ms_after_the_first_began():
     assert daemon.asks == (fence, ReadSettings(PG2, epoch))
 
 
-def test_one_look_seen_twice_is_one_look():
+def test_deadlines_do_not_count_as_second_probe():
     daemon = watching().sees(dead(), cut_off())
     for _ in range(5):
         assert isinstance(daemon.wakes(0.2).state, Suspect)
 
 
-def test_a_second_look_that_finds_something_else_begins_anew():
+def test_different_diagnosis_restarts_crash_confirmation():
     daemon = watching().sees(dead(), cut_off()).sees(hung(), QUIET, after=0.25)
     assert isinstance(daemon.sees(dead(), cut_off(), after=0.25).state, Suspect)
     assert isinstance(daemon.sees(dead(), cut_off(), after=0.25).state, Fencing)
 
 
-def test_without_the_fast_path_a_crash_waits_for_the_threshold():
+def test_crash_waits_for_threshold_without_fast_path():
     daemon = watching(replace(PAIR, fast_path=False))
     waited = 0
     while not isinstance(daemon.sees(dead(), cut_off()).state, Fencing):
@@ -86,7 +86,7 @@ def test_without_the_fast_path_a_crash_waits_for_the_threshold():
     assert waited == 3
 
 
-def test_a_hang_of_an_idle_primary_is_acted_on_about_four_seconds_later():
+def test_hung_idle_primary_is_fenced_within_four_seconds():
     daemon = watching()
     began = daemon.at
     while not isinstance(daemon.state, Fencing):
@@ -97,7 +97,7 @@ def test_a_hang_of_an_idle_primary_is_acted_on_about_four_seconds_later():
     assert daemon.state.mode is StopMode.IMMEDIATE
 
 
-def test_a_primary_that_answers_again_before_the_threshold_is_left_alone():
+def test_primary_that_recovers_before_threshold_is_not_fenced():
     daemon = watching().sees(hung(), QUIET).sees(hung(), QUIET).sees(healthy(), streaming())
     assert daemon.state == Watching()
     assert isinstance(daemon.sees(hung(), QUIET).state, Suspect)
@@ -116,7 +116,7 @@ def test_a_primary_that_answers_again_before_the_threshold_is_left_alone():
         (hung(), gone()),
     ],
 )
-def test_what_does_not_call_for_it_never_leads_to_a_fence(primary, standby):
+def test_inconclusive_diagnosis_never_starts_fencing(primary, standby):
     daemon = watching()
     for _ in range(100):
         daemon.sees(primary, standby)
@@ -124,14 +124,14 @@ def test_what_does_not_call_for_it_never_leads_to_a_fence(primary, standby):
 
 
 @pytest.mark.parametrize("mode", [Mode.MANUAL, Mode.OBSERVE])
-def test_who_waits_for_an_operator_stays_suspect(mode):
+def test_manual_and_observe_modes_stay_suspect(mode):
     daemon = watching(replace(PAIR, mode=mode))
     for _ in range(10):
         daemon.sees(dead(), cut_off())
     assert isinstance(daemon.state, Suspect)
 
 
-def test_blindness_is_no_news_of_the_primary():
+def test_blind_round_does_not_clear_suspicion():
     daemon = watching().sees(dead(), cut_off()).sees(gone(), gone())
     assert isinstance(daemon.state, Suspect)
     assert isinstance(daemon.sees(dead(), cut_off()).state, Fencing)
@@ -139,17 +139,15 @@ def test_blindness_is_no_news_of_the_primary():
 
 @pytest.mark.parametrize("reached", [True, False], ids=["our fault", "nothing is reached"])
 @pytest.mark.parametrize("outcome", [Outcome.STARTING_UP, Outcome.SHUTTING_DOWN])
-def test_what_was_seen_before_we_were_blind_for_long_and_after_it_did_not_last_all_the_time(
-    outcome, reached
-):
+def test_long_blind_period_restarts_recovery_limit(outcome, reached):
     """The primary may have restarted twice and been healthy while the daemon was blind."""
 
     def blind(after):
         daemon.at += after
         seen = view(says(outcome), cut_off(), at=daemon.at)
         nothing = view(gone(), gone(), at=daemon.at)
-        dark = replace(seen, our_network_down=True) if reached else nothing
-        daemon.happens(Observed(dark))
+        blind_view = replace(seen, our_network_down=True) if reached else nothing
+        daemon.happens(Observed(blind_view))
         assert daemon.machine.diagnosis is Diagnosis.BLIND
 
     daemon = watching()
@@ -161,14 +159,14 @@ def test_what_was_seen_before_we_were_blind_for_long_and_after_it_did_not_last_a
     for _ in range(3):
         daemon.sees(says(outcome), cut_off())
         assert isinstance(daemon.state, Suspect)
-    if reached:  # a moment of ours in between is no break
+    if reached:  # A brief fault on the daemon's side does not restart the limit.
         blind(after=1)
     for _ in range(int(PAIR.recovery_limit_s) - 2):
         daemon.sees(says(outcome), cut_off())
     assert isinstance(daemon.state, Fencing)
 
 
-def test_somebody_elses_promotion_is_adopted_and_a_lower_timeline_never():
+def test_external_promotion_is_adopted_but_older_timeline_is_not():
     daemon = watching().sees(dead(), NEW_PRIMARY).sees(dead(), NEW_PRIMARY)
     assert daemon.state == Watching()
     assert daemon.machine.memory.primary == PG2

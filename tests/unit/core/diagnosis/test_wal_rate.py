@@ -20,7 +20,7 @@ def writing(rate):
     return replace(machine, memory=replace(machine.memory, peak_wal_rate=rate))
 
 
-def test_a_primary_that_writes_a_little_faster_each_round_is_not_journaled_each_round():
+def test_slowly_rising_wal_rate_is_not_journaled():
     peaks = [50_000.0 + faster for faster in range(0, 15_000, 50)]
     journaled = [
         durable_change(writing(before), writing(after))
@@ -29,12 +29,12 @@ def test_a_primary_that_writes_a_little_faster_each_round_is_not_journaled_each_
     assert not any(journaled)
 
 
-def test_one_that_writes_twice_as_fast_is():
+def test_doubled_wal_rate_is_journaled():
     assert durable_change(writing(50_000.0), writing(100_000.0))
     assert not durable_change(writing(100_000.0), writing(50_000.0))
 
 
-def test_a_burst_counts_in_full_at_first_and_no_more_ten_minutes_later():
+def test_burst_counts_fully_then_decays_within_ten_minutes():
     daemon = watching().sees(healthy(HERE + 30 * MEGABYTE), streaming())
     peak = daemon.machine.memory.peak_wal_rate
     assert peak == pytest.approx(30 * MEGABYTE, rel=0.01)
@@ -45,21 +45,21 @@ def test_a_burst_counts_in_full_at_first_and_no_more_ten_minutes_later():
     assert daemon.machine.memory.peak_wal_rate < peak / 1000
 
 
-def test_a_primary_that_is_not_seen_may_write_as_fast_as_before():
+def test_peak_wal_rate_does_not_decay_while_primary_is_unreachable():
     daemon = watching().sees(healthy(HERE + 30 * MEGABYTE), streaming())
     peak = daemon.machine.memory.peak_wal_rate
     assert daemon.sees(gone(), streaming(), after=3600).machine.memory.peak_wal_rate == peak
 
 
 @pytest.mark.parametrize("rate", [0.0, 0.5, 1.0, 65_535.9, 65_536.0, 65_536.1, 5e9])
-def test_after_a_restart_nothing_that_was_not_journaled_was_faster(rate):
+def test_restored_wal_rate_covers_any_unjournaled_increase(rate):
     journaled = writing(rate)
-    known = restore_machine(journaled, Instant(0.0)).memory.peak_wal_rate
-    assert rate <= known <= max(1.0, 2 * rate)
-    assert not durable_change(journaled, writing(known))
-    assert durable_change(journaled, writing(max(known, NO_MATTER) + 1))
+    restored = restore_machine(journaled, Instant(0.0)).memory.peak_wal_rate
+    assert rate <= restored <= max(1.0, 2 * rate)
+    assert not durable_change(journaled, writing(restored))
+    assert durable_change(journaled, writing(max(restored, NO_MATTER) + 1))
 
 
-def test_restart_after_restart_tells_no_more_than_the_first():
+def test_repeated_restarts_do_not_inflate_wal_rate():
     once = restore_machine(writing(5_000.0), Instant(0.0))
     assert restore_machine(once, Instant(0.0)).memory.peak_wal_rate == once.memory.peak_wal_rate

@@ -10,7 +10,7 @@ FIRST = lineage(T1, ())
 
 
 @pytest.mark.parametrize(
-    ("one", "other", "fork"),
+    ("first", "second", "fork"),
     [
         (FIRST, lineage(T2, [(T1, A)]), A),
         (lineage(T2, [(T1, A)]), FIRST, A),
@@ -24,27 +24,27 @@ FIRST = lineage(T1, ())
         (lineage(T3, [(T2, A)]), FIRST, None),
     ],
 )
-def test_the_fork_is_the_last_position_that_both_came_through(one, other, fork):
-    assert fork_point(one, other) == fork
+def test_fork_point_is_last_position_common_to_both_histories(first, second, fork):
+    assert fork_point(first, second) == fork
 
 
-def test_what_lies_beyond_the_fork_is_read_timeline_by_timeline():
+def test_wal_after_fork_is_split_by_timeline():
     assert branches(FIRST, A) == (Branch(T1, A, None),)
-    came_far = lineage(T3, [(T1, A), (T2, B)])
-    assert branches(came_far, C) == (Branch(T3, C, None),)
-    assert branches(came_far, Lsn(50)) == (
+    history = lineage(T3, [(T1, A), (T2, B)])
+    assert branches(history, C) == (Branch(T3, C, None),)
+    assert branches(history, Lsn(50)) == (
         Branch(T1, Lsn(50), A),
         Branch(T2, A, B),
         Branch(T3, B, None),
     )
     # The timeline ends exactly at the fork, so none of its WAL has diverged.
-    assert branches(came_far, A) == (Branch(T2, A, B), Branch(T3, B, None))
+    assert branches(history, A) == (Branch(T2, A, B), Branch(T3, B, None))
 
 
-def test_it_says_how_sure_it_is():
+def test_incomplete_count_is_described_as_lower_bound():
     assert divergence().sentence == (
         "pg1 has 7 transactions and 900 bytes of WAL that pg2 lacks, from 0/64 on"
     )
-    part = divergence(complete=False, running=True).sentence
-    assert "at least 7 transactions and at least 900 bytes" in part
-    assert part.endswith("and still takes writes")
+    incomplete = divergence(complete=False, running=True).sentence
+    assert "at least 7 transactions and at least 900 bytes" in incomplete
+    assert incomplete.endswith("and still takes writes")

@@ -24,7 +24,7 @@ from tests.support.builders import (
 MEGABYTE = 1_000_000
 
 
-def test_standbys_of_one_name_are_not_one_standby():
+def test_standbys_sharing_a_name_are_counted_separately():
     both = (
         sender(PG2, "sync", name="walreceiver"),
         sender(PG3, "potential", name="walreceiver"),
@@ -37,7 +37,7 @@ def test_standbys_of_one_name_are_not_one_standby():
     assert isinstance(daemon.state, Blocked)
 
 
-def test_a_promise_never_seen_in_force_excuses_no_loss():
+def test_guarantee_never_seen_in_force_does_not_excuse_loss():
     lag = 30 * MEGABYTE
     in_force = healthy(sync="pg2", senders=(sender(PG2, "sync"),))
     changed = healthy(sync="pg3", senders=(sender(PG3),))
@@ -50,7 +50,7 @@ def test_a_promise_never_seen_in_force_excuses_no_loss():
     assert isinstance(daemon.state, Blocked)
 
 
-def test_a_promise_is_the_new_one_as_soon_as_it_is_seen_in_force():
+def test_new_guarantee_applies_once_seen_in_force():
     daemon = Daemon(TRIO)
     for _ in range(3):
         before = healthy(sync="pg2", senders=(sender(PG2, "sync"),))
@@ -78,16 +78,16 @@ def test_a_promise_is_the_new_one_as_soon_as_it_is_seen_in_force():
         ("ANY 2 (*)", 2, ("*",)),
     ],
 )
-def test_every_way_of_writing_it_is_understood(setting, count, names):
+def test_every_syntax_of_setting_is_parsed(setting, count, names):
     assert parse_setting(setting) == Requirement(count, names)
 
 
 @pytest.mark.parametrize("setting", ["", "  "])
-def test_an_empty_setting_promises_nothing(setting):
+def test_empty_setting_has_no_requirement(setting):
     assert parse_setting(setting) is None
 
 
-def test_names_are_compared_without_case_and_a_star_covers_any():
+def test_names_match_case_insensitively_and_star_matches_any():
     requirement = parse_setting("S1")
     assert requirement is not None
     assert requirement.covers("s1")

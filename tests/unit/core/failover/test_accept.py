@@ -20,13 +20,13 @@ from tests.support.unblocking import Cluster
 OLD, NEW = (Installation(f"/{name}", "/bin", 5432, "/run") for name in ("old", "new"))
 
 
-def test_another_data_directory_is_refused_nobody_else_and_accepted_once():
-    def at(found):
-        return lambda name, at: replace(streaming()(name, at), installation=found)
+def test_changed_data_directory_is_accepted_once_for_that_node_only():
+    def at(installation):
+        return lambda name, at: replace(streaming()(name, at), installation=installation)
 
     daemon = watching().sees(healthy(), at(OLD)).sees(healthy(), at(NEW))
-    told = changed_identity(daemon.machine.memory, daemon.machine.view.report(PG2))
-    assert told == {"data_dir": "its data directory was /old and is /new now"}
+    changes = changed_identity(daemon.machine.memory, daemon.machine.view.report(PG2))
+    assert changes == {"data_dir": "its data directory was /old and is /new now"}
     refused = command_refusal(daemon.machine, OperatorAccepts("me", PG1), daemon.policy)
     assert refused == "pg1 has the same data directory as before"
     memory = daemon.told(OperatorAccepts("me", PG2)).machine.memory
@@ -34,18 +34,18 @@ def test_another_data_directory_is_refused_nobody_else_and_accepted_once():
     assert command_refusal(daemon.machine, OperatorAccepts("me", PG2), daemon.policy)
 
 
-def test_an_upgraded_cluster_is_accepted_by_its_primary_alone():
+def test_upgraded_cluster_is_accepted_only_through_its_primary():
     """Accepting the primary also accepts its standbys, wherever their data now is."""
     upgraded = of_another_cluster(healthy()), of_another_cluster(streaming())
     cluster = Cluster(watching().sees(*upgraded).sees(*upgraded), *upgraded)
     for node in ("pg1", "pg2"):
         assert "another cluster" in cluster.status["nodes"][node]["changed"]["system_identifier"]
-    said, ended = cluster.types("failoverd accept pg2")
-    assert (ended, "name its primary" in said) == (1, True)
-    said, ended = cluster.types("failoverd accept pg1")
-    assert (ended, "the cluster before is forgotten" in said) == (0, True)
+    output, exit_code = cluster.types("failoverd accept pg2")
+    assert (exit_code, "name its primary" in output) == (1, True)
+    output, exit_code = cluster.types("failoverd accept pg1")
+    assert (exit_code, "the cluster before is forgotten" in output) == (0, True)
     cluster.daemon.sees(*upgraded)
-    assert [one["changed"] for one in cluster.status["nodes"].values()] == [{}, {}]
+    assert [entry["changed"] for entry in cluster.status["nodes"].values()] == [{}, {}]
     assert cluster.types("failoverd accept pg1")[1] == 1
 
 
@@ -53,7 +53,7 @@ KEYS = [asyncssh.generate_private_key("ssh-ed25519") for _ in range(3)]
 PUBLIC = [key.export_public_key().decode().strip() for key in KEYS]
 
 
-def test_a_host_is_known_by_its_new_key_alone_and_others_as_before(tmp_path):
+def test_replacing_host_key_keeps_other_entries_and_permissions(tmp_path):
     file, (old, new, other) = tmp_path / "known_hosts", PUBLIC
     kept = f"# of ours\n@cert-authority *.example.com {other}\n[pg1]:2222 {other}\npg2 {other}\n"
     file.write_text(f"{kept}pg1,pg3 {old}\npg1 {other}\n*.example.com {other}\nno key\n")
@@ -71,10 +71,10 @@ def test_a_host_is_known_by_its_new_key_alone_and_others_as_before(tmp_path):
     assert f"\npg1 {new}\n" in file.read_text()
 
 
-async def test_the_key_of_a_host_is_read_without_logging_in():
-    async with asyncssh.listen("127.0.0.1", 0, server_host_keys=[KEYS[0]]) as there:
-        port = there.get_port()
-        found = await read_host_key("127.0.0.1", port)
-        assert found.get_fingerprint() == KEYS[0].get_fingerprint()
+async def test_host_key_is_read_without_logging_in():
+    async with asyncssh.listen("127.0.0.1", 0, server_host_keys=[KEYS[0]]) as server:
+        port = server.get_port()
+        key = await read_host_key("127.0.0.1", port)
+        assert key.get_fingerprint() == KEYS[0].get_fingerprint()
     with pytest.raises(ValueError, match="Errno 111"):
         await read_host_key("127.0.0.1", port)

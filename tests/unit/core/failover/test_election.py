@@ -46,10 +46,10 @@ CLEAN = proof(200, control=ControlState.SHUT_DOWN, checkpoint=HERE)
 
 
 def elected(pg2=None, pg3=None, *, terms=None, memory=None, policy=TRIO):
-    known = memory or watching(TRIO).machine.memory
+    remembered = memory or watching(TRIO).machine.memory
     seen = view(dead(), pg2 or cut_off(), pg3 or cut_off(), at=110)
-    known = observe(known, seen, policy)
-    return elect(seen, known, policy, terms or ElectionTerms(16 * MB))
+    remembered = observe(remembered, seen, policy)
+    return elect(seen, remembered, policy, terms or ElectionTerms(16 * MB))
 
 
 def promised(names, synchronous=()):
@@ -57,7 +57,7 @@ def promised(names, synchronous=()):
     return replace(memory, promise=SyncGuarantee(names, frozenset(synchronous), in_force=True))
 
 
-def standing(**positions):
+def frozen_at(**positions):
     return {
         node: Frozen(node, Lsn(lsn), Timeline(1), OWN)
         for node, lsn in {PG2: positions.get("pg2"), PG3: positions.get("pg3")}.items()
@@ -65,14 +65,14 @@ def standing(**positions):
     }
 
 
-def test_the_furthest_wins_and_the_other_is_told_so():
+def test_most_advanced_standby_wins_and_other_gets_reason():
     election = elected(cut_off(lag=500), cut_off(lag=100))
     assert election.candidate == PG3
     assert election.position == Lsn(HERE - 100)
     assert election.refused == {PG2: "is behind pg3"}
 
 
-def test_priority_and_then_the_name_break_a_tie():
+def test_tie_is_broken_by_priority_then_name():
     assert elected().candidate == PG2
     preferred = {**TRIO.nodes, PG3: NodePolicy(HOSTS[PG3], priority=200)}
     assert elected(policy=replace(TRIO, nodes=preferred)).candidate == PG3
@@ -92,14 +92,14 @@ def test_priority_and_then_the_name_break_a_tie():
         (cut_off(lag=17 * MB), "max_data_loss"),
     ],
 )
-def test_a_standby_that_may_not_is_refused_with_its_reason(unfit, reason):
+def test_ineligible_standby_is_rejected_with_reason(unfit, reason):
     election = elected(unfit, gone())
     assert election.candidate is None
     assert reason in election.refused[PG2]
     assert reason in election.sentence
 
 
-def test_a_node_that_follows_an_older_timeline_or_was_never_seen_streaming_is_refused():
+def test_standby_on_older_timeline_or_never_seen_streaming_is_rejected():
     memory = watching(TRIO).machine.memory
     old = replace(memory, timeline=Timeline(2))
     assert "follows timeline 1, not 2" in elected(memory=old).refused[PG2]
@@ -107,7 +107,7 @@ def test_a_node_that_follows_an_older_timeline_or_was_never_seen_streaming_is_re
     assert "never seen streaming" in elected(memory=unseen).refused[PG2]
 
 
-def test_never_and_an_order_for_another_node_are_refusals():
+def test_priority_never_and_explicit_candidate_reject_a_standby():
     never = {**TRIO.nodes, PG2: NodePolicy(HOSTS[PG2], never=True)}
     election = elected(policy=replace(TRIO, nodes=never))
     assert (election.candidate, election.refused[PG2]) == (PG3, "has priority: never")
@@ -115,33 +115,33 @@ def test_never_and_an_order_for_another_node_are_refusals():
     assert (wanted.candidate, wanted.refused[PG2]) == (PG3, "is not pg3, which was asked for")
 
 
-def test_once_frozen_only_what_stands_still_counts():
-    terms = ElectionTerms(16 * MB, frozen=standing(pg3=HERE - 5))
+def test_only_frozen_standbys_are_eligible_after_freezing():
+    terms = ElectionTerms(16 * MB, frozen=frozen_at(pg3=HERE - 5))
     election = elected(terms=terms)
     assert (election.candidate, election.position) == (PG3, Lsn(HERE - 5))
     assert election.refused[PG2] == "could not be detached from the old primary"
 
 
-def test_a_standby_that_stands_on_another_timeline_than_it_streamed_is_refused():
+def test_standby_frozen_on_different_timeline_is_rejected():
     forked = {PG2: Frozen(PG2, Lsn(HERE), Timeline(3), OWN)}
     assert "is on timeline 3" in elected(terms=ElectionTerms(MB, frozen=forked)).refused[PG2]
 
 
-def test_no_loss_at_all_needs_a_proof():
+def test_zero_loss_limit_requires_proof():
     assert elected(terms=ElectionTerms(0)).candidate is None
-    beyond = ElectionTerms(0, proof=CLEAN, frozen=standing(pg2=HERE + 1))
+    beyond = ElectionTerms(0, proof=CLEAN, frozen=frozen_at(pg2=HERE + 1))
     election = elected(terms=beyond)
     assert election.candidate == PG2
     assert election.loss is not None
     assert election.loss.proven
 
 
-def test_the_shutdown_checkpoint_must_lie_strictly_before_the_candidate():
-    at_it = ElectionTerms(0, proof=CLEAN, frozen=standing(pg2=HERE))
+def test_candidate_must_be_strictly_past_shutdown_checkpoint():
+    at_it = ElectionTerms(0, proof=CLEAN, frozen=frozen_at(pg2=HERE))
     assert elected(terms=at_it).candidate is None
 
 
-def test_a_loss_that_nothing_is_known_of_needs_an_operators_word():
+def test_unknown_loss_requires_operator_acceptance():
     blank = replace(watching(TRIO).machine.memory, primary_lsn=None, primary_lsn_at=None)
     seen = view(gone(), cut_off(), cut_off(), at=110)
     memory = observe(blank, seen, TRIO)
@@ -149,7 +149,7 @@ def test_a_loss_that_nothing_is_known_of_needs_an_operators_word():
     assert elect(seen, memory, TRIO, ElectionTerms(16 * MB, loss_accepted=True)).candidate == PG2
 
 
-def test_the_loss_is_what_was_seen_and_what_may_have_been_written_since():
+def test_loss_is_observed_lag_plus_estimate_since_last_probe():
     memory = watching(TRIO).sees(healthy(HERE + 1000), cut_off(), cut_off()).machine.memory
     memory = observe(memory, view(gone(), cut_off(), cut_off(), at=110), TRIO)
     loss = wal_loss(Lsn(HERE), memory, None)
@@ -158,14 +158,14 @@ def test_the_loss_is_what_was_seen_and_what_may_have_been_written_since():
     assert not loss.proven
 
 
-def test_a_loss_of_which_only_a_journaled_position_is_known_is_said_to_be_the_least():
+def test_loss_from_journaled_position_alone_is_a_lower_bound():
     memory = replace(watching(TRIO).machine.memory, primary_lsn_at=None)
     loss = wal_loss(Lsn(HERE - 1000), memory, None)
     assert (loss.lost_bytes, loss.proven) == (1000, False)
     assert loss.sentence.startswith("at least 1000 bytes of WAL are lost")
 
 
-def test_a_primary_that_is_cut_off_from_us_is_counted_as_writing_until_it_is_fenced():
+def test_partitioned_primary_is_assumed_to_write_until_fenced():
     daemon = watching(TRIO).sees(healthy(HERE + 1000), cut_off(), cut_off())
     for _ in range(4):
         daemon.sees(gone(), cut_off(), cut_off())
@@ -176,19 +176,19 @@ def test_a_primary_that_is_cut_off_from_us_is_counted_as_writing_until_it_is_fen
     assert loss.lost_bytes == pytest.approx(1000 + 1000 * unseen, rel=0.01)
 
 
-def test_what_a_dead_man_asks_by_counts_as_written_too():
+def test_loss_estimate_includes_wal_written_by_dead_man_switch():
     daemon = watching(TRIO).sees(healthy(HERE + 1000), cut_off(), cut_off())
     for _ in range(4):
         daemon.sees(gone(), cut_off(), cut_off())
     memory, fenced_at = daemon.machine.memory, daemon.at + 5
     unseen = fenced_at - memory.primary_lsn_at
-    of_others = wal_loss(Lsn(HERE), memory, proof(fenced_at, kind=ProofKind.POWERED_OFF))
-    with_it = wal_loss(Lsn(HERE), memory, proof(fenced_at, kind=ProofKind.DEAD_MAN_EXPIRED))
-    asked = with_it.lost_bytes - of_others.lost_bytes
-    assert asked == pytest.approx(ASKS_BYTES_S * unseen, rel=0.01)
+    without_switch = wal_loss(Lsn(HERE), memory, proof(fenced_at, kind=ProofKind.POWERED_OFF))
+    with_switch = wal_loss(Lsn(HERE), memory, proof(fenced_at, kind=ProofKind.DEAD_MAN_EXPIRED))
+    extra_bytes = with_switch.lost_bytes - without_switch.lost_bytes
+    assert extra_bytes == pytest.approx(ASKS_BYTES_S * unseen, rel=0.01)
 
 
-def test_what_is_seen_dead_on_its_host_has_written_nothing_since():
+def test_primary_seen_dead_is_assumed_to_have_written_nothing_since():
     daemon = watching(TRIO).sees(healthy(HERE + 1000), cut_off(), cut_off())
     seen_at = daemon.machine.memory.primary_lsn_at
     for _ in range(4):
@@ -219,27 +219,27 @@ def test_what_is_seen_dead_on_its_host_has_written_nothing_since():
         ("2 (*)", gone(), PG2),
     ],
 )
-def test_n_minus_k_plus_1_of_the_promised_must_be_at_hand(names, pg3, candidate):
+def test_election_needs_n_minus_k_plus_1_synchronous_standbys(names, pg3, candidate):
     assert elected(cut_off(), pg3, memory=promised(names)).candidate == candidate
 
 
-def test_a_promised_commit_may_be_on_a_standby_that_is_further():
-    terms = ElectionTerms(16 * MB, wanted=PG3, frozen=standing(pg2=HERE, pg3=HERE - 1))
+def test_candidate_behind_another_synchronous_standby_is_rejected():
+    terms = ElectionTerms(16 * MB, wanted=PG3, frozen=frozen_at(pg2=HERE, pg3=HERE - 1))
     election = elected(terms=terms, memory=promised("ANY 1 (pg2, pg3)"))
     assert election.candidate is None
     assert "has more WAL" in election.refused[PG3]
-    level = ElectionTerms(16 * MB, wanted=PG3, frozen=standing(pg2=HERE, pg3=HERE))
+    level = ElectionTerms(16 * MB, wanted=PG3, frozen=frozen_at(pg2=HERE, pg3=HERE))
     election = elected(terms=level, memory=promised("ANY 1 (pg2, pg3)"))
     assert election.candidate == PG3
     assert election.loss is not None
     assert election.loss.proven
 
 
-def test_what_a_cure_is_hoped_for_is_not_said_to_be_without_loss():
+def test_loss_that_salvage_may_recover_is_not_reported_as_zero():
     """The standby that is ahead may hold an acknowledged commit that is not salvaged yet."""
     never = {**TRIO.nodes, PG2: NodePolicy(HOSTS[PG2], never=True)}
     terms = ElectionTerms(
-        16 * MB, frozen=standing(pg2=HERE, pg3=HERE - 4096), proof=proof(200), curable=True
+        16 * MB, frozen=frozen_at(pg2=HERE, pg3=HERE - 4096), proof=proof(200), curable=True
     )
     policy = replace(TRIO, nodes=never)
     election = elected(terms=terms, memory=promised("ANY 1 (pg2, pg3)"), policy=policy)
@@ -259,13 +259,13 @@ def suspended(letter="T", fresh=Outcome.TIMED_OUT):
             (pid, letter if pid == postmaster else state) for pid, state in on_host.facts.processes
         )
         facts = replace(on_host.facts, processes=processes)
-        lets_nobody_in = replace(cut_off()(name, at), fresh=look(fresh, at))
-        return replace(lets_nobody_in, host=replace(on_host, facts=facts))
+        no_new_connections = replace(cut_off()(name, at), fresh=look(fresh, at))
+        return replace(no_new_connections, host=replace(on_host, facts=facts))
 
     return node
 
 
-def test_a_standby_whose_postmaster_is_suspended_takes_nothing_over():
+def test_standby_with_suspended_postmaster_is_rejected():
     election = elected(suspended(), gone())
     assert election.candidate is None
     assert "suspended" in election.refused[PG2]
@@ -273,35 +273,35 @@ def test_a_standby_whose_postmaster_is_suspended_takes_nothing_over():
 
 
 @pytest.mark.parametrize("slow", [suspended(letter="S"), suspended(fresh=Outcome.OK)])
-def test_a_standby_that_is_only_slow_to_let_somebody_in_takes_over(slow):
+def test_standby_that_is_only_slow_to_connect_is_elected(slow):
     assert elected(slow, gone()).candidate == PG2
 
 
-def test_who_is_frozen_already_is_not_refused_for_a_suspended_postmaster():
-    terms = ElectionTerms(16 * MB, frozen=standing(pg2=HERE))
+def test_frozen_standby_is_not_rejected_for_suspended_postmaster():
+    terms = ElectionTerms(16 * MB, frozen=frozen_at(pg2=HERE))
     assert elected(suspended(), gone(), terms=terms).candidate == PG2
 
 
-def test_a_node_that_never_takes_over_still_holds_what_was_promised():
+def test_priority_never_standby_counts_towards_synchronous_quorum():
     never = {**TRIO.nodes, PG2: NodePolicy(HOSTS[PG2], never=True)}
-    terms = ElectionTerms(16 * MB, frozen=standing(pg2=HERE, pg3=HERE))
+    terms = ElectionTerms(16 * MB, frozen=frozen_at(pg2=HERE, pg3=HERE))
     policy = replace(TRIO, nodes=never)
     memory = promised("ANY 1 (pg2, pg3)")
     assert elected(terms=terms, memory=memory, policy=policy).candidate == PG3
 
 
-def test_a_clean_stop_proves_more_than_any_promise_asks():
-    terms = ElectionTerms(0, proof=CLEAN, frozen=standing(pg2=HERE + 1))
+def test_clean_shutdown_proof_overrides_synchronous_quorum():
+    terms = ElectionTerms(0, proof=CLEAN, frozen=frozen_at(pg2=HERE + 1))
     assert elected(cut_off(), gone(), terms=terms, memory=promised("pg3")).candidate == PG2
 
 
-def test_a_star_counts_whoever_was_seen_and_is_no_node():
+def test_star_includes_senders_that_are_not_configured_nodes():
     alone = (Sender("pg_receivewal", "203.0.113.9", "streaming", "sync", Lsn(HERE)),)
     memory = watching(TRIO, primary=healthy(sync="*", senders=alone)).machine.memory
     assert elected(memory=memory).candidate is None
 
 
-def test_a_standby_under_its_default_name_is_known_by_its_address():
+def test_standby_with_other_application_name_is_matched_by_address():
     named = tuple(sender(n, "sync", name="walreceiver" + n[-1]) for n in (PG2, PG3))
     primary = healthy(sync="ANY 1 (walreceiver2, walreceiver3)", senders=named)
     memory = watching(TRIO, primary=primary).machine.memory
@@ -313,14 +313,14 @@ def test_a_standby_under_its_default_name_is_known_by_its_address():
 # Tie-breakers, each tested with the earlier criteria equal.
 
 
-def test_between_equals_whoever_was_promised_the_commits_comes_first():
+def test_tie_prefers_synchronous_standby():
     preferred = {**TRIO.nodes, PG2: NodePolicy(HOSTS[PG2], priority=200)}
     election = elected(memory=promised("pg3"), policy=replace(TRIO, nodes=preferred))
     assert election.candidate == PG3
     assert election.refused[PG2] == "is equally good, but pg3 was promised the commits"
 
 
-def test_between_equals_whoever_has_much_less_left_to_replay_comes_first():
+def test_tie_prefers_standby_with_much_less_wal_to_replay():
     behind = cut_off(replayed_lsn=Lsn(HERE - 40 * MB))
     election = elected(behind)
     assert election.candidate == PG3
@@ -328,14 +328,14 @@ def test_between_equals_whoever_has_much_less_left_to_replay_comes_first():
     assert elected(cut_off(replayed_lsn=Lsn(HERE - 40))).candidate == PG2
 
 
-def test_the_name_that_the_primary_bore_as_a_standby_is_nobody_to_wait_for():
+def test_primarys_own_application_name_is_excluded_from_quorum():
     memory = replace(promised("ANY 1 (va, vb)"), application_names={PG1: "va", PG2: "vb"})
     assert elected(cut_off(), gone(), memory=memory).candidate == PG2
     unknown = replace(memory, application_names={PG2: "vb"})
     assert "2 of these must answer" in elected(cut_off(), gone(), memory=unknown).refused[PG2]
 
 
-def test_between_equals_whoever_streamed_from_the_primary_itself_comes_first():
+def test_tie_prefers_direct_standby_over_cascading_standby():
     memory = replace(watching(TRIO).machine.memory, upstreams={PG2: PG3})
     election = elected(memory=memory)
     assert election.candidate == PG3
@@ -343,13 +343,13 @@ def test_between_equals_whoever_streamed_from_the_primary_itself_comes_first():
     assert elected(pg3=cut_off(lag=100), memory=memory).candidate == PG2
 
 
-def test_the_order_of_the_nodes_changes_nothing():
+def test_node_order_does_not_affect_election():
     backwards = dict(reversed(TRIO.nodes.items()))
     assert elected(policy=replace(TRIO, nodes=backwards)).candidate == PG2
     assert elected().refused == {PG3: "is equally good, but pg2 comes first by name"}
 
 
-def test_a_delayed_standby_takes_over_only_where_nobody_else_can():
+def test_delayed_standby_is_elected_only_as_last_resort():
     late = cut_off(apply_delay_ms=3_600_000)
     election = elected(late, cut_off(lag=500))
     assert election.candidate == PG3
@@ -357,7 +357,7 @@ def test_a_delayed_standby_takes_over_only_where_nobody_else_can():
     assert elected(late, gone()).candidate == PG2
 
 
-def test_a_users_pause_refuses_nobody_and_a_pause_for_insufficient_settings_does():
+def test_paused_replay_rejects_standby_only_if_settings_are_too_low():
     memory = watching(TRIO).machine.memory
     memory = replace(memory, required=(("max_connections", 200),))
     paused = cut_off(replay_paused=True, limits=(("max_connections", 200),))
@@ -368,7 +368,7 @@ def test_a_users_pause_refuses_nobody_and_a_pause_for_insufficient_settings_does
     assert "max_connections is 100, and the primary's 200" in election.refused[PG2]
 
 
-def test_a_restarted_standby_is_known_once_its_replay_has_stood_still():
+def test_restarted_standby_is_eligible_once_replay_stops_advancing():
     memory = watching(TRIO).machine.memory
     candidates = []
     for at in (110.0, 111.0, 112.5):
@@ -378,7 +378,7 @@ def test_a_restarted_standby_is_known_once_its_replay_has_stood_still():
     assert candidates == [None, None, PG2]
 
 
-def test_a_promise_that_was_lowered_excuses_nothing_and_is_said():
+def test_lowered_guarantee_does_not_excuse_loss_and_is_reported():
     memory = promised("pg3")
     memory = replace(memory, promise=replace(memory.promise, void=True))
     election = elected(cut_off(lag=500), gone(), memory=memory)
@@ -391,7 +391,7 @@ def test_a_promise_that_was_lowered_excuses_nothing_and_is_said():
     )
 
 
-def test_who_failed_in_this_incident_is_not_asked_again():
+def test_candidate_that_failed_in_this_incident_is_rejected():
     election = elected(terms=ElectionTerms(16 * MB, given_up=(PG2,)))
     assert election.candidate == PG3
     assert "and failed" in election.refused[PG2]

@@ -46,24 +46,24 @@ def dies(daemon: Daemon) -> Daemon:
     return daemon
 
 
-def test_what_was_written_while_it_was_away_counts_as_lost():
+def test_writes_during_daemon_downtime_count_as_lost():
     blocked = back_after_a_while(seen_again=False).state
     assert isinstance(blocked, Blocked)
     assert blocked.reason is BlockReason.NO_CANDIDATE
     assert "may have written for" in blocked.why
 
 
-def test_one_look_at_the_primary_is_enough_to_bound_it_again():
+def test_one_probe_after_restart_bounds_loss_again():
     assert isinstance(back_after_a_while(seen_again=True).state, Fencing)
 
 
-def test_a_daemon_killed_while_the_primary_was_in_doubt_goes_by_what_it_had_seen():
+def test_daemon_restarted_while_suspect_uses_last_known_position():
     daemon = watching(replace(PAIR, salvage=False)).sees(dead(), cut_off())
     daemon.restarted()
     assert isinstance(dies(daemon).state, Fencing)
 
 
-def test_what_a_primary_that_was_cut_off_wrote_while_the_daemon_was_killed_counts_as_lost():
+def test_partitioned_primarys_writes_during_daemon_downtime_count_as_lost():
     """Applications may have reached the primary until it was powered off."""
     daemon = Daemon(replace(PAIR, salvage=False))
     for second in range(4):
@@ -77,7 +77,7 @@ def test_what_a_primary_that_was_cut_off_wrote_while_the_daemon_was_killed_count
     assert not loss.proven
 
 
-def test_what_is_written_to_a_primary_that_was_just_promoted_is_counted_by_the_one_before():
+def test_loss_on_newly_promoted_primary_uses_previous_primarys_wal_rate():
     """The new primary was probed only once, so it has no WAL rate of its own yet."""
     daemon = Daemon()
     for second in range(4):

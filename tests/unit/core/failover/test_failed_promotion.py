@@ -67,7 +67,7 @@ from tests.support.failover_stages import (
 )
 
 
-def test_a_promotion_that_was_asked_for_and_finds_the_old_primary_alive_fences_it():
+def test_old_primary_found_alive_after_promotion_request_is_fenced():
     daemon = promoting().answered(Promote, FAILED)
     daemon.sees(dead(), cut_off(), after=31).fenced().answered(Promote, ALIVE)
     daemon.sees(dead(), cut_off(), after=31).answered(Fence, ALIVE)
@@ -77,7 +77,7 @@ def test_a_promotion_that_was_asked_for_and_finds_the_old_primary_alive_fences_i
     assert isinstance(daemon.state, Promoting)
 
 
-def test_whoever_was_asked_goes_on_and_nobody_else_is_asked():
+def test_failed_promotion_is_retried_on_same_candidate():
     daemon = three_promoting().answered(Promote, FAILED)
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.PROMOTION_PENDING
@@ -91,7 +91,7 @@ def test_whoever_was_asked_goes_on_and_nobody_else_is_asked():
         daemon.answered(Promote, FAILED)
 
 
-def test_a_vouched_fence_goes_on_with_whom_was_asked():
+def test_confirmed_fence_continues_with_same_candidate():
     daemon = promoting().answered(Promote, FAILED).sees(dead(), cut_off(), after=5)
     daemon.answered(Fence, FAILED)
     daemon.told(OperatorVouches("me", PG1, "unplugged"))
@@ -99,13 +99,13 @@ def test_a_vouched_fence_goes_on_with_whom_was_asked():
     assert daemon.machine.promotion_requested == {PG2}
 
 
-def test_a_primary_that_is_well_again_ends_nothing_once_somebody_was_asked():
+def test_recovered_primary_is_still_fenced_after_promotion_request():
     daemon = promoting().answered(Promote, FAILED)
     daemon.sees(healthy(), cut_off())
     assert isinstance(daemon.state, Fencing)
 
 
-def test_an_old_primary_that_takes_writes_before_the_new_one_is_confirmed_is_fenced_again():
+def test_old_primary_writable_before_confirmation_is_fenced_again():
     for daemon in (confirming(), confirming().answered(Confirm, FAILED)):
         daemon.sees(healthy(), NEW_PRIMARY, after=0.5)
         assert isinstance(daemon.state, Fencing)
@@ -115,7 +115,7 @@ def test_an_old_primary_that_takes_writes_before_the_new_one_is_confirmed_is_fen
         assert daemon.state.candidate == PG2
 
 
-def test_nor_is_it_left_to_itself_until_a_back_off_is_over():
+def test_writable_old_primary_is_fenced_without_waiting_for_backoff():
     daemon = promoting()
     for _ in range(5):
         daemon.answered(Promote, FAILED)
@@ -127,7 +127,7 @@ def test_nor_is_it_left_to_itself_until_a_back_off_is_over():
     assert isinstance(daemon.sees(healthy(), cut_off()).state, Fencing)
 
 
-def test_a_promotion_that_its_own_guard_refused_was_not_asked_for():
+def test_refused_promotion_does_not_count_as_requested():
     daemon = promoting().answered(Promote, EffectFailed("refused", WORDS))
     assert isinstance(daemon.state, Blocked)
     daemon.sees(dead(), cut_off(), after=31).fenced()
@@ -135,21 +135,21 @@ def test_a_promotion_that_its_own_guard_refused_was_not_asked_for():
     assert [type(effect) for effect in daemon.asks] == [Freeze]
 
 
-def test_a_refusal_proves_nothing_about_an_earlier_request():
+def test_refusal_does_not_clear_earlier_promotion_request():
     daemon = promoting().answered(Promote, FAILED)
     daemon.sees(dead(), cut_off(), after=31).fenced()
     daemon.answered(Promote, EffectFailed("refused", WORDS))
     assert daemon.machine.promotion_requested == {PG2}
 
 
-def test_a_last_look_that_saw_the_old_primary_alive_asked_nobody():
+def test_promotion_aborted_by_live_old_primary_does_not_count_as_requested():
     daemon = promoting().answered(Promote, ALIVE)
     assert daemon.machine.promotion_requested == frozenset()
     daemon.answered(Fence, ALIVE)
     assert isinstance(daemon.state, Reverting)
 
 
-def test_a_candidate_that_fails_is_proved_stopped_before_the_next_one_is_asked():
+def test_failed_candidate_is_proved_stopped_before_next_is_promoted():
     daemon = asked_in_vain()
     epoch = daemon.machine.epoch
     assert [(type(e), e.node, e.epoch) for e in daemon.asks] == [(Retire, PG2, epoch)]
@@ -165,7 +165,7 @@ def test_a_candidate_that_fails_is_proved_stopped_before_the_next_one_is_asked()
     assert daemon.machine.promotion_requested == {PG3}
 
 
-def test_whom_an_operator_named_is_the_only_one_until_it_is_proved_stopped():
+def test_operators_candidate_is_kept_until_proved_stopped():
     daemon = asked_in_vain()
     machine = daemon.machine
     named = replace(machine.incident, wanted=PG2)
@@ -180,7 +180,7 @@ def test_whom_an_operator_named_is_the_only_one_until_it_is_proved_stopped():
     assert daemon.state.candidate == PG3, "rather than nobody"
 
 
-def test_a_candidate_that_is_not_proved_stopped_goes_on_being_the_one_that_is_asked():
+def test_candidate_not_proved_stopped_remains_the_candidate():
     daemon = asked_in_vain().answered(Retire, FAILED)
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.PROMOTION_PENDING
@@ -192,7 +192,7 @@ def test_a_candidate_that_is_not_proved_stopped_goes_on_being_the_one_that_is_as
     assert daemon.state.candidate == PG2
 
 
-def test_a_candidate_that_promotes_at_last_is_not_given_up():
+def test_candidate_that_promotes_late_is_not_retired():
     daemon = asked_in_vain().sees(dead(), healthy(timeline=2), cut_off())
     assert isinstance(daemon.state, Fencing)
     assert daemon.state.retires is None
@@ -201,7 +201,7 @@ def test_a_candidate_that_promotes_at_last_is_not_given_up():
     assert daemon.state.candidate == PG2
 
 
-def test_a_candidate_that_gets_on_with_its_replay_is_waited_for():
+def test_candidate_making_replay_progress_is_not_retired():
     replays = EffectFailed(REPLAYING, WORDS)
     daemon = three_promoting()
     for _ in range(4):
@@ -212,7 +212,7 @@ def test_a_candidate_that_gets_on_with_its_replay_is_waited_for():
         assert isinstance(daemon.state, Promoting)
 
 
-def test_what_a_candidate_has_still_to_replay_is_shown_with_how_long_it_takes():
+def test_remaining_replay_is_shown_with_estimated_time():
     mib = 1 << 20
     daemon = crashed().fenced().froze({PG2: HERE}).answered(Salvage, NOTHING)
     assert isinstance(daemon.state, Promoting)
@@ -225,7 +225,7 @@ def test_what_a_candidate_has_still_to_replay_is_shown_with_how_long_it_takes():
     )
 
 
-def test_a_dead_candidate_with_nobody_beside_it_is_given_up_and_the_old_primary_started_again():
+def test_only_candidate_dying_restarts_old_primary():
     daemon = crashed().fenced().froze({PG2: HERE}).answered(Salvage, NOTHING)
     daemon.answered(Promote, FAILED)
     for _ in range(2):
@@ -251,7 +251,7 @@ def test_a_dead_candidate_with_nobody_beside_it_is_given_up_and_the_old_primary_
     assert PG2 not in daemon.machine.jobs
 
 
-def test_after_another_one_took_over_whoever_was_asked_in_vain_is_said_to_be_stopped():
+def test_retired_candidate_gets_rejoin_advice_after_another_is_promoted():
     daemon = asked_in_vain().answered(Retire, Retired(WORDS)).fenced().wakes(0)
     daemon.answered(Salvage, NOTHING).answered(Promote, Promoted(WORDS))
     daemon.answered(Confirm, CONFIRMED)
@@ -259,7 +259,7 @@ def test_after_another_one_took_over_whoever_was_asked_in_vain_is_said_to_be_sto
     assert "failoverd rejoin pg2" in daemon.machine.jobs[PG2].said
 
 
-def test_whoever_was_promoted_and_is_down_is_not_given_up_and_must_be_started():
+def test_promoted_candidate_that_is_down_must_be_started():
     """Its control file shows the promotion, so it may hold commits that no other node has."""
     daemon = three_promoting().answered(Promote, FAILED)
     for _ in range(4):
@@ -278,7 +278,7 @@ def test_whoever_was_promoted_and_is_down_is_not_given_up_and_must_be_started():
     assert daemon.machine.memory.primary == PG2
 
 
-def test_whom_somebody_vouches_to_be_off_is_not_elected_for_where_it_stood():
+def test_candidate_confirmed_off_is_not_elected_from_its_last_position():
     def off(name, at):
         return replace(gone()(name, at), last_server=server(at - 60, in_recovery=True))
 
@@ -293,7 +293,7 @@ def test_whom_somebody_vouches_to_be_off_is_not_elected_for_where_it_stood():
     assert daemon.state.candidate == PG3
 
 
-def test_an_operator_may_vouch_for_a_node_that_was_asked_and_is_lost():
+def test_operator_can_confirm_lost_candidate_is_fenced():
     daemon = promoting().answered(Promote, FAILED)
     daemon.sees(dead(), streaming())
     vouch = OperatorVouches("me", PG2, "its disk is gone")
@@ -305,7 +305,7 @@ def test_an_operator_may_vouch_for_a_node_that_was_asked_and_is_lost():
     assert isinstance(daemon.state, Reverting)
 
 
-def test_whoever_was_promoted_and_has_stopped_since_is_to_be_started_and_nobody_else_is_asked():
+def test_candidate_stopped_after_promotion_is_never_retired():
     """It may have acknowledged commits before it shut down."""
     daemon = three_promoting()
     for _ in range(3):

@@ -65,7 +65,7 @@ def freezes_while_fencing(daemon):
     return daemon.asked(Freeze)
 
 
-def test_the_standbys_of_a_dead_primary_are_frozen_beside_the_fence():
+def test_standbys_of_dead_primary_are_frozen_during_fencing():
     daemon = crashed()
     (freeze,) = freezes_while_fencing(daemon)
     frozen = Frozen(PG2, Lsn(HERE), Timeline(1), OWN)
@@ -77,7 +77,7 @@ def test_the_standbys_of_a_dead_primary_are_frozen_beside_the_fence():
     assert isinstance(daemon.wakes(0).state, Salvaging)
 
 
-def test_a_standby_frozen_beside_the_fence_counts_when_the_proof_came_first():
+def test_freeze_reply_arriving_after_fence_proof_is_used():
     daemon = crashed()
     (freeze,) = freezes_while_fencing(daemon)
     asked_at = daemon.machine.visit
@@ -87,7 +87,7 @@ def test_a_standby_frozen_beside_the_fence_counts_when_the_proof_came_first():
     assert isinstance(daemon.state, Salvaging)
 
 
-def test_a_freeze_of_an_earlier_incident_counts_for_nothing():
+def test_freeze_reply_from_earlier_incident_is_ignored():
     daemon = crashed()
     (freeze,) = freezes_while_fencing(daemon)
     daemon.fenced()
@@ -97,13 +97,13 @@ def test_a_freeze_of_an_earlier_incident_counts_for_nothing():
     assert isinstance(daemon.state, Electing)
 
 
-def test_a_primary_that_may_be_alive_keeps_its_standbys_until_it_is_fenced():
+def test_standbys_of_possibly_live_primary_are_not_frozen_before_fence():
     daemon = watching().sees(hung(), QUIET)
     daemon.told(OperatorFailover(Trigger.COMMAND, "me"))
     assert freezes_while_fencing(daemon) == []
 
 
-def test_what_was_frozen_beside_a_fence_that_found_it_alive_is_thawed():
+def test_standbys_are_thawed_if_fence_finds_primary_alive():
     daemon = crashed()
     assert freezes_while_fencing(daemon)
     daemon.answered(Fence, StillAlive(WORDS))
@@ -111,7 +111,7 @@ def test_what_was_frozen_beside_a_fence_that_found_it_alive_is_thawed():
     assert [effect.node for effect in daemon.asked(Thaw)] == [PG2]
 
 
-def test_a_freeze_that_ends_too_late_is_thawed_again():
+def test_freeze_completing_after_cancellation_is_thawed():
     daemon = crashed(TRIO).fenced()
     daemon.froze({PG2: HERE})
     visit = daemon.machine.visit
@@ -122,7 +122,7 @@ def test_a_freeze_that_ends_too_late_is_thawed_again():
     assert {e.node for e in daemon.asked(Thaw)} == {PG2, PG3}
 
 
-def test_settings_are_remembered_before_they_are_changed():
+def test_settings_are_saved_before_freeze():
     daemon = electing()
     assert daemon.asked(Freeze) == []
     daemon.answered(ReadSettings, SettingsRead(OWN, WORDS))
@@ -130,7 +130,7 @@ def test_settings_are_remembered_before_they_are_changed():
     assert daemon.asks == (Freeze(PG2, daemon.machine.epoch, OWN),)
 
 
-def test_the_first_reading_of_a_standbys_settings_stands():
+def test_second_settings_read_does_not_overwrite_first():
     daemon = crashed()
     ask = daemon.asked(ReadSettings)[0]
     written_by_a_freeze = replace(OWN, values=(("primary_conninfo", ""),))
@@ -139,7 +139,7 @@ def test_the_first_reading_of_a_standbys_settings_stands():
     assert daemon.machine.saved[ask.node] == OWN
 
 
-def test_a_standby_attached_elsewhere_meanwhile_is_read_anew():
+def test_settings_are_read_again_after_standby_changes_upstream():
     daemon = three_promoting()
     daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
     daemon.answered(Redirect, NOTHING).answered(Thaw, Thawed(WORDS))
@@ -153,7 +153,7 @@ def test_a_standby_attached_elsewhere_meanwhile_is_read_anew():
     assert {effect.node for effect in daemon.asked(ReadSettings)} == {PG1, PG3}
 
 
-def test_a_standby_is_not_kept_from_a_primary_that_speaks_again():
+def test_standby_is_thawed_when_primary_responds_again():
     daemon = crashed()
     daemon.answered(ReadSettings, EffectFailed("late", WORDS))
     daemon.machine = replace(daemon.machine, saved={PG2: OWN})
@@ -167,7 +167,7 @@ def test_a_standby_is_not_kept_from_a_primary_that_speaks_again():
     assert (daemon.machine.saved, daemon.machine.frozen) == ({}, {})
 
 
-def test_the_old_primary_stays_down_while_a_node_that_somebody_promoted_may_come_back():
+def test_old_primary_stays_down_if_standby_shows_a_later_timeline():
     """The standby's timeline shows that another node was promoted, and it may return."""
     daemon = electing()
     daemon.answered(ReadSettings, SettingsRead(OWN, WORDS))
@@ -195,51 +195,51 @@ def turned_off(*frozen, failed=(), policy=TRIO):
     for node in (*failed, *frozen):
         settings = next(e for e in daemon.asked(ReadSettings) if e.node == node)
         daemon.happens(replied(daemon, settings, SettingsRead(OWN, WORDS)))
-        ask_it(daemon, node, FAILED if node in failed else None)
+        answer_freeze(daemon, node, FAILED if node in failed else None)
     return daemon
 
 
-def ask_it(daemon, node, result=None):
+def answer_freeze(daemon, node, result=None):
     freeze = next(e for e in daemon.asked(Freeze) if e.node == node)
     at = Lsn(HERE if node == PG2 else HERE - 8192)
     frozen = FrozenAt(Frozen(node, at, Timeline(0), freeze.saved), WORDS)
     return daemon.happens(replied(daemon, freeze, result or frozen))
 
 
-def test_a_standby_that_has_more_and_could_not_be_frozen_is_asked_once_more():
+def test_failed_freeze_of_most_advanced_standby_is_retried():
     daemon = turned_off(PG3, failed=(PG2,))
     assert isinstance(daemon.state, Electing)
     assert [(type(e), e.node) for e in daemon.asks] == [(Freeze, PG2)]
-    assert ask_it(daemon, PG2).state.candidate == PG2
+    assert answer_freeze(daemon, PG2).state.candidate == PG2
 
 
-def test_and_no_more_than_once():
+def test_failed_freeze_is_retried_only_once():
     daemon = turned_off(PG3, failed=(PG2,))
-    assert ask_it(daemon, PG2, FAILED).state.candidate == PG3
+    assert answer_freeze(daemon, PG2, FAILED).state.candidate == PG3
 
 
-def test_who_has_no_more_than_the_others_is_not_waited_for():
+def test_failed_freeze_of_lagging_standby_is_not_retried():
     assert turned_off(PG2, failed=(PG3,)).state.candidate == PG2
 
 
-def test_nor_is_who_does_not_answer_any_more():
+def test_failed_freeze_of_unreachable_standby_is_not_retried():
     daemon = watching(TRIO)
     for _ in range(2):
         daemon.sees(dead(), cut_off(), cut_off(lag=8192), after=0.21)
     daemon.fenced(kind=ProofKind.POWERED_OFF).sees(dead(), gone(), cut_off(lag=8192))
     settings = daemon.asked(ReadSettings)
-    for one in settings:
-        daemon.happens(replied(daemon, one, SettingsRead(OWN, WORDS)))
-    ask_it(daemon, PG2, FAILED)
-    assert ask_it(daemon, PG3).state.candidate == PG3
+    for effect in settings:
+        daemon.happens(replied(daemon, effect, SettingsRead(OWN, WORDS)))
+    answer_freeze(daemon, PG2, FAILED)
+    assert answer_freeze(daemon, PG3).state.candidate == PG3
 
 
-def test_where_the_old_primarys_disk_is_read_nobody_is_waited_for():
+def test_failed_freeze_is_not_retried_if_wal_can_be_salvaged():
     daemon = watching(TRIO)
     for _ in range(2):
         daemon.sees(dead(), cut_off(), cut_off(lag=8192), after=0.21)
     daemon.fenced()
-    for one in daemon.asked(ReadSettings):
-        daemon.happens(replied(daemon, one, SettingsRead(OWN, WORDS)))
-    ask_it(daemon, PG2, FAILED)
-    assert ask_it(daemon, PG3).state.candidate == PG3
+    for effect in daemon.asked(ReadSettings):
+        daemon.happens(replied(daemon, effect, SettingsRead(OWN, WORDS)))
+    answer_freeze(daemon, PG2, FAILED)
+    assert answer_freeze(daemon, PG3).state.candidate == PG3

@@ -19,7 +19,7 @@ from failoverd.core.state.restart import follower_machine, take_over_machine
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Paused
 from failoverd.journal.codec import dumps, loads
 from failoverd.observability.status_document import status_document
-from tests.support import readiness as survey
+from tests.support import readiness
 from tests.support.builders import (
     PAIR,
     PG1,
@@ -37,7 +37,7 @@ from tests.support.builders import (
 from tests.support.dead_man import BOTH, THREE, armed, well
 
 
-def works_on(daemon, node=PG2, for_s=3600.0, reason="a new kernel"):
+def start_maintenance(daemon, node=PG2, for_s=3600.0, reason="a new kernel"):
     command = OperatorMaintains("ann", node, WallTime(daemon.now.wall + for_s), reason)
     assert command_refusal(daemon.machine, command, daemon.policy) is None
     return daemon.told(command)
@@ -47,25 +47,25 @@ def crashes(daemon, *standbys):
     return daemon.sees(dead(), *standbys).sees(dead(), *standbys)
 
 
-def test_another_standby_takes_over_although_it_is_behind():
-    daemon = crashes(works_on(watching(TRIO)), cut_off(), cut_off(lag=100))
+def test_lagging_standby_is_elected_over_one_in_maintenance():
+    daemon = crashes(start_maintenance(watching(TRIO)), cut_off(), cut_off(lag=100))
     assert isinstance(daemon.state, Fencing)
     assert "pg3 can take over" in daemon.state.why
 
 
-def test_nobody_takes_over_where_it_is_the_only_one_until_it_is_ended():
-    daemon = crashes(works_on(watching(PAIR)), cut_off())
+def test_only_standby_in_maintenance_blocks_failover_until_it_ends():
+    daemon = crashes(start_maintenance(watching(PAIR)), cut_off())
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.NO_CANDIDATE
     assert "pg2 is in maintenance" in daemon.state.why
     assert command_to_unblock(daemon.machine, PAIR) == "failoverd maintenance off pg2"
-    told = daemon.told(OperatorMaintains("ann", PG2, None))
-    assert told.last.wake_at == told.now.monotonic
-    assert isinstance(told.wakes(0.0).state, Fencing)
+    ended = daemon.told(OperatorMaintains("ann", PG2, None))
+    assert ended.last.wake_at == ended.now.monotonic
+    assert isinstance(ended.wakes(0.0).state, Fencing)
 
 
-def test_it_ends_by_itself_and_says_so():
-    daemon = works_on(watching(PAIR), for_s=600.0)
+def test_maintenance_expires_and_is_journaled():
+    daemon = start_maintenance(watching(PAIR), for_s=600.0)
     assert daemon.last.wake_at == pytest.approx(daemon.at + 600.0)
     before = daemon.wakes(599.0).machine
     assert PG2 in before.memory.maintenance
@@ -76,22 +76,22 @@ def test_it_ends_by_itself_and_says_so():
     assert not after.memory.maintenance
 
 
-def test_a_restart_and_another_leader_know_of_it():
-    daemon = works_on(watching(PAIR))
-    known = daemon.machine.memory.maintenance
+def test_maintenance_survives_restart_and_leader_change():
+    daemon = start_maintenance(watching(PAIR))
+    maintenance = daemon.machine.memory.maintenance
     stored = loads(Machine, dumps(daemon.machine))
-    assert stored.memory.maintenance == known
-    assert daemon.restarted(5.0).machine.memory.maintenance == known
+    assert stored.memory.maintenance == maintenance
+    assert daemon.restarted(5.0).machine.memory.maintenance == maintenance
     other = watching(PAIR)
-    assert take_over_machine(stored, other.machine, other.at).memory.maintenance == known
-    assert follower_machine(stored, other.machine, other.at).memory.maintenance == known
+    assert take_over_machine(stored, other.machine, other.at).memory.maintenance == maintenance
+    assert follower_machine(stored, other.machine, other.at).memory.maintenance == maintenance
 
 
-def test_commits_do_not_wait_for_it_where_failoverd_sets_the_names():
+def test_managed_synchronous_names_exclude_node_in_maintenance():
     managed = replace(TRIO, synchronous_managed=True)
     streams = {"senders": (sender(PG2, "quorum"), sender(PG3, "quorum"))}
     primary = healthy(sync="ANY 1 (pg2, pg3)", **streams)
-    daemon = works_on(watching(managed, primary=primary))
+    daemon = start_maintenance(watching(managed, primary=primary))
     assert "being taken out" in why_not_to_stop_yet(daemon.machine, PG2, managed)
     daemon.sees(primary, streaming(), streaming())
     assert daemon.asked(SetSynchronous)[0].names == 'ANY 1 ("pg3")'
@@ -103,28 +103,28 @@ def test_commits_do_not_wait_for_it_where_failoverd_sets_the_names():
     ("names", "hangs"),
     [("", False), ("pg2", True), ("ANY 1 (pg2, pg3)", False), ("ANY 2 (pg2, pg3)", True)],
 )
-def test_it_is_said_beforehand_that_commits_would_hang_without_it(names, hangs):
+def test_maintenance_warns_if_commits_would_hang(names, hangs):
     streams = (sender(PG2, "quorum" if names else "async"), sender(PG3, "quorum" if names else ""))
     if names == "pg2":
         streams = (sender(PG2, "sync"), sender(PG3))
-    daemon = works_on(watching(TRIO, primary=healthy(sync=names, senders=streams)))
+    daemon = start_maintenance(watching(TRIO, primary=healthy(sync=names, senders=streams)))
     assert ("would hang" in why_not_to_stop_yet(daemon.machine, PG2, TRIO)) is hangs
 
 
-def test_a_dead_man_counts_on_the_others_from_the_next_look_on():
-    daemon = works_on(armed(THREE, PG2, PG3))
+def test_dead_man_switch_is_rearmed_without_node_in_maintenance():
+    daemon = start_maintenance(armed(THREE, PG2, PG3))
     assert "the dead-man" in why_not_to_stop_yet(daemon.machine, PG2, THREE)
     daemon.sees(well(PG2, PG3), streaming(), streaming())
     assert daemon.asked(ArmDeadMan)[0].standbys == {PG3}
     assert why_not_to_stop_yet(daemon.machine, PG2, THREE) == ""
 
 
-def test_a_dead_man_is_let_go_where_nobody_else_could_answer_it():
-    daemon = works_on(armed(BOTH)).sees(well(PG2), streaming())
+def test_dead_man_switch_is_disarmed_if_only_standby_is_in_maintenance():
+    daemon = start_maintenance(armed(BOTH)).sees(well(PG2), streaming())
     assert len(daemon.asked(DisarmDeadMan)) == 1
 
 
-def test_it_is_refused_for_a_primary_and_in_a_failover():
+def test_maintenance_is_refused_for_primary_and_during_failover():
     daemon = watching(TRIO)
     until = WallTime(daemon.now.wall + 60)
 
@@ -138,14 +138,14 @@ def test_it_is_refused_for_a_primary_and_in_a_failover():
     assert "a failover is under way" in refused(PG2)
 
 
-def test_a_node_that_was_made_the_primary_is_not_in_maintenance():
-    daemon = works_on(watching(PAIR))
+def test_maintenance_ends_when_node_becomes_primary():
+    daemon = start_maintenance(watching(PAIR))
     memory = replace(daemon.machine.memory, primary=PG2)
     daemon.machine = replace(daemon.machine, memory=memory)
     assert not daemon.wakes(1.0).machine.memory.maintenance
 
 
-def test_a_pause_with_an_end_can_be_made_longer():
+def test_timed_pause_can_be_extended():
     daemon = watching(PAIR)
     daemon.told(OperatorPause("ann", WallTime(daemon.now.wall + 60), "a new switch"))
     assert daemon.state == Paused("ann (a new switch)")
@@ -155,24 +155,30 @@ def test_a_pause_with_an_end_can_be_made_longer():
     assert not isinstance(daemon.wakes(1.0).state, Paused)
 
 
-def test_what_fails_on_it_is_no_failure_of_the_cluster():
-    down = survey.no_server(PG2, Outcome.REFUSED)(survey.healthy())
-    assert any(one.failed and one.node == PG2 for one in run_checks(down))
-    known = works_on(watching(PAIR)).machine.memory.maintenance
-    found = [one for one in run_checks(survey.remembers(maintenance=known)(down)) if one.node]
-    assert not [one for one in found if one.verdict in (Verdict.WARN, Verdict.FAIL)]
+def test_readiness_does_not_fail_for_node_in_maintenance():
+    down = readiness.no_server(PG2, Outcome.REFUSED)(readiness.healthy())
+    assert any(check.failed and check.node == PG2 for check in run_checks(down))
+    maintenance = start_maintenance(watching(PAIR)).machine.memory.maintenance
+    checks = [
+        check
+        for check in run_checks(readiness.remembers(maintenance=maintenance)(down))
+        if check.node
+    ]
+    assert not [check for check in checks if check.verdict in (Verdict.WARN, Verdict.FAIL)]
 
 
-def test_the_status_tells_its_end_and_who_works_on_it():
-    daemon = works_on(watching(PAIR)).sees(healthy(), gone())
-    told = status_document("main", daemon.machine, daemon.now, PAIR)["nodes"][PG2]["maintenance"]
-    assert told["by"] == "ann"
-    assert told["reason"] == "a new kernel"
-    assert told["until"] == pytest.approx(daemon.now.wall + 3599)
+def test_status_shows_maintenance_operator_reason_and_end():
+    daemon = start_maintenance(watching(PAIR)).sees(healthy(), gone())
+    maintenance = status_document("main", daemon.machine, daemon.now, PAIR)["nodes"][PG2][
+        "maintenance"
+    ]
+    assert maintenance["by"] == "ann"
+    assert maintenance["reason"] == "a new kernel"
+    assert maintenance["until"] == pytest.approx(daemon.now.wall + 3599)
 
 
-def test_to_end_it_in_a_failover_is_not_answered_with_the_reason_that_it_takes_away():
-    daemon = crashes(works_on(watching(PAIR)), cut_off())
+def test_ending_maintenance_does_not_repeat_block_reason():
+    daemon = crashes(start_maintenance(watching(PAIR)), cut_off())
     before, ends = daemon.machine, OperatorMaintains("ann", PG2, None)
-    said = journal_entry(before, ends, daemon.told(ends).machine, PAIR)
-    assert said.sentence == "ann ended the maintenance of pg2."
+    entry = journal_entry(before, ends, daemon.told(ends).machine, PAIR)
+    assert entry.sentence == "ann ended the maintenance of pg2."

@@ -107,7 +107,7 @@ def refused(daemon, command):
 
 
 @pytest.mark.parametrize("stage", [crashed, electing, salvaging, promoting, confirming])
-def test_nothing_interrupts_a_failover(stage):
+def test_commands_do_not_interrupt_failover(stage):
     daemon = stage()
     asks = daemon.asks
     assert "under way" in (refused(daemon, FAILOVER) or "")
@@ -117,14 +117,14 @@ def test_nothing_interrupts_a_failover(stage):
     assert daemon.machine.paused_by == "me"
 
 
-def test_nothing_interrupts_the_end_of_a_failover():
+def test_commands_do_not_interrupt_redirection():
     daemon = confirming().answered(Confirm, CONFIRMED)
     assert not daemon.machine.in_procedure
     assert "a failover is under way" in (refused(daemon, FAILOVER) or "")
     assert isinstance(daemon.told(PAUSE).state, Settling)
 
 
-def test_a_pause_in_the_middle_of_a_failover_begins_when_the_standbys_follow():
+def test_pause_during_failover_begins_after_standbys_are_repointed():
     daemon = crashed(TRIO).told(PAUSE).fenced().froze({PG2: HERE, PG3: HERE})
     daemon.answered(Salvage, NOTHING).answered(Promote, Promoted(WORDS))
     daemon.answered(Confirm, CONFIRMED).answered(Redirect, NOTHING)
@@ -138,7 +138,7 @@ def test_a_pause_in_the_middle_of_a_failover_begins_when_the_standbys_follow():
     assert daemon.asks == ()
 
 
-def test_a_pause_that_has_not_begun_can_be_taken_back():
+def test_pending_pause_can_be_cancelled():
     daemon = crashed().told(PAUSE).told(OperatorResume("me"))
     assert isinstance(daemon.state, Fencing)
     assert daemon.machine.paused_by is None
@@ -146,7 +146,7 @@ def test_a_pause_that_has_not_begun_can_be_taken_back():
 
 @pytest.mark.parametrize("first", [PAUSE, None], ids=["before", "while it is blocked"])
 @pytest.mark.parametrize("primary", [dead(), gone()])
-def test_a_pause_where_nothing_could_be_fenced_takes_back_what_was_changed(first, primary):
+def test_pause_after_failed_fence_reverts_failover(first, primary):
     daemon = crashed()
     if first is not None:
         daemon.told(first)
@@ -162,13 +162,13 @@ def test_a_pause_where_nothing_could_be_fenced_takes_back_what_was_changed(first
     assert daemon.told(OperatorResume("me")).machine.jobs[PG1].job is Job.OWED_UNGUARD
 
 
-def test_what_was_not_begun_is_paused_at_once():
+def test_pause_is_immediate_if_failover_has_not_started():
     daemon = watching().sees(dead(), gone()).sees(dead(), gone())
     assert isinstance(daemon.state, Blocked)
     assert daemon.told(PAUSE).state == Paused("me")
 
 
-def test_a_pause_watches_and_acts_on_nothing():
+def test_paused_daemon_takes_no_action():
     daemon = watching().told(PAUSE)
     assert daemon.state == Paused("me")
     for _ in range(10):
@@ -182,13 +182,13 @@ def test_a_pause_watches_and_acts_on_nothing():
     assert refused(daemon, OperatorResume("me")) is not None
 
 
-def test_a_pause_outlives_a_restart():
+def test_pause_survives_restart():
     daemon = watching().told(PAUSE)
     daemon.restarted()
     assert daemon.sees(healthy(), streaming()).state == Paused("me")
 
 
-def test_a_pause_for_a_time_ends_by_itself_and_leaves_no_deadline():
+def test_timed_pause_expires_and_clears_deadline():
     daemon = watching()
     daemon.told(OperatorPause("me", WallTime(daemon.now.wall + 5)))
     assert daemon.last is not None
@@ -198,7 +198,7 @@ def test_a_pause_for_a_time_ends_by_itself_and_leaves_no_deadline():
     assert daemon.last.wake_at is None
 
 
-def test_whoever_pauses_before_the_primary_is_known_starts_over_on_resuming():
+def test_resume_before_primary_is_known_returns_to_starting():
     daemon = Daemon().told(PAUSE).sees(healthy(), streaming()).told(OperatorResume("me"))
     assert daemon.state == Starting()
     assert daemon.sees(healthy(), streaming()).state == Watching()
@@ -215,11 +215,11 @@ def test_whoever_pauses_before_the_primary_is_known_starts_over_on_resuming():
         (healthy(), gone()),
     ],
 )
-def test_an_override_never_goes_against_a_veto_blindness_or_an_election(primary, standby):
+def test_manual_failover_is_refused_on_veto_blindness_or_no_candidate(primary, standby):
     assert refused(watching().sees(primary, standby), FAILOVER) is not None
 
 
-def test_an_order_must_make_sense():
+def test_manual_failover_is_refused_for_invalid_candidate_or_state():
     daemon = watching()
     assert "there is no node" in (refused(daemon, replace(FAILOVER, to=PG3)) or "")
     assert "is the primary" in (refused(daemon, replace(FAILOVER, to=PG1)) or "")
@@ -229,14 +229,14 @@ def test_an_order_must_make_sense():
     assert "observe" in (refused(observing, FAILOVER) or "")
 
 
-def test_an_override_skips_mode_and_cooldown():
+def test_manual_failover_ignores_manual_mode_and_cooldown():
     daemon = watching(replace(PAIR, mode=Mode.MANUAL))
     daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
     assert isinstance(daemon.told(FAILOVER).state, Fencing)
     assert daemon.state.incident.by == "me"
 
 
-def test_a_vouched_fence_is_a_proof_by_name():
+def test_confirm_fenced_creates_proof_naming_operator():
     daemon = crashed().answered(Fence, FAILED).told(VOUCH)
     assert isinstance(daemon.state, Electing)
     proof = daemon.state.proof
@@ -245,7 +245,7 @@ def test_a_vouched_fence_is_a_proof_by_name():
     assert proof.evidence.sentence == "me confirms that pg1 is off: unplugged"
 
 
-def test_nobodys_word_stands_against_a_primary_that_is_heard():
+def test_confirm_fenced_is_refused_if_primary_may_be_alive():
     blocked = crashed().answered(Fence, FAILED)
     assert refused(blocked, replace(VOUCH, node=PG2)) is not None
     assert refused(watching(), VOUCH) is not None
@@ -256,7 +256,7 @@ def test_nobodys_word_stands_against_a_primary_that_is_heard():
     assert "reaches no server" in (refused(unseen, VOUCH) or "")
 
 
-def test_an_acknowledgement_begins_cooldown_and_day_anew():
+def test_ack_resets_cooldown_and_daily_count():
     daemon = watching()
     daemon.machine = replace(
         daemon.machine, last_confirmed=daemon.now.wall, failovers=(daemon.now.wall,) * 3
@@ -268,7 +268,7 @@ def test_an_acknowledgement_begins_cooldown_and_day_anew():
     assert isinstance(daemon.sees(dead(), cut_off()).state, Suspect)
 
 
-def test_an_acknowledgement_of_two_primaries_at_the_start_chooses_neither():
+def test_ack_does_not_choose_between_two_primaries_at_startup():
     daemon = Daemon().sees(healthy(), healthy()).told(OperatorAcknowledges("me"))
     daemon.sees(healthy(), healthy())
     assert isinstance(daemon.state, Blocked)
@@ -292,7 +292,7 @@ def split():
     return watching().sees(healthy(), healthy(timeline=2))
 
 
-def test_beside_another_manager_nothing_is_done_and_it_is_said_why():
+def test_other_cluster_manager_prevents_failover_with_reason():
     daemon = watching().sees(beside_patroni(), streaming())
     for _ in range(6):
         daemon.sees(dead(), cut_off())
@@ -303,7 +303,7 @@ def test_beside_another_manager_nothing_is_done_and_it_is_said_why():
     assert "patroni also manages pg1, so failoverd only watches" in why
 
 
-def test_once_the_other_manager_is_gone_the_mode_is_what_is_written():
+def test_configured_mode_applies_once_other_manager_is_gone():
     daemon = watching().sees(beside_patroni(), streaming())
     daemon.sees(beside_patroni(there=False), streaming())
     assert daemon.machine.memory.other_managers == {}
@@ -311,7 +311,7 @@ def test_once_the_other_manager_is_gone_the_mode_is_what_is_written():
     assert [type(effect) for effect in daemon.asks][:1] == [Fence]
 
 
-def test_of_a_split_brain_the_operator_adopts_one_and_fences_the_other():
+def test_split_brain_is_resolved_by_adopt_and_fence():
     daemon = split()
     assert isinstance(daemon.state, Blocked)
     assert "failoverd adopt NODE" in (why_not(daemon, OperatorFences("me", PG1)) or "")
@@ -331,7 +331,7 @@ def test_of_a_split_brain_the_operator_adopts_one_and_fences_the_other():
     assert daemon.state == Watching()
 
 
-def test_a_fence_by_hand_is_asked_again_until_it_is_proved():
+def test_manual_fence_is_retried_until_proved():
     daemon = split().told(OperatorAdopts("me", PG2)).told(OperatorFences("me", PG1))
     daemon.answered(Fence, FAILED)
     assert daemon.machine.jobs[PG1].job is Job.OWED_FENCE
@@ -340,7 +340,7 @@ def test_a_fence_by_hand_is_asked_again_until_it_is_proved():
     assert [type(effect) for effect in daemon.asks] == [Fence]
 
 
-def test_what_an_operator_turned_off_is_guarded_at_first_contact():
+def test_node_powered_off_by_manual_fence_is_guarded_on_first_contact():
     daemon = split().told(OperatorAdopts("me", PG2)).told(OperatorFences("me", PG1))
     off = proof(node=PG1, epoch=daemon.machine.epoch, at=daemon.at, kind=ProofKind.POWERED_OFF)
     daemon.answered(Fence, Fenced(off))
@@ -353,7 +353,7 @@ def test_what_an_operator_turned_off_is_guarded_at_first_contact():
 
 
 @pytest.mark.parametrize(
-    ("command", "said"),
+    ("command", "expected"),
     [
         (OperatorFences("me", NodeName("pg9")), "there is no node 'pg9', only pg1 and pg2"),
         (OperatorFences("me", PG1), "To replace it by another: failoverd failover"),
@@ -364,11 +364,11 @@ def test_what_an_operator_turned_off_is_guarded_at_first_contact():
         (OperatorUnfences("me", PG2), "pg1 is the primary, not pg2. To go back to pg2"),
     ],
 )
-def test_what_makes_no_sense_is_refused_with_what_to_do(command, said):
-    assert said in (why_not(watching(), command) or "")
+def test_inapplicable_command_is_refused_with_reason(command, expected):
+    assert expected in (why_not(watching(), command) or "")
 
 
-def test_nothing_is_fenced_by_hand_while_paused_or_while_only_observing():
+def test_manual_fence_is_refused_while_paused_or_observing():
     paused = split().told(OperatorAdopts("me", PG2)).told(OperatorPause("me"))
     assert "failoverd resume" in (why_not(paused, OperatorFences("me", PG1)) or "")
     observing = split().told(OperatorAdopts("me", PG2))
@@ -376,7 +376,7 @@ def test_nothing_is_fenced_by_hand_while_paused_or_while_only_observing():
     assert "only watches" in (why_not(observing, OperatorFences("me", PG1)) or "")
 
 
-def test_a_failover_that_cannot_be_proved_may_be_given_up_by_hand():
+def test_unfence_abandons_failover_without_fence_proof():
     daemon = crashed().answered(Fence, FAILED)
     assert isinstance(daemon.state, Blocked)
     daemon.told(OperatorUnfences("me", PG1))
@@ -384,7 +384,7 @@ def test_a_failover_that_cannot_be_proved_may_be_given_up_by_hand():
     assert Unfence(PG1, daemon.machine.epoch) in daemon.asks
 
 
-def test_what_cannot_be_started_again_by_an_order_says_what_to_do():
+def test_failed_unfence_blocks_with_advice():
     daemon = crashed().answered(Fence, FAILED)
     daemon.told(OperatorUnfences("me", PG1))
     while isinstance(daemon.state, Reverting):
@@ -395,13 +395,13 @@ def test_what_cannot_be_started_again_by_an_order_says_what_to_do():
     )
 
 
-def test_a_failover_in_which_somebody_was_asked_to_promote_is_not_given_up():
+def test_unfence_is_refused_after_promotion_request():
     daemon = crashed().answered(Fence, FAILED)
     daemon.machine = replace(daemon.machine, promotion_requested=frozenset({PG2}))
     assert "can't be taken back" in (why_not(daemon, OperatorUnfences("me", PG1)) or "")
 
 
-def test_nobody_is_adopted_during_a_failover_nor_from_another_cluster_beside_this_one():
+def test_adopt_is_refused_during_failover_or_for_foreign_cluster():
     assert "under way" in (why_not(crashed(), OperatorAdopts("me", PG2)) or "")
     foreign = watching().sees(healthy(), of_another_cluster(healthy()))
     assert "pg1 still takes writes for this one" in (
@@ -409,7 +409,7 @@ def test_nobody_is_adopted_during_a_failover_nor_from_another_cluster_beside_thi
     )
 
 
-def test_nothing_is_done_to_an_upgraded_cluster_until_an_operator_adopts_it():
+def test_upgraded_cluster_is_not_acted_on_until_adopted():
     daemon = watching().sees(healthy(timeline=3), streaming(timeline=3))
     before = daemon.machine.memory
     upgraded = of_another_cluster(healthy()), of_another_cluster(streaming())

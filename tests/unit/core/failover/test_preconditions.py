@@ -63,20 +63,20 @@ def begun(machine, incident=CRASH, policy=PAIR):
     return state.reason if isinstance(state, Blocked) else type(state)
 
 
-def test_it_fences_if_somebody_could_take_over():
+def test_failover_starts_fencing_if_there_is_a_candidate():
     state = start_failover(CRASH, suspicious(), NOW, PAIR)
     assert isinstance(state, Fencing)
     assert (state.primary, state.standbys, state.mode) == (PG1, (PG2,), StopMode.DEAD_ONLY)
     assert "pg2" in state.why
 
 
-def test_nobody_to_take_over_means_that_the_primary_is_not_touched():
+def test_primary_is_not_fenced_without_candidate():
     daemon = watching().sees(dead(), gone())
     assert begun(daemon.machine) is BlockReason.NO_CANDIDATE
     assert begun(daemon.machine, ORDER) is BlockReason.NO_CANDIDATE
 
 
-def test_where_nobody_could_take_over_no_waiting_time_is_told_to_lift():
+def test_missing_candidate_is_reported_before_cooldown():
     machine = watching().sees(dead(), gone()).machine
     state = start_failover(CRASH, replace(machine, last_confirmed=NOW.wall), NOW, PAIR)
     assert isinstance(state, Blocked)
@@ -84,14 +84,14 @@ def test_where_nobody_could_take_over_no_waiting_time_is_told_to_lift():
     assert state.advice.startswith("start pg1 again")
 
 
-def test_a_primary_never_seen_healthy_is_failed_over_by_order_only():
+def test_primary_never_seen_healthy_allows_only_manual_failover():
     machine = suspicious()
     machine = replace(machine, memory=replace(machine.memory, seen_healthy=False))
     assert begun(machine) is BlockReason.NEVER_SEEN_HEALTHY
     assert begun(machine, ORDER) is Fencing
 
 
-def test_a_primary_on_which_no_write_ever_worked_was_never_seen_healthy():
+def test_primary_whose_write_check_never_passed_is_not_seen_healthy():
     """The disk was full before the daemon started, so an operator may be working on it."""
 
     def full(name, at):
@@ -104,7 +104,7 @@ def test_a_primary_on_which_no_write_ever_worked_was_never_seen_healthy():
     assert daemon.sees(healthy(), streaming()).machine.memory.seen_healthy
 
 
-def test_the_cooldown_holds_back_what_is_automatic():
+def test_cooldown_blocks_only_automatic_failover():
     machine = suspicious(last_confirmed=WallTime(NOW.wall - 599))
     state = start_failover(CRASH, machine, NOW, PAIR)
     assert isinstance(state, Blocked)
@@ -114,12 +114,12 @@ def test_the_cooldown_holds_back_what_is_automatic():
     assert begun(suspicious(last_confirmed=WallTime(NOW.wall - 600))) is Fencing
 
 
-def test_a_clock_that_went_backwards_leaves_the_cooldown_whole():
+def test_clock_set_back_leaves_full_cooldown():
     machine = suspicious(last_confirmed=WallTime(NOW.wall + 5000))
     assert cooldown_remaining_s(machine, NOW, PAIR) == PAIR.cooldown_s
 
 
-def test_a_day_has_room_for_so_many_and_no_more():
+def test_daily_limit_counts_failovers_in_last_24_hours():
     days = [WallTime(NOW.wall - hours * 3600) for hours in (1, 5, 23)]
     assert begun(suspicious(failovers=tuple(days))) is BlockReason.TOO_MANY_FAILOVERS
     days[2] = WallTime(NOW.wall - 25 * 3600)
@@ -138,11 +138,11 @@ def test_a_day_has_room_for_so_many_and_no_more():
         (Diagnosis.UNWRITABLE, StopMode.FAST),
     ],
 )
-def test_it_is_stopped_no_harder_than_what_was_diagnosed(diagnosis, mode):
+def test_stop_mode_matches_diagnosis(diagnosis, mode):
     assert stop_mode(replace(CRASH, diagnosis=diagnosis)) is mode
 
 
-def test_an_accepted_loss_raises_the_limit_and_never_lowers_it():
+def test_accepted_loss_raises_limit_but_never_lowers_it():
     more = replace(ORDER, accept_loss_bytes=1 << 40)
     assert election_terms(more, PAIR, None, None).max_loss_bytes == 1 << 40
     less = election_terms(replace(ORDER, accept_loss_bytes=1), PAIR, None, None)
@@ -150,7 +150,7 @@ def test_an_accepted_loss_raises_the_limit_and_never_lowers_it():
     assert less.loss_accepted
 
 
-def test_a_primary_that_was_well_is_left_without_loss_or_not_at_all():
+def test_failover_from_healthy_primary_allows_no_loss():
     well = replace(ORDER, diagnosis=Diagnosis.HEALTHY)
     assert election_terms(well, PAIR, None, None).max_loss_bytes == PAIR.max_data_loss_bytes
     assert election_terms(well, PAIR, proof(1), None).max_loss_bytes == 0
@@ -158,7 +158,7 @@ def test_a_primary_that_was_well_is_left_without_loss_or_not_at_all():
     assert election_terms(well, PAIR, vouched, None).max_loss_bytes == PAIR.max_data_loss_bytes
 
 
-def test_whoever_does_not_answer_is_not_waited_for():
+def test_unreachable_standby_is_left_out_of_failover():
     daemon = watching(TRIO).sees(dead(), cut_off(), gone())
     state = start_failover(CRASH, daemon.machine, NOW, TRIO)
     assert isinstance(state, Fencing)
@@ -166,7 +166,7 @@ def test_whoever_does_not_answer_is_not_waited_for():
     assert PG3 not in state.standbys
 
 
-def test_back_off_doubles_up_to_half_a_minute_for_ever():
+def test_backoff_doubles_up_to_thirty_seconds():
     waits = [retry_at(NOW, attempt) - NOW.monotonic for attempt in (0, 1, 4, 5, 5000)]
     assert waits == [1, 2, 16, 30, 30]
 
@@ -174,48 +174,51 @@ def test_back_off_doubles_up_to_half_a_minute_for_ever():
 # The preview: what would happen if the primary failed now, and what would block it.
 
 
-def seen(story):
+def preview_of(story):
     return preview_failover(story.machine, story.now, story.policy)
 
 
 def obstacles(story):
-    return " | ".join(seen(story).obstacles)
+    return " | ".join(preview_of(story).obstacles)
 
 
-def test_a_healthy_pair_has_nothing_in_the_way():
-    found = seen(Story().all_well())
-    assert found.would == "stop pg1 and promote pg2"
-    assert found.why.startswith("pg2 can take over; as far as is known, no data is lost")
-    assert found.obstacles == ()
+def test_preview_of_healthy_pair_has_no_obstacles():
+    preview = preview_of(Story().all_well())
+    assert preview.would == "stop pg1 and promote pg2"
+    assert preview.why.startswith("pg2 can take over; as far as is known, no data is lost")
+    assert preview.obstacles == ()
 
 
-def test_nothing_is_promised_before_the_primary_is_known():
-    found = preview_failover(Machine(), Story().now, POLICY)
-    assert (found.would, found.obstacles) == ("nothing", ("it is not known which server that is",))
+def test_preview_does_nothing_before_primary_is_known():
+    preview = preview_failover(Machine(), Story().now, POLICY)
+    assert (preview.would, preview.obstacles) == (
+        "nothing",
+        ("it is not known which server that is",),
+    )
 
 
-def test_a_standby_that_is_gone_leaves_nobody_to_take_over():
+def test_preview_reports_unreachable_standby():
     story = Story().all_well()
     story.sees(well(PG1, 9, story.at), replace(well(PG2, 9, story.at), server=None))
-    assert seen(story).would == "nothing"
+    assert preview_of(story).would == "nothing"
     assert "pg2 does not answer" in obstacles(story)
 
 
-def test_a_host_that_was_never_calibrated_could_not_prove_a_fence():
+def test_preview_reports_uncalibrated_host():
     story = Story().all_well()
     memory = replace(story.machine.memory, calibrations={})
     story.machine = replace(story.machine, memory=memory)
     assert "its host has not shown it yet" in obstacles(story)
 
 
-def test_a_host_that_does_not_answer_now_could_not_prove_one_either():
+def test_preview_reports_unreachable_host():
     story = Story().all_well()
     silent = HostReport(scripted_look(Outcome.TIMED_OUT, story.at))
     story.sees(replace(well(PG1, 9, story.at), host=silent), well(PG2, 9, story.at))
     assert "make sure that pg1 is stopped, since its host does not answer" in obstacles(story)
 
 
-def test_an_agent_needs_no_answer_of_the_host():
+def test_preview_ignores_unreachable_host_with_fence_agent():
     story = Story().all_well()
     story.policy = replace(POLICY, fences_without_host=True)
     silent = HostReport(scripted_look(Outcome.TIMED_OUT, story.at))
@@ -223,44 +226,44 @@ def test_an_agent_needs_no_answer_of_the_host():
     assert "make sure" not in obstacles(story)
 
 
-def test_after_a_failover_the_cooldown_is_in_the_way():
+def test_preview_reports_cooldown():
     assert "it waits for another" in obstacles(failover())
-    assert seen(failover()).commands == ("failoverd ack",)
+    assert preview_of(failover()).commands == ("failoverd ack",)
 
 
-def test_too_many_failovers_in_a_day_are_in_the_way():
+def test_preview_reports_daily_limit():
     story = failover()
     story.policy = replace(POLICY, max_per_day=1)
     assert "1 failover in a day" in obstacles(story)
-    assert seen(story).commands == ("failoverd ack",)
+    assert preview_of(story).commands == ("failoverd ack",)
 
 
-def test_a_pause_names_who_asked_for_it():
+def test_preview_reports_pause_with_operator():
     story = Story().all_well()
     story.happens(OperatorPause("alice"))
     assert "alice has paused failoverd (failoverd resume ends that)" in obstacles(story)
-    assert seen(story).commands == ("failoverd resume",)
+    assert preview_of(story).commands == ("failoverd resume",)
 
 
 @pytest.mark.parametrize("mode", [Mode.MANUAL, Mode.OBSERVE])
-def test_a_mode_that_does_not_act_is_in_the_way(mode):
+def test_preview_reports_non_automatic_mode(mode):
     story = Story().all_well()
     story.policy = replace(POLICY, mode=mode)
     assert f"mode is {mode}" in obstacles(story)
 
 
-def test_while_a_failover_is_under_way_no_other_begins():
+def test_preview_reports_failover_in_progress():
     assert "a failover is under way" in obstacles(Story().all_well().primary_dies())
 
 
-def test_a_standby_that_may_never_take_over_is_no_candidate():
+def test_preview_reports_priority_never():
     story = Story().all_well()
     never = NodePolicy("192.0.2.12", never=True)
     story.policy = replace(POLICY, nodes={**POLICY.nodes, PG2: never})
     assert "pg2 has priority: never" in obstacles(story)
 
 
-def test_a_primary_that_was_never_seen_healthy_is_not_failed_over_from():
+def test_preview_reports_primary_never_seen_healthy():
     story = Story().all_well()
     memory = replace(story.machine.memory, seen_healthy=False)
     story.machine = replace(story.machine, memory=memory)

@@ -56,9 +56,11 @@ from tests.support.builders import (
 from tests.support.failover_stages import CONFIRMED, NEW_PRIMARY, QUIET
 
 PROXY, POOLER = TargetName("haproxy"), TargetName("pgbouncer")
-WAYS = replace(PAIR, targets={PROXY: TargetPolicy(closes=True), POOLER: TargetPolicy(pauses=True)})
-LED = Redirected(Evidence("it leads there"))
-NOT_LED = EffectFailed("not_led", Evidence("it cannot be reached"))
+WITH_TARGETS = replace(
+    PAIR, targets={PROXY: TargetPolicy(closes=True), POOLER: TargetPolicy(pauses=True)}
+)
+REDIRECTED = Redirected(Evidence("it leads there"))
+NOT_REDIRECTED = EffectFailed("not_led", Evidence("it cannot be reached"))
 
 
 def asked(daemon: Daemon, kind: type = Redirect) -> list[TargetName]:
@@ -73,11 +75,11 @@ def answer(daemon: Daemon, target: TargetName, result: object, visit: int | None
 
 def well() -> Daemon:
     """Return a watching daemon whose two targets both point at the primary."""
-    return answer(answer(watching(WAYS), PROXY, LED), POOLER, LED)
+    return answer(answer(watching(WITH_TARGETS), PROXY, REDIRECTED), POOLER, REDIRECTED)
 
 
 def settling() -> Daemon:
-    daemon = crashed(WAYS).fenced().froze({PG2: HERE}).answered(Salvage, FAILED)
+    daemon = crashed(WITH_TARGETS).fenced().froze({PG2: HERE}).answered(Salvage, FAILED)
     return daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
 
 
@@ -92,58 +94,58 @@ def report(daemon: Daemon, target: TargetName, *nodes: NodeName, after: float = 
     return TargetReport(target, Look(Outcome.OK, at, at), frozenset(nodes), "it was looked at")
 
 
-def test_at_the_first_sight_of_a_primary_every_way_is_led_there_once():
-    daemon = watching(WAYS)
+def test_targets_are_redirected_once_when_primary_is_first_seen():
+    daemon = watching(WITH_TARGETS)
     assert asked(daemon) == [PROXY, POOLER]
     assert asked(well()) == []
 
 
-def test_after_a_confirmation_each_way_is_led_to_the_new_primary_and_then_it_is_over():
+def test_settling_ends_when_all_targets_are_redirected():
     daemon = settling()
     assert asked(daemon) == [PROXY, POOLER]
     assert {e.primary for e in daemon.asked(Redirect)} == {PG2}
-    answer(daemon, POOLER, LED)
+    answer(daemon, POOLER, REDIRECTED)
     assert isinstance(daemon.state, Settling)
     assert daemon.state.done == {POOLER}
     assert asked(daemon) == [PROXY]
-    assert isinstance(answer(daemon, PROXY, LED).state, Watching)
+    assert isinstance(answer(daemon, PROXY, REDIRECTED).state, Watching)
 
 
-def test_before_the_confirmation_nothing_is_led_anywhere():
-    daemon = crashed(WAYS)
+def test_no_redirect_before_confirmation():
+    daemon = crashed(WITH_TARGETS)
     while not isinstance(daemon.state, Settling):
         assert asked(daemon) == []
         daemon = settling()
 
 
-def test_a_way_that_fails_is_tried_again_with_back_off_within_the_budget():
-    daemon = answer(answer(settling(), POOLER, LED), PROXY, NOT_LED)
+def test_failed_redirect_is_retried_with_backoff():
+    daemon = answer(answer(settling(), POOLER, REDIRECTED), PROXY, NOT_REDIRECTED)
     assert isinstance(daemon.state, Settling)
     assert asked(daemon) == []
     assert daemon.last.wake_at == daemon.at + 1.0
     assert asked(daemon.wakes(1.0)) == [PROXY]
-    answer(daemon, PROXY, NOT_LED)
+    answer(daemon, PROXY, NOT_REDIRECTED)
     assert daemon.last.wake_at == daemon.at + 2.0
 
 
-def test_when_the_budget_is_spent_the_watch_goes_on_and_the_way_is_tried_for_ever():
-    daemon = answer(answer(settling(), POOLER, LED), PROXY, NOT_LED)
+def test_redirect_is_retried_indefinitely_after_settling_times_out():
+    daemon = answer(answer(settling(), POOLER, REDIRECTED), PROXY, NOT_REDIRECTED)
     before = daemon.machine
     daemon.wakes(10.1)
     assert isinstance(daemon.state, Watching)
-    entry = journal_entry(before, Observed(daemon.machine.view), daemon.machine, WAYS)
+    entry = journal_entry(before, Observed(daemon.machine.view), daemon.machine, WITH_TARGETS)
     assert entry is not None
     assert "haproxy does not lead there yet. That is tried again" in entry.sentence
     for _ in range(3):
         daemon.sees(QUIET, NEW_PRIMARY, None, 31.0)
         assert asked(daemon) == [PROXY]
-        answer(daemon, PROXY, NOT_LED)
+        answer(daemon, PROXY, NOT_REDIRECTED)
     daemon.sees(QUIET, NEW_PRIMARY, None, 31.0)
-    assert answer(daemon, PROXY, LED).machine.targets_to_redirect == []
+    assert answer(daemon, PROXY, REDIRECTED).machine.targets_to_redirect == []
 
 
-def test_a_restart_while_settling_goes_on_with_what_is_not_done():
-    daemon = answer(settling(), POOLER, LED)
+def test_restart_while_settling_resumes_pending_redirects():
+    daemon = answer(settling(), POOLER, REDIRECTED)
     daemon.restarted()
     daemon.sees(QUIET, NEW_PRIMARY)
     assert isinstance(daemon.state, Settling)
@@ -151,8 +153,8 @@ def test_a_restart_while_settling_goes_on_with_what_is_not_done():
     assert daemon.state.until == daemon.at + 10.0
 
 
-def test_beside_the_fence_of_a_dead_server_nothing_is_closed():
-    daemon = crashed(WAYS)
+def test_targets_are_not_closed_when_fencing_dead_primary():
+    daemon = crashed(WITH_TARGETS)
     assert daemon.state.mode is StopMode.DEAD_ONLY
     assert asked(daemon, CloseTarget) == []
 
@@ -164,14 +166,14 @@ def suspected_hung() -> Daemon:
     return daemon
 
 
-def test_beside_the_fence_of_one_that_may_answer_what_can_be_closed_is_closed():
+def test_closable_targets_are_closed_when_fencing_hung_primary():
     daemon = suspected_hung()
     assert isinstance(daemon.state, Fencing)
     assert asked(daemon, CloseTarget) == [PROXY]
     assert asked(daemon) == []
 
 
-def test_when_it_turns_out_alive_it_is_opened_again_at_once():
+def test_closed_target_is_reopened_if_primary_is_alive():
     daemon = suspected_hung()
     daemon.answered(CloseTarget, TargetClosed(WORDS))
     daemon.answered(Fence, ALIVE)
@@ -180,7 +182,7 @@ def test_when_it_turns_out_alive_it_is_opened_again_at_once():
     assert {e.primary for e in daemon.asked(Redirect)} == {PG1}
 
 
-def test_one_that_runs_again_is_not_kept_closed_by_a_standby_that_is_still_to_be_thawed():
+def test_pending_thaw_does_not_delay_reopening_target():
     daemon = suspected_hung()
     daemon.answered(CloseTarget, TargetClosed(WORDS))
     daemon.answered(ReadSettings, SettingsRead(OWN, WORDS))
@@ -193,78 +195,78 @@ def test_one_that_runs_again_is_not_kept_closed_by_a_standby_that_is_still_to_be
     assert {e.primary for e in daemon.asked(Redirect)} == {PG1}
 
 
-def test_when_it_cannot_be_fenced_it_is_opened_again_and_not_closed_at_every_attempt():
+def test_target_is_reopened_after_failed_fence_and_stays_open_on_retry():
     daemon = suspected_hung()
     daemon.answered(Fence, FAILED)
     assert asked(daemon) == [PROXY]
-    answer(daemon, PROXY, LED)
+    answer(daemon, PROXY, REDIRECTED)
     daemon.sees(hung(), QUIET, None, 5.0)
     assert isinstance(daemon.state, Fencing)
     assert daemon.state.attempt == 1
     assert asked(daemon, CloseTarget) == []
 
 
-def test_an_answer_of_an_earlier_visit_is_not_believed():
+def test_redirect_reply_from_earlier_visit_is_ignored():
     """The target may have been closed after that reply was sent."""
-    daemon = watching(WAYS)
-    answer(daemon, PROXY, LED, visit=daemon.machine.visit - 1)
+    daemon = watching(WITH_TARGETS)
+    answer(daemon, PROXY, REDIRECTED, visit=daemon.machine.visit - 1)
     assert PROXY in asked(daemon)
 
 
-def test_a_way_that_is_found_to_lead_elsewhere_is_put_right():
+def test_target_pointing_elsewhere_is_redirected():
     daemon = well()
     daemon.at += 1.0
     before = daemon.machine
     sees(daemon, report(daemon, PROXY, after=0.9), report(daemon, POOLER, PG1, after=0.9))
     assert asked(daemon) == [PROXY]
-    entry = journal_entry(before, Observed(daemon.machine.view), daemon.machine, WAYS)
+    entry = journal_entry(before, Observed(daemon.machine.view), daemon.machine, WITH_TARGETS)
     assert entry is not None
     assert entry.kind is EntryKind.TARGET
     assert entry.sentence == "haproxy does not lead to pg1 any more: it was looked at."
-    answer(daemon, PROXY, LED)
+    answer(daemon, PROXY, REDIRECTED)
     assert asked(daemon) == []
 
 
-def test_each_time_it_goes_astray_it_is_asked_anew_in_the_same_visit():
+def test_each_drift_requests_distinct_redirect():
     daemon = well()
     asks = set()
     for _ in range(3):
         sees(daemon, report(daemon, PROXY, PG2, after=0.9))
         (ask,) = daemon.asked(Redirect)
         asks.add(ask)
-        answer(daemon, PROXY, LED)
+        answer(daemon, PROXY, REDIRECTED)
     assert len(asks) == 3
 
 
-def test_a_look_that_began_before_it_was_led_there_says_nothing():
+def test_target_probe_from_before_redirect_is_ignored():
     daemon = well()
     assert asked(sees(daemon, report(daemon, PROXY, PG2, after=-1.5))) == []
 
 
-def test_a_way_that_cannot_be_asked_is_not_taken_for_one_that_leads_elsewhere():
+def test_failed_target_probe_does_not_trigger_redirect():
     daemon = well()
     look = Look(Outcome.UNKNOWN, Instant(daemon.at + 0.9), Instant(daemon.at + 0.9))
     assert asked(sees(daemon, TargetReport(PROXY, look))) == []
 
 
-def test_while_the_primary_is_not_well_nothing_is_led_to_it():
+def test_no_redirect_while_primary_is_unhealthy():
     daemon = well()
     sees(daemon, report(daemon, PROXY, PG2, after=0.9))
     daemon.sees(hung(), streaming())
     assert asked(daemon) == []
 
 
-def test_a_way_that_is_configured_later_is_led_there_and_one_that_is_gone_is_forgotten():
+def test_added_target_is_redirected_and_removed_target_is_forgotten():
     daemon = well()
-    daemon.policy = replace(WAYS, targets={TargetName("dns"): TargetPolicy()})
+    daemon.policy = replace(WITH_TARGETS, targets={TargetName("dns"): TargetPolicy()})
     daemon.sees(healthy(), streaming())
     assert asked(daemon) == ["dns"]
     assert set(daemon.machine.targets) == {"dns"}
 
 
-def test_before_a_clean_stop_everything_that_can_make_applications_wait_is_asked_to():
+def test_clean_stop_first_closes_or_pauses_every_capable_target():
     daemon = well()
-    assert {one.target for one in close_effects(PG1, daemon.machine, pausing=True)} == {
+    assert {effect.target for effect in close_effects(PG1, daemon.machine, pausing=True)} == {
         PROXY,
         POOLER,
     }
@@ -272,48 +274,52 @@ def test_before_a_clean_stop_everything_that_can_make_applications_wait_is_asked
     assert replace(daemon.machine, targets=closed).targets_to_redirect == [PROXY, POOLER]
 
 
-def test_an_agent_check_is_told_only_what_is_known():
+def test_agent_check_answers_only_for_known_roles():
     daemon = well()
 
-    def words():
+    def answers():
         return tuple(agent_check_answer(daemon.machine, node) for node in (PG1, PG2))
 
-    assert words() == ("up", "down")
+    assert answers() == ("up", "down")
     daemon = suspected_hung()
-    assert words() == ("", "")
-    daemon = crashed(WAYS).fenced()
-    assert words() == ("down", "")
+    assert answers() == ("", "")
+    daemon = crashed(WITH_TARGETS).fenced()
+    assert answers() == ("down", "")
     daemon = settling()
-    assert words() == ("down", "up")
-    daemon = Daemon(WAYS)
-    assert words() == ("", "")
+    assert answers() == ("down", "up")
+    daemon = Daemon(WITH_TARGETS)
+    assert answers() == ("", "")
 
 
 # Status, metrics and reports.
 
 
-def test_the_status_says_where_each_way_leads_and_what_is_tried_again():
-    daemon = answer(answer(settling(), POOLER, LED), PROXY, NOT_LED)
-    page = status_document("main", daemon.machine, daemon.now, WAYS)
+def test_status_shows_target_destination_and_retries():
+    daemon = answer(answer(settling(), POOLER, REDIRECTED), PROXY, NOT_REDIRECTED)
+    page = status_document("main", daemon.machine, daemon.now, WITH_TARGETS)
     assert page["targets"][POOLER]["leads_to"] == [PG2]
     assert page["targets"][POOLER]["owed"] is False
-    late = page["targets"][PROXY]
-    assert (late["owed"], late["failures"], late["retry_in_s"]) == (True, 1, 1.0)
+    pending = page["targets"][PROXY]
+    assert (pending["owed"], pending["failures"], pending["retry_in_s"]) == (True, 1, 1.0)
     screen = status_screen(page)
     assert "  pgbouncer leads to pg2" in screen
     assert "    tried 1 times, again in 1.0 s" in screen
 
 
-def test_a_way_that_leads_elsewhere_or_cannot_be_asked_is_0_in_the_metrics():
+def test_metric_is_zero_for_misdirected_or_unreachable_target():
     daemon, metrics = well(), Metrics()
-    cluster = metrics.add("main", WAYS)
+    cluster = metrics.add("main", WITH_TARGETS)
 
     def value(target):
         before = daemon.machine
-        cluster.stepped(before, Observed(before.view), before, daemon.now, WAYS)
+        cluster.stepped(before, Observed(before.view), before, daemon.now, WITH_TARGETS)
         line = f'failoverd_redirect_leads_to_primary{{cluster="main",target="{target}"}} '
-        found = [one for one in b"".join(exposition(metrics)).decode().splitlines() if line in one]
-        return found[0].removeprefix(line)
+        samples = [
+            sample
+            for sample in b"".join(exposition(metrics)).decode().splitlines()
+            if line in sample
+        ]
+        return samples[0].removeprefix(line)
 
     assert value(PROXY) == "1.0"
     look = Look(Outcome.UNKNOWN, Instant(daemon.at + 0.9), Instant(daemon.at + 0.9))
@@ -323,16 +329,18 @@ def test_a_way_that_leads_elsewhere_or_cannot_be_asked_is_0_in_the_metrics():
     assert value(POOLER) == "0.0"
 
 
-def test_the_report_ticks_the_line_only_when_every_way_was_led():
-    daemon, told = settling(), []
-    for target, result in ((POOLER, LED), (PROXY, NOT_LED)):
+def test_report_marks_redirect_done_only_if_all_targets_succeeded():
+    daemon, entries = settling(), []
+    for target, result in ((POOLER, REDIRECTED), (PROXY, NOT_REDIRECTED)):
         before = daemon.machine
         effect = next(e for e in daemon.asked(Redirect) if e.target == target)
         event = Replied(before.visit, effect, result)
         daemon.happens(event)
-        told.append((daemon.now.wall, journal_entry(before, event, daemon.machine, WAYS)))
+        entries.append(
+            (daemon.now.wall, journal_entry(before, event, daemon.machine, WITH_TARGETS))
+        )
     step = ProcedureStep.REDIRECT
-    (line,) = [line for line in procedure(told) if line[0] == step]
+    (line,) = [line for line in procedure(entries) if line[0] == step]
     assert line[1:] == (False, "NOT YET: it cannot be reached / it leads there")
-    (line,) = [line for line in procedure(told[:1]) if line[0] == step]
+    (line,) = [line for line in procedure(entries[:1]) if line[0] == step]
     assert line[1:] == (True, "it leads there")

@@ -65,7 +65,7 @@ from tests.support.salvage import (
 
 
 @pytest.mark.parametrize("policy", [PAIR, NO_LOSS])
-def test_a_standby_that_salvage_may_cure_is_no_reason_not_to_fence(policy):
+def test_lagging_standby_does_not_block_fencing_if_salvage_is_possible(policy):
     daemon = behind(policy)
     assert isinstance(daemon.state, Fencing)
     fence = daemon.asked(Fence)[0]
@@ -73,13 +73,13 @@ def test_a_standby_that_salvage_may_cure_is_no_reason_not_to_fence(policy):
 
 
 @pytest.mark.parametrize("without", [{"salvage": False}, {"disk_first": False}])
-def test_without_a_way_to_its_disk_the_primary_is_not_touched_for_a_standby_too_far_behind(without):
+def test_lagging_standby_blocks_fencing_if_salvage_is_unavailable(without):
     daemon = behind(replace(PAIR, **without))
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.NO_CANDIDATE
 
 
-def test_a_disk_whose_host_is_silent_cures_nothing():
+def test_salvage_is_not_counted_on_if_primary_host_is_unreachable():
     daemon = Daemon(PAIR)
     for _ in range(3):
         daemon.sees(healthy(), streaming(lag=50 * MEGABYTE))
@@ -88,30 +88,30 @@ def test_a_disk_whose_host_is_silent_cures_nothing():
     assert not isinstance(daemon.state, (Fencing, Salvaging))
 
 
-def test_the_fenced_primarys_disk_is_read_from_the_candidates_position():
+def test_salvage_reads_old_primary_from_candidates_position():
     daemon = salvaging()
     assert daemon.asked(Salvage)[0] == Salvage(
         PG1, PG2, source=PG1, position=Lsn(FAR), timeline=Timeline(1), epoch=daemon.machine.epoch
     )
 
 
-def test_what_the_fence_has_read_already_is_not_read_again():
+def test_salvage_reuses_wal_end_read_by_fence():
     daemon = behind()
-    found = replace(proof(daemon.at, epoch=daemon.machine.epoch), wal_end=END)
-    daemon.answered(Fence, Fenced(found)).froze({PG2: FAR})
+    fence_proof = replace(proof(daemon.at, epoch=daemon.machine.epoch), wal_end=END)
+    daemon.answered(Fence, Fenced(fence_proof)).froze({PG2: FAR})
     assert daemon.asked(Salvage)[0].known_end == END
     assert daemon.state.loss == WalLoss(
         50 * MEGABYTE, True, f"50 MB of WAL are lost: the old primary's ends at {END.end}"
     )
 
 
-def test_another_fence_tells_the_end_of_its_wal_once_more():
+def test_repeated_fence_reads_wal_end_again():
     daemon = salvaging()
     again = fence_again(daemon.state.proof.node, daemon.machine, PAIR, "its proof is too old")
     assert again.wal_from == Lsn(FAR)
 
 
-def test_without_its_disk_the_most_advanced_other_standby_is_read():
+def test_salvage_falls_back_to_most_advanced_other_standby():
     policy = replace(TRIO, max_data_loss_bytes=1 << 40)
     policy = replace(policy, nodes={**policy.nodes, PG2: replace(policy.nodes[PG2], never=True)})
     daemon = salvaging(policy, kind=ProofKind.POWERED_OFF)
@@ -126,13 +126,13 @@ def test_without_its_disk_the_most_advanced_other_standby_is_read():
     assert daemon.state.position == Lsn(HERE - 100 * MEGABYTE), "its receiver knows nothing of it"
 
 
-def test_with_nobody_to_read_from_nothing_is_read():
+def test_salvage_has_no_source_without_disk_or_other_standby():
     daemon = salvaging(replace(PAIR, max_data_loss_bytes=1 << 40), kind=ProofKind.POWERED_OFF)
     assert daemon.asked(Salvage)[0].source is None
 
 
 @pytest.mark.parametrize("policy", [PAIR, NO_LOSS])
-def test_a_standby_that_has_everything_now_is_promoted_without_loss(policy):
+def test_complete_salvage_promotes_without_loss(policy):
     daemon = salvaging(policy).answered(Salvage, WHOLE)
     assert isinstance(daemon.state, Promoting)
     assert (daemon.state.loss.lost_bytes, daemon.state.loss.proven) == (0, True)
@@ -144,7 +144,7 @@ def test_a_standby_that_has_everything_now_is_promoted_without_loss(policy):
     "answer", [CUT_OFF, UNREADABLE, NotConfigured(WORDS), EffectFailed("timed_out", WORDS)]
 )
 @pytest.mark.parametrize("policy", [PAIR, NO_LOSS])
-def test_a_loss_that_nothing_cured_and_that_is_too_large_goes_all_the_way_back(policy, answer):
+def test_failed_salvage_with_excessive_loss_reverts(policy, answer):
     daemon = salvaging(policy)
     while isinstance(daemon.state, Salvaging):
         daemon.answered(Salvage, answer)
@@ -153,13 +153,13 @@ def test_a_loss_that_nothing_cured_and_that_is_too_large_goes_all_the_way_back(p
     assert daemon.state.restart
 
 
-def test_zero_is_proof_or_no_promotion_even_where_no_lag_was_ever_seen():
+def test_zero_loss_limit_requires_proof_even_without_observed_lag():
     daemon = salvaging(NO_LOSS, lag=0).answered(Salvage, UNREADABLE)
     assert isinstance(daemon.state, Reverting)
     assert daemon.state.then is BlockReason.LOSS_TOO_LARGE
 
 
-def test_what_was_cut_off_in_the_middle_is_tried_again_and_no_more_than_so_often():
+def test_interrupted_salvage_is_retried_a_limited_number_of_times():
     daemon = salvaging()
     for _ in range(ATTEMPTS):
         assert isinstance(daemon.state, Salvaging)
@@ -167,27 +167,27 @@ def test_what_was_cut_off_in_the_middle_is_tried_again_and_no_more_than_so_often
     assert isinstance(daemon.state, Reverting)
 
 
-def test_a_disk_that_answers_at_the_second_attempt_is_as_good():
+def test_salvage_succeeding_on_retry_promotes_without_loss():
     daemon = salvaging().answered(Salvage, CUT_OFF).answered(Salvage, WHOLE)
     assert isinstance(daemon.state, Promoting)
     assert daemon.state.loss.lost_bytes == 0
 
 
-def test_what_could_not_be_carried_is_lost_exactly_where_the_end_was_read():
+def test_failed_salvage_reports_exact_loss_if_wal_end_is_known():
     few = replace(END, end=Lsn(HERE + 4096))
     daemon = salvaging(lag=4096).answered(Salvage, NotSalvaged(WORDS, few))
     assert isinstance(daemon.state, Promoting)
     assert (daemon.state.loss.lost_bytes, daemon.state.loss.proven) == (8192, True)
 
 
-def test_and_by_an_estimate_that_says_so_where_it_was_not():
+def test_failed_salvage_reports_estimate_if_wal_end_is_unknown():
     daemon = salvaging(lag=4096).answered(Salvage, UNREADABLE)
     assert isinstance(daemon.state, Promoting)
     assert not daemon.state.loss.proven
     assert daemon.state.loss.sentence.startswith("at most about")
 
 
-def test_an_operator_who_accepts_a_loss_in_writing_gets_it():
+def test_accepted_loss_allows_promotion_after_failed_salvage():
     daemon = salvaging()
     incident = replace(daemon.machine.incident, accept_loss_bytes=1 << 30)
     daemon.machine = replace(daemon.machine, incident=incident)
@@ -195,7 +195,7 @@ def test_an_operator_who_accepts_a_loss_in_writing_gets_it():
     assert isinstance(daemon.state, Promoting)
 
 
-def test_a_promise_that_could_not_be_kept_is_no_better_for_a_salvage_that_failed():
+def test_missing_synchronous_quorum_requires_successful_salvage():
     daemon = watching(TRIO, primary=healthy(sync="ANY 1 (pg2, pg3)"))
     for _ in range(2):
         daemon.sees(dead(), cut_off(), gone(), after=0.21)
@@ -206,7 +206,7 @@ def test_a_promise_that_could_not_be_kept_is_no_better_for_a_salvage_that_failed
     assert isinstance(daemon.answered(Salvage, WHOLE).state, Promoting)
 
 
-def test_what_is_known_to_be_missing_may_have_been_promised():
+def test_small_known_loss_reverts_without_synchronous_quorum():
     """A loss within max_data_loss may still contain an acknowledged commit."""
     daemon = watching(TRIO, primary=healthy(sync="ANY 1 (pg2, pg3)"))
     for _ in range(2):
@@ -216,8 +216,8 @@ def test_what_is_known_to_be_missing_may_have_been_promised():
     assert isinstance(daemon.state, Reverting)
 
 
-@pytest.mark.parametrize("found", [UNREADABLE, NotSalvaged(WORDS, replace(END, end=Lsn(HERE)))])
-def test_what_one_that_may_never_take_over_alone_was_promised_is_not_given_up(found):
+@pytest.mark.parametrize("result", [UNREADABLE, NotSalvaged(WORDS, replace(END, end=Lsn(HERE)))])
+def test_commit_held_only_by_priority_never_standby_is_not_discarded(result):
     """pg3 alone has an acknowledged commit, and salvage cannot copy it to pg2."""
     nodes = {**TRIO.nodes, PG3: replace(TRIO.nodes[PG3], never=True)}
     both = (sender(PG2, "quorum"), sender(PG3, "quorum"))
@@ -229,11 +229,11 @@ def test_what_one_that_may_never_take_over_alone_was_promised_is_not_given_up(fo
     assert isinstance(daemon.state, Salvaging)
     assert not daemon.state.loss.nothing
     for _ in range(2):
-        daemon.answered(Salvage, found)
+        daemon.answered(Salvage, result)
     assert isinstance(daemon.state, Reverting)
 
 
-def test_what_nobody_was_promised_is_lost_as_exactly_as_it_is_known():
+def test_unacknowledged_wal_is_reported_as_exact_loss():
     daemon = watching(TRIO, primary=healthy(sync="ANY 1 (pg2, pg3)"))
     for _ in range(2):
         daemon.sees(dead(), cut_off(), cut_off(), after=0.21)
@@ -243,14 +243,14 @@ def test_what_nobody_was_promised_is_lost_as_exactly_as_it_is_known():
     assert (daemon.state.loss.lost_bytes, daemon.state.loss.proven) == (4096, True)
 
 
-def test_a_salvage_that_outlasts_the_proof_is_followed_by_a_new_proof():
+def test_salvage_outlasting_proof_is_followed_by_new_fence():
     daemon = salvaging()
     daemon.at += 40
     daemon.answered(Salvage, WHOLE)
     assert isinstance(daemon.state, Fencing)
 
 
-def test_a_daemon_that_was_killed_while_carrying_asks_again():
+def test_salvage_is_repeated_after_daemon_restart():
     daemon = salvaging()
     daemon.restarted()
     daemon.sees(dead(), cut_off(lag=50 * MEGABYTE))
@@ -262,7 +262,7 @@ def test_a_daemon_that_was_killed_while_carrying_asks_again():
     assert daemon.asked(Salvage)[0].position == Lsn(FAR)
 
 
-def test_a_standby_whose_own_end_is_not_known_is_read_by_salvage_and_by_nobody_else():
+def test_standby_with_unknown_position_is_eligible_only_with_salvage():
     def restarted(name, at):
         seen = cut_off(lag=4096)(name, at)
         unknown = replace(seen.server, position_unknown=True)
@@ -281,7 +281,7 @@ def ends_at(lsn):
 
 
 @pytest.mark.parametrize("policy", [PAIR, NO_LOSS])
-def test_where_wal_is_missing_on_the_old_disk_its_end_is_not_where_the_files_end(policy):
+def test_wal_missing_from_old_primarys_disk_counts_as_loss(policy):
     """Files were deleted from pg_wal, so it ends before the primary's last known LSN."""
     daemon = salvaging(policy)
     daemon.answered(Salvage, replace(WHOLE, end=ends_at(FAR)))
@@ -289,14 +289,14 @@ def test_where_wal_is_missing_on_the_old_disk_its_end_is_not_where_the_files_end
     assert daemon.state.then is BlockReason.LOSS_TOO_LARGE
     assert "no data" not in daemon.state.why
     while isinstance(daemon.state, Reverting):
-        assert not daemon.asked(Unfence)  # PostgreSQL would go on without it
+        assert not daemon.asked(Unfence)  # PostgreSQL would start without the missing WAL.
         daemon.answered(Thaw, Thawed(WORDS))
     assert isinstance(daemon.state, Blocked)
     assert "put the missing files back" in daemon.state.advice
     assert daemon.happens(OperatorUnfences("ann", PG1)).asked(Unfence)
 
 
-def test_a_record_that_the_primary_had_only_begun_to_write_is_not_missing():
+def test_partially_written_last_record_is_not_a_loss():
     daemon = salvaging().answered(Salvage, replace(WHOLE, end=ends_at(HERE - 8192)))
     assert isinstance(daemon.state, Promoting)
     assert daemon.state.loss.nothing
@@ -310,13 +310,13 @@ def after_a_minute(result, *, accept_loss_bytes=None):
     return daemon.wakes(60.0).answered(Salvage, result)
 
 
-def test_a_salvage_that_is_not_done_in_its_time_is_given_up():
+def test_salvage_that_times_out_reverts():
     daemon = after_a_minute(NotSalvaged(WORDS, END))
     assert isinstance(daemon.state, Reverting)
     assert daemon.state.then is BlockReason.LOSS_TOO_LARGE
 
 
-def test_a_disk_that_hangs_is_not_asked_again_after_each_new_proof():
+def test_hanging_disk_is_not_read_again_after_new_proof():
     daemon = after_a_minute(UNREADABLE, accept_loss_bytes=1 << 30)
     assert isinstance(daemon.state, Fencing)
     (asked,) = daemon.fenced().wakes(0.0).asked(Salvage)
@@ -324,7 +324,7 @@ def test_a_disk_that_hangs_is_not_asked_again_after_each_new_proof():
     assert isinstance(daemon.answered(Salvage, NotConfigured(WORDS)).state, Promoting)
 
 
-def test_after_a_long_salvage_the_fence_is_proved_and_the_disk_read_once_more():
+def test_long_successful_salvage_is_repeated_after_new_proof():
     daemon = after_a_minute(WHOLE)
     assert isinstance(daemon.state, Fencing)
     (asked,) = daemon.fenced().wakes(0.0).asked(Salvage)
@@ -332,7 +332,7 @@ def test_after_a_long_salvage_the_fence_is_proved_and_the_disk_read_once_more():
     assert isinstance(daemon.answered(Salvage, WHOLE).state, Promoting)
 
 
-def test_a_disk_is_tried_again_whose_host_was_away_and_is_back():
+def test_disk_is_read_again_after_its_host_returns():
     daemon = after_a_minute(UNREADABLE, accept_loss_bytes=1 << 30)
     daemon.answered(Fence, EffectFailed("no_proof", WORDS))
     daemon.sees(dead(), cut_off(), after=30.0)
@@ -343,7 +343,7 @@ def test_a_disk_is_tried_again_whose_host_was_away_and_is_back():
 
 
 @pytest.mark.parametrize(("epoch", "start"), [(1, END.last_record), (0, Lsn(FAR))])
-def test_a_second_fence_does_not_read_again_what_was_read_in_its_incident(epoch, start):
+def test_second_fence_resumes_reading_wal_within_same_incident(epoch, start):
     (fence,) = after_a_minute(WHOLE).asked(Fence)
     context = world(None)
     context.wal[PG1] = WalOnDisk(epoch, END, 16 * MEGABYTE, 8192)

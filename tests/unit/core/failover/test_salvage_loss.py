@@ -18,7 +18,7 @@ from tests.support.builders import HERE, PG1, WORDS, dead, healthy
 from tests.support.salvage import END, UNREADABLE, WHOLE, replied, salvaging, unreachable
 
 
-def test_the_switch_point_is_held_against_the_true_end():
+def test_exact_loss_compares_switch_point_with_wal_end():
     estimate = WalLoss(0, True, "nothing")
     assert exact_loss(estimate, END, Lsn(HERE)).lost_bytes == 0
     short = exact_loss(estimate, END, Lsn(HERE - 100))
@@ -27,7 +27,7 @@ def test_the_switch_point_is_held_against_the_true_end():
     assert exact_loss(estimate, END, None) is estimate
 
 
-def test_a_new_timeline_that_begins_too_early_is_a_loss_in_the_report():
+def test_early_switch_point_is_journaled_as_loss():
     daemon = salvaging().answered(Salvage, WHOLE).answered(Promote, Promoted(WORDS))
     assert isinstance(daemon.state, Confirming)
     before = daemon.machine
@@ -48,7 +48,7 @@ def failed_over_at_a_loss():
     return daemon
 
 
-def test_the_old_primarys_disk_is_asked_when_its_host_answers_again():
+def test_loss_is_measured_when_old_primarys_host_returns():
     daemon = failed_over_at_a_loss()
     new = healthy(HERE + 100, timeline=2)
     daemon.sees(unreachable, new)
@@ -58,7 +58,7 @@ def test_the_old_primarys_disk_is_asked_when_its_host_answers_again():
     assert (ask.node, ask.timeline, ask.switch_point) == (PG1, Timeline(1), Lsn(HERE - 4096))
 
 
-def test_what_it_tells_belongs_to_the_report_of_that_incident_and_is_asked_once():
+def test_measured_loss_is_recorded_once_under_its_incident():
     daemon = failed_over_at_a_loss().sees(dead(), healthy(HERE + 100, timeline=2))
     (ask,) = daemon.asked(MeasureLoss)
     before = daemon.machine
@@ -70,7 +70,7 @@ def test_what_it_tells_belongs_to_the_report_of_that_incident_and_is_asked_once(
     assert daemon.sees(dead(), healthy(HERE + 100, timeline=2)).asked(MeasureLoss) == []
 
 
-def test_a_disk_that_cannot_be_read_yet_is_asked_again_and_one_that_has_gone_on_is_not():
+def test_loss_measurement_is_retried_unless_wal_is_gone():
     new = healthy(HERE + 100, timeline=2)
     daemon = failed_over_at_a_loss().sees(dead(), new)
     daemon.answered(MeasureLoss, EffectFailed("unread", WORDS))
@@ -80,7 +80,7 @@ def test_a_disk_that_cannot_be_read_yet_is_asked_again_and_one_that_has_gone_on_
     assert daemon.asked(MeasureLoss) == []
 
 
-def test_a_loss_that_is_known_already_is_not_measured():
+def test_proven_loss_is_not_measured_again():
     daemon = salvaging().answered(Salvage, WHOLE).answered(Promote, Promoted(WORDS))
     confirmed = Confirmed(Timeline(2), Lsn(HERE), False, (), "", WORDS, switch_point=Lsn(HERE))
     daemon.answered(Confirm, confirmed)

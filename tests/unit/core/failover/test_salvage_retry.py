@@ -29,65 +29,65 @@ from tests.support.builders import (
 from tests.support.salvage import END, WHOLE, replied, salvaging
 
 
-def asked_in_vain():
+def promotion_failed():
     """Return a daemon whose candidate got all WAL but did not answer the promotion request."""
     daemon = salvaging(lag=4096).answered(Salvage, WHOLE).answered(Promote, FAILED)
     assert isinstance(daemon.state, Blocked)
     return daemon
 
 
-def fenced_again(daemon, end=None, **of_proof):
+def fenced_again(daemon, end=None, **proof_options):
     while isinstance(daemon.state, Blocked):
         daemon.sees(dead(), cut_off(lag=4096), after=31)
-    found = proof(daemon.at, epoch=daemon.machine.epoch, **of_proof)
-    daemon.answered(Fence, Fenced(replace(found, wal_end=end)))
+    fence_proof = proof(daemon.at, epoch=daemon.machine.epoch, **proof_options)
+    daemon.answered(Fence, Fenced(replace(fence_proof, wal_end=end)))
     assert isinstance(daemon.state, Promoting)
     return daemon.state
 
 
 @pytest.mark.parametrize("end", [None, END])
-def test_what_salvage_had_proved_stands_while_the_old_primary_stands_still(end):
-    again = fenced_again(asked_in_vain(), end)
+def test_salvage_result_remains_valid_while_old_primary_stays_stopped(end):
+    again = fenced_again(promotion_failed(), end)
     assert (again.loss.lost_bytes, again.loss.proven) == (0, True)
     assert again.end == END
 
 
-def test_its_disk_is_read_again_with_the_fence_that_is_proved_again():
-    daemon = asked_in_vain()
+def test_repeated_fence_reads_old_primarys_wal_again():
+    daemon = promotion_failed()
     while isinstance(daemon.state, Blocked):
         daemon.sees(dead(), cut_off(lag=4096), after=31)
     fence = daemon.asked(Fence)[0]
     assert fence.wal_from == Lsn(HERE - 4096)
 
 
-def test_a_disk_that_has_gone_on_since_is_a_loss():
+def test_wal_written_after_salvage_counts_as_loss():
     further = replace(END, end=Lsn(HERE + 512))
-    again = fenced_again(asked_in_vain(), further)
+    again = fenced_again(promotion_failed(), further)
     assert again.loss.lost_bytes >= 512
     assert again.end == further
 
 
-def test_an_old_primary_that_answered_in_between_may_have_written():
-    daemon = asked_in_vain()
+def test_salvage_result_is_discarded_if_fence_finds_primary_alive():
+    daemon = promotion_failed()
     while isinstance(daemon.state, Blocked):
         daemon.sees(dead(), cut_off(lag=4096), after=31)
     again = fenced_again(daemon.answered(Fence, ALIVE))
     assert not again.loss.nothing
 
 
-def test_so_may_one_that_was_seen_writable():
-    daemon = asked_in_vain().sees(healthy(HERE + 512), cut_off(lag=4096))
+def test_salvage_result_is_discarded_if_primary_was_seen_writable():
+    daemon = promotion_failed().sees(healthy(HERE + 512), cut_off(lag=4096))
     again = fenced_again(daemon)
     assert again.loss.lost_bytes >= 512
 
 
-def test_what_was_turned_off_has_no_guard_and_may_have_been_turned_on_again():
+def test_loss_is_not_kept_for_powered_off_primary_which_may_restart():
     daemon = salvaging(replace(PAIR, max_data_loss_bytes=1 << 40), kind=ProofKind.POWERED_OFF)
     daemon.answered(Salvage, NotConfigured(WORDS)).answered(Promote, FAILED)
     assert daemon.machine.requested_loss is None
 
 
-def test_what_was_proved_of_one_candidate_is_not_said_of_the_next():
+def test_salvage_result_does_not_carry_over_to_next_candidate():
     """pg2 got all WAL but refused the promotion. pg3 lags, and the disk is now unavailable."""
     policy = replace(TRIO, max_data_loss_bytes=1 << 40)
     daemon = salvaging(policy, lag=4096).answered(Salvage, WHOLE)
@@ -110,7 +110,7 @@ def test_what_was_proved_of_one_candidate_is_not_said_of_the_next():
     assert not daemon.state.loss.nothing
 
 
-def test_what_another_process_had_proved_is_not_taken_over():
-    machine = restore_machine(asked_in_vain().machine, Instant(0.0))
+def test_salvage_result_is_discarded_on_daemon_restart():
+    machine = restore_machine(promotion_failed().machine, Instant(0.0))
     assert machine.promotion_requested == {PG2}
     assert machine.requested_loss is None

@@ -86,7 +86,7 @@ def clean(daemon):
     return daemon.fenced(control=ControlState.SHUT_DOWN, checkpoint=HERE - 100)
 
 
-def test_it_begins_with_a_checkpoint_while_the_primary_serves():
+def test_switchover_checkpoints_before_fencing():
     daemon = asked()
     assert isinstance(daemon.state, Fencing)
     assert daemon.state.preparation is Preparation.CHECKPOINT
@@ -106,22 +106,22 @@ def test_it_begins_with_a_checkpoint_while_the_primary_serves():
         ((dead(), streaming()), "pg1 does not answer"),
     ],
 )
-def test_what_is_not_ready_is_refused_with_its_reasons(nodes, why):
+def test_switchover_is_refused_with_reasons_if_cluster_is_not_ready(nodes, why):
     daemon = watching(READY).sees(*nodes)
-    found = obstacles(daemon.machine, None, READY)
-    assert any(why in one for one in found) or "pg2" in found[0], found
+    reasons = obstacles(daemon.machine, None, READY)
+    assert any(why in reason for reason in reasons) or "pg2" in reasons[0], reasons
     before = daemon.state
     assert type(daemon.told(NOW).state) is type(before)
     assert not daemon.asked(Fence)
 
 
-def test_without_credentials_for_the_way_back_it_is_refused():
+def test_switchover_is_refused_without_replication_credentials():
     assert "replication" in obstacles(watching().machine, None, PAIR)[0]
     assert isinstance(watching().told(NOW).state, Watching)
 
 
 @pytest.mark.parametrize("disturbance", ["checkpoint fails", "primary dies", "standby is lost"])
-def test_before_the_fence_whatever_disturbs_it_ends_it_and_nothing_was_touched(disturbance):
+def test_disturbance_before_fence_cancels_switchover(disturbance):
     daemon = asked()
     if disturbance == "checkpoint fails":
         daemon.answered(Checkpoint, FAILED)
@@ -135,7 +135,7 @@ def test_before_the_fence_whatever_disturbs_it_ends_it_and_nothing_was_touched(d
     assert not any(isinstance(effect, (Fence, Unfence)) for effect in daemon.asks)
 
 
-def test_a_daemon_that_was_held_up_for_a_moment_goes_on_with_its_next_look():
+def test_switchover_continues_after_brief_daemon_stall():
     def held_up(daemon):
         seen = view(healthy(), streaming(), at=daemon.at)
         return daemon.happens(Observed(replace(seen, our_network_down=True)))
@@ -151,30 +151,30 @@ def test_a_daemon_that_was_held_up_for_a_moment_goes_on_with_its_next_look():
     assert isinstance(held_up(daemon).state, Reverting)
 
 
-def test_a_stop_that_was_not_clean_goes_back_to_the_old_primary():
+def test_unclean_stop_reverts_to_old_primary():
     daemon = checkpointed().fenced(control=ControlState.IN_PRODUCTION)
     daemon.froze({PG2: HERE})
-    if isinstance(daemon.state, Salvaging):  # whose disk does not prove it either
+    if isinstance(daemon.state, Salvaging):  # Salvage cannot prove zero loss either.
         daemon.answered(Salvage, FAILED)
     assert isinstance(daemon.state, Reverting)
     assert daemon.state.restart
     assert daemon.asked(Unfence)
 
 
-def test_a_standby_that_lacks_the_shutdown_checkpoint_is_not_promoted():
+def test_standby_without_shutdown_checkpoint_is_not_promoted():
     daemon = checkpointed().fenced(control=ControlState.SHUT_DOWN, checkpoint=HERE)
     daemon.froze({PG2: HERE})
     assert not isinstance(daemon.state, Promoting)
     assert not daemon.asked(Promote)
 
 
-def test_whoever_was_asked_for_is_promoted():
+def test_requested_standby_is_promoted():
     daemon = clean(checkpointed(OF_THREE, OperatorSwitchover("ann", PG3)))
     daemon.froze({PG2: HERE, PG3: HERE})
     assert daemon.state.candidate == PG3
 
 
-def test_a_standby_behind_another_is_passed_over_though_it_was_seen_to_have_more():
+def test_cascading_standby_is_passed_over_even_if_ahead():
     daemon = watching(OF_THREE).sees(healthy(), streaming(100), streaming(upstream=HOSTS[PG2]))
     assert obstacles(daemon.machine, None, OF_THREE) == ()
     assert obstacles(daemon.machine, PG3, OF_THREE) == ("pg3 does not stream from pg1",)
@@ -183,7 +183,7 @@ def test_a_standby_behind_another_is_passed_over_though_it_was_seen_to_have_more
     assert daemon.state.candidate == PG2
 
 
-def test_another_standby_that_is_away_is_in_no_way_though_commits_were_promised_to_it():
+def test_unreachable_synchronous_standby_does_not_block_switchover():
     senders = (Sender("pg2", HOSTS[PG2], "streaming", "quorum", Lsn(HERE)),)
     serving = healthy(sync="ANY 1 (pg2, pg3)", senders=senders)
     daemon = watching(OF_THREE).sees(serving, streaming(), gone())
@@ -193,7 +193,7 @@ def test_another_standby_that_is_away_is_in_no_way_though_commits_were_promised_
     assert isinstance(daemon.state, (Salvaging, Promoting)), daemon.state
 
 
-def test_a_daemon_that_was_killed_before_the_fence_leaves_the_primary_alone():
+def test_daemon_restart_before_fence_leaves_primary_running():
     daemon = asked()
     daemon.restarted()
     daemon.sees(healthy(), streaming())
@@ -205,7 +205,7 @@ def in_a_minute(daemon):
     return OperatorSwitchover("ann", None, WallTime(daemon.now.wall + 60))
 
 
-def test_a_scheduled_one_begins_at_its_time_and_not_before():
+def test_scheduled_switchover_starts_at_its_time():
     daemon = watching(READY)
     daemon.told(in_a_minute(daemon)).sees(healthy(), streaming())
     assert isinstance(daemon.state, Watching)
@@ -214,7 +214,7 @@ def test_a_scheduled_one_begins_at_its_time_and_not_before():
     assert daemon.machine.scheduled is None
 
 
-def test_a_scheduled_one_survives_a_restart_and_can_be_cancelled():
+def test_scheduled_switchover_survives_restart_and_can_be_cancelled():
     daemon = watching(READY)
     daemon.told(in_a_minute(daemon))
     daemon.restarted()
@@ -224,7 +224,7 @@ def test_a_scheduled_one_survives_a_restart_and_can_be_cancelled():
     assert isinstance(daemon.state, Watching)
 
 
-def test_one_that_is_not_ready_when_it_is_due_is_refused_with_its_reasons():
+def test_scheduled_switchover_is_dropped_if_not_ready_when_due():
     daemon = watching(READY)
     daemon.told(in_a_minute(daemon))
     for _ in range(3):
@@ -234,13 +234,13 @@ def test_one_that_is_not_ready_when_it_is_due_is_refused_with_its_reasons():
     assert isinstance(daemon.state, Watching)
 
 
-def test_a_second_one_is_refused_while_one_is_scheduled():
+def test_switchover_is_refused_while_another_is_scheduled():
     daemon = watching(READY)
     daemon.told(in_a_minute(daemon))
     assert isinstance(daemon.told(NOW).state, Watching)
 
 
-def test_an_old_primary_that_is_told_to_comes_back():
+def test_rejoin_command_rejoins_node():
     daemon = watching(READY).sees(healthy(), gone())
     daemon.machine = replace(daemon.machine, jobs={})
     daemon.told(OperatorRejoins("ann", PG2))
@@ -252,18 +252,18 @@ def test_an_old_primary_that_is_told_to_comes_back():
 
 
 @pytest.mark.parametrize("node", ["pg1", "pg2"])
-def test_the_primary_and_what_streams_are_not_brought_back(node):
+def test_rejoin_is_refused_for_primary_and_streaming_standby(node):
     daemon = watching(READY).told(OperatorRejoins("ann", node))
     assert daemon.machine.jobs == {}
 
 
-def test_a_stop_that_is_not_proved_is_taken_back_at_once():
+def test_failed_fence_reverts_switchover_immediately():
     daemon = checkpointed().answered(Fence, FAILED)
     assert isinstance(daemon.state, Reverting)
     assert daemon.state.restart
 
 
-def test_a_drill_ends_where_a_switchover_was_taken_back():
+def test_drill_ends_when_switchover_is_reverted():
     daemon = checkpointed(command=OperatorSwitchover("ann", drill=True))
     assert daemon.machine.scheduled.home == PG1
     daemon.answered(Fence, FAILED)
@@ -282,14 +282,14 @@ def confirmed(daemon):
         daemon.answered(Salvage, NotConfigured(WORDS))
     before = daemon.answered(Promote, Promoted(WORDS)).machine
     timeline = Timeline(before.memory.timeline + 1)
-    wrote = Confirmed(timeline, Lsn(HERE + 100), False, (), "", WORDS)
-    said = state_change_text(before, daemon.answered(Confirm, wrote).machine, None)
+    confirmation = Confirmed(timeline, Lsn(HERE + 100), False, (), "", WORDS)
+    message = state_change_text(before, daemon.answered(Confirm, confirmation).machine, None)
     daemon.answered(Redirect, NotConfigured(WORDS))
     assert isinstance(daemon.state, Watching)
-    return said
+    return message
 
 
-def test_a_drill_goes_there_and_back_and_is_over():
+def test_drill_switches_over_and_back():
     daemon = clean(checkpointed(command=OperatorSwitchover("ann", drill=True)))
     confirmed(daemon.froze({PG2: HERE}))
     assert daemon.machine.memory.primary == PG2
@@ -306,7 +306,7 @@ def test_a_drill_goes_there_and_back_and_is_over():
     assert daemon.machine.scheduled is None
 
 
-def test_how_long_nobody_took_writes_is_said_of_the_switchover_alone():
+def test_write_downtime_is_reported_only_for_switchover():
     daemon = clean(checkpointed(OF_THREE, OperatorSwitchover("ann", PG2)))
     daemon.at += 1.5
     assert "Nobody could write for 1.5 s" in confirmed(daemon.froze({PG2: HERE, PG3: HERE}))

@@ -46,7 +46,7 @@ from tests.support.builders import (
 from tests.support.dead_man import BOTH, THREE, armed, armed_by, watched, well
 
 
-def test_no_dead_man_is_armed_by_default():
+def test_not_armed_by_default():
     daemon = watching()
     assert daemon.asked(ArmDeadMan) == []
     assert daemon.machine.dead_man is None
@@ -55,7 +55,7 @@ def test_no_dead_man_is_armed_by_default():
     )
 
 
-def test_it_is_armed_for_a_primary_that_is_watched_and_well():
+def test_armed_for_healthy_watched_primary():
     daemon = watched()
     (ask,) = daemon.asked(ArmDeadMan)
     assert (ask.node, ask.standbys, ask.ttl_s) == (PG1, frozenset({PG2}), 5.0)
@@ -67,13 +67,13 @@ def test_it_is_armed_for_a_primary_that_is_watched_and_well():
     assert why_not_armed(daemon.machine, daemon.now, daemon.policy) == ""
 
 
-def test_what_is_journaled_of_it_is_read_back():
+def test_armed_state_survives_serialization():
     machine = armed().machine
     assert decode(type(machine.dead_man), encode(machine.dead_man)) == machine.dead_man
 
 
 @pytest.mark.parametrize(("names", "is_armed"), [("ANY 1 (pg2, pg9)", False), ("pg2", True)])
-def test_it_is_off_where_nobody_could_take_over_without_the_old_primarys_disk(names, is_armed):
+def test_not_armed_if_failover_would_need_salvage(names, is_armed):
     """A commit may exist only on pg9, and only salvage from the primary could recover it."""
     pg2 = replace(sender(PG2), sync_state="quorum", flush_lsn=Lsn(HERE))
     daemon = watching(BOTH, primary=healthy(senders=(pg2,), sync=names))
@@ -83,17 +83,17 @@ def test_it_is_off_where_nobody_could_take_over_without_the_old_primarys_disk(na
     assert ("may lack acknowledged commits" in why) != is_armed
 
 
-def test_only_standbys_that_stream_from_it_are_named():
+def test_names_only_standbys_streaming_from_primary():
     daemon = watched(THREE, PG3)
     assert daemon.asked(ArmDeadMan)[0].standbys == {PG3}
 
 
-def test_of_those_that_the_configuration_lists():
+def test_names_only_configured_standbys():
     listed = replace(TRIO, dead_man=DeadManPolicy(5.0, frozenset({PG2})))
     assert watched(listed, PG2, PG3).asked(ArmDeadMan)[0].standbys == {PG2}
 
 
-def test_who_may_never_take_over_is_named_only_if_it_is_listed():
+def test_names_priority_never_standby_only_if_configured():
     never = {**TRIO.nodes, PG3: replace(TRIO.nodes[PG3], never=True)}
     by_default = replace(THREE, nodes=never)
     assert watched(by_default, PG2, PG3).asked(ArmDeadMan)[0].standbys == {PG2}
@@ -101,7 +101,7 @@ def test_who_may_never_take_over_is_named_only_if_it_is_listed():
     assert watched(listed, PG2, PG3).asked(ArmDeadMan)[0].standbys == {PG2, PG3}
 
 
-def test_whoever_shares_its_name_with_somebody_who_is_not_frozen_is_not_named():
+def test_not_armed_if_application_name_is_shared_with_unnamed_standby():
     never = {**TRIO.nodes, PG3: replace(TRIO.nodes[PG3], never=True)}
     primary = healthy(
         senders=tuple(replace(sender(n), application_name="walreceiver") for n in (PG2, PG3))
@@ -114,19 +114,19 @@ def test_whoever_shares_its_name_with_somebody_who_is_not_frozen_is_not_named():
 
 
 @pytest.mark.parametrize("mode", [Mode.OBSERVE, Mode.MANUAL])
-def test_never_where_nobody_would_fail_over_by_itself(mode):
+def test_not_armed_outside_automatic_mode(mode):
     daemon = watched(replace(BOTH, mode=mode))
     assert daemon.asked(ArmDeadMan) == []
     assert f"mode is {mode}" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
 
 
-def test_without_a_standby_that_streams_it_is_not_armed():
+def test_not_armed_without_streaming_standby():
     daemon = watching(BOTH)
     assert daemon.asked(ArmDeadMan) == []
     assert "no standby" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
 
 
-def test_it_is_not_armed_where_the_loss_until_then_would_forbid_the_promotion():
+def test_not_armed_if_expected_loss_exceeds_limit():
     writes = iter(range(HERE, HERE + 100_000_000, 10_000_000))
     daemon = Daemon(BOTH)
     for lsn in writes:
@@ -136,7 +136,7 @@ def test_it_is_not_armed_where_the_loss_until_then_would_forbid_the_promotion():
     assert "max_data_loss is" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
 
 
-def test_it_is_disarmed_once_nobody_could_take_over_and_armed_again_when_somebody_can():
+def test_disarmed_without_candidate_and_rearmed_when_one_returns():
     daemon = armed()
     daemon.sees(healthy(), gone())
     assert daemon.asked(DisarmDeadMan) == []
@@ -151,7 +151,7 @@ def test_it_is_disarmed_once_nobody_could_take_over_and_armed_again_when_somebod
     assert again != first, "the same visit does not ask for the same twice"
 
 
-def test_a_standby_that_is_back_at_once_changes_nothing():
+def test_brief_standby_outage_does_not_disarm():
     daemon = armed()
     for _ in range(10):
         daemon.sees(healthy(), gone()).sees(well(), streaming())
@@ -159,14 +159,14 @@ def test_a_standby_that_is_back_at_once_changes_nothing():
     assert arming_to_renew(daemon.machine) is not None
 
 
-def test_when_other_standbys_can_answer_it_is_armed_anew_with_them():
+def test_rearmed_when_another_standby_becomes_available():
     daemon = armed(THREE, PG2)
     for _ in range(6):
         daemon.sees(well(PG2, PG3), streaming(), streaming())
     assert daemon.asked(ArmDeadMan)[0].standbys == {PG2, PG3}
 
 
-def test_a_server_that_was_started_anew_is_armed_for_at_once():
+def test_rearmed_immediately_after_server_restart():
     daemon = armed()
     daemon.sees(well(postmaster_started="1700000500"), streaming())
     assert len(daemon.asked(ArmDeadMan)) == 1
@@ -175,7 +175,7 @@ def test_a_server_that_was_started_anew_is_armed_for_at_once():
     assert daemon.asked(ArmDeadMan) == []
 
 
-def test_what_was_lost_is_armed_anew_after_a_moment():
+def test_lost_switch_is_rearmed_after_delay():
     daemon = armed().told(DeadManLost("first", "its process 7 has ended"))
     assert arming_to_renew(daemon.machine) is None
     assert daemon.asked(ArmDeadMan) == []
@@ -186,7 +186,7 @@ def test_what_was_lost_is_armed_anew_after_a_moment():
     assert len(daemon.asked(ArmDeadMan)) == 1
 
 
-def test_a_host_that_was_booted_since_has_none():
+def test_host_reboot_invalidates_switch():
     daemon = armed().sees(dead(boot="another"), streaming())
     assert arming_to_renew(daemon.machine) is None
     assert "booted" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
@@ -195,14 +195,14 @@ def test_a_host_that_was_booted_since_has_none():
     assert daemon.asked(Freeze) == []
 
 
-def test_the_loss_of_an_earlier_arming_is_no_news():
+def test_loss_of_earlier_arming_is_ignored():
     daemon = armed()
     before = daemon.machine.dead_man
     daemon.told(DeadManLost("zeroth", "taken over"))
     assert daemon.machine.dead_man == before
 
 
-def test_what_failed_is_tried_again_later():
+def test_failed_arming_is_retried():
     daemon = watched().answered(ArmDeadMan, EffectFailed("not_armed", Evidence("no setsid")))
     assert daemon.asked(ArmDeadMan) == []
     assert "no setsid" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
@@ -211,7 +211,7 @@ def test_what_failed_is_tried_again_later():
     assert len(daemon.asked(ArmDeadMan)) == 1
 
 
-def test_paused_it_is_disarmed_first_of_all_and_armed_again_afterwards():
+def test_pause_disarms_and_resume_rearms():
     daemon = armed().told(OperatorPause("dba"))
     assert isinstance(daemon.state, Paused)
     assert arming_to_renew(daemon.machine) is None
@@ -223,7 +223,7 @@ def test_paused_it_is_disarmed_first_of_all_and_armed_again_afterwards():
     assert len(daemon.asked(ArmDeadMan)) == 1
 
 
-def test_paused_while_it_was_being_armed_it_is_disarmed_after_that():
+def test_pause_during_arming_disarms_afterwards():
     daemon = watched()
     ask, visit = daemon.asked(ArmDeadMan)[0], daemon.machine.visit
     daemon.told(OperatorPause("dba"))
@@ -233,7 +233,7 @@ def test_paused_while_it_was_being_armed_it_is_disarmed_after_that():
 
 
 @pytest.mark.parametrize("answer", [DeadManDisarmed(WORDS), FAILED])
-def test_a_daemon_that_stops_disarms_it(answer):
+def test_daemon_shutdown_disarms(answer):
     daemon = armed().told(DaemonStops())
     assert arming_to_renew(daemon.machine) is None
     daemon.answered(DisarmDeadMan, answer)
@@ -241,7 +241,7 @@ def test_a_daemon_that_stops_disarms_it(answer):
 
 
 @pytest.mark.parametrize("change", [{"dead_man": None}, {"mode": Mode.OBSERVE}])
-def test_a_configuration_that_drops_it_disarms_it(change):
+def test_configuration_change_that_disables_switch_disarms(change):
     daemon = armed()
     daemon.policy = replace(BOTH, **change)
     daemon.sees(well(), streaming())
@@ -249,14 +249,14 @@ def test_a_configuration_that_drops_it_disarms_it(change):
     assert isinstance(ask, DisarmDeadMan)
 
 
-def test_another_ttl_is_armed_with_at_once():
+def test_changed_ttl_rearms_immediately():
     daemon = armed()
     daemon.policy = replace(PAIR, dead_man=DeadManPolicy(8.0))
     daemon.sees(well(), streaming())
     assert daemon.asked(ArmDeadMan)[0].ttl_s == 8.0
 
 
-def test_after_a_restart_it_is_no_proof_and_is_armed_anew():
+def test_rearmed_after_daemon_restart():
     daemon = armed()
     daemon.restarted()
     assert arming_to_renew(daemon.machine) is None
@@ -265,12 +265,14 @@ def test_after_a_restart_it_is_no_proof_and_is_armed_anew():
     assert len(daemon.asked(ArmDeadMan)) == 1
 
 
-def test_each_change_is_journaled_and_said_and_nothing_else_is():
+def test_only_changes_are_journaled():
     daemon = watched()
     before = daemon.machine
     daemon.answered(ArmDeadMan, armed_by())
-    said = dead_man_change_text(before, daemon.machine)
-    assert said.startswith("The dead-man on pg1 is on: it stops pg1 if neither failoverd nor pg2")
+    message = dead_man_change_text(before, daemon.machine)
+    assert message.startswith(
+        "The dead-man on pg1 is on: it stops pg1 if neither failoverd nor pg2"
+    )
     armed_machine = daemon.machine
     daemon.sees(well(), streaming())
     assert (
@@ -284,14 +286,14 @@ def test_each_change_is_journaled_and_said_and_nothing_else_is():
     assert "it is gone" in entry.sentence
 
 
-def test_after_a_burst_it_is_back_in_minutes_and_says_when():
+def test_rearmed_minutes_after_write_burst_as_announced():
     daemon = armed()
     daemon.sees(well(lsn=HERE + (30 << 20)), streaming(-(30 << 20)))
     for _ in range(7):
         daemon.sees(well(lsn=HERE + (30 << 20)), streaming(-(30 << 20)))
-    told = why_not_armed(daemon.machine, daemon.now, daemon.policy)
-    assert "up to 227 MB may be lost" in told
-    assert "max_data_loss is 16 MB; it is switched on again after 4 min with few writes" in told
+    reason = why_not_armed(daemon.machine, daemon.now, daemon.policy)
+    assert "up to 227 MB may be lost" in reason
+    assert "max_data_loss is 16 MB; it is switched on again after 4 min with few writes" in reason
     daemon.answered(DisarmDeadMan, DeadManDisarmed(WORDS))
     for _ in range(4):
         daemon.sees(well(lsn=HERE + (30 << 20)), streaming(-(30 << 20)), after=60.0)

@@ -48,7 +48,7 @@ from tests.support.builders import (
 from tests.support.dead_man import BOTH, armed, watched, well
 
 
-def cut(policy=BOTH):
+def fencing_unreachable(policy=BOTH):
     """Return a daemon that is fencing an unreachable primary whose switch is armed."""
     daemon = armed(policy)
     for _ in range(5):
@@ -57,7 +57,7 @@ def cut(policy=BOTH):
     return daemon
 
 
-def test_a_living_primary_is_not_stopped_before_it_is_disarmed():
+def test_switch_is_disarmed_before_live_primary_is_stopped():
     daemon = armed().told(OperatorFailover(Trigger.COMMAND, "dba"))
     assert daemon.state.mode is StopMode.FAST
     assert daemon.asked(Fence) == []
@@ -67,21 +67,21 @@ def test_a_living_primary_is_not_stopped_before_it_is_disarmed():
     assert daemon.asked(ArmDeadMan) == []
 
 
-def test_that_it_cannot_be_disarmed_does_not_hold_a_failover_up_for_ever():
+def test_failed_disarm_does_not_block_failover():
     daemon = armed().told(OperatorFailover(Trigger.COMMAND, "dba"))
     daemon.answered(DisarmDeadMan, FAILED)
     assert len(daemon.asked(Fence)) == 1
 
 
-def test_the_standbys_of_a_primary_out_of_reach_are_frozen_before_any_proof():
-    daemon = cut()
+def test_standbys_of_unreachable_primary_are_frozen_before_proof():
+    daemon = fencing_unreachable()
     assert daemon.state.mode is StopMode.IMMEDIATE
     assert arming_to_renew(daemon.machine) is None
     daemon.answered(ReadSettings, SettingsRead(OWN, WORDS))
     assert [effect.node for effect in daemon.asked(Freeze)] == [PG2]
 
 
-def test_those_of_any_other_primary_are_not():
+def test_standbys_are_not_frozen_early_if_switch_is_not_armed():
     daemon = watched()
     for _ in range(5):
         daemon.sees(gone(), cut_off(reach=Outcome.TIMED_OUT))
@@ -90,8 +90,8 @@ def test_those_of_any_other_primary_are_not():
     assert daemon.asked(Freeze) == []
 
 
-def test_without_a_proof_the_standbys_are_thawed_while_it_is_blocked_and_frozen_again():
-    daemon = cut().froze({PG2: HERE})
+def test_standbys_are_thawed_while_blocked_and_frozen_again_on_retry():
+    daemon = fencing_unreachable().froze({PG2: HERE})
     daemon.answered(Fence, FAILED)
     assert isinstance(daemon.state, Blocked)
     assert [effect.node for effect in daemon.asked(Thaw)] == [PG2]
@@ -100,8 +100,8 @@ def test_without_a_proof_the_standbys_are_thawed_while_it_is_blocked_and_frozen_
     assert [effect.node for effect in daemon.asked(Freeze)] == [PG2]
 
 
-def test_a_freeze_that_was_thawed_before_its_answer_came_is_done_anew():
-    daemon = cut()
+def test_freeze_is_repeated_if_thawed_before_its_reply():
+    daemon = fencing_unreachable()
     daemon.answered(ReadSettings, SettingsRead(OWN, WORDS))
     freeze, visit = daemon.asked(Freeze)[0], daemon.machine.visit
     daemon.answered(Fence, FAILED)
@@ -113,8 +113,8 @@ def test_a_freeze_that_was_thawed_before_its_answer_came_is_done_anew():
     assert daemon.asked(Freeze) == [freeze]
 
 
-def test_who_was_being_thawed_when_somebody_vouched_is_frozen_anew():
-    daemon = cut().froze({PG2: HERE})
+def test_confirm_fenced_during_thaw_freezes_standby_again():
+    daemon = fencing_unreachable().froze({PG2: HERE})
     daemon.answered(Fence, FAILED)
     assert [effect.node for effect in daemon.asked(Thaw)] == [PG2]
     daemon.told(OperatorVouches("me", PG1, "unplugged"))
@@ -122,8 +122,8 @@ def test_who_was_being_thawed_when_somebody_vouched_is_frozen_anew():
     assert [effect.node for effect in daemon.asked(Freeze)] == [PG2]
 
 
-def test_what_can_be_no_proof_any_more_is_not_counted_on_again():
-    daemon = cut()
+def test_void_switch_is_not_relied_on_again():
+    daemon = fencing_unreachable()
     daemon.answered(Fence, EffectFailed(DEAD_MAN_VOID, Evidence("its time is over")))
     daemon.sees(gone(), cut_off(reach=Outcome.TIMED_OUT), after=2.0)
     assert isinstance(daemon.state, Fencing)
@@ -131,13 +131,13 @@ def test_what_can_be_no_proof_any_more_is_not_counted_on_again():
     assert daemon.asked(Freeze) == []
 
 
-def test_its_proof_leaves_a_guard_owed():
-    daemon = cut().froze({PG2: HERE}).fenced(kind=ProofKind.DEAD_MAN_EXPIRED)
+def test_expiry_proof_starts_election_without_disarming():
+    daemon = fencing_unreachable().froze({PG2: HERE}).fenced(kind=ProofKind.DEAD_MAN_EXPIRED)
     assert isinstance(daemon.state, Electing)
     assert daemon.asked(DisarmDeadMan) == []
 
 
-def test_it_is_disarmed_before_what_was_fenced_is_started_again():
+def test_switch_is_disarmed_before_primary_is_unguarded():
     daemon = crashed(BOTH)
     daemon = armed()
     daemon.sees(dead(), cut_off()).sees(dead(), cut_off(), after=0.21)
@@ -155,18 +155,18 @@ def fired(*, started=False):
     """Report a primary stopped by its switch, and if `started`, restarted as a standby."""
 
     def node(name, at):
-        found = dead(guard=Guard.OURS)(name, at)
+        report = dead(guard=Guard.OURS)(name, at)
         if started:
-            found = cut_off()(name, at)
-            found = replace(found, host=host(at, guard=Guard.OURS))
-        facts = replace(found.host.facts, dead_man=FIRED)
-        return replace(found, host=replace(found.host, facts=facts))
+            report = cut_off()(name, at)
+            report = replace(report, host=host(at, guard=Guard.OURS))
+        facts = replace(report.host.facts, dead_man=FIRED)
+        return replace(report, host=replace(report.host, facts=facts))
 
     return node
 
 
 @pytest.mark.parametrize("started", [False, True])
-def test_what_it_has_ended_is_failed_over_from_as_after_a_crash(started):
+def test_fired_switch_is_treated_as_crash(started):
     daemon = armed()
     for _ in range(2):
         daemon.sees(fired(started=started), cut_off(), after=0.3)
@@ -175,7 +175,7 @@ def test_what_it_has_ended_is_failed_over_from_as_after_a_crash(started):
     assert daemon.state.mode is StopMode.DEAD_ONLY
 
 
-def test_what_it_has_ended_is_started_again_where_nobody_can_take_over():
+def test_primary_stopped_by_switch_is_restarted_without_candidate():
     daemon = armed()
     paused = cut_off(replay_paused=True)
     for _ in range(2):
@@ -188,7 +188,7 @@ def test_what_it_has_ended_is_started_again_where_nobody_can_take_over():
     assert len(daemon.asked(Unfence)) == 1
 
 
-def test_but_not_beside_a_standby_that_is_out_of_sight():
+def test_primary_stopped_by_switch_stays_down_if_standby_is_unreachable():
     daemon = armed()
     for _ in range(6):
         daemon.sees(fired(), gone())
@@ -196,13 +196,13 @@ def test_but_not_beside_a_standby_that_is_out_of_sight():
     assert daemon.asked(Unfence) + daemon.asked(Unguard) == []
 
 
-def test_suspected_it_is_still_renewed():
+def test_switch_is_renewed_while_primary_is_suspect():
     daemon = armed().sees(gone(), cut_off(reach=Outcome.TIMED_OUT))
     assert isinstance(daemon.state, Suspect)
     assert arming_to_renew(daemon.machine) is not None
 
 
-def test_started_under_its_guard_it_is_failed_over_from_as_soon_as_somebody_can_take_over():
+def test_guarded_primary_is_failed_over_once_candidate_appears():
     daemon = armed()
     for _ in range(4):
         daemon.sees(fired(started=True), gone())

@@ -85,7 +85,7 @@ def with_job(kind, node=PG1, **changes):
     return daemon
 
 
-def test_the_new_primary_gets_its_own_settings_back_and_the_others_are_told_to_follow_it():
+def test_failover_thaws_new_primary_and_repoints_other_standbys():
     daemon = three_failed_over()
     epoch = daemon.machine.epoch
     assert daemon.state == Watching()
@@ -107,14 +107,14 @@ def repointed():
     )
 
 
-def test_a_standby_follows_once_both_ends_say_so():
+def test_repoint_completes_when_primary_and_standby_both_report_streaming():
     daemon = repointed().sees(gone(), NEW_PRIMARY, FOLLOWS)
     assert daemon.machine.jobs[PG3].job is Job.REPOINTING
     daemon.sees(gone(), SENDS, FOLLOWS)
     assert PG3 not in daemon.machine.jobs
 
 
-def test_a_standby_that_waits_long_after_it_was_told_has_diverged_and_is_not_told_again():
+def test_standby_still_waiting_after_repoint_is_marked_diverged():
     waits = streaming(upstream=HOSTS[PG2], receiver=Receiver("waiting", HOSTS[PG2], 5432, 1.0))
     daemon = repointed().sees(gone(), NEW_PRIMARY, waits)
     assert daemon.machine.jobs[PG3].job is Job.REPOINTING
@@ -123,14 +123,14 @@ def test_a_standby_that_waits_long_after_it_was_told_has_diverged_and_is_not_tol
     assert daemon.asks == ()
 
 
-def test_a_standby_that_does_not_stream_is_told_again():
+def test_standby_not_streaming_is_repointed_again():
     daemon = repointed().sees(gone(), NEW_PRIMARY, cut_off())
     assert daemon.asks == ()
     daemon.sees(gone(), NEW_PRIMARY, cut_off(), after=13)
     assert [(e.node, e.saved) for e in daemon.asked(Repoint)] == [(PG3, None)]
 
 
-def test_settings_that_are_just_being_changed_are_not_read_ahead_of_a_failover():
+def test_settings_are_not_prefetched_during_repoint():
     """Restoring those settings later would point the standby at a former primary."""
     daemon = repointed().sees(gone(), NEW_PRIMARY, cut_off(), after=13)
     daemon.sees(gone(), dead(), cut_off())
@@ -142,18 +142,18 @@ def test_settings_that_are_just_being_changed_are_not_read_ahead_of_a_failover()
     assert ahead.node == PG3
 
 
-def test_a_standby_whose_wal_is_gone_is_told_no_more_and_says_what_it_needs():
+def test_standby_missing_wal_is_marked_diverged_with_reason():
     daemon = repointed().sees(gone(), NEW_PRIMARY, cut_off(), after=13)
-    said = Evidence("pg2 has no WAL any more from where pg3 stands")
-    daemon.answered(Repoint, EffectFailed(WAL_GONE, said))
+    evidence = Evidence("pg2 has no WAL any more from where pg3 stands")
+    daemon.answered(Repoint, EffectFailed(WAL_GONE, evidence))
     job = daemon.machine.jobs[PG3]
     assert job.job is Job.DIVERGED
-    assert job.said == said.sentence
+    assert job.said == evidence.sentence
     daemon.sees(gone(), NEW_PRIMARY, cut_off(), after=13)
     assert not daemon.asked(Repoint)
 
 
-def test_a_standby_that_comes_back_late_and_was_led_to_the_fenced_node_is_told_to_follow():
+def test_returning_standby_of_fenced_node_is_repointed():
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     daemon.machine = replace(daemon.machine, jobs={PG1: daemon.machine.jobs[PG1]}, saved={})
     daemon.sees(gone(), NEW_PRIMARY, gone())
@@ -162,7 +162,7 @@ def test_a_standby_that_comes_back_late_and_was_led_to_the_fenced_node_is_told_t
     assert [(e.node, e.upstream) for e in daemon.asked(Repoint)] == [(PG3, PG2)]
 
 
-def test_a_standby_that_was_taken_out_of_the_configuration_is_owed_nothing():
+def test_standby_removed_from_configuration_gets_no_job():
     """A probe that started before the removal still reports the standby."""
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     daemon.machine = replace(daemon.machine, jobs={PG1: daemon.machine.jobs[PG1]}, saved={})
@@ -181,14 +181,14 @@ def test_a_standby_that_was_taken_out_of_the_configuration_is_owed_nothing():
         {"upstream_host": HOSTS[PG1], "system_identifier": SystemIdentifier("8")},
     ],
 )
-def test_a_standby_that_is_led_elsewhere_or_is_somebody_elses_is_left_alone(left_alone):
+def test_standby_with_other_upstream_or_owner_is_not_repointed(left_alone):
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     daemon.machine = replace(daemon.machine, jobs={PG1: daemon.machine.jobs[PG1]}, saved={})
     daemon.sees(gone(), NEW_PRIMARY, cut_off(**left_alone))
     assert daemon.asks == ()
 
 
-def test_a_standby_of_another_standby_is_led_to_that_one_and_in_the_end_to_the_primary():
+def test_cascading_standby_keeps_upstream_then_falls_back_to_primary():
     memory = replace(watching(TRIO).machine.memory, primary=PG1, upstreams={PG3: PG2})
     seen = Machine(memory=memory, view=view(gone(), cut_off(), cut_off(), at=110))
     assert upstream_for(PG3, seen, 0) == PG2
@@ -197,7 +197,7 @@ def test_a_standby_of_another_standby_is_led_to_that_one_and_in_the_end_to_the_p
     assert upstream_for(PG3, away, 0) == PG1
 
 
-def test_the_slots_of_the_old_primary_are_owed_to_the_new_one():
+def test_old_primarys_slots_are_prepared_on_new_primary():
     slots = (Slot("reports", True, "reserved", 100, logical=True),)
     daemon = three_failed_over(slots).answered(Thaw, Thawed(WORDS))
     asked = daemon.asked(PreparePrimary)[0]
@@ -219,9 +219,9 @@ def with_a_unit():
     return daemon.sees(dead(), healthy(timeline=2))
 
 
-def test_an_old_primary_is_kept_down_after_the_promotion_and_never_before_it():
-    crashed_one = crashed(RUN_BY_A_UNIT).fenced()
-    assert crashed_one.asked(KeepDown) == []
+def test_old_primarys_service_is_kept_down_only_after_promotion():
+    before_promotion = crashed(RUN_BY_A_UNIT).fenced()
+    assert before_promotion.asked(KeepDown) == []
     daemon = with_a_unit()
     assert daemon.asked(KeepDown) == [KeepDown(PG1, daemon.machine.epoch)]
     daemon.answered(KeepDown, KeptDown(WORDS))
@@ -229,11 +229,11 @@ def test_an_old_primary_is_kept_down_after_the_promotion_and_never_before_it():
     assert daemon.machine.jobs[PG1].job is Job.QUARANTINED
 
 
-def test_what_nothing_starts_is_not_told_to_stay_down():
+def test_node_without_service_is_not_kept_down():
     assert failed_over().asked(KeepDown) == []
 
 
-def test_what_could_not_be_kept_down_is_asked_again_and_fenced_at_once_where_it_comes_back():
+def test_failed_keep_down_is_retried_and_returning_node_is_fenced():
     daemon = with_a_unit()
     daemon.answered(KeepDown, FAILED)
     assert daemon.asked(KeepDown) == []
@@ -244,7 +244,7 @@ def test_what_could_not_be_kept_down_is_asked_again_and_fenced_at_once_where_it_
     assert (job.keep_down_at, job.told, job.attempt) == (None, False, 1)
 
 
-def test_what_somebody_started_although_it_was_kept_down_is_kept_down_anew():
+def test_node_restarted_externally_is_kept_down_again():
     daemon = with_a_unit()
     daemon.answered(KeepDown, KeptDown(WORDS))
     daemon.sees(healthy(), healthy(timeline=2))
@@ -253,13 +253,13 @@ def test_what_somebody_started_although_it_was_kept_down_is_kept_down_anew():
     assert len(daemon.asked(KeepDown)) == 1
 
 
-def test_an_answer_to_an_earlier_visit_pays_a_debt_too():
+def test_reply_from_earlier_visit_completes_pending_thaw():
     daemon = failed_over()
     daemon.answered(Thaw, Thawed(WORDS), visit=daemon.machine.visit - 1)
     assert daemon.machine.saved == {}
 
 
-def test_a_thaw_answered_in_the_middle_of_a_freeze_pays_nothing():
+def test_late_thaw_reply_during_freeze_keeps_saved_settings():
     daemon = crashed()
     visit = daemon.machine.visit - 1
     daemon.fenced().froze({PG2: HERE})
@@ -268,7 +268,7 @@ def test_a_thaw_answered_in_the_middle_of_a_freeze_pays_nothing():
     assert daemon.machine.saved == {PG2: OWN}
 
 
-def test_a_thaw_answered_after_a_freeze_that_followed_it_pays_nothing_either():
+def test_late_thaw_reply_after_later_freeze_keeps_saved_settings():
     daemon = crashed().froze({PG2: HERE}).answered(Fence, ALIVE)
     thaw, visit = daemon.asks[0], daemon.machine.visit
     daemon.machine = replace(daemon.machine, state=Watching())
@@ -281,7 +281,7 @@ def test_a_thaw_answered_after_a_freeze_that_followed_it_pays_nothing_either():
     assert daemon.machine.saved == {PG2: OWN}
 
 
-def test_what_could_not_be_thawed_is_asked_again_ten_seconds_later_with_another_number():
+def test_failed_thaw_is_retried_after_ten_seconds_as_new_attempt():
     daemon = failed_over()
     first = daemon.asks[0]
     daemon.answered(Thaw, FAILED)
@@ -296,7 +296,7 @@ def test_what_could_not_be_thawed_is_asked_again_ten_seconds_later_with_another_
     assert [type(e) for e in daemon.asks] == [PreparePrimary]
 
 
-def test_a_primary_that_our_guard_holds_down_is_started_again_also_after_the_way_back():
+def test_guarded_primary_is_restarted_even_after_reverting_ends():
     daemon = with_job(Job.OWED_UNGUARD).sees(held_down, cut_off())
     assert [type(e) for e in daemon.asks] == [Unfence]
     daemon.answered(Unfence, FAILED)
@@ -306,12 +306,12 @@ def test_a_primary_that_our_guard_holds_down_is_started_again_also_after_the_way
     assert daemon.answered(Unfence, Unfenced(WORDS)).machine.jobs == {}
 
 
-def test_it_is_not_started_beside_a_standby_that_another_daemon_has_frozen():
+def test_guarded_primary_is_not_restarted_if_another_daemon_froze_standby():
     daemon = with_job(Job.OWED_UNGUARD).sees(held_down, frozen_elsewhere)
     assert [type(e) for e in daemon.asks] == [Unguard]
 
 
-def test_a_look_from_before_our_thaw_is_no_freeze_of_another_daemons():
+def test_probe_from_before_own_thaw_is_not_taken_for_foreign_freeze():
     daemon = crashed().fenced().sees(dead(), frozen_elsewhere, after=0.1)
     daemon.machine = replace(
         daemon.machine,
@@ -325,7 +325,7 @@ def test_a_look_from_before_our_thaw_is_no_freeze_of_another_daemons():
     assert daemon.state == Watching()
 
 
-def test_a_guard_laid_is_a_guard_owed_until_it_is_gone():
+def test_unguard_is_retried_until_it_succeeds():
     daemon = crashed().answered(Fence, ALIVE)
     while isinstance(daemon.state, Reverting):
         daemon.answered(Unguard, FAILED)
@@ -341,14 +341,14 @@ def test_a_guard_laid_is_a_guard_owed_until_it_is_gone():
     assert (daemon.asks, daemon.machine.jobs) == ((), {})
 
 
-def test_an_answer_about_an_earlier_guard_does_not_pay_for_the_present_one():
+def test_unguard_reply_for_earlier_epoch_is_ignored():
     daemon = with_job(Job.OWED_UNGUARD)
     daemon.happens(Replied(daemon.machine.visit, Unguard(PG1, Epoch(2)), Unguarded(WORDS)))
     assert daemon.machine.jobs[PG1].job is Job.OWED_UNGUARD
 
 
 @pytest.mark.parametrize("job", [Job.OWED_UNGUARD, Job.OWED_THAW, Job.QUARANTINED])
-def test_nothing_is_done_in_observe_mode(job):
+def test_jobs_are_not_run_in_observe_mode(job):
     daemon = with_job(job, mode=Mode.OBSERVE)
     daemon.machine = replace(daemon.machine, saved={PG2: OWN})
     daemon.sees(healthy(), streaming())
@@ -356,29 +356,29 @@ def test_nothing_is_done_in_observe_mode(job):
     assert daemon.last.effects == ()
 
 
-def test_an_old_primary_that_comes_back_writable_is_fenced_again_however_often():
+def test_old_primary_is_fenced_every_time_it_returns_writable():
     daemon = failed_over().answered(Thaw, Thawed(WORDS))
-    numbers = set()
+    attempts = set()
     for _ in range(3):
         daemon.sees(healthy(), NEW_PRIMARY)
         asked = daemon.asked(Fence)
         assert [(e.node, e.mode, e.epoch) for e in asked] == [
             (PG1, StopMode.FAST, daemon.machine.epoch)
         ]
-        numbers.add(asked[0].attempt)
+        attempts.add(asked[0].attempt)
         daemon.fenced(node=PG1)
         assert not daemon.asked(Fence)
         daemon.sees(dead(), NEW_PRIMARY, after=10)
         assert daemon.state == Watching()
-    assert len(numbers) == 3
+    assert len(attempts) == 3
 
 
-def test_a_second_writable_node_that_we_never_fenced_is_not_touched():
+def test_second_writer_that_was_never_fenced_is_not_touched():
     daemon = watching().sees(healthy(), healthy(timeline=2))
     assert daemon.asks == ()
 
 
-def test_whoever_follows_the_new_primary_is_owed_nothing_any_more():
+def test_job_is_cleared_when_node_streams_from_new_primary():
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     daemon.answered(PreparePrimary, PrimaryPrepared(WORDS)).sees(gone(), SENDS, FOLLOWS)
     assert set(daemon.machine.jobs) == {PG1}
@@ -387,19 +387,19 @@ def test_whoever_follows_the_new_primary_is_owed_nothing_any_more():
     assert daemon.machine.jobs == {}
 
 
-def test_an_old_primary_that_streams_from_another_standby_is_not_back_yet():
+def test_old_primary_streaming_from_standby_keeps_its_job():
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     daemon.answered(PreparePrimary, PrimaryPrepared(WORDS)).sees(gone(), SENDS, FOLLOWS)
     daemon.sees(streaming(timeline=2, upstream=HOSTS[PG3]), NEW_PRIMARY, FOLLOWS)
     assert set(daemon.machine.jobs) == {PG1}
 
 
-def test_a_view_from_before_the_failover_is_no_sign_of_following():
+def test_view_from_before_failover_does_not_complete_repoint():
     daemon = three_failed_over().sees(gone(), NEW_PRIMARY, streaming())
     assert daemon.machine.jobs[PG3].job is Job.REPOINTING
 
 
-def test_a_detached_standby_stays_so_when_a_later_failover_goes_back():
+def test_detached_standby_is_not_thawed_when_later_failover_reverts():
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     stands = cut_off(timeline=1)
     for _ in range(3):
@@ -410,7 +410,7 @@ def test_a_detached_standby_stays_so_when_a_later_failover_goes_back():
     assert not daemon.asked(Thaw)
 
 
-def test_a_second_failover_does_not_end_a_quarantine():
+def test_second_failover_does_not_end_quarantine():
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     first = daemon.machine.epoch
     for _ in range(3):
@@ -423,7 +423,7 @@ def test_a_second_failover_does_not_end_a_quarantine():
     assert daemon.machine.jobs[PG1].job is Job.QUARANTINED
 
 
-def test_nothing_that_is_owed_is_done_in_observe_mode_not_even_at_the_start():
+def test_switching_to_observe_mode_suspends_pending_jobs():
     daemon = failed_over()
     assert daemon.asks
     daemon.policy = replace(PAIR, mode=Mode.OBSERVE)

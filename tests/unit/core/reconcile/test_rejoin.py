@@ -66,7 +66,7 @@ def quarantined(policy=AUTO):
     return daemon.sees(healthy(), dead())
 
 
-def test_it_waits_for_its_delay_and_then_comes_back():
+def test_rejoin_starts_after_delay():
     daemon = quarantined()
     assert daemon.asked(Rejoin) == []
     daemon.sees(healthy(), dead(), after=59)
@@ -76,7 +76,7 @@ def test_it_waits_for_its_delay_and_then_comes_back():
 
 
 @pytest.mark.parametrize("job", [Job.QUARANTINED, Job.DIVERGED, Job.SUPERSEDED])
-def test_a_standby_that_is_ahead_and_a_primary_replaced_by_hand_come_back_alike(job):
+def test_quarantined_diverged_and_superseded_nodes_all_rejoin(job):
     daemon = quarantined()
     daemon.machine = replace(daemon.machine, jobs={PG2: NodeJob(job, Epoch(0))})
     daemon.sees(healthy(), dead()).sees(healthy(), dead(), after=61)
@@ -84,32 +84,32 @@ def test_a_standby_that_is_ahead_and_a_primary_replaced_by_hand_come_back_alike(
 
 
 @pytest.mark.parametrize(("wrote_on", "copied"), [(2, True), (1, False)])
-def test_whoever_wrote_under_the_number_of_the_primarys_timeline_is_copied(wrote_on, copied):
+def test_node_that_wrote_on_primarys_timeline_id_is_copied(wrote_on, copied):
     """Two nodes promoted separately can share a timeline ID, so their WAL may seem to match."""
     daemon = quarantined()
     wrote = divergence(node=PG2, against=PG1, timeline=Timeline(wrote_on))
     memory = replace(daemon.machine.memory, timeline=Timeline(2))
-    known = {PG2: DivergenceCount(wrote)}
-    daemon.machine = replace(daemon.machine, divergences=known, memory=memory)
+    divergences = {PG2: DivergenceCount(wrote)}
+    daemon.machine = replace(daemon.machine, divergences=divergences, memory=memory)
     primary = healthy(timeline=2)
     daemon.sees(primary, dead()).sees(primary, dead(), after=61)
     assert [effect.copied for effect in daemon.asked(Rejoin)] == [copied]
 
 
-def test_by_itself_only_where_the_policy_says_so_and_with_credentials():
+def test_automatic_rejoin_requires_policy_and_credentials():
     for policy in (replace(AUTO, rejoin=RejoinChoice.MANUAL), replace(AUTO, can_rejoin=False)):
         daemon = quarantined(policy).sees(healthy(), dead(), after=100)
         assert daemon.asked(Rejoin) == []
 
 
-def test_not_while_its_host_does_not_answer_or_the_primary_is_not_well():
+def test_rejoin_waits_for_reachable_host_and_healthy_primary():
     daemon = quarantined().sees(healthy(), gone(), after=100)
     assert daemon.asked(Rejoin) == []
     daemon = quarantined().sees(dead(), dead(), after=100)
     assert daemon.asked(Rejoin) == []
 
 
-def test_how_far_it_is_is_shown_and_asked_again_each_second():
+def test_rejoin_progress_is_shown_and_polled_every_second():
     daemon = quarantined().sees(healthy(), dead(), after=61)
     daemon.answered(Rejoin, Rejoining(True, Evidence("it is being rewound")))
     assert daemon.machine.jobs[PG2].said == "it is being rewound"
@@ -118,7 +118,7 @@ def test_how_far_it_is_is_shown_and_asked_again_each_second():
     assert daemon.asked(Rejoin)[0].begun
 
 
-def test_one_that_failed_stays_fenced_says_why_and_is_tried_a_few_times_only():
+def test_failed_rejoin_stays_quarantined_and_has_limited_retries():
     daemon = quarantined()
     tried = 0
     for _ in range(3 * TRIES):
@@ -131,13 +131,13 @@ def test_one_that_failed_stays_fenced_says_why_and_is_tried_a_few_times_only():
     assert (job.job, job.said) == (Job.QUARANTINED, "pg_rewind failed half way")
 
 
-def test_an_answer_that_is_not_known_is_asked_again():
+def test_rejoin_with_unknown_result_is_retried():
     daemon = quarantined().sees(healthy(), dead(), after=61).answered(Rejoin, FAILED)
     assert daemon.machine.jobs[PG2].job is Job.REJOINING
     assert daemon.wakes(11).asked(Rejoin)
 
 
-def test_started_read_write_by_somebody_it_is_fenced_again():
+def test_rejoining_node_started_read_write_is_fenced_again():
     daemon = quarantined().sees(healthy(timeline=2), dead(), after=61)
     memory = replace(daemon.machine.memory, timeline=2)
     daemon.machine = replace(daemon.machine, memory=memory)
@@ -148,11 +148,11 @@ def test_started_read_write_by_somebody_it_is_fenced_again():
 
 def under_guard(name, at):
     """Report a streaming standby that still has the guard marker next to standby.signal."""
-    found = streaming()(name, at)
-    return replace(found, host=host(at, guard=Guard.OURS))
+    report = streaming()(name, at)
+    return replace(report, host=host(at, guard=Guard.OURS))
 
 
-def test_one_that_streams_under_our_guard_is_not_back_before_the_marker_is_gone():
+def test_streaming_node_is_rejoined_until_guard_is_removed():
     """This happens when a late probe finds the node writable and interrupts its rejoin."""
     daemon = quarantined().sees(healthy(), under_guard)
     assert daemon.machine.jobs[PG2].job is Job.QUARANTINED
@@ -161,7 +161,7 @@ def test_one_that_streams_under_our_guard_is_not_back_before_the_marker_is_gone(
     assert [effect.node for effect in daemon.asked(Rejoin)] == [PG2]
 
 
-def test_nobody_is_fenced_for_one_that_is_kept_out():
+def test_quarantined_standby_is_not_a_reason_to_fence_primary():
     """A quarantined standby is never frozen, so the failover could not succeed."""
     daemon = quarantined().sees(healthy(), under_guard)
     for _ in range(3):
@@ -171,27 +171,27 @@ def test_nobody_is_fenced_for_one_that_is_kept_out():
     assert "pg2 must first be brought back as a standby" in daemon.state.why
 
 
-def test_one_that_was_brought_back_may_take_over():
+def test_rejoined_node_is_a_candidate():
     daemon = quarantined().sees(healthy(), streaming())
     for _ in range(3):
         daemon.sees(dead(), cut_off())
     assert isinstance(daemon.state, Fencing)
 
 
-def test_one_that_somebody_has_brought_back_without_a_guard_is_owed_nothing():
+def test_node_rejoined_manually_has_no_job():
     daemon = quarantined().sees(healthy(), streaming())
     assert PG2 not in daemon.machine.jobs
     assert "streams" in command_refusal(daemon.machine, REJOIN, AUTO)
 
 
-def test_a_restarted_daemon_goes_on_with_it():
+def test_rejoin_continues_after_daemon_restart():
     daemon = quarantined().sees(healthy(), dead(), after=61)
     daemon.restarted()
     daemon.sees(healthy(), dead()).sees(healthy(), dead())
     assert [effect.node for effect in daemon.asked(Rejoin)] == [PG2]
 
 
-def test_it_is_no_standby_to_freeze_until_it_is_back():
+def test_rejoining_node_is_not_counted_as_standby():
     sends = healthy(senders=(sender(PG2),))
     daemon = quarantined().sees(sends, dead(), after=61).sees(sends, streaming())
     assert daemon.machine.jobs[PG2].job is Job.REJOINING
@@ -200,7 +200,7 @@ def test_it_is_no_standby_to_freeze_until_it_is_back():
     assert WORDS.sentence
 
 
-def test_what_is_written_on_the_host_is_quoted_as_libpq_and_postgresql_read_it():
+def test_replication_settings_are_quoted_for_libpq_and_postgresql():
     replication = Replication(user="re'p", sslrootcert="/etc/a b", sslcert="/c", sslkey="/k")
     options = replication_options(replication, "192.0.2.1", 5432)
     written = write_conninfo({**options, "password": "it's a \\ word"})
@@ -212,15 +212,15 @@ def test_what_is_written_on_the_host_is_quoted_as_libpq_and_postgresql_read_it()
     assert slot_name("PG-1.example") == "pg_1_example"
 
 
-def test_without_a_primary_there_is_nobody_to_follow():
+def test_rejoin_is_refused_without_primary():
     daemon = quarantined().sees(dead(), dead())
     assert "no primary to follow" in command_refusal(daemon.machine, REJOIN, AUTO)
 
 
 @pytest.mark.parametrize(
-    ("total_kb", "told"), [(8 << 10, "3 MB of 8 MB"), (2 << 10, "2 MB of 2 MB")]
+    ("total_kb", "expected"), [(8 << 10, "3 MB of 8 MB"), (2 << 10, "2 MB of 2 MB")]
 )
-async def test_of_a_copy_the_databases_are_told_as_their_total_is(tmp_path, total_kb, told):
+async def test_copy_progress_excludes_wal_and_is_capped_at_total(tmp_path, total_kb, expected):
     """WAL is copied alongside the databases, which may have grown since they were measured."""
     work = tmp_path / "data.failoverd"
     for name, megabytes in (("base", 3), ("pg_wal", 16)):
@@ -228,12 +228,12 @@ async def test_of_a_copy_the_databases_are_told_as_their_total_is(tmp_path, tota
         (work / "new" / name / "file").write_bytes(b"x" * (megabytes << 20))
     (work / "state").write_text(f"phase=copying\nmethod=copy\nsource=pg1\ntotal={total_kb}\n")
     server = SqlAddress("127.0.0.1", 5432, "postgres", "postgres", lambda: None, "disable")
-    told_of = {"data_dir": str(tmp_path / "data"), "port": "5432"}
-    node = Node(PG2, LocalHost(PG2, time.monotonic), server, told_of)
+    arguments = {"data_dir": str(tmp_path / "data"), "port": "5432"}
+    node = Node(PG2, LocalHost(PG2, time.monotonic), server, arguments)
     clock = time.monotonic
     world = EffectContext({PG2: node}, Memory(), ClusterView({}), StepLimits(), clock, clock, 1.0)
     with (work / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # as the process that copies
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Hold the lock as the copying process would.
         answer = await rejoin(Rejoin(PG2, PG1, Epoch(7), begun=True), world)
     assert isinstance(answer, Rejoining)
-    assert answer.evidence.sentence == f"pg2 is rejoining: copying it anew ({told})"
+    assert answer.evidence.sentence == f"pg2 is rejoining: copying it anew ({expected})"

@@ -41,11 +41,11 @@ def fences(daemon):
 
 def counted(daemon, **changes):
     (asked,) = counts(daemon)
-    found = divergence(node=asked.node, against=asked.against, **changes)
-    return daemon.happens(Replied(daemon.machine.visit, asked, DivergenceMeasured(found, WORDS)))
+    measured = divergence(node=asked.node, against=asked.against, **changes)
+    return daemon.happens(Replied(daemon.machine.visit, asked, DivergenceMeasured(measured, WORDS)))
 
 
-def test_two_that_were_never_seen_writing_at_one_moment_are_no_split_brain():
+def test_writers_never_seen_at_same_time_are_not_split_brain():
     daemon = watching()
     old = healthy()(PG1, daemon.at + 1.0)
     daemon.at += 2.0
@@ -57,7 +57,7 @@ def test_two_that_were_never_seen_writing_at_one_moment_are_no_split_brain():
     assert daemon.machine.diagnosis is not Diagnosis.SPLIT_BRAIN
 
 
-def test_the_next_look_at_the_first_shows_that_both_write():
+def test_split_brain_is_detected_once_first_writer_is_seen_again():
     daemon = watching()
     old = healthy()(PG1, daemon.at + 1.0)
     daemon.at += 1.5
@@ -71,7 +71,7 @@ def test_the_next_look_at_the_first_shows_that_both_write():
     assert "failoverd adopt pg2 && failoverd fence pg1" in daemon.state.advice
 
 
-def test_a_split_brain_has_a_number_of_its_own_until_it_is_over():
+def test_each_split_brain_gets_its_own_epoch():
     daemon = watching()
     before = daemon.machine.epoch
     daemon.sees(healthy(), NEW)
@@ -85,7 +85,7 @@ def test_a_split_brain_has_a_number_of_its_own_until_it_is_over():
     assert daemon.machine.split_brain == number + 1
 
 
-def test_of_two_that_the_journal_knows_nothing_about_neither_is_fenced_by_its_timeline_number():
+def test_neither_writer_is_fenced_on_timeline_id_alone():
     """Rule 9."""
     daemon = watching(FENCES)
     for _ in range(5):
@@ -94,7 +94,7 @@ def test_of_two_that_the_journal_knows_nothing_about_neither_is_fenced_by_its_ti
     assert isinstance(daemon.state, Blocked)
 
 
-def test_who_was_replaced_is_remembered_and_with_alert_not_touched():
+def test_superseded_node_is_remembered_but_not_fenced_with_alert_policy():
     daemon = isolated()
     assert daemon.machine.jobs[PG1].job is Job.SUPERSEDED
     daemon.restarted()
@@ -105,7 +105,7 @@ def test_who_was_replaced_is_remembered_and_with_alert_not_touched():
     assert daemon.state.advice == "failoverd fence pg1"
 
 
-def test_with_fence_whoever_the_journal_records_as_superseded_is_fenced():
+def test_superseded_node_is_fenced_with_fence_policy():
     """Rule 9."""
     daemon = isolated(FENCES).sees(healthy(), NEW)
     (asked,) = fences(daemon)
@@ -116,33 +116,33 @@ def test_with_fence_whoever_the_journal_records_as_superseded_is_fenced():
 
 
 @pytest.mark.parametrize("mode", [Mode.MANUAL, Mode.OBSERVE])
-def test_only_automatic_mode_fences_by_itself(mode):
+def test_split_brain_is_fenced_only_in_automatic_mode(mode):
     daemon = isolated(replace(FENCES, mode=mode)).sees(healthy(), NEW).sees(healthy(), NEW)
     assert fences(daemon) == []
 
 
-def test_paused_nothing_is_fenced():
+def test_split_brain_is_not_fenced_while_paused():
     daemon = isolated(FENCES).told(OperatorPause("me")).sees(healthy(), NEW)
     assert isinstance(daemon.state, Paused)
     assert fences(daemon) == []
     assert daemon.machine.jobs[PG1].job is Job.SUPERSEDED
 
 
-def test_who_was_promoted_anew_since_it_was_replaced_is_somebodys_act_and_not_fenced():
+def test_superseded_node_promoted_again_is_not_fenced():
     daemon = isolated(FENCES)
     for _ in range(3):
         daemon.sees(healthy(timeline=3), NEW)
         assert fences(daemon) == []
 
 
-def test_beside_a_primary_that_is_not_seen_writing_nobody_is_fenced():
+def test_superseded_node_is_not_fenced_unless_primary_is_writable():
     daemon = isolated(FENCES)
     for _ in range(3):
         daemon.sees(healthy(), dead())
         assert fences(daemon) == []
 
 
-def test_what_an_operator_has_replaced_is_superseded_too():
+def test_adopt_marks_previous_primary_superseded():
     daemon = watching(FENCES).sees(healthy(), NEW).told(OperatorAdopts("me", PG2))
     assert daemon.machine.jobs[PG1].job is Job.SUPERSEDED
     assert daemon.machine.jobs[PG1].timeline == Timeline(1)
@@ -150,7 +150,7 @@ def test_what_an_operator_has_replaced_is_superseded_too():
     assert [e.node for e in fences(daemon)] == [PG1]
 
 
-def test_whoever_is_adopted_again_is_superseded_no_more():
+def test_readopted_node_is_no_longer_superseded():
     daemon = isolated(FENCES).sees(gone(), NEW)
     daemon.policy = PAIR
     daemon.sees(healthy(), NEW).told(OperatorAdopts("me", PG1))
@@ -158,13 +158,13 @@ def test_whoever_is_adopted_again_is_superseded_no_more():
     assert daemon.machine.jobs[PG2].job is Job.SUPERSEDED
 
 
-def test_who_follows_the_new_primary_is_superseded_no_more():
+def test_node_streaming_from_new_primary_is_no_longer_superseded():
     daemon = isolated()
     daemon.sees(streaming(upstream="192.0.2.12", timeline=2), NEW)
     assert daemon.machine.jobs == {}
 
 
-def test_what_only_the_stale_one_has_is_counted_at_first_sight_and_again_when_it_is_over():
+def test_divergence_is_measured_at_start_and_end_of_split_brain():
     daemon = isolated().sees(healthy(), NEW)
     (asked,) = counts(daemon)
     assert (asked.node, asked.against) == (PG1, PG2)
@@ -182,23 +182,23 @@ def test_what_only_the_stale_one_has_is_counted_at_first_sight_and_again_when_it
     assert daemon.machine.split_brain == 0
 
 
-def test_where_the_journal_does_not_know_the_lower_timeline_is_counted_and_not_touched():
+def test_lower_timeline_is_measured_if_neither_node_is_superseded():
     daemon = watching().sees(healthy(), NEW)
     (asked,) = counts(daemon)
     assert (asked.node, asked.against) == (PG1, PG2)
 
 
-def test_counting_is_done_in_observe_mode_too():
+def test_divergence_is_measured_in_observe_mode():
     daemon = watching(replace(PAIR, mode=Mode.OBSERVE)).sees(healthy(), NEW)
     assert [e.node for e in counts(daemon)] == [PG1]
 
 
-def test_a_host_that_does_not_answer_is_not_asked_to_count():
+def test_divergence_is_not_measured_on_unreachable_host():
     daemon = isolated().sees(gone(), NEW)
     assert counts(daemon) == []
 
 
-def test_what_could_not_be_counted_is_tried_again_later_and_more_and_more_rarely():
+def test_failed_divergence_measurement_is_retried_with_backoff():
     daemon = isolated().sees(healthy(), NEW)
     for seconds in (10, 20, 40):
         (asked,) = counts(daemon)
@@ -209,7 +209,7 @@ def test_what_could_not_be_counted_is_tried_again_later_and_more_and_more_rarely
     assert len(counts(daemon)) == 1
 
 
-def test_a_count_of_a_failovers_old_primary_is_kept_under_that_failover():
+def test_divergence_is_recorded_under_incident_that_fenced_node():
     daemon = isolated(FENCES).sees(healthy(), NEW)
     number = daemon.machine.split_brain
     daemon.answered(Fence, Fenced(proof(daemon.at, node=PG1, epoch=daemon.machine.epoch)))
@@ -219,7 +219,7 @@ def test_a_count_of_a_failovers_old_primary_is_kept_under_that_failover():
     assert incident_of_step(before, event, daemon.happens(event).machine) == number
 
 
-def test_a_guarded_old_primary_started_again_takes_no_writes_and_is_counted_once():
+def test_guarded_old_primary_is_measured_only_once():
     daemon = isolated()
     daemon.sees(dead(guard=Guard.OURS), NEW)
     counted(daemon, commits=2)
@@ -227,7 +227,7 @@ def test_a_guarded_old_primary_started_again_takes_no_writes_and_is_counted_once
     assert counts(daemon) == []
 
 
-def test_what_has_begun_to_follow_is_not_counted_once_more_by_the_timeline_that_it_follows():
+def test_rejoining_node_is_not_measured_on_its_new_timeline():
     """Otherwise the new primary's commits would count as diverged and force a full copy."""
     daemon = isolated()
     daemon.sees(dead(guard=Guard.OURS), NEW)

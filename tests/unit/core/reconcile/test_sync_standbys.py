@@ -53,8 +53,8 @@ def asked(daemon):
 
 def both_named():
     """Return a daemon whose two standbys are both synchronous and caught up."""
-    whole = primary(BOTH, member(PG2), member(PG3))
-    return watching(MANAGED, primary=whole)
+    primary_node = primary(BOTH, member(PG2), member(PG3))
+    return watching(MANAGED, primary=primary_node)
 
 
 def one_dropped():
@@ -66,7 +66,7 @@ def one_dropped():
     return daemon
 
 
-def test_the_names_are_any_k_of_the_standbys_that_keep_up():
+def test_names_are_any_k_of_standbys_that_keep_up():
     daemon = watching(MANAGED, primary=primary("", sender(PG2)))
     assert asked(daemon) == [ONE]
     daemon.sees(primary("", member(PG2), member(PG3)), streaming(), streaming())
@@ -76,22 +76,22 @@ def test_the_names_are_any_k_of_the_standbys_that_keep_up():
     assert asked(daemon) == ['ANY 2 ("pg2", "pg3")']
 
 
-def test_a_setting_that_says_the_same_in_other_words_is_left_alone():
-    whole = primary("any 1 (pg3, pg2)", member(PG2), member(PG3))
-    assert asked(watching(MANAGED, primary=whole)) == []
+def test_equivalent_setting_is_not_rewritten():
+    primary_node = primary("any 1 (pg3, pg2)", member(PG2), member(PG3))
+    assert asked(watching(MANAGED, primary=primary_node)) == []
 
 
-def test_what_is_unmanaged_is_never_set():
+def test_unmanaged_setting_is_never_changed():
     assert asked(watching(TRIO, primary=primary("", member(PG2)))) == []
 
 
-def test_a_standby_that_may_never_take_over_is_not_waited_for():
+def test_priority_never_standby_is_not_named():
     nodes = {**MANAGED.nodes, PG3: NodePolicy(HOSTS[PG3], never=True)}
     policy = replace(MANAGED, nodes=nodes)
     assert asked(watching(policy, primary=primary("", member(PG2), member(PG3)))) == [ONE]
 
 
-def test_a_lost_standby_is_dropped_after_the_threshold_with_the_promise_void_before_it_is_asked():
+def test_lost_standby_is_dropped_after_threshold_and_voids_guarantee():
     daemon = both_named()
     assert daemon.machine.memory.promise is not None
     assert daemon.machine.memory.promise.in_force
@@ -105,7 +105,7 @@ def test_a_lost_standby_is_dropped_after_the_threshold_with_the_promise_void_bef
     assert daemon.machine.memory.promise.void
 
 
-def test_the_row_of_a_standby_that_answers_nobody_and_flushes_nothing_keeps_nothing_up():
+def test_unreachable_standby_with_stalled_sender_is_dropped():
     daemon = both_named()
     for at in range(6):
         stuck = primary(BOTH, member(PG2, HERE + at), member(PG3), lsn=HERE + at)
@@ -113,7 +113,7 @@ def test_the_row_of_a_standby_that_answers_nobody_and_flushes_nothing_keeps_noth
     assert asked(daemon) == [ONE]
 
 
-def test_a_standby_that_answers_us_and_gets_nothing_any_more_is_lost_too():
+def test_reachable_standby_that_stops_flushing_is_dropped():
     daemon = both_named()
     for at in range(6):
         stuck = primary(BOTH, member(PG2, HERE + 9), member(PG3), lsn=HERE + 9 if at else HERE)
@@ -121,7 +121,7 @@ def test_a_standby_that_answers_us_and_gets_nothing_any_more_is_lost_too():
     assert asked(daemon) == [ONE]
 
 
-def test_the_decision_is_written_down_in_the_step_that_takes_it():
+def test_dropping_standby_is_journaled_in_same_step():
     daemon = both_named()
     for _ in range(4):
         before, event = daemon.machine, None
@@ -135,14 +135,14 @@ def test_the_decision_is_written_down_in_the_step_that_takes_it():
     assert "acknowledged commits may be lost" in entry.sentence
 
 
-def test_the_last_one_lost_leaves_no_name_so_that_commits_go_on():
+def test_losing_all_standbys_clears_names():
     daemon = both_named()
     for _ in range(5):
         daemon.sees(primary(BOTH), gone(), gone())
     assert asked(daemon) == [""]
 
 
-def test_what_could_not_be_set_is_asked_again_and_what_was_set_until_it_is_seen():
+def test_failed_change_is_retried_and_successful_change_awaits_observation():
     daemon = watching(MANAGED, primary=primary("", member(PG2)))
     daemon.answered(SetSynchronous, FAILED)
     assert asked(daemon) == []
@@ -154,7 +154,7 @@ def test_what_could_not_be_set_is_asked_again_and_what_was_set_until_it_is_seen(
     assert daemon.machine.synchronous is None
 
 
-def test_a_decision_that_was_cut_short_is_taken_up_by_the_next_daemon():
+def test_interrupted_change_survives_daemon_restart():
     daemon = one_dropped()
     daemon.restarted()
     assert daemon.machine.memory.promise is not None
@@ -163,7 +163,7 @@ def test_a_decision_that_was_cut_short_is_taken_up_by_the_next_daemon():
     assert asked(daemon) in ([ONE], [])
 
 
-def test_a_lowered_promise_holds_again_once_the_standby_has_flushed_past_that_moment():
+def test_lowered_guarantee_is_in_force_once_standby_catches_up():
     daemon = one_dropped()
     later = primary(ONE, member(PG2, HERE), lsn=HERE + 500)
     daemon.sees(later, streaming(), gone())
@@ -181,18 +181,18 @@ def elected(daemon, limit):
     return elect(seen, memory, MANAGED, ElectionTerms(limit))
 
 
-def test_a_crash_while_it_is_lowered_promotes_nobody_that_may_lack_commits_beyond_the_limit():
+def test_crash_under_lowered_guarantee_applies_loss_limit():
     daemon = one_dropped()
-    none = elected(daemon, 100)
-    assert none.candidate is None
-    assert "acknowledged commits may be missing" in none.refused[PG2]
-    some = elected(daemon, 10_000_000)
-    assert some.candidate == PG2
-    assert some.loss is not None
-    assert "acknowledged commits may be missing" in some.loss.sentence
+    strict = elected(daemon, 100)
+    assert strict.candidate is None
+    assert "acknowledged commits may be missing" in strict.refused[PG2]
+    lenient = elected(daemon, 10_000_000)
+    assert lenient.candidate == PG2
+    assert lenient.loss is not None
+    assert "acknowledged commits may be missing" in lenient.loss.sentence
 
 
-def test_a_standby_that_is_being_added_is_needed_before_it_is_seen_in_force():
+def test_standby_being_added_counts_towards_quorum_immediately():
     daemon = watching(MANAGED, primary=primary(ONE, member(PG2)))
     daemon.sees(primary(ONE, member(PG2), member(PG3)), streaming(), streaming())
     assert asked(daemon) == [BOTH]
@@ -201,7 +201,7 @@ def test_a_standby_that_is_being_added_is_needed_before_it_is_seen_in_force():
     assert "2 of these must answer" in election.refused[PG2]
 
 
-def test_the_candidate_waits_for_nobody_who_is_dead():
+def test_promotion_clears_names_only_if_managed():
     daemon = three_promoting(MANAGED)
     assert [e.synchronous for e in daemon.asked(Promote)] == [""]
     daemon = three_promoting()
@@ -212,10 +212,10 @@ def test_the_candidate_waits_for_nobody_who_is_dead():
     ("sync", "flushed", "in_force"),
     [("quorum", HERE, True), ("sync", HERE, True), ("async", HERE, False), ("sync", 1, False)],
 )
-def test_a_promise_is_in_force_by_what_is_flushed_and_not_by_a_name(sync, flushed, in_force):
-    found = update_guarantee(None, "pg2", (sender(PG2, sync, flushed),), Lsn(HERE))
-    assert isinstance(found, SyncGuarantee)
-    assert found.in_force is in_force
+def test_guarantee_is_in_force_only_if_sync_standby_has_flushed(sync, flushed, in_force):
+    guarantee = update_guarantee(None, "pg2", (sender(PG2, sync, flushed),), Lsn(HERE))
+    assert isinstance(guarantee, SyncGuarantee)
+    assert guarantee.in_force is in_force
 
 
 def nameless(*nodes):
@@ -224,7 +224,7 @@ def nameless(*nodes):
     return primary('ANY 2 ("walreceiver", "walreceiver")', *rows)
 
 
-def test_of_standbys_that_share_a_name_no_more_are_waited_for_than_stream():
+def test_count_for_shared_name_is_capped_at_streaming_standbys():
     two = replace(MANAGED, synchronous_count=2)
     daemon = watching(two, primary=nameless(PG2, PG3))
     assert asked(daemon) == []

@@ -91,11 +91,11 @@ CONFIRMED = Confirmed(Timeline(2), Lsn(5), True, (), "", DONE)
         ),
     ],
 )
-def test_what_was_heard_is_said_as_a_sentence(event, sentence):
+def test_event_is_described_as_sentence(event, sentence):
     assert event_text(event).startswith(sentence)
 
 
-def test_commits_that_wait_are_part_of_the_confirmation():
+def test_confirmation_mentions_waiting_commits():
     event = Replied(1, Redirect(PG2), CONFIRMED)
     assert event_text(event).endswith("Commits wait for a synchronous standby.")
 
@@ -122,57 +122,57 @@ STATES = [
 
 
 @pytest.mark.parametrize("state", STATES, ids=lambda state: type(state).__name__)
-def test_a_state_can_be_entered_and_stood_in(state):
+def test_every_state_has_entry_and_status_sentences(state):
     before = Story().all_well().machine
     after = replace(before, state=state)
-    for said in (state_change_text(before, after, None), state_sentence(after)):
-        assert said.endswith(".")
-        assert not said.endswith("..")
+    for sentence in (state_change_text(before, after, None), state_sentence(after)):
+        assert sentence.endswith(".")
+        assert not sentence.endswith("..")
 
 
-def test_a_primary_that_is_well_again_says_what_it_was_suspected_of():
+def test_recovery_from_suspicion_is_announced():
     well = Story().all_well().machine
     suspect = replace(well, state=Suspect(Diagnosis.UNREACHABLE, AT, AT))
     assert state_change_text(suspect, well, None) == "pg1 is well again."
 
 
-def test_a_primary_that_could_not_be_started_again_is_not_said_to_be_as_before():
+def test_failed_restart_of_primary_is_not_reported_as_reverted():
     well = Story().all_well().machine
-    back = Reverting(PG1, restart=True, then=None, why="me asked to unfence pg1", retry_at=AT)
-    said = state_change_text(replace(well, state=back), well, None)
-    assert said == (
+    reverting = Reverting(PG1, restart=True, then=None, why="me asked to unfence pg1", retry_at=AT)
+    message = state_change_text(replace(well, state=reverting), well, None)
+    assert message == (
         "pg1 could not be started again. To do: see in its log why it does not start, then:"
         " failoverd unfence pg1"
     )
-    given_back = replace(well, state=replace(back, guard_owed=False))
-    assert "everything was taken back" in state_change_text(given_back, well, None)
+    restarted = replace(well, state=replace(reverting, guard_owed=False))
+    assert "everything was taken back" in state_change_text(restarted, well, None)
 
 
-def test_what_is_still_to_be_taken_back_is_named_where_its_host_was_away():
+def test_incomplete_revert_names_nodes_with_pending_work():
     well = Story().all_well().machine
-    back = Reverting(PG1, restart=False, then=None, why="it is well", retry_at=AT)
-    owed = replace(
+    reverting = Reverting(PG1, restart=False, then=None, why="it is well", retry_at=AT)
+    pending = replace(
         well, jobs={PG1: NodeJob(Job.OWED_UNGUARD, Epoch(1))}, saved={PG2: SavedSettings(())}
     )
-    assert state_change_text(replace(well, state=back), owed, None) == (
+    assert state_change_text(replace(well, state=reverting), pending, None) == (
         "pg1 is the primary as before. pg1 and pg2 get their own settings back as soon as"
         " that works."
     )
 
 
-def test_watching_nobody_is_said():
+def test_unknown_primary_is_reported():
     machine = failover().machine
     nobody = replace(machine, memory=replace(machine.memory, primary=None))
     assert state_sentence(nobody) == "It is not known yet which server is the primary."
 
 
-def test_what_was_learnt_is_named():
+def test_memory_change_names_changed_fields():
     assert learnt_text(["promise"]) == "Noted: what synchronous replication promises."
     assert learnt_text(["a_field_of_later"]) == "Noted: a_field_of_later."
     assert learnt_text([]) == "Nothing has changed."
 
 
-def test_one_more_standby_that_stands_still_is_no_new_election():
+def test_additional_freeze_result_is_not_announced_as_new_election():
     before = replace(Story().all_well().machine, state=Electing(PROOF, (PG2,)))
     after = replace(before, state=Electing(PROOF, (PG2,), failed={PG2: "it hangs"}))
     assert state_change_text(before, after, None) == ""
@@ -181,53 +181,56 @@ def test_one_more_standby_that_stands_still_is_no_new_election():
 # Observations: the result and age of each probe.
 
 
-def said(report, at=10.0):
+def observations(report, at=10.0):
     return observation_lines(ClusterView({report.name: report}), Instant(at))
 
 
-def test_each_look_has_its_own_age():
+def test_each_probe_shows_its_own_age():
     report = replace(dead(PG1, 1, 9.0), held=look(Outcome.LOST, 4.0))
-    lines = said(report)
+    lines = observations(report)
     assert lines[0] == "pg1: the open session: lost, 5.99 s before"
     assert lines[1] == "pg1: a new connection: refused (Connection refused), 0.99 s before"
 
 
-def test_what_was_not_tried_is_not_told():
-    assert said(NodeReport(PG1)) == ()
+def test_skipped_probe_is_omitted():
+    assert observations(NodeReport(PG1)) == ()
 
 
-def test_a_primary_says_where_it_writes():
+def test_primary_observation_shows_timeline_and_lsn():
     report = NodeReport(PG1, server=server(9.0, in_recovery=False, lsn=0x3000148))
-    assert said(report) == ("pg1: takes writes on timeline 1, at 0/3000148, 1.00 s before",)
+    assert observations(report) == ("pg1: takes writes on timeline 1, at 0/3000148, 1.00 s before",)
 
 
-def test_a_standby_says_from_whom_it_receives():
+def test_standby_observation_shows_upstream():
     assert any(
-        "streaming from 192.0.2.11:5432, 1.00 s before" in one for one in said(well(PG2, 1, 9.0))
+        "streaming from 192.0.2.11:5432, 1.00 s before" in line
+        for line in observations(well(PG2, 1, 9.0))
     )
 
 
-def test_a_standby_that_may_not_say_it_is_not_taken_for_one_that_receives_nothing():
+def test_unreadable_receiver_is_reported_as_missing_privilege():
     facts = replace(server(9.0, in_recovery=True, lsn=1), receiver=None, receiver_readable=False)
-    (line,) = said(NodeReport(PG2, server=facts))
+    (line,) = observations(NodeReport(PG2, server=facts))
     assert "does not say from whom it receives (failoverd's role lacks pg_monitor)" in line
 
 
-def test_a_host_that_does_not_answer_says_how():
+def test_failed_host_probe_shows_reason():
     silent = HostReport(look(Outcome.TIMED_OUT, 9.0, "no banner\nin 1 s"))
-    (line,) = said(NodeReport(PG1, host=silent))
+    (line,) = observations(NodeReport(PG1, host=silent))
     assert line == "pg1: its host: timed out (no banner in 1 s), 0.99 s before"
 
 
-def test_a_host_says_what_runs_there():
-    (line,) = said(NodeReport(PG1, host=host(9.0, running=True)))
+def test_host_observation_shows_processes():
+    (line,) = observations(NodeReport(PG1, host=host(9.0, running=True)))
     assert line.startswith("pg1: its host: 2 processes of the data directory, listens, the control")
 
 
-def test_a_round_that_we_spoilt_ourselves_says_so():
+def test_round_with_fault_on_daemon_side_is_marked():
     report = replace(NodeReport(PG1), held=Look(Outcome.TIMED_OUT), our_fault=True)
-    assert said(report)[-1] == "pg1: failoverd was held up itself, so this look proves nothing"
+    assert (
+        observations(report)[-1] == "pg1: failoverd was held up itself, so this look proves nothing"
+    )
 
 
-def test_a_look_is_never_from_the_future():
-    assert "0.00 s before" in said(NodeReport(PG1, held=look(Outcome.OK, 50.0)))[0]
+def test_probe_age_is_never_negative():
+    assert "0.00 s before" in observations(NodeReport(PG1, held=look(Outcome.OK, 50.0)))[0]

@@ -67,61 +67,61 @@ class Clocked:
 
 
 @SET
-def test_a_pause_of_ten_minutes_lasts_ten_minutes(by_s):
-    someone = Clocked(watching())
-    someone.happens(OperatorPause("ann", someone.in_s(600)))
-    someone.passes(60).is_set(by_s)
-    assert isinstance(someone.passes(539).machine.state, Paused)
-    assert f"machine jumped {'forward' if by_s > 0 else 'back'} by " in someone.told[-1]
-    assert someone.course.wake_at == pytest.approx(someone.daemon.at + 1)
-    assert not isinstance(someone.passes(1.001).machine.state, Paused)
+def test_clock_step_does_not_change_pause_length(by_s):
+    clocked = Clocked(watching())
+    clocked.happens(OperatorPause("ann", clocked.in_s(600)))
+    clocked.passes(60).is_set(by_s)
+    assert isinstance(clocked.passes(539).machine.state, Paused)
+    assert f"machine jumped {'forward' if by_s > 0 else 'back'} by " in clocked.told[-1]
+    assert clocked.course.wake_at == pytest.approx(clocked.daemon.at + 1)
+    assert not isinstance(clocked.passes(1.001).machine.state, Paused)
 
 
 @SET
-def test_so_does_maintenance_and_the_cooldown(by_s):
+def test_clock_step_does_not_change_maintenance_or_cooldown_length(by_s):
     daemon = watching(TRIO)
     confirmed = daemon.now.wall
     daemon.machine = replace(daemon.machine, last_confirmed=confirmed, failovers=(confirmed,))
-    someone = Clocked(daemon)
-    someone.happens(OperatorMaintains("ann", PG2, someone.in_s(600)))
-    someone.passes(60).is_set(by_s)
-    machine = someone.passes(539).machine
+    clocked = Clocked(daemon)
+    clocked.happens(OperatorMaintains("ann", PG2, clocked.in_s(600)))
+    clocked.passes(60).is_set(by_s)
+    machine = clocked.passes(539).machine
     left = cooldown_remaining_s(machine, daemon.now, PAIR)
     assert left == pytest.approx(PAIR.cooldown_s - 599)
     assert machine.failovers == (machine.last_confirmed,)
     assert PG2 in machine.memory.maintenance
-    assert not someone.passes(1.001).machine.memory.maintenance
+    assert not clocked.passes(1.001).machine.memory.maintenance
 
 
-def test_what_was_scheduled_for_a_time_of_day_begins_at_that_time():
-    someone = Clocked(watching())
-    someone.happens(OperatorSwitchover("ann", at=someone.in_s(2 * HOUR)))
-    at = someone.machine.scheduled.at
-    someone.is_set(HOUR)
-    assert someone.passes(1).machine.scheduled.at == at
+def test_clock_step_does_not_move_scheduled_switchover():
+    clocked = Clocked(watching())
+    clocked.happens(OperatorSwitchover("ann", at=clocked.in_s(2 * HOUR)))
+    at = clocked.machine.scheduled.at
+    clocked.is_set(HOUR)
+    assert clocked.passes(1).machine.scheduled.at == at
 
 
-def test_a_clock_that_is_kept_right_in_small_steps_is_no_news():
-    someone = Clocked(watching())
-    told = len(someone.told)
+def test_small_clock_adjustments_are_not_journaled():
+    clocked = Clocked(watching())
+    count = len(clocked.told)
     for _ in range(10):
-        someone.is_set(-0.3)
-        someone.passes(1)
-    assert len(someone.told) == told
+        clocked.is_set(-0.3)
+        clocked.passes(1)
+    assert len(clocked.told) == count
 
 
-def test_a_pause_goes_on_while_the_journal_cannot_tell_of_the_clock():
-    someone = Clocked(watching())
-    someone.happens(OperatorPause("ann", someone.in_s(600)))
-    someone.journal_error = "the disk is full"
-    someone.is_set(HOUR)
-    assert isinstance(someone.passes(1).machine.state, Paused)
-    someone.journal_error = ""
-    assert isinstance(someone.passes(2).machine.state, Paused)
-    assert not isinstance(someone.passes(600).machine.state, Paused)
+def test_pause_survives_clock_step_while_journal_is_failing():
+    clocked = Clocked(watching())
+    clocked.happens(OperatorPause("ann", clocked.in_s(600)))
+    clocked.journal_error = "the disk is full"
+    clocked.is_set(HOUR)
+    assert isinstance(clocked.passes(1).machine.state, Paused)
+    clocked.journal_error = ""
+    assert isinstance(clocked.passes(2).machine.state, Paused)
+    assert not isinstance(clocked.passes(600).machine.state, Paused)
 
 
-def test_a_clock_set_back_while_no_daemon_ran_makes_no_pause_longer():
+def test_clock_set_back_during_downtime_does_not_extend_pause():
     """A forward step during downtime cannot be distinguished from elapsed time."""
     daemon = watching()
     daemon.told(OperatorPause("ann", WallTime(daemon.now.wall + 600)))
@@ -132,7 +132,7 @@ def test_a_clock_set_back_while_no_daemon_ran_makes_no_pause_longer():
     assert not isinstance(daemon.wakes(600).state, Paused)
 
 
-def test_a_cooldown_by_the_clock_of_another_daemon_is_no_longer_than_any():
+def test_future_timestamp_from_another_daemon_does_not_extend_cooldown():
     daemon = watching()
     ahead = WallTime(daemon.now.wall + HOUR)
     daemon.machine = replace(daemon.machine, last_confirmed=ahead, failovers=(ahead,))

@@ -32,10 +32,10 @@ from tests.support.failover_stages import NEW_PRIMARY, asked_in_vain, three_prom
 
 
 def without_pg2():
-    return replace(TRIO, nodes={n: one for n, one in TRIO.nodes.items() if n != PG2})
+    return replace(TRIO, nodes={n: node for n, node in TRIO.nodes.items() if n != PG2})
 
 
-def told_of_pg2(daemon):
+def assert_blocked_on_pg2(daemon):
     assert isinstance(daemon.state, Blocked)
     assert "pg2 was told to take over" in daemon.state.why
     assert "not in the configuration any more" in daemon.state.why
@@ -44,23 +44,23 @@ def told_of_pg2(daemon):
     return daemon
 
 
-def test_who_was_asked_and_is_configured_no_more_is_told_instead_of_waited_for():
+def test_removing_candidate_after_promotion_request_blocks_with_advice():
     daemon = three_promoting().answered(Promote, FAILED)
     daemon.policy = without_pg2()
     while isinstance(daemon.state, Blocked):
         daemon.sees(dead(), gone(), cut_off(), after=31)
-    told_of_pg2(daemon.fenced())
+    assert_blocked_on_pg2(daemon.fenced())
     daemon.policy = TRIO
     while isinstance(daemon.state, Blocked):
         daemon.sees(dead(), gone(), cut_off(), after=31)
     assert isinstance(daemon.fenced().state, Promoting)
 
 
-def test_who_was_to_be_given_up_and_is_configured_no_more_is_told_as_well():
+def test_removing_candidate_being_retired_blocks_with_advice():
     daemon = asked_in_vain()
     assert daemon.state.retires == PG2
     daemon.policy = without_pg2()
-    told_of_pg2(daemon.sees(dead(), gone(), cut_off()))
+    assert_blocked_on_pg2(daemon.sees(dead(), gone(), cut_off()))
     # Once an operator confirms that it is fenced, it no longer blocks the failover.
     daemon.told(OperatorVouches("me", PG2, "it is scrap"))
     while isinstance(daemon.state, Blocked):
@@ -71,7 +71,7 @@ def test_who_was_to_be_given_up_and_is_configured_no_more_is_told_as_well():
     assert daemon.state.candidate == PG3
 
 
-def test_nobody_waits_for_a_confirmation_by_who_is_configured_no_more():
+def test_removing_unconfirmed_candidate_blocks_until_it_is_restored():
     daemon = three_promoting().answered(Promote, Promoted(WORDS)).answered(Confirm, FAILED)
     daemon.policy = without_pg2()
     for _ in range(3):
@@ -81,7 +81,7 @@ def test_nobody_waits_for_a_confirmation_by_who_is_configured_no_more():
     assert isinstance(daemon.sees(dead(), gone(), cut_off(), after=31).state, Confirming)
 
 
-def test_a_primary_that_is_not_configured_any_more_is_not_waited_for():
+def test_removed_primary_is_not_waited_for():
     daemon = watching(TRIO).restarted()
     daemon.policy = Policy(nodes={n: p for n, p in TRIO.nodes.items() if n != PG1})
     for at in (200.0, 201.0, 202.0):
@@ -91,7 +91,7 @@ def test_a_primary_that_is_not_configured_any_more_is_not_waited_for():
     assert daemon.machine.memory.primary == PG2
 
 
-def test_nothing_is_asked_of_a_node_that_is_not_configured_any_more():
+def test_no_effects_are_requested_for_removed_node():
     daemon = watching(TRIO).restarted()
     daemon.policy = PAIR
     daemon.machine = replace(daemon.machine, saved={PG3: OWN})

@@ -46,7 +46,7 @@ from tests.support.failover_stages import (
 
 
 @pytest.mark.parametrize("cut_short", [crashed, electing, salvaging, blocked_without_proof])
-def test_an_incident_that_was_cut_short_proves_its_fence_again(cut_short):
+def test_interrupted_incident_proves_fence_again(cut_short):
     daemon = cut_short().restarted()
     epoch = daemon.machine.epoch
     assert daemon.asks == ()
@@ -58,7 +58,7 @@ def test_an_incident_that_was_cut_short_proves_its_fence_again(cut_short):
 
 
 @pytest.mark.parametrize("cut_short", [promoting, confirming])
-def test_a_promotion_that_was_asked_for_goes_on_with_whom_was_asked(cut_short):
+def test_interrupted_promotion_resumes_with_same_candidate(cut_short):
     daemon = cut_short().restarted().sees(dead(), NEW_PRIMARY)
     assert isinstance(daemon.state, Fencing)
     daemon.fenced()
@@ -66,19 +66,19 @@ def test_a_promotion_that_was_asked_for_goes_on_with_whom_was_asked(cut_short):
     assert daemon.state.candidate == PG2
 
 
-def test_a_daemon_killed_twice_still_knows_whom_it_asked():
+def test_promotion_request_survives_two_restarts():
     daemon = promoting().restarted().restarted()
     assert daemon.machine.promotion_requested == {PG2}
     assert isinstance(daemon.sees(dead(), cut_off()).state, Fencing)
 
 
-def test_an_incident_is_over_if_the_primary_is_well_when_it_is_taken_up():
+def test_resumed_incident_reverts_if_primary_is_healthy():
     daemon = salvaging().restarted().sees(healthy(), cut_off())
     assert isinstance(daemon.state, Reverting)
     assert {type(e) for e in daemon.asks} == {Thaw, Unguard}
 
 
-def test_nothing_is_fenced_on_resuming_what_a_standby_still_hears():
+def test_resumed_incident_does_not_fence_when_vetoed_or_blind():
     daemon = crashed().restarted().sees(gone(), streaming(age=-0.5))
     assert isinstance(daemon.state, Reverting)
     daemon = crashed().restarted().sees(gone(), gone())
@@ -86,12 +86,12 @@ def test_nothing_is_fenced_on_resuming_what_a_standby_still_hears():
     assert daemon.asks == ()
 
 
-def test_a_way_back_that_was_cut_short_is_judged_anew():
+def test_interrupted_revert_is_reevaluated():
     daemon = electing().answered(ReadSettings, FAILED)
     assert isinstance(daemon.restarted().sees(dead(), cut_off()).state, Fencing)
 
 
-def test_applications_are_still_sent_over_after_a_restart():
+def test_redirect_resumes_after_restart():
     daemon = confirming().answered(Confirm, CONFIRMED).restarted()
     last, count = daemon.machine.last_confirmed, len(daemon.machine.failovers)
     daemon.sees(dead(), NEW_PRIMARY, after=5)
@@ -100,13 +100,13 @@ def test_applications_are_still_sent_over_after_a_restart():
     assert (daemon.machine.last_confirmed, len(daemon.machine.failovers)) == (last, count)
 
 
-def test_a_pause_right_after_a_restart_does_not_lose_the_redirect():
+def test_pause_right_after_restart_keeps_redirect():
     daemon = confirming().answered(Confirm, CONFIRMED).restarted()
     daemon.told(OperatorPause("me")).sees(dead(), NEW_PRIMARY)
     assert daemon.asked(Redirect)
 
 
-def test_an_observer_that_is_started_while_they_are_sent_over_watches_on_all_the_same():
+def test_restart_in_observe_mode_while_settling_returns_to_watching():
     daemon = confirming().answered(Confirm, CONFIRMED).restarted()
     daemon.policy = replace(daemon.policy, mode=Mode.OBSERVE)
     daemon.sees(dead(), NEW_PRIMARY, after=5)
@@ -117,7 +117,7 @@ def test_an_observer_that_is_started_while_they_are_sent_over_watches_on_all_the
     assert daemon.state == Watching()
 
 
-def test_a_restart_forgets_how_long_it_was_silent_and_not_how_far_the_primary_was():
+def test_restart_resets_failed_rounds_but_keeps_primary_lsn():
     before = watching()
     seen_at = before.machine.memory.primary_lsn_at
     memory = before.restarted().machine.memory
@@ -139,7 +139,7 @@ def superseded():
 
 
 @pytest.mark.parametrize("backup", [watching, crashed])
-def test_a_failover_that_came_after_the_backup_is_learnt_by_looking(backup):
+def test_failover_after_backup_is_learned_from_probes(backup):
     daemon = backup().restarted()
     since = streaming(upstream=HOSTS[PG2], timeline=2), healthy(timeline=2, epoch=3)
     for _ in range(4):
@@ -151,7 +151,7 @@ def test_a_failover_that_came_after_the_backup_is_learnt_by_looking(backup):
     assert (asked.node, asked.epoch) == (PG2, 4), "hosts refuse an epoch that they have seen"
 
 
-def test_whoever_was_replaced_at_the_backup_and_is_the_primary_again_is_not_fenced():
+def test_node_superseded_in_backup_but_primary_again_is_not_fenced():
     daemon = superseded().restarted()
     for _ in range(4):
         daemon.sees(healthy(timeline=3, epoch=2), streaming(timeline=3))

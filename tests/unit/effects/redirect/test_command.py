@@ -13,7 +13,7 @@ from tests.support.fake_targets import WAY, led, world
 from tests.support.redirect_command import own
 
 
-async def test_a_command_is_told_everything_in_its_environment_and_as_json(tmp_path):
+async def test_command_receives_context_in_environment_and_as_json(tmp_path):
     text = f'env >{tmp_path}/env; cat >{tmp_path}/json; echo "moved with $1"'
     result = await led(own(tmp_path, text))
     assert isinstance(result, Redirected)
@@ -24,9 +24,9 @@ async def test_a_command_is_told_everything_in_its_environment_and_as_json(tmp_p
     assert environment["FAILOVERD_HOST"] == "192.0.2.12"
     assert environment["FAILOVERD_EPOCH"] == "3"
     assert "VIRTUAL_ENV" not in environment
-    told = json.loads((tmp_path / "json").read_text())
-    assert told["nodes"]["pg1"] == {"host": "192.0.2.11", "port": 5432}
-    assert told["cluster"] == "main"
+    document = json.loads((tmp_path / "json").read_text())
+    assert document["nodes"]["pg1"] == {"host": "192.0.2.11", "port": 5432}
+    assert document["cluster"] == "main"
 
 
 @pytest.mark.parametrize(
@@ -36,21 +36,21 @@ async def test_a_command_is_told_everything_in_its_environment_and_as_json(tmp_p
         ("exec sleep 600", "did not end: no end within 0.3 s: it was killed"),
     ],
 )
-async def test_a_command_that_fails_or_hangs_has_led_nobody(tmp_path, text, why):
+async def test_failing_or_hanging_command_fails_redirect(tmp_path, text, why):
     result = await led(own(tmp_path, text, timeout_s=0.3 if "sleep" in text else 5.0))
     assert isinstance(result, EffectFailed)
     assert why in result.evidence.sentence
 
 
-async def test_a_command_with_a_check_is_asked_and_without_one_never(tmp_path):
+async def test_command_is_probed_only_if_check_is_enabled(tmp_path):
     assert await look_at(WAY, world(own(tmp_path, "exit 0"))) is None
     text = f"[ $FAILOVERD_ACTION = redirect ] && touch {tmp_path}/done; [ -e {tmp_path}/done ]"
-    way = own(tmp_path, text, check=True)
-    before = await look_at(WAY, world(way))
+    target = own(tmp_path, text, check=True)
+    before = await look_at(WAY, world(target))
     assert before is not None
     assert before.look.ok
     assert not before.points_at
-    assert isinstance(await led(way), Redirected)
-    after = await look_at(WAY, world(way))
+    assert isinstance(await led(target), Redirected)
+    after = await look_at(WAY, world(target))
     assert after is not None
     assert after.leads_to(PG2)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from failoverd.config import models as section
+from failoverd.config import models
 from failoverd.core.facts.cluster import Epoch
 from failoverd.core.state.effects import CloseTarget
 from failoverd.core.state.results import EffectFailed, Redirected, TargetClosed
@@ -69,37 +69,37 @@ async def runtime_api(tmp_path):
 def haproxy(api, **more):
     places = {name: (host, 5432) for name, host in HOSTS.items()}
     return Haproxy(
-        section.Haproxy(**{"backend": "postgres", "timeout": "1s", **api, **more}), places
+        models.Haproxy(**{"backend": "postgres", "timeout": "1s", **api, **more}), places
     )
 
 
-async def test_haproxy_shuts_the_old_server_and_its_sessions_before_it_opens_the_new_one(
+async def test_old_server_and_its_sessions_are_shut_down_before_new_one_is_enabled(
     runtime_api,
 ):
     fake, api = runtime_api
     result = await led(haproxy(api))
     assert isinstance(result, Redirected)
     assert result.evidence.sentence == "way: pg2 of postgres takes sessions"
-    acts = [one for one in fake.commands if not one.startswith("show servers")]
-    assert acts == [
+    changes = [command for command in fake.commands if not command.startswith("show servers")]
+    assert changes == [
         "set server postgres/pg1 state maint",
         "shutdown sessions server postgres/pg1",
         "set server postgres/pg2 state ready",
     ]
 
 
-async def test_haproxy_that_is_right_already_is_only_looked_at(runtime_api):
+async def test_correctly_configured_haproxy_is_only_queried(runtime_api):
     fake, api = runtime_api
     fake.states = {"pg1": 5, "pg2": 4}
     assert isinstance(await led(haproxy(api)), Redirected)
     assert set(fake.commands) == {"show servers state postgres"}
 
 
-async def test_the_one_server_of_a_backend_gets_the_address_of_the_new_primary(runtime_api):
+async def test_single_server_backend_gets_new_primarys_address(runtime_api):
     fake, api = runtime_api
     result = await led(haproxy(api, server="pg1"))
     assert result.evidence.sentence == "way: postgres/pg1 at 192.0.2.12:5432 takes sessions"
-    first = [one for one in fake.commands if not one.startswith("show servers")][:3]
+    first = [command for command in fake.commands if not command.startswith("show servers")][:3]
     assert first == [
         "set server postgres/pg1 state maint",
         "shutdown sessions server postgres/pg1",
@@ -107,14 +107,14 @@ async def test_the_one_server_of_a_backend_gets_the_address_of_the_new_primary(r
     ]
 
 
-async def test_an_agent_that_said_down_before_the_failover_is_overruled(runtime_api):
+async def test_stale_agent_down_state_is_overridden(runtime_api):
     fake, api = runtime_api
     fake.agent = 22
     await led(haproxy(api))
     assert "set server postgres/pg2 agent up" in fake.commands
 
 
-async def test_what_haproxy_was_told_and_did_not_do_counts_as_not_done(runtime_api):
+async def test_redirect_fails_if_haproxy_ignores_commands(runtime_api):
     fake, api = runtime_api
     fake.deaf = True
     result = await led(haproxy(api))
@@ -122,7 +122,7 @@ async def test_what_haproxy_was_told_and_did_not_do_counts_as_not_done(runtime_a
     assert result.evidence.sentence == "way: pg1 of postgres takes sessions"
 
 
-async def test_a_primary_that_haproxy_finds_down_is_not_called_led_to(runtime_api):
+async def test_redirect_fails_if_haproxy_marks_primary_down(runtime_api):
     fake, api = runtime_api
     fake.down = frozenset({"pg2"})
     result = await led(haproxy(api))
@@ -130,7 +130,7 @@ async def test_a_primary_that_haproxy_finds_down_is_not_called_led_to(runtime_ap
     assert "pg2 is admitted, and HAProxy finds it down itself" in result.evidence.sentence
 
 
-async def test_haproxy_is_closed_towards_one_server(runtime_api):
+async def test_close_puts_server_into_maintenance(runtime_api):
     fake, api = runtime_api
     result = await close_target(CloseTarget(PG1, WAY, Epoch(3)), world(haproxy(api)))
     assert isinstance(result, TargetClosed)
@@ -145,7 +145,7 @@ async def test_haproxy_is_closed_towards_one_server(runtime_api):
         ({"socket": None, "host": "127.0.0.1", "port": 1}, "it cannot be reached: "),
     ],
 )
-async def test_a_haproxy_that_is_not_as_configured_says_so(runtime_api, more, why):
+async def test_configuration_mismatch_is_reported(runtime_api, more, why):
     _, api = runtime_api
     result = await led(haproxy(api, **more))
     assert isinstance(result, EffectFailed)
@@ -156,7 +156,7 @@ async def test_a_haproxy_that_is_not_as_configured_says_so(runtime_api, more, wh
     assert why in report.sentence
 
 
-def test_a_server_in_drain_or_in_maintenance_by_its_name_takes_nothing():
+def test_draining_or_maintenance_server_is_not_admitted():
     text = "\n".join([COLUMNS, *(RuntimeApiServer({"s": bits}).row("s") for bits in (8, 32, 64))])
     assert not parse_servers(text)["s"].admitted
     assert parse_servers("nonsense\n" + COLUMNS) == {}

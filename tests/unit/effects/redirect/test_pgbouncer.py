@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from failoverd.config import models as section
-from failoverd.config.models import PgBouncer as PgBouncerSection
+from failoverd.config import models
 from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.results import EffectFailed
 from failoverd.effects.redirect import pgbouncer
 from failoverd.effects.redirect.pgbouncer import PgBouncer
-from failoverd.effects.redirect.pgbouncer import PgBouncer as Way
 from failoverd.effects.redirect.redirect import redirect
 from failoverd.transport.local import LocalHost
 from tests.support.builders import PG1, PG2
@@ -21,7 +19,7 @@ from tests.support.fake_targets import HOSTS, WAY, led, monotonic, world
 def bouncer(file) -> PgBouncer:
     places = {name: (host, 5432) for name, host in HOSTS.items()}
     databases = {"app": "dbname=app pool_size=20 ", "other": ""}
-    config = section.PgBouncer(
+    config = models.PgBouncer(
         host="127.0.0.1", port=1, sslmode="disable", file=str(file), databases=databases,
         pause_timeout="200ms",
     )  # fmt: skip
@@ -36,7 +34,7 @@ def home(tmp_path, monkeypatch):
     return tmp_path
 
 
-async def test_the_file_is_written_although_the_console_is_down(home):
+async def test_file_is_written_even_if_console_is_down(home):
     file = home / "databases.ini"
     result = await led(bouncer(file))
     assert isinstance(result, EffectFailed)
@@ -49,7 +47,7 @@ async def test_the_file_is_written_although_the_console_is_down(home):
     assert list(home.glob("databases.ini?*")) == []
 
 
-async def test_a_file_that_somebody_else_wrote_is_left_alone(home):
+async def test_file_not_written_by_failoverd_is_not_overwritten(home):
     file = home / "databases.ini"
     file.write_text("[databases]\nmine = host=h\n")
     result = await led(bouncer(file))
@@ -58,7 +56,7 @@ async def test_a_file_that_somebody_else_wrote_is_left_alone(home):
     assert file.read_text() == "[databases]\nmine = host=h\n"
 
 
-async def test_a_file_that_is_right_is_not_written_again(home):
+async def test_correct_file_is_not_rewritten(home):
     file = home / "databases.ini"
     file.write_text(bouncer(file).lines(PG2))
     before = file.stat().st_ino
@@ -66,7 +64,7 @@ async def test_a_file_that_is_right_is_not_written_again(home):
     assert file.stat().st_ino == before
 
 
-async def test_a_daemon_that_slept_does_not_lead_it_back(home):
+async def test_redirect_with_stale_epoch_is_refused(home):
     """The host stores the highest epoch that it has seen for this cluster."""
     file = home / "databases.ini"
     await led(bouncer(file))
@@ -83,29 +81,29 @@ HERE = {"host": "192.0.2.6", "file": "/etc/pgbouncer/f.ini"}
 
 def refused(**databases):
     try:
-        PgBouncerSection(**HERE, databases=databases)
+        models.PgBouncer(**HERE, databases=databases)
     except ValueError as error:
         return " ".join(str(error).split())
     return ""
 
 
 @pytest.mark.parametrize("name", ["my.app", "my app", "größe", "a$b"])
-def test_a_database_with_another_name_is_led_or_told_why_not(name):
+def test_unusual_database_name_is_accepted_or_rejected_with_reason(name):
     """PgBouncer accepts any quoted name (see "Section [databases]" in its documentation)."""
-    told = refused(**{name: ""})
-    assert told == "" or "letters" in told, told
+    error = refused(**{name: ""})
+    assert error == "" or "letters" in error, error
 
 
-def test_an_umlaut_is_no_control_character():
+def test_non_ascii_letter_is_not_a_control_character():
     assert "control" not in refused(app="dbname=größe")
 
 
-def test_what_stands_in_quotes_is_no_key():
+def test_quoted_text_is_not_parsed_as_key():
     assert refused(app="connect_query='select host from seen' dbname=app") == ""
     assert refused(app="connect_query='set search_path = password, x'") == ""
 
 
-def test_blanks_in_quotes_stay():
-    config = PgBouncerSection(**HERE, databases={"app": "dbname='a  b'"})
-    way = Way(config, {"pg1": ("192.0.2.11", 5432)}, None)
-    assert "dbname='a  b'" in way.lines("pg1")
+def test_spaces_inside_quotes_are_preserved():
+    config = models.PgBouncer(**HERE, databases={"app": "dbname='a  b'"})
+    target = PgBouncer(config, {"pg1": ("192.0.2.11", 5432)}, None)
+    assert "dbname='a  b'" in target.lines("pg1")

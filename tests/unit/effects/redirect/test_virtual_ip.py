@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from failoverd.config import models as section
+from failoverd.config import models
 from failoverd.core.state.results import EffectFailed, Redirected
 from failoverd.effects.redirect.redirect import look_at
 from failoverd.effects.redirect.virtual_ip import VirtualIp
 from tests.support.builders import PG1, PG2
 from tests.support.fake_targets import HOSTS, WAY, FakeHost, led, world
 
-VIP = VirtualIp(section.VirtualIp(address="192.0.2.100/24", interface="eth0"))
+VIP = VirtualIp(models.VirtualIp(address="192.0.2.100/24", interface="eth0"))
 
 
-async def test_a_virtual_ip_is_taken_from_the_old_host_before_the_new_one_has_it():
+async def test_address_is_removed_from_old_host_before_it_is_added():
     hosts = {PG1: FakeHost(PG1, has=True), PG2: FakeHost(PG2)}
     result = await led(VIP, hosts)
     assert isinstance(result, Redirected)
@@ -20,7 +20,7 @@ async def test_a_virtual_ip_is_taken_from_the_old_host_before_the_new_one_has_it
     assert [mode for mode, _ in hosts[PG1].asked] == ["look", "look", "remove", "look"]
 
 
-async def test_a_virtual_ip_that_the_old_host_keeps_is_not_added():
+async def test_address_is_not_added_if_old_host_keeps_it():
     hosts = {PG1: FakeHost(PG1, has=True, keeps=True), PG2: FakeHost(PG2)}
     result = await led(VIP, hosts)
     assert isinstance(result, EffectFailed)
@@ -28,7 +28,7 @@ async def test_a_virtual_ip_that_the_old_host_keeps_is_not_added():
     assert not hosts[PG2].has
 
 
-async def test_with_the_old_host_silent_the_new_one_first_asks_the_wire():
+async def test_new_host_sends_arp_probe_only_if_old_host_is_unreachable():
     hosts = {PG1: FakeHost(PG1, has=True, answers=False), PG2: FakeHost(PG2)}
     await led(VIP, hosts)
     assert ("add", "yes") in hosts[PG2].asked
@@ -37,13 +37,13 @@ async def test_with_the_old_host_silent_the_new_one_first_asks_the_wire():
     assert ("add", "no") in hosts[PG2].asked
 
 
-async def test_a_virtual_ip_on_two_hosts_does_not_lead_to_the_primary():
+async def test_address_on_two_hosts_does_not_count_as_redirected():
     report = await look_at(WAY, world(VIP, {n: FakeHost(n, has=True) for n in HOSTS}))
     assert report is not None
     assert not report.leads_to(PG2)
 
 
-async def test_a_virtual_ip_that_the_neighbours_were_not_told_of_does_not_lead_there_yet():
+async def test_unannounced_address_does_not_count_as_redirected():
     hosts = {PG1: FakeHost(PG1), PG2: FakeHost(PG2, has=True, announced="no")}
     report = await look_at(WAY, world(VIP, hosts))
     assert report is not None
