@@ -37,21 +37,20 @@ def test_all_errors_are_reported_together_with_location_and_fix(tmp_path):
         "    rejoin: never\n"
     )
     assert errors_of(tmp_path, text) == [
-        "config.yaml:5:13: clusters.main.nodes.pg2.host: is the address of main.pg1, too"
+        "config.yaml:5:13: clusters.main.nodes.pg2.host: is also the address of main.pg1"
         " (got 192.0.2.11:5432); write another host or postgres: {port: N}",
-        "config.yaml:10:17: clusters.main.detection.intervall: there is no such key;"
-        " did you mean interval?",
-        "config.yaml:10:32: clusters.main.detection.timeout: is no duration (got 'fast');"
+        "config.yaml:10:17: clusters.main.detection.intervall: unknown key; did you mean interval?",
+        "config.yaml:10:32: clusters.main.detection.timeout: is not a duration (got 'fast');"
         " write a number with its unit, such as 250ms, 5s, 10min or 1h",
         "config.yaml:10:47: clusters.main.detection.failures: is too small (got 1);"
         " write 2 or more",
-        "config.yaml:12:7: clusters.main.failover.max_data_loss: is no size (got '16 potatoes');"
+        "config.yaml:12:7: clusters.main.failover.max_data_loss: is not a size (got '16 potatoes');"
         " write a number with its unit, such as 64kB, 16MB, 1GB, or 0",
-        "config.yaml:13:7: clusters.main.failover.mode: is not one of the words"
+        "config.yaml:13:7: clusters.main.failover.mode: is not an allowed value"
         " (got 'automatc'); write automatic, manual or observe (did you mean automatic?)",
         "config.yaml:14:7: clusters.main.failover.salvage: is neither true nor false"
         " (got 'perhaps'); write true or false",
-        "config.yaml:15:5: clusters.main.rejoin: is not one of the words (got 'never');"
+        "config.yaml:15:5: clusters.main.rejoin: is not an allowed value (got 'never');"
         " write auto or manual",
     ]
 
@@ -76,39 +75,41 @@ def ladder(rung):
     [
         ("", "the file is empty; write clusters:"),
         ("# only a comment\n", "the file is empty"),
-        ("- a\n", "must have keys at the top; write clusters:"),
-        ("clusters: {}\n", "are too few (got keys); write at least 1"),
+        ("- a\n", "must be a mapping at the top level; write clusters:"),
+        ("clusters: {}\n", "has too few entries (got a mapping); write at least 1"),
         (SHORT.replace("main:\n    nodes:", "nodes:").replace("\n    ", "\n  "),
          "clusters: has no name for this cluster; write main: below it"),
         (SHORT.replace("clusters:\n", "").replace("\n  ", "\n").replace("  main", "main"),
          "main: belongs to a cluster; write clusters: above it"),
         (SHORT.replace("clusters:\n  main:\n    nodes:", "nodes:").replace("\n    ", "\n"),
          "nodes: belongs to a cluster; write clusters: and main: above it"),
-        (SHORT.replace("12}", "12, port: 5433}"), "port: there is no such key; write postgres: {p"),
-        (SHORT + "    mode: observe\n", "there is no such key; write failover: {mode: ...}"),
+        (SHORT.replace("12}", "12, port: 5433}"), "port: unknown key; write postgres: {p"),
+        (SHORT + "    mode: observe\n", "unknown key; write failover: {mode: ...}"),
         (SHORT + "fencing: {ladder: [stop]}\n", "write fencing below the cluster's name, indented"),
-        (SHORT + "    transport:\n", ".transport: has no value; write one, or remove the key"),
-        (SHORT + "    detection: {interval: 5M}\n", "is no duration (got '5M')"),
+        (SHORT + "    transport:\n", ".transport: has no value; write a value, or remove the key"),
+        (SHORT + "    detection: {interval: 5M}\n", "is not a duration (got '5M')"),
         (SHORT + "    detection: {fast_path: maybe}\n", "(got 'maybe'); write true or false"),
-        (SHORT + "    detection: {failures: 010}\n", "write 10, without a zero before it"),
-        (SHORT + "    detection: {failures: 0x1F}\n", "is no whole number (got '0x1F')"),
-        (SHORT + "    detection: {failures: .inf}\n", "is no whole number"),
-        (SHORT + "    detection: {interval: 1:30}\n", "is no duration (got '1:30')"),
-        (SHORT + "    detection: {interval: 1.5}\n", "is no duration (got 1.5)"),
+        (SHORT + "    detection: {failures: 010}\n", "write 10, without a leading zero"),
+        (SHORT + "    detection: {failures: 0x1F}\n", "is not a whole number (got '0x1F')"),
+        (SHORT + "    detection: {failures: .inf}\n", "is not a whole number"),
+        (SHORT + "    detection: {interval: 1:30}\n", "is not a duration (got '1:30')"),
+        (SHORT + "    detection: {interval: 1.5}\n", "is not a duration (got 1.5)"),
         (SHORT + "    detection: {interval: 0s}\n", "is too short (got '0s')"),
         (SHORT + "    detection: {timeout: 9999d}\n", "is too long"),
-        (SHORT + "    failover: {max_data_loss: 16}\n", "is no size (got 16)"),
+        (SHORT + "    failover: {max_data_loss: 16}\n", "is not a size (got 16)"),
         (SHORT + "    rejoin: manual\n    rejoin: manual\n", "is written twice (first on line 10)"),
         (SHORT.replace("bin_dir", "bindir"), "did you mean bin_dir?"),
-        (SHORT + "    detection: {xyzzy: 1}\n", "there are busy_limit, failures, fast_path,"),
-        (SHORT.replace("/data", "/data\n      become: {a: 1}"), "is no list (got keys)"),
-        (SHORT.replace("/data", "/data\n      become: [su, 'a b']"), "has a blank or a quote"),
-        (SHORT.replace("      pg2: {host: 192.0.2.12}\n", ""), "nodes: are too few"),
+        (SHORT + "    detection: {xyzzy: 1}\n", "valid keys are busy_limit, failures, fast_path,"),
+        (SHORT.replace("/data", "/data\n      become: {a: 1}"), "is not a list (got a mapping)"),
+        (SHORT.replace("/data", "/data\n      become: [su, 'a b']"),
+         "contains whitespace or a shell metacharacter"),
+        (SHORT.replace("      pg2: {host: 192.0.2.12}\n", ""), "nodes: has too few entries"),
         (SHORT.replace("host: 192.0.2.12", "priority: 3"), "nodes.pg2.host: is missing"),
-        (SHORT.replace("192.0.2.12", "192.0.2.12:5433"), "has a port (got '192.0.2.12:5433')"),
-        (SHORT.replace("192.0.2.12", "[2001:db8::1]:5433"), "is no address (got '[2001:db8::1]:5"),
-        (SHORT.replace("192.0.2.12", "10"), "is no text (got 10); write it in quotes"),
-        (SHORT.replace("pg2:", "PG 2:"), "nodes.PG 2: is no name"),
+        (SHORT.replace("192.0.2.12", "192.0.2.12:5433"), "includes a port (got '192.0.2.12:5433')"),
+        (SHORT.replace("192.0.2.12", "[2001:db8::1]:5433"),
+         "is not a valid address (got '[2001:db8::1]:5"),
+        (SHORT.replace("192.0.2.12", "10"), "is not text (got 10); write it in quotes"),
+        (SHORT.replace("pg2:", "PG 2:"), "nodes.PG 2: is not a valid name"),
         (
             SHORT.replace("pg1", "pg-1").replace("pg2", "pg_1")
             + "    replication: {user: replicator}\n",
@@ -116,90 +117,97 @@ def ladder(rung):
         ),
         (SHORT.replace("12}", "12, priority: high}"), "write a whole number, or never"),
         (SHORT.replace("12}", "12, priority: -1}"), "write a number from 0 to 1000000, or never"),
-        (SHORT.replace("12}", "12, postgres: {prot: 1}}"), "nodes.pg2.postgres.prot: there is no"),
-        (SHORT.replace("/data", "data"), "is no absolute path (got 'data')"),
+        (SHORT.replace("12}", "12, postgres: {prot: 1}}"), "nodes.pg2.postgres.prot: unknown key"),
+        (SHORT.replace("/data", "data"), "is not an absolute path (got 'data')"),
         (SHORT + ladder("agent"),
-         "ladder.1: is no way to stop a server (got 'agent'); write stop, {agent:"),
+         "ladder.1: is not a fencing method (got 'agent'); write stop, {agent:"),
         (SHORT + ladder("{}"),
-         "ladder.1: must be one way to stop a server (got keys); write stop, {agent:"),
-        (SHORT + ladder("[{command: {argv: [/x]}}]"), "ladder.1: is no way to stop a server (got"),
-        (SHORT + ladder("3"), "ladder.1: is no way to stop a server (got 3); write stop, {agent:"),
-        (SHORT + ladder("quorum"), "ladder.1: is not available before it has been simulated"),
+         "ladder.1: must be exactly one fencing method (got a mapping); write stop, {agent:"),
+        (SHORT + ladder("[{command: {argv: [/x]}}]"), "ladder.1: is not a fencing method (got"),
+        (SHORT + ladder("3"), "ladder.1: is not a fencing method (got 3); write stop, {agent:"),
+        (SHORT + ladder("quorum"), "ladder.1: is not supported: it would prove only that"),
         (SHORT + ladder("{dead_man: {ttl: 1s}}"), "ttl: is too short (got '1s'); write 3s to"),
         (SHORT + ladder("{dead_man: {ttl: 1min}}"), "ttl: is too long (got '1min'); write 3s to"),
-        (SHORT + ladder("{dead_man: {ttl: 5}}"), "ladder.1.dead_man.ttl: is no duration (got 5)"),
-        (SHORT + ladder("{dead_man: {tll: 5s}}"), "tll: there is no such key; did you mean ttl?"),
-        (SHORT + ladder("{dead_man: {standbys: []}}"), "dead_man.standbys: are too few"),
+        (SHORT + ladder("{dead_man: {ttl: 5}}"),
+         "ladder.1.dead_man.ttl: is not a duration (got 5)"),
+        (SHORT + ladder("{dead_man: {tll: 5s}}"), "tll: unknown key; did you mean ttl?"),
+        (SHORT + ladder("{dead_man: {standbys: []}}"), "dead_man.standbys: has too few entries"),
         (SHORT + ladder("{dead_man: {standbys: [pg7]}}"),
-         "standbys: there is no node of that name (got 'pg7'); write some of pg1, pg2"),
+         "standbys: there is not a node of that name (got 'pg7'); write any of pg1, pg2"),
         (SHORT + ladder("{dead_man: {}}, {command: {argv: [/bin/true]}}"),
-         "ladder.1: must be the last in the list"),
+         "ladder.1: must be last in the list"),
         (SHORT + ladder("{dead_man: {}}").replace("stop, ", ""),
-         "ladder.0: can't stop PostgreSQL on a host that answers"),
+         "ladder.0: cannot stop PostgreSQL on a reachable host"),
         (SHORT.replace("12}", "12, priority: never}") + ladder("{dead_man: {}}"),
-         "ladder.1: has no standby that could take over"),
-        (SHORT + ladder("{agnt: {path: /a}}"), "ladder.1.agnt: there is no such key; did you mean"),
-        (SHORT + ladder("{agent: {pth: /a}}"), "pth: there is no such key; did you mean path"),
-        (SHORT + ladder("{agent: {path: a}}"), "ladder.1.agent.path: is no absolute path"),
+         "ladder.1: has no failover candidate"),
+        (SHORT + ladder("{agnt: {path: /a}}"), "ladder.1.agnt: unknown key; did you mean"),
+        (SHORT + ladder("{agent: {pth: /a}}"), "pth: unknown key; did you mean path"),
+        (SHORT + ladder("{agent: {path: a}}"), "ladder.1.agent.path: is not an absolute path"),
         (SHORT + ladder("{agent: {path: /a, options: {password: S3cret}}}"),
-         "options: has the secret password; write secrets: {password: {file: /path}}"),
+         "options: contains the secret password; write secrets: {password: {file: /path}}"),
         (SHORT + ladder("{agent: {path: /a, secrets: {password: S3cret}}}"),
-         "secrets.password: must say where the password is kept, never what it is; write {file:"),
+         "secrets.password: must name the source of the password, not its value; write {file:"),
         (SHORT + ladder("{agent: {path: /a, options: {action: reboot}}}"),
-         "options.action: is no option; write its name as `metadata` has it"),
-        (SHORT + ladder("{command: {argv: []}}"), "ladder.1.command.argv: are too few"),
+         "options.action: is not an allowed fence agent option; write a name from the agent's"),
+        (SHORT + ladder("{command: {argv: []}}"), "ladder.1.command.argv: has too few entries"),
         (SHORT + "    fencing: {ladder: []}\n", "is empty (got []); write [stop]"),
         (SHORT + "    fencing: {require: best_effort}\n", "is not available in this version"),
         (SHORT + "    synchronous: maybe\n", "managed"),
-        (SHORT + "    redirect: [haproxy]\n", "is no target (got 'haproxy'); write {haproxy:"),
+        (SHORT + "    redirect: [haproxy]\n",
+         "is not a redirect target (got 'haproxy'); write {haproxy:"),
         (SHORT + "    redirect: haproxy\n",
-         "is no list (got 'haproxy'); write one, such as [a, b]"),
-        (SHORT + redirect("{}"), "redirect.0: must be one target (got keys); write {haproxy:"),
+         "is not a list (got 'haproxy'); write a list, such as [a, b]"),
+        (SHORT + redirect("{}"),
+         "redirect.0: must be exactly one redirect target (got a mapping); write {haproxy:"),
         (SHORT + redirect("{haproxy: {}}"), "redirect.0.haproxy.backend: is missing"),
         (SHORT + redirect("{haproxy: {backend: a}}"),
-         "must be reached in one way (got keys); write socket"),
-        (SHORT + redirect("{haproxy: {backend: a b, host: h}}"), "backend: is no name in HAProxy"),
+         "must have exactly one address (got a mapping); write socket"),
+        (SHORT + redirect("{haproxy: {backend: a b, host: h}}"),
+         "backend: is not a valid HAProxy name"),
         (SHORT + redirect("{haproxy: {backend: a, host: h, servers: {pg3: x}}}"),
-         "haproxy.servers.pg3: is no node of this cluster; write pg1 or pg2"),
+         "haproxy.servers.pg3: is not a node of this cluster; write pg1 or pg2"),
         (SHORT.replace("192.0.2.12", "db2") + redirect("{haproxy: {backend: a, host: h, server: x}}"),
          "redirect.0.haproxy.addresses: has no IP address for pg2 (got db2)"),
         (SHORT + redirect("{haproxy: {backend: a, host: h}}, {haproxy: {backend: b, host: h}}"),
-         "redirect.1.name: is called like another (got haproxy); write a name for each"),
+         "redirect.1.name: is already used by another target (got haproxy); write a unique name"),
         (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {a: password=x}}}"),
-         "databases has a password"),
+         "databases contains a password"),
         (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {a: host=x}}}"),
-         "databases has a host or a port"),
-        (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {}}}"), "databases: are too few"),
+         "databases contains a host or a port"),
+        (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {}}}"),
+         "databases: has too few entries"),
         (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {a: ''}, password: S3cret}}"),
-         "must say where the password is kept, never what it is"),
+         "must name the source of the password, not its value"),
         (SHORT + redirect("{virtual_ip: {address: 192.0.2.100, interface: eth0}}"),
-         "is no IPv4 address with its prefix (got '192.0.2.100')"),
+         "is not an IPv4 address with a prefix length (got '192.0.2.100')"),
         (SHORT + redirect("{virtual_ip: {address: 'fd00::1/64', interface: eth0}}"),
-         "is no IPv4 address"),
+         "is not an IPv4 address"),
         (SHORT + redirect("{virtual_ip: {address: 192.0.2.100/24, interface: 'a b'}}"),
-         "is no interface"),
+         "is not a network interface"),
         (SHORT + redirect("{dns: {server: h, zone: z, record: r, key: {name: k}}}"),
          "secret: is missing"),
-        (SHORT + redirect("{command: {argv: []}}"), "redirect.0.command.argv: are too few"),
+        (SHORT + redirect("{command: {argv: []}}"), "redirect.0.command.argv: has too few entries"),
         (SHORT + leadership("kind: etcd"), "leadership: has no endpoints"),
         (SHORT + leadership("kind: consul"), "leadership.kind"),
-        (SHORT + leadership("ttl: 5s"), "does nothing with kind: none"),
-        (SHORT + leadership("kind: etcd, endpoints: ['https://a:2379', b]"), "is no address of etcd"),
+        (SHORT + leadership("ttl: 5s"), "has no effect with kind: none"),
+        (SHORT + leadership("kind: etcd, endpoints: ['https://a:2379', b]"),
+         "is not an etcd endpoint"),
         (SHORT + leadership("kind: etcd, endpoints: ['http://192.0.2.21:2379']"),
-         "would be spoken to in clear (got http://192.0.2.21:2379)"),
+         "is unencrypted (got http://192.0.2.21:2379)"),
         (SHORT + leadership(f"{ETCD}, ttl: 3s"), "is too short (got 3s)"),
         (SHORT + leadership(f"{ETCD}, ttl: 1min"), "is too long (got 60s)"),
         (SHORT + leadership(f"{ETCD}, ttl: 4500ms"), "has a fraction of a second (got 4.5s)"),
-        (SHORT + leadership(f"{ETCD}, user: failoverd"), "has no password_file beside it"),
-        (SHORT + leadership(f"{ETCD}, cert_file: /etc/hostname"), "has no key_file beside it"),
-        (SHORT + leadership(f"{ETCD}, prefix: failoverd"), "is no prefix of keys"),
+        (SHORT + leadership(f"{ETCD}, user: failoverd"), "user: requires password_file"),
+        (SHORT + leadership(f"{ETCD}, cert_file: /etc/hostname"), "cert_file: requires key_file"),
+        (SHORT + leadership(f"{ETCD}, prefix: failoverd"), "is not a key prefix"),
         (SHORT + leadership("kind: etcd, endpoints: ['http://127.0.0.1:2379'], ca_file: /etc/passwd"),
-         "does nothing with http://"),
-        (SHORT + "daemon: {listen: '127.0.0.1:99999'}\n", "is no address with a port"),
+         "has no effect with http://"),
+        (SHORT + "daemon: {listen: '127.0.0.1:99999'}\n", "is not an address with a port"),
         (SHORT + f"daemon: {{control_socket: /{'a' * 107}}}\n", "is too long for a Unix socket"),
-        (SHORT + "    sql: {password: {env: A, file: /b}}\n", "must name one place"),
-        (SHORT + "    sql: {password: {}}\n", "must name one place"),
-        (SHORT + "    sql: {password_file: /b, password: {env: A}}\n", "has password and password"),
+        (SHORT + "    sql: {password: {env: A, file: /b}}\n", "must have exactly one source"),
+        (SHORT + "    sql: {password: {}}\n", "must have exactly one source"),
+        (SHORT + "    sql: {password_file: /b, password: {env: A}}\n",
+         "has both password and password_file"),
     ],
 )  # fmt: skip
 def test_invalid_setting_gives_one_specific_error(tmp_path, text, expected):
@@ -212,14 +220,14 @@ def test_invalid_setting_gives_one_specific_error(tmp_path, text, expected):
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("clusters:\n\tmain: 1\n", "config.yaml:2:1: this is not YAML: found character '\\t'"),
-        ("clusters: {\n", "config.yaml:2:1: this is not YAML"),
-        ("clusters: 1\n---\nclusters: 2\n", "config.yaml:2:1: this is not YAML: a second document"),
-        ("clusters: *main\n", "config.yaml:1:11: this is not YAML: an alias (*)"),
-        ("a:\n  b: \0\n", "config.yaml:2:6: has the character #x0000"),
+        ("clusters:\n\tmain: 1\n", "config.yaml:2:1: invalid YAML: found character '\\t'"),
+        ("clusters: {\n", "config.yaml:2:1: invalid YAML"),
+        ("clusters: 1\n---\nclusters: 2\n", "config.yaml:2:1: invalid YAML: a second document"),
+        ("clusters: *main\n", "config.yaml:1:11: invalid YAML: an alias (*)"),
+        ("a:\n  b: \0\n", "config.yaml:2:6: contains the character #x0000"),
         ("[" * 500, "is nested too deeply"),
         ("clusters: &x [*x]\n", "clusters.0: contains itself"),
-        ("? [a, b]\n: 1\n", "config.yaml:1:3: has a key that is a list"),
+        ("? [a, b]\n: 1\n", "config.yaml:1:3: has a list or a mapping as a key"),
         ("clusters: !!python/object:os.system x\n", "has a tag (!)"),
         ("a: &a [1,1,1,1,1,1,1,1,1,1]\n"
          + "".join(f"{k}: &{k} [{','.join([f'*{j}'] * 10)}]\n"
@@ -235,7 +243,7 @@ def test_invalid_or_unsupported_yaml_is_reported_with_location(tmp_path, text, e
 def test_non_utf8_file_is_reported_at_first_invalid_byte(tmp_path):
     file = tmp_path / "config.yaml"
     file.write_bytes(b"clusters:\n  m\xe4in: 1\n")
-    assert told(file) == ["config.yaml:2:4: is not UTF-8 here; write the file in UTF-8"]
+    assert told(file) == ["config.yaml:2:4: contains invalid UTF-8; write the file in UTF-8"]
 
 
 def test_yaml_boolean_words_are_valid_names(tmp_path):
@@ -248,7 +256,7 @@ def test_yaml_boolean_words_are_valid_names(tmp_path):
 
 def test_oversized_or_deeply_nested_file_gives_one_error(tmp_path):
     long = SHORT + "#" * (4 << 20)
-    assert errors_of(tmp_path, long) == ["config.yaml: is larger than 4MB; write less"]
+    assert errors_of(tmp_path, long) == ["config.yaml: is larger than 4MB; write a smaller file"]
     deep = f"clusters: {'[' * 1000}{']' * 1000}\ndaemon: {{control_socket: {tmp_path}/socket}}\n"
     expected = "config.yaml:1:1: is nested too deeply; write it flatter"
     assert errors_of(tmp_path, deep) == [expected]
@@ -317,7 +325,7 @@ def test_missing_empty_and_irregular_files_are_reported_together(tmp_path):
     errors = told(file)
     assert len(errors) == 3
     assert f"{tmp_path}/key cannot be read: No such file" in "".join(errors)
-    assert f"{tmp_path}/known is no file" in "".join(errors)
+    assert f"{tmp_path}/known is not a regular file" in "".join(errors)
     assert f"{tmp_path}/password is empty" in "".join(errors)
 
 
@@ -334,9 +342,9 @@ def test_files_are_checked_even_if_keys_are_invalid(tmp_path):
     ("keys", "expected"),
     [
         ("user: failoverd, password_file: /nowhere", "password_file: /nowhere cannot be read"),
-        ("user: failoverd, password_file: /etc/passwd", "is open to others than its owner"),
+        ("user: failoverd, password_file: /etc/passwd", "is accessible to other users"),
         ("ca_file: /nowhere", "ca_file: /nowhere cannot be read"),
-        ("ca_file: /etc/passwd", "has no authorities"),
+        ("ca_file: /etc/passwd", "does not name a valid PEM CA file"),
     ],
 )
 def test_leadership_files_are_checked(tmp_path, keys, expected):
@@ -419,13 +427,13 @@ def test_arbitrary_value_loads_or_reports_errors(value, place):
 )
 def test_fence_limit_must_cover_its_stop_timeouts(tmp_path, more, clean):
     (error,) = errors_of(tmp_path, SHORT + more)
-    assert f"is shorter than the waits in it: a clean stop {clean}, stop_immediate 2 s" in error
+    assert f"is shorter than its steps: {clean} for a clean stop, 2 s for stop_immediate" in error
 
 
 def test_fence_limit_must_cover_stop_command_timeout(tmp_path):
     own = "data_dir: /data\n      stop_command: /opt/stop\n      command_timeout: 30s"
     (error,) = errors_of(tmp_path, SHORT.replace("data_dir: /data", own))
-    assert "a clean stop 30 s" in error
+    assert "30 s for a clean stop" in error
     assert "write at least 37s" in error
 
 

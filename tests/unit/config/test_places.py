@@ -56,7 +56,7 @@ def test_second_daemon_for_same_cluster_is_refused(tmp_path):
         first.hold("main", f"{os.getpid()}1", "10.0.0.1:5432")
         second.hold("other", f"{os.getpid()}2", "10.0.0.1:5432")
         second.hold("a copy", f"{os.getpid()}1", "10.0.0.2:5432")
-        with pytest.raises(WatchedAlready, match=f"watches main already .process {os.getpid()}"):
+        with pytest.raises(WatchedAlready, match=f"already manages main .process {os.getpid()}"):
             second.hold("main", f"{os.getpid()}1", "10.0.0.1:5432")
         first.release("main")
         second.release("main")

@@ -96,7 +96,7 @@ def test_failover_is_blocked_while_another_node_is_writable():
         daemon.sees(dead(), cut_off(), healthy(HERE + 50))
         assert daemon.asked(Fence) + daemon.asked(Promote) == []
     assert isinstance(daemon.state, Blocked)
-    assert "pg3 takes writes, and there must not be two" in daemon.state.why
+    assert "pg3 accepts writes, and there must not be two" in daemon.state.why
 
 
 def test_election_reverts_when_another_node_becomes_writable():
@@ -120,7 +120,7 @@ def test_no_redirect_while_two_nodes_are_writable():
     assert isinstance(daemon.state, Confirming)
     daemon.answered(Confirm, CONFIRMED)
     assert isinstance(daemon.state, Blocked)
-    assert "pg3 takes writes, too" in daemon.state.why
+    assert "pg3 also accepts writes" in daemon.state.why
     assert daemon.asked(Redirect) == []
 
 
@@ -153,7 +153,7 @@ def test_failover_is_blocked_if_another_daemon_froze_standby():
     for _ in range(4):
         daemon.sees(dead(), frozen_elsewhere)
     assert isinstance(daemon.state, Blocked)
-    assert "was prepared by another failoverd" in daemon.state.why
+    assert "was detached by another failoverd" in daemon.state.why
     assert daemon.asked(Fence) == []
 
 

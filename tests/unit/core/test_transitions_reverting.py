@@ -106,7 +106,7 @@ def test_revert_prevented_by_another_writer_blocks_with_reason():
     for _ in range(200):
         daemon.sees(dead(), cut_off(), healthy(HERE + 99))
     assert isinstance(daemon.state, Blocked)
-    assert "another server writes, or may be taking over" in daemon.state.why
+    assert "another server accepts writes or may be taking over" in daemon.state.why
 
 
 def test_guard_is_not_removed_while_new_primary_exists():

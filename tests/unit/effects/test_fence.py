@@ -41,7 +41,8 @@ def armed(life=LIFE, standby=PG2):
 def world(dead_man):
     machine = watching().machine
     return EffectContext(
-        {PG1: unreachable_node(PG1), PG2: unreachable_node(PG2)}, machine.memory, machine.view, StepLimits(),
+        {PG1: unreachable_node(PG1), PG2: unreachable_node(PG2)},
+        machine.memory, machine.view, StepLimits(),
         clock.monotonic, clock.boottime, 0.2, dead_man=dead_man,
     )  # fmt: skip
 
@@ -56,7 +57,7 @@ def answer(dead_man):
 def test_dead_man_rung_is_void_if_this_process_never_armed_it():
     failure = answer(None)
     assert failure.goes is AfterNoProof.VOID
-    assert "its dead-man was off" in str(failure)
+    assert "its dead-man switch was not armed" in str(failure)
 
 
 @pytest.mark.parametrize(
@@ -72,13 +73,13 @@ def test_dead_man_rung_has_no_proof_while_named_standby_is_unreachable(monkeypat
     monkeypatch.setattr(fence, "FROZEN_WITHIN_S", 0.3)
     failure = answer(armed())
     assert failure.goes is AfterNoProof.ON
-    assert str(failure) == "pg2 does not answer, and may keep its dead-man from stopping it"
+    assert str(failure) == "pg2 is not responding, which may keep the dead-man switch from firing"
 
 
 def test_dead_man_rung_has_no_proof_if_named_standby_was_removed(monkeypatch):
     monkeypatch.setattr(fence, "FROZEN_WITHIN_S", 0.0)
     failure = answer(armed(standby=PG3))
-    assert "pg3 is not in the configuration any more" in str(failure)
+    assert "pg3 is no longer in the configuration" in str(failure)
 
 
 # The advice matches how the server is managed.

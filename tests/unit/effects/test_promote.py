@@ -158,7 +158,7 @@ async def test_expired_request_is_repeated_only_after_probing_other_nodes(monkey
     monkeypatch.setattr(Attempt, "answers_as_primary", serves)
     result = await asked(session, beside=(PG1,))
     assert isinstance(result, StillAlive)
-    assert "pg1 takes writes" in result.evidence.sentence
+    assert "pg1 is accepting writes" in result.evidence.sentence
     # The expiry is read from the server's clock before the probes, not after them.
     assert session.order == ["clock", "look", "ask", "clock", "look"]
 

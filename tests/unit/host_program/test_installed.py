@@ -71,7 +71,7 @@ def test_unknown_argument_from_newer_daemon_is_ignored(file, monkeypatch):
     monkeypatch.setattr(program_module, "NEWER_ARGUMENTS", frozenset({"colour", "expires"}))
     request = program({**PLAIN, "colour": "it's blue", "expires": "x"})
     # An invalid value of a known argument is reported. An unknown argument is ignored.
-    assert "expires has a character" in ask(file, REQUEST, request).stdout.decode()
+    assert "expires contains an invalid character" in ask(file, REQUEST, request).stdout.decode()
     request = program({**PLAIN, "colour": "it's blue"})
     assert ask(file, REQUEST, request).stdout == ask(file, REQUEST, program(PLAIN)).stdout
 
@@ -191,7 +191,7 @@ def test_values_cannot_inject_sql_or_shell_arithmetic(file, tmp_path, name, how)
             ["sh", "-s"], input=text, capture_output=True, cwd=tmp_path, timeout=30, check=False
         )
     assert answer.returncode == CANNOT
-    assert f"{name} has a character that it may not have" in answer.stdout.decode()
+    assert f"{name} contains an invalid character" in answer.stdout.decode()
     assert not (tmp_path / "owned").exists()
 
 

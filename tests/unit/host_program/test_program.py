@@ -71,12 +71,12 @@ def test_shell_receives_argument_unchanged(value):
 
 @pytest.mark.parametrize("name", ["a b", "a;b", "$(a)", "A", "", "1a", "a=b", "a\nb", "a\n"])
 def test_invalid_argument_name_is_rejected(name):
-    with pytest.raises(ValueError, match="not an argument"):
+    with pytest.raises(ValueError, match="invalid argument for the host program"):
         program({name: "value"})
 
 
 def test_value_with_nul_is_rejected():
-    with pytest.raises(ValueError, match="not an argument"):
+    with pytest.raises(ValueError, match="invalid argument for the host program"):
         program({"value": "a\0b"})
 
 
@@ -93,7 +93,7 @@ def test_unknown_verb_is_rejected(verb):
     for text in (program({"verb": verb, "port": "1"}), whole):
         process = subprocess.run(["sh", "-s"], input=text, capture_output=True, check=False)
         assert process.returncode == 16
-        assert f"no such verb: {verb}" in process.stdout.decode()
+        assert f"unknown verb: {verb}" in process.stdout.decode()
 
 
 def test_prologue_declares_every_argument_used():

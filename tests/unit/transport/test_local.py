@@ -21,7 +21,7 @@ async def test_program_with_endless_output_is_killed_with_bounded_memory():
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert (result.exit_status, result.output) == (None, "no end within 1 s: it was killed")
+    assert (result.exit_status, result.output) == (None, "timed out after 1 s and was killed")
     assert peak_bytes < 10_000_000
 
 

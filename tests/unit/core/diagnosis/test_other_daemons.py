@@ -87,7 +87,7 @@ def test_daemon_report_from_before_crash_does_not_delay_fencing():
 
 def test_other_daemons_appear_in_observations_and_survive_serialization():
     cluster_view = replace(view(gone(), cut_off(), at=104.0), daemons=another(103.5, heard=True))
-    assert "the daemon monitor2 reaches pg1, 0.50 s before" in observation_lines(
+    assert "the daemon monitor2 reaches pg1, 0.50 s earlier" in observation_lines(
         cluster_view, Instant(104.0)
     )
     assert loads(ClusterView, dumps(cluster_view)) == cluster_view

@@ -43,7 +43,7 @@ def test_wal_after_fork_is_split_by_timeline():
 
 def test_incomplete_count_is_described_as_lower_bound():
     assert divergence().sentence == (
-        "pg1 has 7 transactions and 900 bytes of WAL that pg2 lacks, from 0/64 on"
+        "pg1 has 7 transactions and 900 bytes of WAL that pg2 lacks, starting at 0/64"
     )
     incomplete = divergence(complete=False, running=True).sentence
     assert "at least 7 transactions and at least 900 bytes" in incomplete

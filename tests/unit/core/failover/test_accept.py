@@ -26,7 +26,7 @@ def test_changed_data_directory_is_accepted_once_for_that_node_only():
 
     daemon = watching().sees(healthy(), at(OLD)).sees(healthy(), at(NEW))
     changes = changed_identity(daemon.machine.memory, daemon.machine.view.report(PG2))
-    assert changes == {"data_dir": "its data directory was /old and is /new now"}
+    assert changes == {"data_dir": "its data directory has changed from /old to /new"}
     refused = command_refusal(daemon.machine, OperatorAccepts("me", PG1), daemon.policy)
     assert refused == "pg1 has the same data directory as before"
     memory = daemon.told(OperatorAccepts("me", PG2)).machine.memory
@@ -76,5 +76,5 @@ async def test_host_key_is_read_without_logging_in():
         port = server.get_port()
         key = await read_host_key("127.0.0.1", port)
         assert key.get_fingerprint() == KEYS[0].get_fingerprint()
-    with pytest.raises(ValueError, match="Errno 111"):
+    with pytest.raises(ValueError, match="connection refused"):
         await read_host_key("127.0.0.1", port)

@@ -81,13 +81,13 @@ def test_tie_is_broken_by_priority_then_name():
 @pytest.mark.parametrize(
     ("unfit", "reason"),
     [
-        (gone(), "does not answer"),
-        (healthy(), "is no standby"),
+        (gone(), "is not responding"),
+        (healthy(), "is not a standby"),
         (cut_off(system_identifier=SystemIdentifier("8")), "another cluster"),
         (cut_off(version=150000), "runs PostgreSQL 15, not 16"),
-        (cut_off(replay_paused=True), "has paused its replay"),
+        (cut_off(replay_paused=True), "has paused WAL replay"),
         (cut_off(position_unknown=True), "was restarted"),
-        (cut_off(received_lsn=None), "how much WAL it has"),
+        (cut_off(received_lsn=None), "does not report its WAL position"),
         (cut_off(recovery_target=True), "has a recovery target"),
         (cut_off(lag=17 * MB), "max_data_loss"),
     ],
@@ -112,7 +112,7 @@ def test_priority_never_and_explicit_candidate_reject_a_standby():
     election = elected(policy=replace(TRIO, nodes=never))
     assert (election.candidate, election.refused[PG2]) == (PG3, "has priority: never")
     wanted = elected(cut_off(lag=0), cut_off(lag=10), terms=ElectionTerms(16 * MB, wanted=PG3))
-    assert (wanted.candidate, wanted.refused[PG2]) == (PG3, "is not pg3, which was asked for")
+    assert (wanted.candidate, wanted.refused[PG2]) == (PG3, "is not the requested node (pg3)")
 
 
 def test_only_frozen_standbys_are_eligible_after_freezing():
@@ -317,14 +317,14 @@ def test_tie_prefers_synchronous_standby():
     preferred = {**TRIO.nodes, PG2: NodePolicy(HOSTS[PG2], priority=200)}
     election = elected(memory=promised("pg3"), policy=replace(TRIO, nodes=preferred))
     assert election.candidate == PG3
-    assert election.refused[PG2] == "is equally good, but pg3 was promised the commits"
+    assert election.refused[PG2] == "is also eligible, but pg3 is a synchronous standby"
 
 
 def test_tie_prefers_standby_with_much_less_wal_to_replay():
     behind = cut_off(replayed_lsn=Lsn(HERE - 40 * MB))
     election = elected(behind)
     assert election.candidate == PG3
-    assert election.refused[PG2] == "is equally good, but pg3 has less left to replay"
+    assert election.refused[PG2] == "is also eligible, but pg3 has less WAL to replay"
     assert elected(cut_off(replayed_lsn=Lsn(HERE - 40))).candidate == PG2
 
 
@@ -332,28 +332,28 @@ def test_primarys_own_application_name_is_excluded_from_quorum():
     memory = replace(promised("ANY 1 (va, vb)"), application_names={PG1: "va", PG2: "vb"})
     assert elected(cut_off(), gone(), memory=memory).candidate == PG2
     unknown = replace(memory, application_names={PG2: "vb"})
-    assert "2 of these must answer" in elected(cut_off(), gone(), memory=unknown).refused[PG2]
+    assert "2 of these must respond" in elected(cut_off(), gone(), memory=unknown).refused[PG2]
 
 
 def test_tie_prefers_direct_standby_over_cascading_standby():
     memory = replace(watching(TRIO).machine.memory, upstreams={PG2: PG3})
     election = elected(memory=memory)
     assert election.candidate == PG3
-    assert election.refused[PG2] == "is equally good, but pg3 streamed from the primary itself"
+    assert election.refused[PG2] == "is also eligible, but pg3 streamed directly from the primary"
     assert elected(pg3=cut_off(lag=100), memory=memory).candidate == PG2
 
 
 def test_node_order_does_not_affect_election():
     backwards = dict(reversed(TRIO.nodes.items()))
     assert elected(policy=replace(TRIO, nodes=backwards)).candidate == PG2
-    assert elected().refused == {PG3: "is equally good, but pg2 comes first by name"}
+    assert elected().refused == {PG3: "is also eligible, but pg2 comes first by name"}
 
 
 def test_delayed_standby_is_elected_only_as_last_resort():
     late = cut_off(apply_delay_ms=3_600_000)
     election = elected(late, cut_off(lag=500))
     assert election.candidate == PG3
-    assert election.refused[PG2] == "is delayed on purpose (recovery_min_apply_delay)"
+    assert election.refused[PG2] == "is a delayed standby (recovery_min_apply_delay)"
     assert elected(late, gone()).candidate == PG2
 
 
@@ -365,7 +365,7 @@ def test_paused_replay_rejects_standby_only_if_settings_are_too_low():
     below = cut_off(replay_paused=True, limits=(("max_connections", 100),))
     election = elected(below, gone(), memory=memory)
     assert election.candidate is None
-    assert "max_connections is 100, and the primary's 200" in election.refused[PG2]
+    assert "max_connections is 100, but 200 on the primary" in election.refused[PG2]
 
 
 def test_restarted_standby_is_eligible_once_replay_stops_advancing():
@@ -394,4 +394,4 @@ def test_lowered_guarantee_does_not_excuse_loss_and_is_reported():
 def test_candidate_that_failed_in_this_incident_is_rejected():
     election = elected(terms=ElectionTerms(16 * MB, given_up=(PG2,)))
     assert election.candidate == PG3
-    assert "and failed" in election.refused[PG2]
+    assert "already failed to promote" in election.refused[PG2]

@@ -50,7 +50,7 @@ def test_writes_during_daemon_downtime_count_as_lost():
     blocked = back_after_a_while(seen_again=False).state
     assert isinstance(blocked, Blocked)
     assert blocked.reason is BlockReason.NO_CANDIDATE
-    assert "may have written for" in blocked.why
+    assert "may have kept writing for" in blocked.why
 
 
 def test_one_probe_after_restart_bounds_loss_again():

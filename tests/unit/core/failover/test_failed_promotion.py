@@ -216,13 +216,11 @@ def test_remaining_replay_is_shown_with_estimated_time():
     mib = 1 << 20
     daemon = crashed().fenced().froze({PG2: HERE}).answered(Salvage, NOTHING)
     assert isinstance(daemon.state, Promoting)
-    assert "to be replayed" not in state_sentence(daemon.machine)
+    assert "left to replay" not in state_sentence(daemon.machine)
     daemon.sees(dead(), cut_off(replayed_lsn=Lsn(HERE - 90 * mib)))
-    assert "90 MB of WAL are still to be replayed." in state_sentence(daemon.machine)
+    assert "90 MB of WAL left to replay." in state_sentence(daemon.machine)
     daemon.sees(dead(), cut_off(replayed_lsn=Lsn(HERE - 80 * mib)), after=2)
-    assert "80 MB of WAL are still to be replayed, which takes about 16 s" in state_sentence(
-        daemon.machine
-    )
+    assert "80 MB of WAL left to replay, which takes about 16 s" in state_sentence(daemon.machine)
 
 
 def test_only_candidate_dying_restarts_old_primary():
@@ -245,7 +243,7 @@ def test_only_candidate_dying_restarts_old_primary():
     while isinstance(daemon.state, Blocked):
         daemon.sees(healthy(), dead(), after=31)
     assert isinstance(daemon.state, Watching)
-    assert "did not, and was stopped" in daemon.machine.jobs[PG2].said
+    assert "was stopped because its promotion failed" in daemon.machine.jobs[PG2].said
     assert "failoverd rejoin pg2" in daemon.machine.jobs[PG2].said
     daemon.sees(healthy(), cut_off(), after=11).answered(Thaw, Thawed(WORDS))
     assert PG2 not in daemon.machine.jobs
@@ -297,7 +295,10 @@ def test_operator_can_confirm_lost_candidate_is_fenced():
     daemon = promoting().answered(Promote, FAILED)
     daemon.sees(dead(), streaming())
     vouch = OperatorVouches("me", PG2, "its disk is gone")
-    assert command_refusal(daemon.machine, vouch, daemon.policy) == "pg2 answers, so it is not off"
+    assert (
+        command_refusal(daemon.machine, vouch, daemon.policy)
+        == "pg2 is responding, so it is not off"
+    )
     daemon.sees(dead(), gone()).told(vouch)
     assert daemon.machine.promotion_requested == frozenset()
     assert daemon.machine.jobs[PG2].job is Job.OWED_GUARD

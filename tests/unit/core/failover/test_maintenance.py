@@ -72,7 +72,7 @@ def test_maintenance_expires_and_is_journaled():
     after = daemon.wakes(1.0).machine
     entry = journal_entry(before, DeadlinePassed(), after, PAIR)
     assert entry.is_news
-    assert entry.sentence == "the maintenance of pg2 is over"
+    assert entry.sentence == "The maintenance of pg2 has ended."
     assert not after.memory.maintenance
 
 
@@ -135,7 +135,7 @@ def test_maintenance_is_refused_for_primary_and_during_failover():
     assert "there is no node" in refused("pg9")
     assert "not in maintenance" in refused(PG2, None)
     crashes(daemon, cut_off(), cut_off())
-    assert "a failover is under way" in refused(PG2)
+    assert "a failover is in progress" in refused(PG2)
 
 
 def test_maintenance_ends_when_node_becomes_primary():

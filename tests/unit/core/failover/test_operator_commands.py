@@ -110,7 +110,7 @@ def refused(daemon, command):
 def test_commands_do_not_interrupt_failover(stage):
     daemon = stage()
     asks = daemon.asks
-    assert "under way" in (refused(daemon, FAILOVER) or "")
+    assert "in progress" in (refused(daemon, FAILOVER) or "")
     assert daemon.told(PAUSE).asks == asks
     daemon.restarted()
     assert daemon.machine.in_procedure
@@ -120,7 +120,7 @@ def test_commands_do_not_interrupt_failover(stage):
 def test_commands_do_not_interrupt_redirection():
     daemon = confirming().answered(Confirm, CONFIRMED)
     assert not daemon.machine.in_procedure
-    assert "a failover is under way" in (refused(daemon, FAILOVER) or "")
+    assert "a failover is in progress" in (refused(daemon, FAILOVER) or "")
     assert isinstance(daemon.told(PAUSE).state, Settling)
 
 
@@ -175,7 +175,7 @@ def test_paused_daemon_takes_no_action():
         daemon.sees(dead(), cut_off())
     assert daemon.state == Paused("me")
     assert daemon.asks == ()
-    assert "has paused it already" in (refused(daemon, PAUSE) or "")
+    assert "already paused by me" in (refused(daemon, PAUSE) or "")
     assert "failoverd resume" in (refused(daemon, FAILOVER) or "")
     daemon.told(OperatorResume("me"))
     assert (daemon.state, daemon.machine.paused_by) == (Watching(), None)
@@ -222,7 +222,7 @@ def test_manual_failover_is_refused_on_veto_blindness_or_no_candidate(primary, s
 def test_manual_failover_is_refused_for_invalid_candidate_or_state():
     daemon = watching()
     assert "there is no node" in (refused(daemon, replace(FAILOVER, to=PG3)) or "")
-    assert "is the primary" in (refused(daemon, replace(FAILOVER, to=PG1)) or "")
+    assert "is already the primary" in (refused(daemon, replace(FAILOVER, to=PG1)) or "")
     assert refused(daemon, replace(FAILOVER, to=PG2)) is None
     assert "not known" in (refused(Daemon(), FAILOVER) or "")
     observing = watching(replace(PAIR, mode=Mode.OBSERVE))
@@ -242,7 +242,7 @@ def test_confirm_fenced_creates_proof_naming_operator():
     proof = daemon.state.proof
     assert (proof.kind, proof.node) == (ProofKind.VOUCHED, PG1)
     assert (proof.epoch, proof.proved_at) == (daemon.machine.epoch, daemon.at)
-    assert proof.evidence.sentence == "me confirms that pg1 is off: unplugged"
+    assert proof.evidence.sentence == "me confirmed that pg1 is off: unplugged"
 
 
 def test_confirm_fenced_is_refused_if_primary_may_be_alive():
@@ -253,7 +253,7 @@ def test_confirm_fenced_is_refused_if_primary_may_be_alive():
     assert isinstance(blocked.state, Blocked)
     assert "starting up" in (refused(blocked, VOUCH) or "")
     unseen = crashed().answered(Fence, FAILED).sees(gone(), gone())
-    assert "reaches no server" in (refused(unseen, VOUCH) or "")
+    assert "cannot reach any server" in (refused(unseen, VOUCH) or "")
 
 
 def test_ack_resets_cooldown_and_daily_count():
@@ -300,7 +300,7 @@ def test_other_cluster_manager_prevents_failover_with_reason():
     assert "fail over from pg1" in daemon.state.would
     why = why_not(daemon, OperatorFailover(Trigger.COMMAND, "me"))
     assert why is not None
-    assert "patroni also manages pg1, so failoverd only watches" in why
+    assert "patroni also manages pg1, so failoverd only monitors" in why
 
 
 def test_configured_mode_applies_once_other_manager_is_gone():
@@ -355,13 +355,16 @@ def test_node_powered_off_by_manual_fence_is_guarded_on_first_contact():
 @pytest.mark.parametrize(
     ("command", "expected"),
     [
-        (OperatorFences("me", NodeName("pg9")), "there is no node 'pg9', only pg1 and pg2"),
-        (OperatorFences("me", PG1), "To replace it by another: failoverd failover"),
+        (
+            OperatorFences("me", NodeName("pg9")),
+            "there is no node 'pg9' (configured nodes: pg1 and pg2)",
+        ),
+        (OperatorFences("me", PG1), "To replace it: failoverd failover"),
         (OperatorFences("me", PG2), "pg2 is a standby"),
-        (OperatorAdopts("me", PG1), "pg1 is the primary already"),
-        (OperatorAdopts("me", PG2), "pg2 takes no writes"),
-        (OperatorUnfences("me", PG1), "failoverd has not stopped pg1"),
-        (OperatorUnfences("me", PG2), "pg1 is the primary, not pg2. To go back to pg2"),
+        (OperatorAdopts("me", PG1), "pg1 is already the primary"),
+        (OperatorAdopts("me", PG2), "pg2 is not running as a primary"),
+        (OperatorUnfences("me", PG1), "failoverd has not fenced pg1"),
+        (OperatorUnfences("me", PG2), "pg1 is the primary, not pg2. To return to pg2"),
     ],
 )
 def test_inapplicable_command_is_refused_with_reason(command, expected):
@@ -373,14 +376,14 @@ def test_manual_fence_is_refused_while_paused_or_observing():
     assert "failoverd resume" in (why_not(paused, OperatorFences("me", PG1)) or "")
     observing = split().told(OperatorAdopts("me", PG2))
     observing.policy = replace(PAIR, mode=Mode.OBSERVE)
-    assert "only watches" in (why_not(observing, OperatorFences("me", PG1)) or "")
+    assert "only monitors" in (why_not(observing, OperatorFences("me", PG1)) or "")
 
 
 def test_unfence_abandons_failover_without_fence_proof():
     daemon = crashed().answered(Fence, FAILED)
     assert isinstance(daemon.state, Blocked)
     daemon.told(OperatorUnfences("me", PG1))
-    assert daemon.state == Reverting(PG1, True, None, "me wants pg1 back")
+    assert daemon.state == Reverting(PG1, True, None, "me asked to unfence pg1")
     assert Unfence(PG1, daemon.machine.epoch) in daemon.asks
 
 
@@ -391,18 +394,18 @@ def test_failed_unfence_blocks_with_advice():
         daemon.answered(Unfence, FAILED).wakes(5)
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.advice == (
-        "see in its log why it does not start, then: failoverd unfence pg1"
+        "check its server log for the cause, then: failoverd unfence pg1"
     )
 
 
 def test_unfence_is_refused_after_promotion_request():
     daemon = crashed().answered(Fence, FAILED)
     daemon.machine = replace(daemon.machine, promotion_requested=frozenset({PG2}))
-    assert "can't be taken back" in (why_not(daemon, OperatorUnfences("me", PG1)) or "")
+    assert "cannot be canceled" in (why_not(daemon, OperatorUnfences("me", PG1)) or "")
 
 
 def test_adopt_is_refused_during_failover_or_for_foreign_cluster():
-    assert "under way" in (why_not(crashed(), OperatorAdopts("me", PG2)) or "")
+    assert "in progress" in (why_not(crashed(), OperatorAdopts("me", PG2)) or "")
     foreign = watching().sees(healthy(), of_another_cluster(healthy()))
     assert "pg1 still takes writes for this one" in (
         why_not(foreign, OperatorAdopts("me", PG2)) or ""

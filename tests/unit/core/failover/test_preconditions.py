@@ -81,7 +81,7 @@ def test_missing_candidate_is_reported_before_cooldown():
     state = start_failover(CRASH, replace(machine, last_confirmed=NOW.wall), NOW, PAIR)
     assert isinstance(state, Blocked)
     assert state.reason is BlockReason.NO_CANDIDATE
-    assert state.advice.startswith("start pg1 again")
+    assert state.advice.startswith("restart pg1")
 
 
 def test_primary_never_seen_healthy_allows_only_manual_failover():
@@ -185,7 +185,7 @@ def obstacles(story):
 def test_preview_of_healthy_pair_has_no_obstacles():
     preview = preview_of(Story().all_well())
     assert preview.would == "stop pg1 and promote pg2"
-    assert preview.why.startswith("pg2 can take over; as far as is known, no data is lost")
+    assert preview.why.startswith("pg2 can take over; no data loss is expected")
     assert preview.obstacles == ()
 
 
@@ -193,7 +193,7 @@ def test_preview_does_nothing_before_primary_is_known():
     preview = preview_failover(Machine(), Story().now, POLICY)
     assert (preview.would, preview.obstacles) == (
         "nothing",
-        ("it is not known which server that is",),
+        ("no node has been identified as the primary",),
     )
 
 
@@ -201,21 +201,21 @@ def test_preview_reports_unreachable_standby():
     story = Story().all_well()
     story.sees(well(PG1, 9, story.at), replace(well(PG2, 9, story.at), server=None))
     assert preview_of(story).would == "nothing"
-    assert "pg2 does not answer" in obstacles(story)
+    assert "pg2 is not responding" in obstacles(story)
 
 
 def test_preview_reports_uncalibrated_host():
     story = Story().all_well()
     memory = replace(story.machine.memory, calibrations={})
     story.machine = replace(story.machine, memory=memory)
-    assert "its host has not shown it yet" in obstacles(story)
+    assert "has not yet seen the server running on its host" in obstacles(story)
 
 
 def test_preview_reports_unreachable_host():
     story = Story().all_well()
     silent = HostReport(scripted_look(Outcome.TIMED_OUT, story.at))
     story.sees(replace(well(PG1, 9, story.at), host=silent), well(PG2, 9, story.at))
-    assert "make sure that pg1 is stopped, since its host does not answer" in obstacles(story)
+    assert "pg1 cannot be fenced: its host is unreachable" in obstacles(story)
 
 
 def test_preview_ignores_unreachable_host_with_fence_agent():
@@ -223,25 +223,25 @@ def test_preview_ignores_unreachable_host_with_fence_agent():
     story.policy = replace(POLICY, fences_without_host=True)
     silent = HostReport(scripted_look(Outcome.TIMED_OUT, story.at))
     story.sees(replace(well(PG1, 9, story.at), host=silent), well(PG2, 9, story.at))
-    assert "make sure" not in obstacles(story)
+    assert "cannot be fenced" not in obstacles(story)
 
 
 def test_preview_reports_cooldown():
-    assert "it waits for another" in obstacles(failover())
+    assert "the cooldown blocks automatic failover" in obstacles(failover())
     assert preview_of(failover()).commands == ("failoverd ack",)
 
 
 def test_preview_reports_daily_limit():
     story = failover()
     story.policy = replace(POLICY, max_per_day=1)
-    assert "1 failover in a day" in obstacles(story)
+    assert "1 failover in the last 24 h" in obstacles(story)
     assert preview_of(story).commands == ("failoverd ack",)
 
 
 def test_preview_reports_pause_with_operator():
     story = Story().all_well()
     story.happens(OperatorPause("alice"))
-    assert "alice has paused failoverd (failoverd resume ends that)" in obstacles(story)
+    assert "failoverd is paused by alice (to resume: failoverd resume)" in obstacles(story)
     assert preview_of(story).commands == ("failoverd resume",)
 
 
@@ -253,7 +253,7 @@ def test_preview_reports_non_automatic_mode(mode):
 
 
 def test_preview_reports_failover_in_progress():
-    assert "a failover is under way" in obstacles(Story().all_well().primary_dies())
+    assert "a failover is in progress" in obstacles(Story().all_well().primary_dies())
 
 
 def test_preview_reports_priority_never():
@@ -267,4 +267,4 @@ def test_preview_reports_primary_never_seen_healthy():
     story = Story().all_well()
     memory = replace(story.machine.memory, seen_healthy=False)
     story.machine = replace(story.machine, memory=memory)
-    assert "never seen this primary work" in obstacles(story)
+    assert "never seen this primary healthy" in obstacles(story)

@@ -59,7 +59,7 @@ PROXY, POOLER = TargetName("haproxy"), TargetName("pgbouncer")
 WITH_TARGETS = replace(
     PAIR, targets={PROXY: TargetPolicy(closes=True), POOLER: TargetPolicy(pauses=True)}
 )
-REDIRECTED = Redirected(Evidence("it leads there"))
+REDIRECTED = Redirected(Evidence("redirected"))
 NOT_REDIRECTED = EffectFailed("not_led", Evidence("it cannot be reached"))
 
 
@@ -91,7 +91,7 @@ def sees(daemon: Daemon, *reports: TargetReport) -> Daemon:
 
 def report(daemon: Daemon, target: TargetName, *nodes: NodeName, after: float = 0.5):
     at = Instant(daemon.at + after)
-    return TargetReport(target, Look(Outcome.OK, at, at), frozenset(nodes), "it was looked at")
+    return TargetReport(target, Look(Outcome.OK, at, at), frozenset(nodes), "probe detail")
 
 
 def test_targets_are_redirected_once_when_primary_is_first_seen():
@@ -135,7 +135,7 @@ def test_redirect_is_retried_indefinitely_after_settling_times_out():
     assert isinstance(daemon.state, Watching)
     entry = journal_entry(before, Observed(daemon.machine.view), daemon.machine, WITH_TARGETS)
     assert entry is not None
-    assert "haproxy does not lead there yet. That is tried again" in entry.sentence
+    assert "haproxy does not point at it yet. Retrying." in entry.sentence
     for _ in range(3):
         daemon.sees(QUIET, NEW_PRIMARY, None, 31.0)
         assert asked(daemon) == [PROXY]
@@ -222,7 +222,7 @@ def test_target_pointing_elsewhere_is_redirected():
     entry = journal_entry(before, Observed(daemon.machine.view), daemon.machine, WITH_TARGETS)
     assert entry is not None
     assert entry.kind is EntryKind.TARGET
-    assert entry.sentence == "haproxy does not lead to pg1 any more: it was looked at."
+    assert entry.sentence == "haproxy no longer points at pg1: probe detail."
     answer(daemon, PROXY, REDIRECTED)
     assert asked(daemon) == []
 
@@ -302,8 +302,8 @@ def test_status_shows_target_destination_and_retries():
     pending = page["targets"][PROXY]
     assert (pending["owed"], pending["failures"], pending["retry_in_s"]) == (True, 1, 1.0)
     screen = status_screen(page)
-    assert "  pgbouncer leads to pg2" in screen
-    assert "    tried 1 times, again in 1.0 s" in screen
+    assert "  pgbouncer points at pg2" in screen
+    assert "    failed 1 times, next retry in 1.0 s" in screen
 
 
 def test_metric_is_zero_for_misdirected_or_unreachable_target():
@@ -341,6 +341,6 @@ def test_report_marks_redirect_done_only_if_all_targets_succeeded():
         )
     step = ProcedureStep.REDIRECT
     (line,) = [line for line in procedure(entries) if line[0] == step]
-    assert line[1:] == (False, "NOT YET: it cannot be reached / it leads there")
+    assert line[1:] == (False, "NOT YET: it cannot be reached / redirected")
     (line,) = [line for line in procedure(entries[:1]) if line[0] == step]
-    assert line[1:] == (True, "it leads there")
+    assert line[1:] == (True, "redirected")

@@ -101,7 +101,7 @@ def test_salvage_reuses_wal_end_read_by_fence():
     daemon.answered(Fence, Fenced(fence_proof)).froze({PG2: FAR})
     assert daemon.asked(Salvage)[0].known_end == END
     assert daemon.state.loss == WalLoss(
-        50 * MEGABYTE, True, f"50 MB of WAL are lost: the old primary's ends at {END.end}"
+        50 * MEGABYTE, True, f"50 MB of WAL are lost: the old primary's WAL ends at {END.end}"
     )
 
 
@@ -123,7 +123,9 @@ def test_salvage_falls_back_to_most_advanced_other_standby():
     # The loss relative to the primary is still an estimate, from the salvaged position.
     assert not daemon.state.loss.proven
     assert 50 * MEGABYTE <= daemon.state.loss.lost_bytes < 51 * MEGABYTE
-    assert daemon.state.position == Lsn(HERE - 100 * MEGABYTE), "its receiver knows nothing of it"
+    assert daemon.state.position == Lsn(HERE - 100 * MEGABYTE), (
+        "salvage does not move the receive LSN"
+    )
 
 
 def test_salvage_has_no_source_without_disk_or_other_standby():
@@ -184,7 +186,7 @@ def test_failed_salvage_reports_estimate_if_wal_end_is_unknown():
     daemon = salvaging(lag=4096).answered(Salvage, UNREADABLE)
     assert isinstance(daemon.state, Promoting)
     assert not daemon.state.loss.proven
-    assert daemon.state.loss.sentence.startswith("at most about")
+    assert daemon.state.loss.sentence.startswith("up to about")
 
 
 def test_accepted_loss_allows_promotion_after_failed_salvage():
@@ -287,12 +289,12 @@ def test_wal_missing_from_old_primarys_disk_counts_as_loss(policy):
     daemon.answered(Salvage, replace(WHOLE, end=ends_at(FAR)))
     assert isinstance(daemon.state, Reverting)
     assert daemon.state.then is BlockReason.LOSS_TOO_LARGE
-    assert "no data" not in daemon.state.why
+    assert "no data" not in daemon.state.why.lower()
     while isinstance(daemon.state, Reverting):
         assert not daemon.asked(Unfence)  # PostgreSQL would start without the missing WAL.
         daemon.answered(Thaw, Thawed(WORDS))
     assert isinstance(daemon.state, Blocked)
-    assert "put the missing files back" in daemon.state.advice
+    assert "restore the missing files" in daemon.state.advice
     assert daemon.happens(OperatorUnfences("ann", PG1)).asked(Unfence)
 
 

@@ -130,7 +130,7 @@ def test_disturbance_before_fence_cancels_switchover(disturbance):
     else:
         daemon.sees(healthy(), gone())
     assert isinstance(daemon.state, Reverting)
-    assert "the switchover was given up, since " in state_sentence(daemon.machine)
+    assert "the switchover was aborted because " in state_sentence(daemon.machine)
     assert not daemon.state.restart
     assert not any(isinstance(effect, (Fence, Unfence)) for effect in daemon.asks)
 
@@ -230,7 +230,7 @@ def test_scheduled_switchover_is_dropped_if_not_ready_when_due():
     for _ in range(3):
         daemon.sees(healthy(), gone(), after=45)
     assert daemon.machine.scheduled is None
-    assert "was not done" in daemon.machine.plan_ended
+    assert "did not run" in daemon.machine.plan_ended
     assert isinstance(daemon.state, Watching)
 
 
@@ -273,7 +273,7 @@ def test_drill_ends_when_switchover_is_reverted():
             daemon.happens(Replied(daemon.machine.visit, ask, Thawed(WORDS)))
     assert isinstance(daemon.state, Watching)
     assert daemon.machine.scheduled is None
-    assert "The drill ends here" in daemon.machine.plan_ended
+    assert "The drill ended because its switchover was undone" in daemon.machine.plan_ended
 
 
 def confirmed(daemon):
@@ -309,7 +309,7 @@ def test_drill_switches_over_and_back():
 def test_write_downtime_is_reported_only_for_switchover():
     daemon = clean(checkpointed(OF_THREE, OperatorSwitchover("ann", PG2)))
     daemon.at += 1.5
-    assert "Nobody could write for 1.5 s" in confirmed(daemon.froze({PG2: HERE, PG3: HERE}))
+    assert "Writes were unavailable for 1.5 s" in confirmed(daemon.froze({PG2: HERE, PG3: HERE}))
     daemon.machine = replace(daemon.machine, jobs={}, saved={})
     follower = cut_off(timeline=2, upstream=HOSTS[PG2])
     for _ in range(3):
@@ -317,4 +317,4 @@ def test_write_downtime_is_reported_only_for_switchover():
     while not isinstance(daemon.state, Fencing):
         daemon.sees(dead(), dead(timeline=2), follower)
     daemon.fenced(node=PG2).froze({PG3: HERE}).answered(ReadSettings, FAILED)
-    assert "Nobody could write" not in confirmed(daemon)
+    assert "Writes were unavailable" not in confirmed(daemon)

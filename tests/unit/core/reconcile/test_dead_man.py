@@ -218,7 +218,7 @@ def test_pause_disarms_and_resume_rearms():
     assert len(daemon.asks) == 1
     daemon.answered(DisarmDeadMan, DeadManDisarmed(WORDS))
     assert daemon.asks == ()
-    assert why_not_armed(daemon.machine, daemon.now, daemon.policy) == "dba has paused failoverd"
+    assert why_not_armed(daemon.machine, daemon.now, daemon.policy) == "failoverd is paused by dba"
     daemon.told(OperatorResume("dba")).sees(well(), streaming())
     assert len(daemon.asked(ArmDeadMan)) == 1
 
@@ -292,8 +292,8 @@ def test_rearmed_minutes_after_write_burst_as_announced():
     for _ in range(7):
         daemon.sees(well(lsn=HERE + (30 << 20)), streaming(-(30 << 20)))
     reason = why_not_armed(daemon.machine, daemon.now, daemon.policy)
-    assert "up to 227 MB may be lost" in reason
-    assert "max_data_loss is 16 MB; it is switched on again after 4 min with few writes" in reason
+    assert "up to 227 MB could be lost" in reason
+    assert "max_data_loss is 16 MB; it is armed again after 4 min of low write activity" in reason
     daemon.answered(DisarmDeadMan, DeadManDisarmed(WORDS))
     for _ in range(4):
         daemon.sees(well(lsn=HERE + (30 << 20)), streaming(-(30 << 20)), after=60.0)

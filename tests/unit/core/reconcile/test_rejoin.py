@@ -168,7 +168,7 @@ def test_quarantined_standby_is_not_a_reason_to_fence_primary():
         daemon.sees(dead(), cut_off())
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.NO_CANDIDATE
-    assert "pg2 must first be brought back as a standby" in daemon.state.why
+    assert "pg2 must first rejoin as a standby" in daemon.state.why
 
 
 def test_rejoined_node_is_a_candidate():
@@ -181,7 +181,7 @@ def test_rejoined_node_is_a_candidate():
 def test_node_rejoined_manually_has_no_job():
     daemon = quarantined().sees(healthy(), streaming())
     assert PG2 not in daemon.machine.jobs
-    assert "streams" in command_refusal(daemon.machine, REJOIN, AUTO)
+    assert "already a streaming standby" in command_refusal(daemon.machine, REJOIN, AUTO)
 
 
 def test_rejoin_continues_after_daemon_restart():
@@ -214,7 +214,7 @@ def test_replication_settings_are_quoted_for_libpq_and_postgresql():
 
 def test_rejoin_is_refused_without_primary():
     daemon = quarantined().sees(dead(), dead())
-    assert "no primary to follow" in command_refusal(daemon.machine, REJOIN, AUTO)
+    assert "no writable primary to follow" in command_refusal(daemon.machine, REJOIN, AUTO)
 
 
 @pytest.mark.parametrize(
@@ -236,4 +236,4 @@ async def test_copy_progress_excludes_wal_and_is_capped_at_total(tmp_path, total
         fcntl.flock(lock, fcntl.LOCK_EX)  # Hold the lock as the copying process would.
         answer = await rejoin(Rejoin(PG2, PG1, Epoch(7), begun=True), world)
     assert isinstance(answer, Rejoining)
-    assert answer.evidence.sentence == f"pg2 is rejoining: copying it anew ({expected})"
+    assert answer.evidence.sentence == f"pg2 is rejoining: taking a new base backup ({expected})"

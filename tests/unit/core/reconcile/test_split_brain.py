@@ -67,7 +67,7 @@ def test_split_brain_is_detected_once_first_writer_is_seen_again():
     daemon.happens(Observed(ClusterView({PG1: healthy()(PG1, daemon.at), PG2: stranger})))
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.SPLIT_BRAIN
-    assert "pg1 (timeline 1) and pg2 (timeline 2) take writes" in daemon.state.why
+    assert "pg1 (timeline 1) and pg2 (timeline 2) are accepting writes" in daemon.state.why
     assert "failoverd adopt pg2 && failoverd fence pg1" in daemon.state.advice
 
 

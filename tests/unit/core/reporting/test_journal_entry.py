@@ -32,11 +32,11 @@ def test_failover_is_journaled_step_by_step():
     text = " | ".join(entry.sentence for entry in failover().entries)
     for sentence in (
         "pg1 has crashed: its PostgreSQL processes are gone, and it was not shut down",
-        "Failing over: making sure that pg1 is stopped.",
-        "pg1 can't take writes any more: no process of its data directory is left",
+        "Failing over: fencing pg1.",
+        "Fenced pg1: no process of its data directory is left",
         "pg2 has WAL up to 0/3000148. pg2 can take over.",
-        "Promoting pg2. As far as is known, no data is lost.",
-        "pg2 is the primary now, on timeline 2.",
+        "Promoting pg2. No data loss is expected.",
+        "pg2 is now the primary, on timeline 2.",
         "pg2 is the primary, on timeline 2.",
     ):
         assert sentence in text
@@ -63,9 +63,7 @@ def test_election_is_journaled():
 def test_primary_found_alive_cancels_failover():
     story = Story().all_well().primary_dies().answers(StillAlive)
     assert outcomes(story) == [IncidentOutcome.CANCELLED]
-    assert story.entries[-1].sentence.endswith(
-        "pg1 is the primary as before: everything was taken back."
-    )
+    assert story.entries[-1].sentence.endswith("pg1 is still the primary. All changes were undone.")
 
 
 def test_revert_reason_appears_once():
@@ -100,10 +98,10 @@ def test_diagnosis_change_is_journaled_once_with_observations():
     entry = story.entries[-1]
     assert entry.kind is EntryKind.DIAGNOSIS
     assert entry.diagnosis == "read_only"
-    assert entry.sentence == "pg1 answers, and is set to read-only."
-    assert any(line.startswith("pg1: takes writes on timeline 1") for line in entry.observations)
-    assert any(line.startswith("pg2: a standby that has received") for line in entry.observations)
-    assert all("s before" in line for line in entry.observations)
+    assert entry.sentence == "pg1 is up, but set to read-only."
+    assert any(line.startswith("pg1: accepts writes on timeline 1") for line in entry.observations)
+    assert any(line.startswith("pg2: standby, received up to") for line in entry.observations)
+    assert all("s earlier" in line for line in entry.observations)
     count = len(story.entries)
     read_only(story)
     assert len(story.entries) == count
@@ -154,7 +152,7 @@ def test_command_entry_names_operator_and_request():
     entry = story.entries[-1]
     assert entry.trigger is Trigger.SWITCHOVER
     assert entry.sentence.startswith(
-        "alice asked for a switchover to pg2, and accepts that 4 kB of WAL may be lost."
+        "alice requested a switchover to pg2, accepting the loss of up to 4 kB of WAL."
     )
 
 
@@ -163,7 +161,7 @@ def test_pause_and_resume_are_journaled_as_commands():
     story.happens(OperatorPause("bob"))
     story.happens(OperatorResume("bob"))
     paused, resumed = story.entries[-2:]
-    assert paused.sentence.startswith("bob asked failoverd to pause. bob has paused failoverd")
+    assert paused.sentence.startswith("bob requested a pause. Paused:")
     assert (paused.trigger, resumed.trigger) == (Trigger.COMMAND, Trigger.COMMAND)
 
 

@@ -82,12 +82,12 @@ CONFIRMED = Confirmed(Timeline(2), Lsn(5), True, (), "", DONE)
         (Replied(1, Unfence(PG1, Epoch(3)), Unfenced(DONE)), "it was done."),
         (
             Replied(1, Thaw(PG2, Epoch(3), SAVED), EffectFailed("no", Evidence("it hangs"))),
-            "Could not give pg2 its own settings back: it hangs.",
+            "Could not restore the replication settings of pg2: it hangs.",
         ),
-        (OperatorFailover(Trigger.COMMAND, "alice"), "alice asked for a failover."),
+        (OperatorFailover(Trigger.COMMAND, "alice"), "alice requested a failover."),
         (
             OperatorAcknowledges("alice"),
-            "alice has seen the last failover: another one may follow at once.",
+            "alice acknowledged the last failover, so another one is allowed immediately.",
         ),
     ],
 )
@@ -133,7 +133,7 @@ def test_every_state_has_entry_and_status_sentences(state):
 def test_recovery_from_suspicion_is_announced():
     well = Story().all_well().machine
     suspect = replace(well, state=Suspect(Diagnosis.UNREACHABLE, AT, AT))
-    assert state_change_text(suspect, well, None) == "pg1 is well again."
+    assert state_change_text(suspect, well, None) == "pg1 has recovered."
 
 
 def test_failed_restart_of_primary_is_not_reported_as_reverted():
@@ -141,11 +141,11 @@ def test_failed_restart_of_primary_is_not_reported_as_reverted():
     reverting = Reverting(PG1, restart=True, then=None, why="me asked to unfence pg1", retry_at=AT)
     message = state_change_text(replace(well, state=reverting), well, None)
     assert message == (
-        "pg1 could not be started again. To do: see in its log why it does not start, then:"
+        "pg1 could not be started again. To do: check its server log for the cause, then:"
         " failoverd unfence pg1"
     )
     restarted = replace(well, state=replace(reverting, guard_owed=False))
-    assert "everything was taken back" in state_change_text(restarted, well, None)
+    assert "All changes were undone" in state_change_text(restarted, well, None)
 
 
 def test_incomplete_revert_names_nodes_with_pending_work():
@@ -155,20 +155,20 @@ def test_incomplete_revert_names_nodes_with_pending_work():
         well, jobs={PG1: NodeJob(Job.OWED_UNGUARD, Epoch(1))}, saved={PG2: SavedSettings(())}
     )
     assert state_change_text(replace(well, state=reverting), pending, None) == (
-        "pg1 is the primary as before. pg1 and pg2 get their own settings back as soon as"
-        " that works."
+        "pg1 is still the primary. The settings of pg1 and pg2 will be restored as soon as"
+        " possible."
     )
 
 
 def test_unknown_primary_is_reported():
     machine = failover().machine
     nobody = replace(machine, memory=replace(machine.memory, primary=None))
-    assert state_sentence(nobody) == "It is not known yet which server is the primary."
+    assert state_sentence(nobody) == "The primary is not known yet."
 
 
 def test_memory_change_names_changed_fields():
-    assert learnt_text(["promise"]) == "Noted: what synchronous replication promises."
-    assert learnt_text(["a_field_of_later"]) == "Noted: a_field_of_later."
+    assert learnt_text(["promise"]) == "Recorded the synchronous replication guarantee."
+    assert learnt_text(["a_field_of_later"]) == "Recorded a_field_of_later."
     assert learnt_text([]) == "Nothing has changed."
 
 
@@ -188,8 +188,8 @@ def observations(report, at=10.0):
 def test_each_probe_shows_its_own_age():
     report = replace(dead(PG1, 1, 9.0), held=look(Outcome.LOST, 4.0))
     lines = observations(report)
-    assert lines[0] == "pg1: the open session: lost, 5.99 s before"
-    assert lines[1] == "pg1: a new connection: refused (Connection refused), 0.99 s before"
+    assert lines[0] == "pg1: persistent session: lost, 5.99 s earlier"
+    assert lines[1] == "pg1: new connection: connection refused, 0.99 s earlier"
 
 
 def test_skipped_probe_is_omitted():
@@ -198,12 +198,14 @@ def test_skipped_probe_is_omitted():
 
 def test_primary_observation_shows_timeline_and_lsn():
     report = NodeReport(PG1, server=server(9.0, in_recovery=False, lsn=0x3000148))
-    assert observations(report) == ("pg1: takes writes on timeline 1, at 0/3000148, 1.00 s before",)
+    assert observations(report) == (
+        "pg1: accepts writes on timeline 1, at 0/3000148, 1.00 s earlier",
+    )
 
 
 def test_standby_observation_shows_upstream():
     assert any(
-        "streaming from 192.0.2.11:5432, 1.00 s before" in line
+        "streaming from 192.0.2.11:5432, 1.00 s earlier" in line
         for line in observations(well(PG2, 1, 9.0))
     )
 
@@ -211,26 +213,27 @@ def test_standby_observation_shows_upstream():
 def test_unreadable_receiver_is_reported_as_missing_privilege():
     facts = replace(server(9.0, in_recovery=True, lsn=1), receiver=None, receiver_readable=False)
     (line,) = observations(NodeReport(PG2, server=facts))
-    assert "does not say from whom it receives (failoverd's role lacks pg_monitor)" in line
+    assert "upstream unknown (the monitoring role lacks pg_monitor)" in line
 
 
 def test_failed_host_probe_shows_reason():
     silent = HostReport(look(Outcome.TIMED_OUT, 9.0, "no banner\nin 1 s"))
     (line,) = observations(NodeReport(PG1, host=silent))
-    assert line == "pg1: its host: timed out (no banner in 1 s), 0.99 s before"
+    assert line == "pg1: host: timeout (no banner in 1 s), 0.99 s earlier"
 
 
 def test_host_observation_shows_processes():
     (line,) = observations(NodeReport(PG1, host=host(9.0, running=True)))
-    assert line.startswith("pg1: its host: 2 processes of the data directory, listens, the control")
+    assert line.startswith("pg1: host: 2 PostgreSQL processes, listening, control file")
 
 
 def test_round_with_fault_on_daemon_side_is_marked():
     report = replace(NodeReport(PG1), held=Look(Outcome.TIMED_OUT), our_fault=True)
     assert (
-        observations(report)[-1] == "pg1: failoverd was held up itself, so this look proves nothing"
+        observations(report)[-1]
+        == "pg1: failoverd itself was delayed, so this probe proves nothing"
     )
 
 
 def test_probe_age_is_never_negative():
-    assert "0.00 s before" in observations(NodeReport(PG1, held=look(Outcome.OK, 50.0)))[0]
+    assert "0.00 s earlier" in observations(NodeReport(PG1, held=look(Outcome.OK, 50.0)))[0]

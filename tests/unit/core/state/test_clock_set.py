@@ -72,7 +72,7 @@ def test_clock_step_does_not_change_pause_length(by_s):
     clocked.happens(OperatorPause("ann", clocked.in_s(600)))
     clocked.passes(60).is_set(by_s)
     assert isinstance(clocked.passes(539).machine.state, Paused)
-    assert f"machine jumped {'forward' if by_s > 0 else 'back'} by " in clocked.told[-1]
+    assert f"host jumped {'forward' if by_s > 0 else 'back'} by " in clocked.told[-1]
     assert clocked.course.wake_at == pytest.approx(clocked.daemon.at + 1)
     assert not isinstance(clocked.passes(1.001).machine.state, Paused)
 

@@ -37,8 +37,8 @@ def without_pg2():
 
 def assert_blocked_on_pg2(daemon):
     assert isinstance(daemon.state, Blocked)
-    assert "pg2 was told to take over" in daemon.state.why
-    assert "not in the configuration any more" in daemon.state.why
+    assert "the promotion of pg2 was requested" in daemon.state.why
+    assert "no longer in the configuration" in daemon.state.why
     assert "failoverd confirm-fenced pg2" in command_to_unblock(daemon.machine, daemon.policy)
     assert daemon.machine.promotion_requested == {PG2}
     return daemon

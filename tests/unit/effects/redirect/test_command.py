@@ -17,7 +17,7 @@ async def test_command_receives_context_in_environment_and_as_json(tmp_path):
     text = f'env >{tmp_path}/env; cat >{tmp_path}/json; echo "moved with $1"'
     result = await led(own(tmp_path, text))
     assert isinstance(result, Redirected)
-    assert result.evidence.sentence.endswith("ended with 0: moved with word")
+    assert result.evidence.sentence.endswith("succeeded: moved with word")
     environment = dict(line.split("=", 1) for line in (tmp_path / "env").read_text().splitlines())
     assert environment["FAILOVERD_PRIMARY"] == "pg2"
     assert environment["FAILOVERD_ACTION"] == "redirect"
@@ -32,8 +32,8 @@ async def test_command_receives_context_in_environment_and_as_json(tmp_path):
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("echo no; exit 3", "ended with 3: no"),
-        ("exec sleep 600", "did not end: no end within 0.3 s: it was killed"),
+        ("echo no; exit 3", "exited with status 3: no"),
+        ("exec sleep 600", "did not finish: timed out after 0.3 s and was killed"),
     ],
 )
 async def test_failing_or_hanging_command_fails_redirect(tmp_path, text, why):

@@ -79,7 +79,7 @@ async def test_old_server_and_its_sessions_are_shut_down_before_new_one_is_enabl
     fake, api = runtime_api
     result = await led(haproxy(api))
     assert isinstance(result, Redirected)
-    assert result.evidence.sentence == "way: pg2 of postgres takes sessions"
+    assert result.evidence.sentence == "way: backend postgres routes to pg2"
     changes = [command for command in fake.commands if not command.startswith("show servers")]
     assert changes == [
         "set server postgres/pg1 state maint",
@@ -98,7 +98,7 @@ async def test_correctly_configured_haproxy_is_only_queried(runtime_api):
 async def test_single_server_backend_gets_new_primarys_address(runtime_api):
     fake, api = runtime_api
     result = await led(haproxy(api, server="pg1"))
-    assert result.evidence.sentence == "way: postgres/pg1 at 192.0.2.12:5432 takes sessions"
+    assert result.evidence.sentence == "way: postgres/pg1 at 192.0.2.12:5432 accepts connections"
     first = [command for command in fake.commands if not command.startswith("show servers")][:3]
     assert first == [
         "set server postgres/pg1 state maint",
@@ -119,7 +119,7 @@ async def test_redirect_fails_if_haproxy_ignores_commands(runtime_api):
     fake.deaf = True
     result = await led(haproxy(api))
     assert isinstance(result, EffectFailed)
-    assert result.evidence.sentence == "way: pg1 of postgres takes sessions"
+    assert result.evidence.sentence == "way: backend postgres routes to pg1"
 
 
 async def test_redirect_fails_if_haproxy_marks_primary_down(runtime_api):
@@ -127,7 +127,7 @@ async def test_redirect_fails_if_haproxy_marks_primary_down(runtime_api):
     fake.down = frozenset({"pg2"})
     result = await led(haproxy(api))
     assert isinstance(result, EffectFailed)
-    assert "pg2 is admitted, and HAProxy finds it down itself" in result.evidence.sentence
+    assert "pg2 is enabled, but HAProxy's own check reports it down" in result.evidence.sentence
 
 
 async def test_close_puts_server_into_maintenance(runtime_api):
@@ -140,9 +140,9 @@ async def test_close_puts_server_into_maintenance(runtime_api):
 @pytest.mark.parametrize(
     ("more", "why"),
     [
-        ({"backend": "other"}, 'it shows no server of backend other: "Can\'t find backend."'),
+        ({"backend": "other"}, 'HAProxy lists no servers in backend other: "Can\'t find backend."'),
         ({"servers": {PG1: "a"}}, "backend postgres has no server a"),
-        ({"socket": None, "host": "127.0.0.1", "port": 1}, "it cannot be reached: "),
+        ({"socket": None, "host": "127.0.0.1", "port": 1}, "cannot connect: connection refused"),
     ],
 )
 async def test_configuration_mismatch_is_reported(runtime_api, more, why):

@@ -16,7 +16,7 @@ async def test_address_is_removed_from_old_host_before_it_is_added():
     hosts = {PG1: FakeHost(PG1, has=True), PG2: FakeHost(PG2)}
     result = await led(VIP, hosts)
     assert isinstance(result, Redirected)
-    assert result.evidence.sentence == "way: pg2 has 192.0.2.100/24"
+    assert result.evidence.sentence == "way: 192.0.2.100/24 is on pg2"
     assert [mode for mode, _ in hosts[PG1].asked] == ["look", "look", "remove", "look"]
 
 
@@ -24,7 +24,7 @@ async def test_address_is_not_added_if_old_host_keeps_it():
     hosts = {PG1: FakeHost(PG1, has=True, keeps=True), PG2: FakeHost(PG2)}
     result = await led(VIP, hosts)
     assert isinstance(result, EffectFailed)
-    assert "pg1 still has it: it is still here" in result.evidence.sentence
+    assert "could not remove the address from pg1: it is still here" in result.evidence.sentence
     assert not hosts[PG2].has
 
 
