@@ -24,23 +24,28 @@ def is_final(failure):
     return re.search(FINAL, f"{type(failure).__name__}: {failure}") is not None
 
 
-def a_wait_of_a_test():
+def time_out_in_test():
     wait_until(lambda: False, 0, "it comes", evidence=lambda: "nothing came")
 
 
-def a_wait_for_servers():
+def time_out_in_demo():
     postgres.wait_for(lambda: False, "it comes", timeout_s=0)
 
 
-def a_program_that_does_not_end():
+def time_out_in_program():
     run([sys.executable, "-c", "import time; time.sleep(60)"], timeout_s=0.1)
 
 
 @pytest.mark.parametrize(
-    "waits", [a_wait_of_a_test, a_wait_for_servers, a_program_that_does_not_end]
+    ("waits", "message"),
+    [
+        (time_out_in_test, "not within"),
+        (time_out_in_demo, "timed out after"),
+        (time_out_in_program, "not within"),
+    ],
 )
-def test_timeout_is_reported_and_may_be_rerun(waits):
-    with pytest.raises(Exception, match="not within") as failed:
+def test_timeout_is_reported_and_may_be_rerun(waits, message):
+    with pytest.raises(Exception, match=message) as failed:
         waits()
     assert not is_final(failed.value)
 

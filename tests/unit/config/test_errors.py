@@ -166,7 +166,8 @@ def ladder(rung):
          "backend: is not a valid HAProxy name"),
         (SHORT + redirect("{haproxy: {backend: a, host: h, servers: {pg3: x}}}"),
          "haproxy.servers.pg3: is not a node of this cluster; write pg1 or pg2"),
-        (SHORT.replace("192.0.2.12", "db2") + redirect("{haproxy: {backend: a, host: h, server: x}}"),
+        (SHORT.replace("192.0.2.12", "db2")
+         + redirect("{haproxy: {backend: a, host: h, server: x}}"),
          "redirect.0.haproxy.addresses: has no IP address for pg2 (got db2)"),
         (SHORT + redirect("{haproxy: {backend: a, host: h}}, {haproxy: {backend: b, host: h}}"),
          "redirect.1.name: is already used by another target (got haproxy); write a unique name"),
@@ -200,7 +201,8 @@ def ladder(rung):
         (SHORT + leadership(f"{ETCD}, user: failoverd"), "user: requires password_file"),
         (SHORT + leadership(f"{ETCD}, cert_file: /etc/hostname"), "cert_file: requires key_file"),
         (SHORT + leadership(f"{ETCD}, prefix: failoverd"), "is not a key prefix"),
-        (SHORT + leadership("kind: etcd, endpoints: ['http://127.0.0.1:2379'], ca_file: /etc/passwd"),
+        (SHORT
+         + leadership("kind: etcd, endpoints: ['http://127.0.0.1:2379'], ca_file: /etc/passwd"),
          "has no effect with http://"),
         (SHORT + "daemon: {listen: '127.0.0.1:99999'}\n", "is not an address with a port"),
         (SHORT + f"daemon: {{control_socket: /{'a' * 107}}}\n", "is too long for a Unix socket"),
@@ -258,7 +260,7 @@ def test_oversized_or_deeply_nested_file_gives_one_error(tmp_path):
     long = SHORT + "#" * (4 << 20)
     assert errors_of(tmp_path, long) == ["config.yaml: is larger than 4MB; write a smaller file"]
     deep = f"clusters: {'[' * 1000}{']' * 1000}\ndaemon: {{control_socket: {tmp_path}/socket}}\n"
-    expected = "config.yaml:1:1: is nested too deeply; write it flatter"
+    expected = "config.yaml:1:1: is nested too deeply; write fewer levels"
     assert errors_of(tmp_path, deep) == [expected]
     assert socket_path(str(tmp_path / "config.yaml"), None) == f"{tmp_path}/socket"
 

@@ -34,7 +34,7 @@ def unreachable_node(name):
 
 def armed(life=LIFE, standby=PG2):
     now = Instant(clock.boottime())
-    arming = Arming(PG1, frozenset({standby}), 5.0, Epoch(2), Phase.ARMED, 1)
+    arming = Arming(PG1, frozenset({standby}), 5.0, Epoch(2), Phase.ARMED, 1, armed_for=life)
     return DeadMan(arming, life, now, now, HostClockReading(life.boot_id, 1000.0, now, now))
 
 

@@ -28,7 +28,7 @@ def test_changed_data_directory_is_accepted_once_for_that_node_only():
     changes = changed_identity(daemon.machine.memory, daemon.machine.view.report(PG2))
     assert changes == {"data_dir": "its data directory has changed from /old to /new"}
     refused = command_refusal(daemon.machine, OperatorAccepts("me", PG1), daemon.policy)
-    assert refused == "pg1 has the same data directory as before"
+    assert refused == "the data directory of pg1 has not changed"
     memory = daemon.told(OperatorAccepts("me", PG2)).machine.memory
     assert (memory.installations[PG2], memory.moved) == (NEW, {})
     assert command_refusal(daemon.machine, OperatorAccepts("me", PG2), daemon.policy)
@@ -41,9 +41,9 @@ def test_upgraded_cluster_is_accepted_only_through_its_primary():
     for node in ("pg1", "pg2"):
         assert "another cluster" in cluster.status["nodes"][node]["changed"]["system_identifier"]
     output, exit_code = cluster.types("failoverd accept pg2")
-    assert (exit_code, "name its primary" in output) == (1, True)
+    assert (exit_code, "adopt its primary" in output) == (1, True)
     output, exit_code = cluster.types("failoverd accept pg1")
-    assert (exit_code, "the cluster before is forgotten" in output) == (0, True)
+    assert (exit_code, "forget the previous cluster" in output) == (0, True)
     cluster.daemon.sees(*upgraded)
     assert [entry["changed"] for entry in cluster.status["nodes"].values()] == [{}, {}]
     assert cluster.types("failoverd accept pg1")[1] == 1

@@ -220,7 +220,7 @@ def test_remaining_replay_is_shown_with_estimated_time():
     daemon.sees(dead(), cut_off(replayed_lsn=Lsn(HERE - 90 * mib)))
     assert "90 MB of WAL left to replay." in state_sentence(daemon.machine)
     daemon.sees(dead(), cut_off(replayed_lsn=Lsn(HERE - 80 * mib)), after=2)
-    assert "80 MB of WAL left to replay, which takes about 16 s" in state_sentence(daemon.machine)
+    assert "80 MB of WAL left to replay (about 16 s)" in state_sentence(daemon.machine)
 
 
 def test_only_candidate_dying_restarts_old_primary():

@@ -101,15 +101,15 @@ def test_switchover_checkpoints_before_fencing():
     ("nodes", "why"),
     [
         ((healthy(), cut_off()), "does not stream"),
-        ((healthy(), gone()), "does not answer"),
+        ((healthy(), gone()), "pg2 is not responding"),
         ((healthy(HERE + 20_000_000), streaming()), "too far behind"),
-        ((dead(), streaming()), "pg1 does not answer"),
+        ((dead(), streaming()), "pg1 is not responding"),
     ],
 )
 def test_switchover_is_refused_with_reasons_if_cluster_is_not_ready(nodes, why):
     daemon = watching(READY).sees(*nodes)
     reasons = obstacles(daemon.machine, None, READY)
-    assert any(why in reason for reason in reasons) or "pg2" in reasons[0], reasons
+    assert any(why in reason for reason in reasons), reasons
     before = daemon.state
     assert type(daemon.told(NOW).state) is type(before)
     assert not daemon.asked(Fence)

@@ -270,9 +270,8 @@ def test_only_changes_are_journaled():
     before = daemon.machine
     daemon.answered(ArmDeadMan, armed_by())
     message = dead_man_change_text(before, daemon.machine)
-    assert message.startswith(
-        "The dead-man on pg1 is on: it stops pg1 if neither failoverd nor pg2"
-    )
+    assert message.startswith("The dead-man switch on pg1 is armed: it stops pg1 after 5 s")
+    assert "without contact with failoverd and pg2" in message
     armed_machine = daemon.machine
     daemon.sees(well(), streaming())
     assert (

@@ -35,7 +35,7 @@ def test_failover_is_journaled_step_by_step():
         "Failing over: fencing pg1.",
         "Fenced pg1: no process of its data directory is left",
         "pg2 has WAL up to 0/3000148. pg2 can take over.",
-        "Promoting pg2. No data loss is expected.",
+        "Promoting pg2. The amount of data lost is unknown.",
         "pg2 is now the primary, on timeline 2.",
         "pg2 is the primary, on timeline 2.",
     ):

@@ -217,9 +217,11 @@ def test_unreadable_receiver_is_reported_as_missing_privilege():
 
 
 def test_failed_host_probe_shows_reason():
-    silent = HostReport(look(Outcome.TIMED_OUT, 9.0, "no banner\nin 1 s"))
+    silent = HostReport(look(Outcome.LOST, 9.0, "no banner\nin 1 s"))
     (line,) = observations(NodeReport(PG1, host=silent))
-    assert line == "pg1: host: timeout (no banner in 1 s), 0.99 s earlier"
+    assert line == "pg1: host: lost (no banner in 1 s), 0.99 s earlier"
+    (line,) = observations(NodeReport(PG1, host=HostReport(look(Outcome.TIMED_OUT, 9.0))))
+    assert line == "pg1: host: timeout, 0.99 s earlier"
 
 
 def test_host_observation_shows_processes():
