@@ -37,6 +37,8 @@ clusters:
       database: postgres
       sslmode: prefer                   # disable | prefer | require | verify-ca | verify-full (best)
       # sslrootcert: /etc/failoverd/ca.pem
+      # sslcert: /etc/failoverd/client.crt  # client certificate and key, if the servers require them
+      # sslkey: /etc/failoverd/client.key
     ssh:
       user: postgres
       port: 22

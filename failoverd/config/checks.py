@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import os
+import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -87,10 +88,12 @@ def check_together(configuration: models.Configuration) -> Iterator[Problem]:
                     _place(("clusters", name), cluster.nodes[node], node, "sql", "password"),
                     message,
                 )
+            for key, message in _check_client_certificate(settings.sql):
+                yield _place(("clusters", name), cluster.nodes[node], node, "sql", key), message
         yield from _check_fence_limit(name, cluster, all_settings)
         yield from check_targets(name, cluster)
         yield from _check_dead_man(name, cluster)
-        yield from _check_slot_names(name, cluster)
+        yield from _check_node_names(name, cluster)
 
 
 def _check_health_ports(configuration: models.Configuration) -> Iterator[Problem]:
@@ -111,17 +114,35 @@ def _check_health_ports(configuration: models.Configuration) -> Iterator[Problem
                 yield at, f"is also the port of {owner} (got {port}); write another port"
 
 
-def _check_slot_names(name: str, cluster: models.Cluster) -> Iterator[Problem]:
-    """Check that node names map to distinct replication slots, which rejoining nodes use."""
-    nodes: dict[str, str] = {}
-    for node in cluster.nodes if cluster.replication.user else ():
+def _check_client_certificate(sql: models.Sql) -> Iterator[tuple[str, str]]:
+    """Yield the key and message of each conflict in the monitoring role's TLS settings."""
+    if sql.sslcert is None:
+        if sql.sslkey is not None:
+            yield "sslkey", "requires sslcert; write both, or neither"
+    elif sql.sslkey is None:
+        yield "sslcert", "requires sslkey; write both, or neither"
+    elif sql.sslmode == "disable":
+        yield "sslcert", "has no effect with sslmode: disable; write another sslmode, or remove it"
+
+
+def _check_node_names(name: str, cluster: models.Cluster) -> Iterator[Problem]:
+    """Check that PostgreSQL can tell the nodes apart by the names that are derived from theirs.
+
+    synchronous_standby_names ignores case. A rejoining node uses a slot that is named after it.
+    """
+    by_lowercase: dict[str, str] = {}
+    by_slot: dict[str, str] = {}
+    for node in cluster.nodes:
+        at: Place = ("clusters", name, "nodes", node)
         slot = slot_name(node)
-        if slot in nodes:
-            message = (
-                f"would share the replication slot {slot} with {nodes[slot]}; write another name"
-            )
-            yield ("clusters", name, "nodes", node), message
-        nodes[slot] = node
+        same_letters = by_lowercase.setdefault(node.lower(), node)
+        same_slot = by_slot.setdefault(slot, node)
+        if same_letters != node:
+            message = f"differs from {same_letters} only in case, which PostgreSQL ignores"
+            yield at, f"{message}; write another name"
+        elif same_slot != node and cluster.replication.user:
+            message = f"would share the replication slot {slot} with {same_slot}"
+            yield at, f"{message}; write another name"
 
 
 KILLING_S = 5.0
@@ -191,6 +212,26 @@ def check_files(configuration: models.Configuration) -> Iterator[Problem]:
                 problem = file_problem(file, private=private)
                 if problem is not None:
                     yield _place(at, written, node, section, key), problem
+            if problem := _client_key_problem(settings.sql):
+                yield _place(at, written, node, "sql", "sslcert"), problem
+
+
+def _client_key_problem(sql: models.Sql) -> str | None:
+    """Return why a readable client certificate and key cannot be loaded together, or None."""
+    if sql.sslcert is None or sql.sslkey is None:
+        return None
+    if file_problem(sql.sslcert, private=False) or file_problem(sql.sslkey, private=True):
+        return None  # reported for the file itself
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(
+            sql.sslcert, sql.sslkey, password=lambda: ""
+        )
+    except OSError as error:
+        return (
+            f"cannot be loaded with sslkey ({error.args[-1]}); write the paths of a PEM certificate"
+            " and its key without a passphrase"
+        )
+    return None
 
 
 def _check_daemon_files(daemon: models.Daemon) -> Iterator[Problem]:
@@ -262,6 +303,8 @@ def _files(settings: models.Node) -> Iterator[tuple[str, str, Path | None, bool]
     if settings.sql.password is not None:
         yield "sql", "password", settings.sql.password.file, True
     yield "sql", "sslrootcert", settings.sql.sslrootcert, False
+    yield "sql", "sslcert", settings.sql.sslcert, False
+    yield "sql", "sslkey", settings.sql.sslkey, True
     if settings.transport == "ssh":
         yield "ssh", "key_file", settings.ssh.key, True
         yield "ssh", "known_hosts", settings.ssh.host_keys, False

@@ -292,6 +292,19 @@ Name = Annotated[
     ),
 ]
 
+NODE_NAME = "[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
+"""A node's name may be a host name. PostgreSQL truncates an application_name after 63 bytes."""
+
+NameOfNode = Annotated[
+    str,
+    Field(json_schema_extra={"pattern": f"^{NODE_NAME}$"}),
+    _matches(
+        NODE_NAME,
+        "is not a valid node name",
+        "at most 63 of A-Z, a-z, 0-9, ., _ and -, beginning with a letter or a digit",
+    ),
+]
+
 Line = Annotated[str, AfterValidator(_one_line)]
 """One non-empty line of text."""
 
@@ -519,7 +532,7 @@ class Ssh(Section):
 
 
 # The `redirect` section: targets that route applications to the primary.
-Addresses = dict[Name, Host]
+Addresses = dict[NameOfNode, Host]
 
 
 class AgentCheck(Section):
@@ -527,7 +540,7 @@ class AgentCheck(Section):
 
     listen: Host = "127.0.0.1"
     """Address on which failoverd listens for agent checks."""
-    ports: Annotated[dict[Name, Port], Field(min_length=1)]
+    ports: Annotated[dict[NameOfNode, Port], Field(min_length=1)]
     """Maps each node to the `agent-port` of its HAProxy server."""
 
 
@@ -542,7 +555,7 @@ class Haproxy(Section):
     """Port of HAProxy's TCP `stats socket`."""
     backend: Word
     """Name of the backend or `listen` section whose servers are the nodes."""
-    servers: dict[Name, Word] = {}
+    servers: dict[NameOfNode, Word] = {}
     """Maps node names to HAProxy server names, where the two differ."""
     server: Word | None = None
     """Name of a single HAProxy server whose address is set to that of the current primary.
@@ -626,7 +639,7 @@ class VirtualIp(Section):
     """The IPv4 address with its prefix length, such as 192.0.2.100/24."""
     interface: Interface
     """Network interface to which the address is assigned."""
-    interfaces: dict[Name, Interface] = {}
+    interfaces: dict[NameOfNode, Interface] = {}
     """Per-node overrides of `interface`."""
     become: Prefix = ("sudo", "-n")
     """Command prefix that runs `ip` and `arping` as root."""
@@ -947,7 +960,14 @@ class Sql(Section):
     sslmode: Literal["disable", "prefer", "require", "verify-ca", "verify-full"] = "prefer"
     """TLS mode, as in libpq. Only `verify-full` prevents man-in-the-middle attacks."""
     sslrootcert: AbsolutePath | None = None
-    """CA certificates for `verify-ca` and `verify-full`."""
+    """CA certificates for `verify-ca` and `verify-full`.
+
+    If set, `require` also verifies the server's certificate, as `verify-ca` does.
+    """
+    sslcert: AbsolutePath | None = None
+    """Client certificate of the monitoring role. If set, `prefer` acts as `require`."""
+    sslkey: AbsolutePath | None = None
+    """Private key of `sslcert`, without a passphrase. Only its owner may have access to it."""
 
 
 class Detection(Section):
@@ -1087,7 +1107,7 @@ class DeadMan(Section):
 
     The range is 3s to 30s.
     """
-    standbys: Annotated[list[Name], Field(min_length=1)] | None = None
+    standbys: Annotated[list[NameOfNode], Field(min_length=1)] | None = None
     """Standbys that the switch checks. Defaults to all failover candidates."""
 
     @field_validator("ttl")
@@ -1264,14 +1284,14 @@ class HealthChecks(Section):
 
     listen: Host = "127.0.0.1"
     """Address on which failoverd listens for health checks."""
-    ports: Annotated[dict[Name, Port], Field(min_length=1)]
+    ports: Annotated[dict[NameOfNode, Port], Field(min_length=1)]
     """Maps each node to the port on which the load balancer checks it."""
 
 
 class Cluster(Section):
     """One primary and its standbys."""
 
-    nodes: Annotated[dict[Name, Node], Field(min_length=2)]
+    nodes: Annotated[dict[NameOfNode, Node], Field(min_length=2)]
     """The servers by name. A standby's application_name must match its name here."""
     transport: Literal["ssh", "local"] = "ssh"
     """How host commands run: `ssh`, or `local` if the daemon runs on the database host."""

@@ -205,6 +205,8 @@ def certificate_files(daemon: Daemon, cluster: Cluster) -> set[CertificateFile]:
     for node in cluster.nodes:
         settings = node_settings(cluster, node)
         ca_files.add(settings.sql.sslrootcert)
+        if settings.sql.sslcert is not None:
+            files.add(CertificateFile(settings.sql.sslcert, is_needed=True))
         if settings.transport == "ssh":
             files.add(CertificateFile(Path(f"{settings.ssh.key}-cert.pub"), is_needed=True))
     authorities = {CertificateFile(file, True, has_authorities=True) for file in ca_files if file}

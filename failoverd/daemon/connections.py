@@ -70,6 +70,8 @@ def _node(
         sslmode=sql.sslmode,
         sslrootcert=sql.sslrootcert,
         application_name=application_name,
+        sslcert=sql.sslcert,
+        sslkey=sql.sslkey,
     )
     return Node(
         name=name,

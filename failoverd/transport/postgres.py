@@ -14,7 +14,7 @@ import hashlib
 import ssl
 import struct
 from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -23,7 +23,7 @@ import asyncpg
 import asyncpg.protocol.protocol
 from cryptography import x509
 
-from failoverd.config.certificates import verifying_context
+from failoverd.config.certificates import RenewedContext, verifying_context
 from failoverd.core.facts.cluster import SPOKE, Instant, Look, Outcome, WallTime
 from failoverd.transport.addresses import resolve
 from failoverd.transport.error_outcomes import Failure, sql_outcome
@@ -142,14 +142,36 @@ class SqlAddress:
     sslmode: str = "prefer"
     sslrootcert: Path | None = None
     application_name: str = "failoverd"
+    sslcert: Path | None = None
+    sslkey: Path | None = None
 
     def tls(self) -> Any:
-        """Return asyncpg's `ssl` argument: the sslmode, or a context for the verify modes."""
-        if self.sslmode not in ("verify-ca", "verify-full"):
-            return self.sslmode
-        context = verifying_context(self.sslrootcert)
-        context.check_hostname = self.sslmode == "verify-full"
+        """Return asyncpg's `ssl` argument: the sslmode, or a context, which makes TLS mandatory.
+
+        As in libpq, `require` with a root certificate means `verify-ca`. Source: PostgreSQL,
+        "Client Verification of Server Certificates".
+        """
+        mode = "verify-ca" if self.sslmode == "require" and self.sslrootcert else self.sslmode
+        verifies = mode in ("verify-ca", "verify-full")
+        if self.sslcert is not None:
+            ca_file = self.sslrootcert if verifies else None
+            context = _client_context(mode, ca_file, self.sslcert, self.sslkey).now()
+        elif verifies:
+            context = verifying_context(self.sslrootcert)
+        else:
+            return mode
+        context.check_hostname = mode == "verify-full"
+        if not verifies:
+            context.verify_mode = ssl.CERT_NONE
         return context
+
+
+@functools.lru_cache(1024)
+def _client_context(
+    _mode: str, ca_file: Path | None, cert_file: Path, key_file: Path | None
+) -> RenewedContext:
+    """Return the context for a client certificate. Each mode has its own, as callers adjust it."""
+    return RenewedContext(ca_file, cert_file, key_file)
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,7 +334,10 @@ async def connect(
 
     If `like` is given, its TLS context (or lack of TLS) is reused, because building a context takes
     as long as the rest of the connection. If the server rejects that, the configured mode is tried.
+    A context with a client certificate is never taken from `like`, as it may have been renewed.
     """
+    if address.sslcert is not None:
+        like = None
     began, may_be_plain = monotonic(), like is not None and address.sslmode == "prefer"
     try:
         password = address.password()
@@ -327,12 +352,37 @@ async def connect(
             connection = await _open_connection(address, password, tls, timeout_s)
     except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
         look = _failed(sql_outcome(error, connecting=True), began, monotonic())
+        if address.sslcert is not None and look.outcome is Outcome.LOST:
+            remaining_s = timeout_s - (look.ended_at - began)
+            return await _blame_client_certificate(address, look, monotonic, remaining_s), None
         if like is None or (look.outcome, look.code) not in _MAYBE_TLS_MISMATCH:
             return look, None
         again, session = await connect(address, monotonic, timeout_s - (look.ended_at - began))
         # The first rejection shows that the server is alive, even if the retry ran out of time.
         return (again if again.outcome in SPOKE else look), session
     return Look(Outcome.OK, began, monotonic()), SqlSession(connection, monotonic)
+
+
+async def _blame_client_certificate(
+    address: SqlAddress, lost: Look, monotonic: Monotonic, timeout_s: float
+) -> Look:
+    """Find out whether a connection was lost because the server rejected our certificate.
+
+    In TLS 1.3 the rejection comes after the handshake, and looks like a server that has crashed.
+    That must not count towards a failover, so try whether the server answers without a certificate.
+    """
+    mode = "require" if address.sslmode == "prefer" else address.sslmode
+    without = replace(address, sslmode=mode, sslcert=None, sslkey=None)
+    again, session = await connect(without, monotonic, timeout_s)
+    if session is not None:
+        await session.close()
+    if again.outcome in (Outcome.OK, Outcome.MISCONFIGURED):
+        detail = (
+            f"the server closed the connection on receiving the certificate {address.sslcert}:"
+            " check that it has not expired and that the server's ssl_ca_file has its issuer"
+        )
+        return Look(Outcome.MISCONFIGURED, lost.began_at, again.ended_at, detail)
+    return again if again.outcome in SPOKE else lost
 
 
 async def _open_connection(

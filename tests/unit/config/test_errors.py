@@ -109,7 +109,7 @@ def ladder(rung):
         (SHORT.replace("192.0.2.12", "[2001:db8::1]:5433"),
          "is not a valid address (got '[2001:db8::1]:5"),
         (SHORT.replace("192.0.2.12", "10"), "is not text (got 10); write it in quotes"),
-        (SHORT.replace("pg2:", "PG 2:"), "nodes.PG 2: is not a valid name"),
+        (SHORT.replace("pg2:", "PG 2:"), "nodes.PG 2: is not a valid node name"),
         (
             SHORT.replace("pg1", "pg-1").replace("pg2", "pg_1")
             + "    replication: {user: replicator}\n",
@@ -133,7 +133,7 @@ def ladder(rung):
         (SHORT + ladder("{dead_man: {tll: 5s}}"), "tll: unknown key; did you mean ttl?"),
         (SHORT + ladder("{dead_man: {standbys: []}}"), "dead_man.standbys: has too few entries"),
         (SHORT + ladder("{dead_man: {standbys: [pg7]}}"),
-         "standbys: there is not a node of that name (got 'pg7'); write any of pg1, pg2"),
+         "standbys: there is no node of that name (got 'pg7'); write any of pg1, pg2"),
         (SHORT + ladder("{dead_man: {}}, {command: {argv: [/bin/true]}}"),
          "ladder.1: must be last in the list"),
         (SHORT + ladder("{dead_man: {}}").replace("stop, ", ""),
