@@ -177,7 +177,7 @@ def test_operators_candidate_is_kept_until_proved_stopped():
         unproved.sees(dead(), gone(), cut_off(), after=31)
     assert unproved.fenced().state.candidate == PG2
     daemon.answered(Retire, Retired(WORDS)).fenced().wakes(0)
-    assert daemon.state.candidate == PG3, "rather than nobody"
+    assert daemon.state.candidate == PG3, "another candidate is better than no primary"
 
 
 def test_candidate_not_proved_stopped_remains_the_candidate():

@@ -294,7 +294,7 @@ def test_drill_switches_over_and_back():
     confirmed(daemon.froze({PG2: HERE}))
     assert daemon.machine.memory.primary == PG2
     daemon.sees(streaming(timeline=2, upstream=HOSTS[PG2]), healthy(timeline=2))
-    assert not daemon.asked(Checkpoint), "before all follow the new primary"
+    assert not daemon.asked(Checkpoint), "the switch back waits for pending jobs"
     daemon.machine = replace(daemon.machine, jobs={}, saved={})
     daemon.sees(streaming(timeline=2, upstream=HOSTS[PG2]), healthy(timeline=2))
     daemon.answered(Checkpoint, Checkpointed(WORDS))

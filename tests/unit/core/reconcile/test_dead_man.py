@@ -148,7 +148,7 @@ def test_disarmed_without_candidate_and_rearmed_when_one_returns():
     daemon.sees(well(), streaming())
     first = watched().asked(ArmDeadMan)[0]
     (again,) = daemon.asked(ArmDeadMan)
-    assert again != first, "the same visit does not ask for the same twice"
+    assert again != first, "an identical effect would not be started again"
 
 
 def test_brief_standby_outage_does_not_disarm():

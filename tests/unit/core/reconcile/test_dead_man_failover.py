@@ -38,7 +38,6 @@ from tests.support.builders import (
     PG1,
     PG2,
     WORDS,
-    crashed,
     cut_off,
     dead,
     gone,
@@ -138,7 +137,6 @@ def test_expiry_proof_starts_election_without_disarming():
 
 
 def test_switch_is_disarmed_before_primary_is_unguarded():
-    daemon = crashed(BOTH)
     daemon = armed()
     daemon.sees(dead(), cut_off()).sees(dead(), cut_off(), after=0.21)
     assert isinstance(daemon.state, Fencing)

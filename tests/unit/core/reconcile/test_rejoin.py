@@ -42,7 +42,6 @@ from tests.support.builders import (
     PAIR,
     PG1,
     PG2,
-    WORDS,
     cut_off,
     dead,
     gone,
@@ -197,7 +196,6 @@ def test_rejoining_node_is_not_counted_as_standby():
     assert daemon.machine.jobs[PG2].job is Job.REJOINING
     assert daemon.machine.standbys(AUTO) == ()
     assert PG1 not in daemon.machine.jobs
-    assert WORDS.sentence
 
 
 def test_replication_settings_are_quoted_for_libpq_and_postgresql():

@@ -32,14 +32,14 @@ class Clocked:
 
     def __init__(self, daemon):
         self.daemon = daemon
-        self.course = JournaledMachine("main", daemon.machine)
+        self.journaled = JournaledMachine("main", daemon.machine)
         self.journal_error = ""
-        self.told = []
+        self.messages = []
         self.happens(DeadlinePassed())
 
     @property
     def machine(self):
-        return self.course.machine
+        return self.journaled.machine
 
     def in_s(self, seconds):
         return WallTime(self.daemon.now.wall + seconds)
@@ -47,7 +47,7 @@ class Clocked:
     def happens(self, event, after=0.0):
         self.daemon.at += after
         now = self.daemon.now
-        turn, written = self.course.turn(event, now, self.daemon.policy), None
+        turn, written = self.journaled.turn(event, now, self.daemon.policy), None
         while True:
             try:
                 part = turn.send(written)
@@ -57,7 +57,7 @@ class Clocked:
             if isinstance(part, tuple):
                 written = JournalWritten(self.journal_error, now.monotonic)
             if isinstance(part, StepDone) and part.entry is not None:
-                self.told.append(part.entry.sentence)
+                self.messages.append(part.entry.sentence)
 
     def passes(self, seconds):
         return self.happens(DeadlinePassed(), seconds)
@@ -72,8 +72,8 @@ def test_clock_step_does_not_change_pause_length(by_s):
     clocked.happens(OperatorPause("ann", clocked.in_s(600)))
     clocked.passes(60).is_set(by_s)
     assert isinstance(clocked.passes(539).machine.state, Paused)
-    assert f"host jumped {'forward' if by_s > 0 else 'back'} by " in clocked.told[-1]
-    assert clocked.course.wake_at == pytest.approx(clocked.daemon.at + 1)
+    assert f"host jumped {'forward' if by_s > 0 else 'back'} by " in clocked.messages[-1]
+    assert clocked.journaled.wake_at == pytest.approx(clocked.daemon.at + 1)
     assert not isinstance(clocked.passes(1.001).machine.state, Paused)
 
 
@@ -103,11 +103,11 @@ def test_clock_step_does_not_move_scheduled_switchover():
 
 def test_small_clock_adjustments_are_not_journaled():
     clocked = Clocked(watching())
-    count = len(clocked.told)
+    count = len(clocked.messages)
     for _ in range(10):
         clocked.is_set(-0.3)
         clocked.passes(1)
-    assert len(clocked.told) == count
+    assert len(clocked.messages) == count
 
 
 def test_pause_survives_clock_step_while_journal_is_failing():

@@ -76,7 +76,7 @@ def test_removing_unconfirmed_candidate_blocks_until_it_is_restored():
     daemon.policy = without_pg2()
     for _ in range(3):
         daemon.sees(dead(), gone(), cut_off(), after=31)
-        assert isinstance(daemon.state, Blocked), "where a reload can be taken up"
+        assert isinstance(daemon.state, Blocked), "a reload can be applied in this state"
     daemon.policy = TRIO
     assert isinstance(daemon.sees(dead(), gone(), cut_off(), after=31).state, Confirming)
 
