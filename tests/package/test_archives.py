@@ -1,4 +1,4 @@
-"""What is published holds everything, and comes out the same whoever builds it."""
+"""The wheel and the source archive are complete and reproducible."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ EPOCH = "1700000000"
 def build(to):
     command = [sys.executable, "-m", "hatchling", "build", "-d", str(to)]
     environment = {"SOURCE_DATE_EPOCH": EPOCH, "PATH": "/usr/bin:/bin"}
-    done = subprocess.run(
+    result = subprocess.run(
         command, cwd=CHECKOUT, env=environment, capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
     return {path.name: path.read_bytes() for path in sorted(to.iterdir())}
 
 
 @pytest.fixture(scope="module")
 def built(tmp_path_factory):
-    place = tmp_path_factory.mktemp("built")
-    build(place)
-    return place
+    directory = tmp_path_factory.mktemp("built")
+    build(directory)
+    return directory
 
 
-def test_two_builds_have_the_same_bytes(built, tmp_path):
+def test_two_builds_are_byte_identical(built, tmp_path):
     again = build(tmp_path)
     assert len(again) == 2
     assert again == {path.name: path.read_bytes() for path in built.iterdir()}
 
 
-def test_the_wheel_holds_every_file_of_the_package_and_what_surrounds_it(built):
+def test_wheel_contains_package_and_data_files(built):
     (wheel,) = built.glob("*.whl")
     names = set(zipfile.ZipFile(wheel).namelist())
     wanted = {
@@ -59,7 +59,7 @@ def test_the_wheel_holds_every_file_of_the_package_and_what_surrounds_it(built):
     } <= data
 
 
-def test_the_source_archive_holds_what_is_in_the_checkout(built):
+def test_source_archive_contains_every_tracked_file(built):
     (archive,) = built.glob("*.tar.gz")
     with tarfile.open(archive) as opened:
         names = {name.partition("/")[2] for name in opened.getnames()}
@@ -69,11 +69,11 @@ def test_the_source_archive_holds_what_is_in_the_checkout(built):
     assert set(listed) - names == set()
 
 
-def test_the_version_comes_from_one_place(built):
+def test_version_is_defined_only_in_the_package(built):
     (wheel,) = built.glob("*.whl")
     assert wheel.name == f"failoverd-{__version__}-py3-none-any.whl"
-    said = subprocess.run(
+    output = subprocess.run(
         [sys.executable, "-m", "failoverd", "--version"], capture_output=True, text=True, check=True
     ).stdout
-    assert said == f"failoverd, version {__version__}\n"
+    assert output == f"failoverd, version {__version__}\n"
     assert not re.search(r'^version = "', (CHECKOUT / "pyproject.toml").read_text(), re.MULTILINE)

@@ -1,4 +1,4 @@
-"""Clusters of one daemon are begun one after the other, and end each by itself."""
+"""A daemon starts its clusters at staggered times and stops each one independently."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ class Watched:
         await self.stop.wait()
 
 
-async def beside():
-    """What runs beside a watch until it is cancelled."""
+async def idle():
+    """Stand in for a cluster's background task, which runs until it is cancelled."""
     await asyncio.Event().wait()
 
 
@@ -50,11 +50,11 @@ async def running(ended):
         yield clusters
 
 
-async def test_one_that_has_to_wait_for_its_turn_begins_at_once_where_it_is_hurried():
+async def test_hurried_cluster_starts_without_waiting_for_its_turn():
     ended, first, second = [], Watched(), Watched()
     async with running(ended) as clusters:
-        clusters.begin("first", first.run, beside, beside, 0.0)
-        clusters.begin("second", second.run, beside, beside, 3600.0)
+        clusters.begin("first", first.run, idle, idle, 0.0)
+        clusters.begin("second", second.run, idle, idle, 3600.0)
         await first.begun.wait()
         assert not clusters.has_begun("second")
         clusters.hurry("second")
@@ -69,65 +69,65 @@ async def test_one_that_has_to_wait_for_its_turn_begins_at_once_where_it_is_hurr
     assert ended == ["first", "second"]
 
 
-async def test_too_many_are_not_begun_before_those_that_have_begun_are_watched(monkeypatch):
+async def test_number_of_clusters_starting_at_once_is_limited(monkeypatch):
     monkeypatch.setattr("failoverd.daemon.cluster_tasks.ARRIVES_WITHIN_S", 60.0)
     watched = [Watched() for _ in range(ARRIVING + 2)]
     async with running([]) as clusters:
-        for number, one in enumerate(watched):
-            clusters.begin(f"c{number}", one.run, beside, beside, 0.001)
-        for one in watched[:ARRIVING]:
-            await one.begun.wait()
+        for number, cluster in enumerate(watched):
+            clusters.begin(f"c{number}", cluster.run, idle, idle, 0.001)
+        for cluster in watched[:ARRIVING]:
+            await cluster.begun.wait()
         await asyncio.sleep(0.05)
-        assert not any(one.begun.is_set() for one in watched[ARRIVING:])
+        assert not any(cluster.begun.is_set() for cluster in watched[ARRIVING:])
         clusters.arrived("c3")
         clusters.arrived("c3")
         await watched[ARRIVING].begun.wait()
         assert not watched[ARRIVING + 1].begun.is_set()
         clusters.hurry(f"c{ARRIVING + 1}")
         await watched[ARRIVING + 1].begun.wait()
-        for one in watched:
-            one.stop.set()
+        for cluster in watched:
+            cluster.stop.set()
         await clusters.until_all_are_over()
 
 
-async def test_one_that_cannot_be_reached_holds_up_the_next_for_a_while_only(monkeypatch):
+async def test_unreachable_cluster_delays_the_next_start_only_until_timeout(monkeypatch):
     monkeypatch.setattr("failoverd.daemon.cluster_tasks.ARRIVES_WITHIN_S", 0.1)
     watched = [Watched() for _ in range(ARRIVING + 1)]
     async with running([]) as clusters:
-        for number, one in enumerate(watched):
-            clusters.begin(f"c{number}", one.run, beside, beside, 0.001)
+        for number, cluster in enumerate(watched):
+            clusters.begin(f"c{number}", cluster.run, idle, idle, 0.001)
         await watched[ARRIVING].begun.wait()
-        for one in watched:
-            one.stop.set()
+        for cluster in watched:
+            cluster.stop.set()
         await clusters.until_all_are_over()
 
 
-async def test_agent_checks_move_to_other_ports_and_back():
+async def test_replaced_agent_checks_rebind_the_port_promptly():
     (number,) = free_ports(1)
     watched, machine = Watched(), Machine(Watching(), memory=Memory(PG1))
     ports = (("127.0.0.1", number, PG1),)
     answering = functools.partial(serve_agent_checks, ports, lambda: machine)
     async with running([]) as clusters:
-        clusters.begin("main", watched.run, beside, answering, 0.0)
+        clusters.begin("main", watched.run, idle, answering, 0.0)
         assert await word(number) == b"up\n"
         began = asyncio.get_running_loop().time()
-        await clusters.answer("main", answering)
+        await clusters.replace_agent_checks("main", answering)
         assert await word(number) == b"up\n"
         assert asyncio.get_running_loop().time() - began < 4, "the port was not taken"
         watched.stop.set()
         await clusters.until_all_are_over()
 
 
-def test_whatever_was_interrupted_begins_first_and_all_begin_in_time():
+def test_interrupted_cluster_starts_first_and_all_start_within_limit():
     names = [f"c{n:04}" for n in range(5000)]
-    found = dict(start_times(names, frozenset({"c4999"})))
-    assert found["c4999"] == 0.0
-    assert set(found) == set(names)
-    assert max(found.values()) <= ALL_WITHIN_S
+    start_at = dict(start_times(names, frozenset({"c4999"})))
+    assert start_at["c4999"] == 0.0
+    assert set(start_at) == set(names)
+    assert max(start_at.values()) <= ALL_WITHIN_S
     assert dict(start_times(["only"])) == {"only": 0.0}
 
 
-def test_beats_of_a_second_fall_all_over_it():
+def test_start_times_are_spread_evenly_over_the_second():
     parts = [0] * 10
     for _, at in start_times([f"c{n}" for n in range(900)]):
         parts[int(at % 1.0 * 10)] += 1
@@ -144,7 +144,7 @@ def test_beats_of_a_second_fall_all_over_it():
         (Machine(Blocked(BlockReason.NO_FENCE_PROOF, "no", Instant(0), Instant(1))), False),
     ],
 )
-def test_a_cluster_is_removed_unless_a_failover_of_it_is_under_way(machine, stays):
+def test_cluster_cannot_be_removed_during_failover(machine, stays):
     refused = why_not_removed(("main",), {"main": machine, "other": Machine()})
     assert (refused is not None) is stays
-    assert refused is None or "clusters.main was removed" in refused
+    assert refused is None or "clusters.main cannot be removed during a failover" in refused

@@ -1,4 +1,4 @@
-"""What a renewal claims, what it proves, and when it says that the dead-man is lost."""
+"""Renewals of the dead-man switch: their timestamps, their results, and loss of the switch."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ UPTIME_S = 5000.0
 
 
 class AnsweringHost:
-    """Keeps the promises of a host: one answer a call, with the nonce; or none at all."""
+    """A host that answers each call with a well-formed reply, or times out if `silent`."""
 
     node = PG1
 
@@ -80,15 +80,19 @@ def renewals(host, machine, *, leads=lambda: True):
         "192.0.2.11", 5432, "failoverd", "postgres", lambda: None, "disable", None, "test"
     )
     node = Node(PG1, host, address, {"port": "5432"})
-    lost, told = [], []
+    lost, results = [], []
     watched = SimpleNamespace(
         machine=machine, nodes={PG1: node}, leadership=SimpleNamespace(owner="us", may_act=leads)
     )
-    return DeadManRenewal(watched, lost.append, lambda *one: told.append(one)), lost, told
+    return (
+        DeadManRenewal(watched, lost.append, lambda *result: results.append(result)),
+        lost,
+        results,
+    )
 
 
-async def run_until(one, condition):
-    task = asyncio.create_task(one.run())
+async def run_until(renewal, condition):
+    task = asyncio.create_task(renewal.run())
     try:
         await until(condition, "the fake has seen it")
     finally:
@@ -97,49 +101,49 @@ async def run_until(one, condition):
             await task
 
 
-def test_a_renewal_claims_to_be_as_old_as_the_last_answer(host):
+def test_renewal_is_dated_at_the_hosts_last_reply(host):
     machine = armed_machine()
-    one, lost, told = renewals(host, machine)
-    asyncio.run(run_until(one, lambda: len(told) >= 3))
+    renewal, lost, results = renewals(host, machine)
+    asyncio.run(run_until(renewal, lambda: len(results) >= 3))
     first, _, third = (int(asked["sent"]) for asked in host.asked[:3])
     assert first == UPTIME_S * 100
     assert first < third <= host.uptime_s * 100
     assert int(host.asked[2]["expires"]) <= (host.uptime_s + 2) * 100
-    assert {outcome for outcome, _ in told} == {RenewalResult.ACKNOWLEDGED}
+    assert {outcome for outcome, _ in results} == {RenewalResult.ACKNOWLEDGED}
     assert lost == []
 
 
-def test_who_does_not_lead_renews_nothing(host):
-    beats = []
+def test_daemon_that_is_not_leader_sends_no_renewal(host):
+    checks = []
 
     def leads():
-        beats.append(1)
+        checks.append(1)
         return False
 
-    one, _, told = renewals(host, armed_machine(), leads=leads)
-    asyncio.run(run_until(one, lambda: len(beats) >= 3))
+    renewal, _, results = renewals(host, armed_machine(), leads=leads)
+    asyncio.run(run_until(renewal, lambda: len(checks) >= 3))
     assert host.asked == []
-    assert told == []
+    assert results == []
 
 
-def test_what_is_sent_to_a_host_that_does_not_answer_prolongs_nothing(host):
+def test_unanswered_renewals_do_not_extend_the_deadline(host):
     machine = armed_machine()
-    one, lost, told = renewals(host, machine)
+    renewal, lost, results = renewals(host, machine)
     first = machine.dead_man.reading
     host.silent = True
-    asyncio.run(run_until(one, lambda: len(told) >= 2))
+    asyncio.run(run_until(renewal, lambda: len(results) >= 2))
     assert {asked["sent"] for asked in host.asked} == {str(int(UPTIME_S * 100))}
-    assert one.dead_man.sent_at == first.answered_at
-    assert one.dead_man.acknowledged_at == first.asked_at
-    assert {outcome for outcome, _ in told} == {RenewalResult.UNANSWERED}
+    assert renewal.dead_man.sent_at == first.answered_at
+    assert renewal.dead_man.acknowledged_at == first.asked_at
+    assert {outcome for outcome, _ in results} == {RenewalResult.UNANSWERED}
     assert lost == []
 
 
-def test_a_claim_counts_from_the_latest_and_its_acknowledgement_from_the_earliest(host):
-    one, _, told = renewals(host, armed_machine())
-    asyncio.run(run_until(one, lambda: len(told) >= 2))
-    counted = one.dead_man
-    assert counted.acknowledged_at < counted.sent_at < clock.boottime()
+def test_acknowledged_time_precedes_sent_time(host):
+    renewal, _, results = renewals(host, armed_machine())
+    asyncio.run(run_until(renewal, lambda: len(results) >= 2))
+    dead_man = renewal.dead_man
+    assert dead_man.acknowledged_at < dead_man.sent_at < clock.boottime()
 
 
 @pytest.mark.parametrize(
@@ -153,24 +157,28 @@ def test_a_claim_counts_from_the_latest_and_its_acknowledgement_from_the_earlies
         ("cannot", 16, False),
     ],
 )
-def test_only_what_says_that_nobody_watches_is_a_loss(host, verdict, exit_status, is_lost):
-    one, lost, told = renewals(host, armed_machine())
+def test_switch_is_lost_only_if_host_reports_it_ended_or_taken_over(
+    host, verdict, exit_status, is_lost
+):
+    renewal, lost, results = renewals(host, armed_machine())
     host.verdict, host.exit_status = verdict, exit_status
-    asyncio.run(run_until(one, lambda: len(told) >= 1))
+    asyncio.run(run_until(renewal, lambda: len(results) >= 1))
     assert (DeadManLost("first", "it says so") in lost) is is_lost
-    assert told[0][0] is (RenewalResult.REFUSED if is_lost else RenewalResult.UNANSWERED)
+    assert results[0][0] is (RenewalResult.REFUSED if is_lost else RenewalResult.UNANSWERED)
 
 
 @pytest.mark.parametrize("phase", [Phase.ASKED, Phase.LOST, Phase.DISARMING])
-def test_what_is_not_armed_is_neither_renewed_nor_counted_on(host, phase):
+def test_switch_that_is_not_armed_is_neither_renewed_nor_relied_on(host, phase):
     machine = armed_machine()
-    one, _, _ = renewals(host, replace(machine, dead_man=replace(machine.dead_man, phase=phase)))
-    assert one.dead_man is None
+    renewal, _, _ = renewals(
+        host, replace(machine, dead_man=replace(machine.dead_man, phase=phase))
+    )
+    assert renewal.dead_man is None
     with pytest.raises(TimeoutError):
-        asyncio.run(_a_moment(one, host))
+        asyncio.run(run_briefly(renewal, host))
     assert host.asked == []
 
 
-async def _a_moment(one, host):
+async def run_briefly(renewal, host):
     async with asyncio.timeout(0.2):
-        await run_until(one, lambda: host.asked)
+        await run_until(renewal, lambda: host.asked)

@@ -1,4 +1,4 @@
-"""What a failover would do, told before anything is done."""
+"""A dry run describes the steps of a failover without performing them."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from tests.support.builders import HOSTS, PG2, PG3, TRIO, gone, healthy, streami
 from tests.support.dry_run import nodes
 
 
-def rehearsed(daemon, policy=TRIO, **order):
-    asked = OperatorFailover(Trigger.COMMAND, "somebody", **order)
-    return dry_run_document(daemon.machine, daemon.now, policy, nodes(), asked)
+def dry_run(daemon, policy=TRIO, **order):
+    command = OperatorFailover(Trigger.COMMAND, "somebody", **order)
+    return dry_run_document(daemon.machine, daemon.now, policy, nodes(), command)
 
 
-def test_each_step_is_told_in_its_order_with_its_commands():
-    told = rehearsed(watching(TRIO))
-    steps = [(step["step"], step["node"]) for step in told["steps"]]
+def test_dry_run_lists_steps_in_order_with_their_commands():
+    document = dry_run(watching(TRIO))
+    steps = [(step["step"], step["node"]) for step in document["steps"]]
     assert steps == [
         ("fence", "pg1"),
         ("freeze", "pg2"),
@@ -35,54 +35,56 @@ def test_each_step_is_told_in_its_order_with_its_commands():
         ("equip", "pg2"),
         ("repoint", "pg3"),
     ]
-    commands = {step["step"]: " ".join(step["commands"]) for step in told["steps"]}
+    commands = {step["step"]: " ".join(step["commands"]) for step in document["steps"]}
     assert "standby.signal" in commands["fence"]
     assert "pg_promote(false)" in commands["promote"]
     assert "'failoverd_frozen_1'" in commands["promote"]
     assert "pg_logical_emit_message" in commands["confirm"]
     assert f"host={HOSTS[PG2]} port=5432" in commands["repoint"]
-    assert "hunter2" not in str(told)
+    assert "hunter2" not in str(document)
 
 
-def test_the_trial_election_names_each_refusal():
+def test_dry_run_gives_the_reason_for_each_rejected_standby():
     daemon = watching(TRIO).sees(healthy(), streaming(), gone())
-    told = rehearsed(daemon)
-    assert told["election"]["candidate"] == PG2
-    assert told["election"]["refused"] == {PG3: "does not answer (timed out)"}
+    document = dry_run(daemon)
+    assert document["election"]["candidate"] == PG2
+    assert document["election"]["refused"] == {PG3: "does not answer (timed out)"}
 
 
-def test_an_order_that_would_be_refused_is_told_so_and_nothing_is_planned_without_a_candidate():
-    told = rehearsed(watching(TRIO), to=NodeName("pg9"))
-    assert "there is no node 'pg9'" in told["refused"]
+def test_dry_run_reports_refusal_and_has_no_steps_without_candidate():
+    document = dry_run(watching(TRIO), to=NodeName("pg9"))
+    assert "there is no node 'pg9'" in document["refused"]
     daemon = watching(TRIO).sees(healthy(), gone(), gone())
-    assert rehearsed(daemon)["steps"] == []
+    assert dry_run(daemon)["steps"] == []
 
 
-def test_managed_replication_is_lowered_before_the_promotion():
+def test_managed_synchronous_replication_is_disabled_before_promotion():
     policy = replace(TRIO, synchronous_managed=True)
-    told = rehearsed(watching(policy), policy)
-    promote = next(step for step in told["steps"] if step["step"] == "promote")
+    document = dry_run(watching(policy), policy)
+    promote = next(step for step in document["steps"] if step["step"] == "promote")
     assert promote["commands"][0] == "alter system set synchronous_standby_names = ''"
 
 
-def test_a_person_reads_it_in_lines():
+def test_cli_prints_dry_run_as_numbered_steps():
     @click.command()
     def shown():
-        daemon = SimpleNamespace(cluster="main", ask=lambda *_: (200, rehearsed(watching(TRIO))))
+        daemon = SimpleNamespace(cluster="main", ask=lambda *_: (200, dry_run(watching(TRIO))))
         tell_dry_run(daemon, {})
 
-    said = CliRunner().invoke(shown).output
-    assert "pg2 would take over" in said
-    assert "  pg3 is equally good, but pg2 comes first by name" in said
-    assert "1. pg1 is stopped, can only start as a standby," in said
-    assert said.endswith("Nothing was done.\n")
+    output = CliRunner().invoke(shown).output
+    assert "pg2 would take over" in output
+    assert "  pg3 is equally good, but pg2 comes first by name" in output
+    assert "1. pg1 is stopped, can then only start as a standby," in output
+    assert output.endswith("Nothing was done.\n")
 
 
-def test_a_switchover_is_told_with_what_comes_before_the_stop_and_after_the_promotion():
+def test_switchover_dry_run_starts_with_checkpoint_and_ends_with_rejoin():
     policy = replace(TRIO, can_rejoin=True)
     daemon = watching(policy)
-    told = dry_run_document(daemon.machine, daemon.now, policy, nodes(), OperatorSwitchover("ann"))
-    steps = [step["step"] for step in told["steps"]]
-    assert told["refused"] is None
+    document = dry_run_document(
+        daemon.machine, daemon.now, policy, nodes(), OperatorSwitchover("ann")
+    )
+    steps = [step["step"] for step in document["steps"]]
+    assert document["refused"] is None
     assert (steps[0], steps[-1]) == ("checkpoint", "rejoin")
     assert steps.index("fence") < steps.index("promote")

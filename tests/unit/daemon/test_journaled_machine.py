@@ -1,4 +1,4 @@
-"""What of the effects that a machine wants is asked for, and how often."""
+"""Which of the wanted effects are started, and how often."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ ONE = 'ANY 1 ("pg2")'
 
 
 class Driven:
-    """A course in one visit of `watching`; the journal writes unless it is told why not."""
+    """Drives a JournaledMachine. Journal writes succeed unless `journal_error` is set."""
 
     def __init__(self, daemon, known=lambda _: None):
         self.daemon = daemon
@@ -70,17 +70,17 @@ class Driven:
 
     def happens(self, event):
         turn = self.course.turn(event, self.daemon.now, self.daemon.policy)
-        told, asked = None, ()
+        written, effects = None, ()
         while True:
             try:
-                part = turn.send(told)
+                part = turn.send(written)
             except StopIteration:
-                return asked
-            told = None
+                return effects
+            written = None
             if isinstance(part, tuple):
-                self.written.append([one.entry.to_state for one in part])
-                told = JournalWritten(self.journal_error, self.daemon.now.monotonic)
-            asked = part.effects if isinstance(part, EffectsToStart) else asked
+                self.written.append([record.entry.to_state for record in part])
+                written = JournalWritten(self.journal_error, self.daemon.now.monotonic)
+            effects = part.effects if isinstance(part, EffectsToStart) else effects
 
     def sees(self, primary, standby, third=None, after=1.0):
         self.daemon.at += after
@@ -90,9 +90,9 @@ class Driven:
         return self.happens(Replied(self.course.machine.visit, effect, result))
 
 
-def of(kind, asked):
-    (found,) = (effect for effect in asked if isinstance(effect, kind))
-    return found
+def of(kind, effects):
+    (match,) = (effect for effect in effects if isinstance(effect, kind))
+    return match
 
 
 def names(sync, *keeping):
@@ -100,7 +100,7 @@ def names(sync, *keeping):
     return healthy(sync=sync, senders=senders)
 
 
-def test_a_standby_that_is_lost_and_comes_back_is_dropped_and_named_each_time_anew():
+def test_standby_is_removed_from_and_added_to_sync_list_on_every_outage():
     driven = Driven(watching(MANAGED, primary=names(BOTH, PG2, PG3)))
     visit = driven.course.machine.visit
     for _ in range(3):
@@ -117,32 +117,35 @@ def test_a_standby_that_is_lost_and_comes_back_is_dropped_and_named_each_time_an
     assert driven.course.machine.visit == visit
 
 
-def test_what_is_not_answered_yet_is_not_asked_for_again_even_if_it_was_not_wanted_for_a_while():
+def test_pending_effect_is_not_restarted_when_it_is_wanted_again():
     driven = Driven(watching(MANAGED, primary=names(ONE, PG2)))
-    asked = driven.sees(names(ONE, PG2, PG3), streaming(), streaming())
-    assert [effect.names for effect in asked] == [BOTH]
+    effects = driven.sees(names(ONE, PG2, PG3), streaming(), streaming())
+    assert [effect.names for effect in effects] == [BOTH]
     for _ in range(3):
         assert driven.sees(names(ONE, PG2, PG3), streaming(), streaming()) == ()
     assert driven.sees(names(BOTH, PG2, PG3), streaming(), streaming()) == ()
     assert driven.sees(names(ONE, PG2, PG3), streaming(), streaming()) == ()
 
 
-def test_a_standby_is_detached_once_though_the_fence_is_answered_first():
+def test_standby_is_frozen_once_when_fence_replies_first():
     driven = Driven(crashed())
     read = of(ReadSettings, driven.sees(dead(), cut_off(), after=0.01))
     freeze = of(Freeze, driven.answers(read, SettingsRead(OWN, WORDS)))
     visit = driven.course.machine.visit
     fence = Fence(PG1, StopMode.DEAD_ONLY, freeze.epoch)
-    found = proof(driven.daemon.at, epoch=freeze.epoch)
-    assert driven.answers(fence, Fenced(found)) == ()
+    fence_proof = proof(driven.daemon.at, epoch=freeze.epoch)
+    assert driven.answers(fence, Fenced(fence_proof)) == ()
     assert isinstance(driven.course.machine.state, Electing)
     frozen = FrozenAt(Frozen(PG2, Lsn(HERE), Timeline(0), OWN), WORDS)
     assert Freeze not in map(type, driven.happens(Replied(visit, freeze, frozen)))
     assert not isinstance(driven.course.machine.state, Electing)
 
 
-def fenced_beside_a_standby_that_has_all():
-    """Its settings were read ahead, it stands still, and the fence tells where the WAL ends."""
+def failover_without_missing_wal():
+    """Set up a failover that needs no salvage, up to the point where the fence replies.
+
+    The standby's settings were prefetched, it is frozen, and the fence reports where the WAL ends.
+    """
     ahead = [SettingsRead(OWN, WORDS)]
 
     def known(effect):
@@ -154,25 +157,25 @@ def fenced_beside_a_standby_that_has_all():
     freeze = of(Freeze, driven.sees(dead(), cut_off(), after=0.01))
     driven.answers(freeze, FrozenAt(Frozen(PG2, Lsn(HERE), Timeline(0), OWN), WORDS))
     end = WalEnd(driven.course.machine.memory.timeline, Lsn(HERE - 100), Lsn(HERE))
-    found = replace(proof(driven.daemon.at, epoch=freeze.epoch), wal_end=end)
-    return driven, Fence(PG1, StopMode.DEAD_ONLY, freeze.epoch), Fenced(found)
+    fence_proof = replace(proof(driven.daemon.at, epoch=freeze.epoch), wal_end=end)
+    return driven, Fence(PG1, StopMode.DEAD_ONLY, freeze.epoch), Fenced(fence_proof)
 
 
-def test_what_nobody_has_to_be_asked_for_is_decided_at_once_and_shares_one_write():
-    driven, fence, fenced = fenced_beside_a_standby_that_has_all()
+def test_steps_with_known_results_share_one_journal_write():
+    driven, fence, fenced = failover_without_missing_wal()
     driven.written.clear()
-    asked = driven.answers(fence, fenced)
+    effects = driven.answers(fence, fenced)
     assert driven.written == [["electing", "salvaging", "promoting"]]
-    assert [type(effect) for effect in asked] == [Promote]
+    assert [type(effect) for effect in effects] == [Promote]
 
 
-def test_what_is_known_again_and_again_is_left_to_the_next_turn():
+def test_endless_chain_of_known_results_yields_to_the_next_turn():
     driven = Driven(crashed(), lambda effect: SettingsRead(OWN, WORDS))
     assert driven.sees(dead(), cut_off(), after=0.01) != ()
 
 
-def test_nothing_of_what_shares_a_write_that_fails_has_happened():
-    driven, fence, fenced = fenced_beside_a_standby_that_has_all()
+def test_failed_journal_write_discards_all_its_steps():
+    driven, fence, fenced = failover_without_missing_wal()
     before, driven.journal_error = driven.course.machine, "no space left"
     assert driven.answers(fence, fenced) == ()
     assert driven.course.machine == before
@@ -181,14 +184,14 @@ def test_nothing_of_what_shares_a_write_that_fails_has_happened():
     assert [type(effect) for effect in driven.answers(fence, fenced)] == [Promote]
 
 
-def test_a_rejoin_that_failed_is_tried_again_in_the_same_visit():
+def test_failed_rejoin_is_retried_without_state_change():
     daemon = watching(replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0))
     daemon.machine = replace(daemon.machine, jobs={PG2: NodeJob(Job.QUARANTINED, Epoch(0))})
-    driven, visit, asked = Driven(daemon), daemon.machine.visit, []
+    driven, visit, effects = Driven(daemon), daemon.machine.visit, []
     for _ in range(3 * TRIES):
         for effect in driven.sees(healthy(), dead(), after=1000):
             if isinstance(effect, Rejoin):
-                asked.append(effect)
+                effects.append(effect)
                 driven.answers(effect, EffectFailed(REJOIN_FAILED, Evidence("it failed half way")))
-    assert len(asked) == TRIES
+    assert len(effects) == TRIES
     assert driven.course.machine.visit == visit

@@ -1,4 +1,4 @@
-"""A leadership that is lost and had again is another one, and nothing is done in it unoffered."""
+"""Regained leadership is a new term, in which the daemon may act only after accepting it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from failoverd.transport.etcd import KeyValue
 
 
 class Store:
-    """Of one daemon: its keys go with its lease."""
+    """An in-memory etcd for a single daemon."""
 
     def __init__(self):
         self.revision = 0
@@ -24,8 +24,8 @@ class Store:
     async def read(self, prefix, limit_s, *, before=""):
         assert limit_s
         return {
-            key: kept
-            for key, kept in self.keys.items()
+            key: value
+            for key, value in self.keys.items()
             if key.startswith(prefix) and (not before or key < before)
         }
 
@@ -48,26 +48,29 @@ class Lease:
         return Instant(clock.boottime())
 
 
-async def test_a_leadership_that_is_had_again_is_not_acted_in_before_it_is_taken_up(tmp_path):
-    store, turns, acted = Store(), [], []
+async def test_regained_leadership_allows_no_action_until_accepted(tmp_path):
+    store, changes, acted = Store(), [], []
     lease = Lease(store)
     journal = Journal(tmp_path)
-    one = EtcdLeadership("main", "/t/", DaemonIdentity("a", ""), lease, journal)
-    one._tell = turns.append
-    await one._beat()
-    assert one.accept()
-    assert one.may_act()
-    first = one.term
-    # Its lease is gone from there with all that hung on it, and it has another one.
+    leadership = EtcdLeadership("main", "/t/", DaemonIdentity("a", ""), lease, journal)
+    leadership._on_change = changes.append
+    await leadership._poll()
+    assert leadership.accept()
+    assert leadership.may_act()
+    first = leadership.term
+    # The lease expires with all its keys, and the daemon gets a new one.
     store.keys.clear()
     lease.id = 2
-    kept = one._terms.keep
-    one._terms.keep = lambda cluster, held: (acted.append(one.may_act()), kept(cluster, held))
-    await one._beat()
-    assert one.term > first
+    keep_term = leadership._terms.keep
+    leadership._terms.keep = lambda cluster, held: (
+        acted.append(leadership.may_act()),
+        keep_term(cluster, held),
+    )
+    await leadership._poll()
+    assert leadership.term > first
     assert acted == [False], "before its term is on disk"
-    assert not one.may_act(), "before it is taken up"
-    assert [type(turn) for turn in turns] == [LeadershipGained, LeadershipLost, LeadershipGained]
-    assert one.accept()
-    assert one.may_act()
+    assert not leadership.may_act(), "before it is taken up"
+    assert [type(turn) for turn in changes] == [LeadershipGained, LeadershipLost, LeadershipGained]
+    assert leadership.accept()
+    assert leadership.may_act()
     journal.close()

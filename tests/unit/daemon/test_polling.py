@@ -1,4 +1,4 @@
-"""When the reports of a round are decided on."""
+"""When probe reports are passed on for a decision."""
 
 from __future__ import annotations
 
@@ -18,60 +18,63 @@ from tests.support.waiting import until
 
 @contextlib.asynccontextmanager
 async def polled(monkeypatch, together_s):
-    """A calm pair, each of whose rounds ends when the test says; and the views that were told."""
+    """Poll two nodes. Yield a function that finishes a probe, and the views passed on so far."""
     rounds = {PG1: asyncio.Queue(), PG2: asyncio.Queue()}
-    looked, views = [], []
+    reports, views = [], []
 
     def probe(name, *_, **__):
         return SimpleNamespace(round=lambda *_: rounds[name].get(), close=lambda: asyncio.sleep(0))
 
-    async def ends(name, seen, at=100.0):
+    async def finish_probe(name, seen, at=100.0):
         report = seen(name, at)
         rounds[name].put_nowait(report)
-        if any(earlier.name == name for earlier in looked):
-            one.look_at_everyone()
-        await until(lambda: report in looked, f"the round of {name} is over")
+        if any(earlier.name == name for earlier in reports):
+            poller.look_at_everyone()
+        await until(lambda: report in reports, f"the round of {name} is over")
         return report
 
     monkeypatch.setattr(polling, "NodeProbe", probe)
     monkeypatch.setattr(polling, "TOGETHER_S", together_s)
     nodes = {name: world(None).nodes[name] for name in rounds}
-    policy = replace(PAIR, interval_s=1e9)  # no beat comes in between
+    policy = replace(PAIR, interval_s=1e9)  # No scheduled poll interferes.
     watched = SimpleNamespace(machine=watching().machine, policy=policy, nodes=nodes)
     shared = SharedResources(LoopLag(), PollBudget(), None)
-    one = polling.Polling(watched, shared, looked.append, views.append, lambda _: None)
+    poller = polling.Polling(watched, shared, reports.append, views.append, lambda _: None)
     async with asyncio.TaskGroup() as group:
-        tasks = one.begin(group)
+        tasks = poller.begin(group)
         await asyncio.sleep(0)
-        yield ends, views
+        yield finish_probe, views
         for task in tasks:
             task.cancel()
-    await one.close()
+    await poller.close()
 
 
-async def test_good_reports_of_one_beat_are_decided_on_together(monkeypatch):
-    async with polled(monkeypatch, 600) as (ends, views):
-        first = await ends(PG1, healthy())
+async def test_healthy_reports_of_one_round_are_batched(monkeypatch):
+    async with polled(monkeypatch, 600) as (finish_probe, views):
+        first = await finish_probe(PG1, healthy())
         assert views == []
-        second = await ends(PG2, streaming())
+        second = await finish_probe(PG2, streaming())
         assert views == [{PG1: first, PG2: second}]
 
 
 @pytest.mark.parametrize("node", [PG1, PG2])
-async def test_a_bad_report_waits_for_nobody(monkeypatch, node):
-    async with polled(monkeypatch, 600) as (ends, views):
-        report = await ends(node, dead())
+async def test_unhealthy_report_is_passed_on_immediately(monkeypatch, node):
+    async with polled(monkeypatch, 600) as (finish_probe, views):
+        report = await finish_probe(node, dead())
         assert views == [{node: report}]
 
 
-async def test_a_standby_that_hangs_holds_up_no_report_of_the_primary(monkeypatch):
-    async with polled(monkeypatch, polling.TOGETHER_S) as (ends, views):
-        report = await ends(PG1, healthy())
+async def test_hung_standby_does_not_block_the_primarys_report(monkeypatch):
+    async with polled(monkeypatch, polling.TOGETHER_S) as (finish_probe, views):
+        report = await finish_probe(PG1, healthy())
         await until(lambda: views, "it is told")
         assert views == [{PG1: report}]
 
 
-async def test_no_report_is_passed_over_for_a_later_one(monkeypatch):
-    async with polled(monkeypatch, 600) as (ends, views):
-        first, second = await ends(PG1, healthy()), await ends(PG1, dead(), at=101.0)
+async def test_earlier_report_is_not_replaced_by_a_later_one(monkeypatch):
+    async with polled(monkeypatch, 600) as (finish_probe, views):
+        first, second = (
+            await finish_probe(PG1, healthy()),
+            await finish_probe(PG1, dead(), at=101.0),
+        )
         assert views == [{PG1: first}, {PG1: second}]

@@ -1,4 +1,4 @@
-"""What becomes of the watch where a check of readiness breaks."""
+"""The readiness monitor survives broken checks and discards outdated results."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from tests.support.builders import HOSTS, PG2, cut_off, dead, gone, healthy, str
 from tests.support.failover_stages import NEW_PRIMARY, failed_over
 
 
-class Breaks:
-    """A cluster that cannot even be looked at."""
+class BrokenCluster:
+    """A cluster that raises an error when its nodes are read."""
 
     def __init__(self, error: Exception) -> None:
         self.error = error
@@ -33,16 +33,16 @@ class Breaks:
         raise self.error
 
 
-def preflight(error, failed):
+def monitor(error, failed):
     return ReadinessMonitor(
-        Breaks(error), FailoverTiming, None, lambda *_: None, failed, PollBudget()
+        BrokenCluster(error), FailoverTiming, None, lambda *_: None, failed, PollBudget()
     )
 
 
-async def test_a_check_that_breaks_is_told_and_ends_nothing():
-    told: asyncio.Queue[Exception] = asyncio.Queue()
-    running = asyncio.create_task(preflight(KeyError("a bug"), told.put_nowait).run())
-    assert isinstance(await told.get(), KeyError)
+async def test_broken_check_is_reported_and_monitor_continues():
+    errors: asyncio.Queue[Exception] = asyncio.Queue()
+    running = asyncio.create_task(monitor(KeyError("a bug"), errors.put_nowait).run())
+    assert isinstance(await errors.get(), KeyError)
     assert not running.done()
     running.cancel()
 
@@ -50,13 +50,13 @@ async def test_a_check_that_breaks_is_told_and_ends_nothing():
 @pytest.mark.parametrize(
     "error", [MemoryError(), ExceptionGroup("looks", [ExceptionGroup("one", [MemoryError()])])]
 )
-async def test_without_memory_the_daemon_ends_so_that_it_is_started_again(error):
+async def test_memory_error_is_propagated_so_that_daemon_restarts(error):
     with pytest.raises((MemoryError, ExceptionGroup)):
-        await preflight(error, lambda _: None).run()
+        await monitor(error, lambda _: None).run()
 
 
-def test_out_of_memory_it_ends_without_the_orderly_end_that_would_need_some():
-    """Nothing that runs at the end of a process runs: the start of a thread would wait for ever."""
+def test_out_of_memory_exits_without_cleanup():
+    """Exit handlers must not run, because starting a thread without memory can hang."""
     program = """
 import asyncio, atexit
 from failoverd.daemon.cluster_tasks import end_when_out_of_memory
@@ -68,11 +68,11 @@ async def fails():
     raise MemoryError
 asyncio.run(end_when_out_of_memory(life()))
 """
-    ended = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, timeout=30, check=False
     )
-    assert (ended.returncode, ended.stdout) == (71, "")
-    assert "out of memory" in ended.stderr
+    assert (result.returncode, result.stdout) == (71, "")
+    assert "out of memory" in result.stderr
 
 
 BACK = streaming(upstream=HOSTS[PG2], timeline=2)
@@ -97,7 +97,7 @@ def in_maintenance():
     ],
     ids=["pause", "resume", "maintenance off", "ack", "back", "blocked", "failover", "standby"],
 )
-def test_what_a_check_has_found_is_not_told_after_something_that_may_make_it_wrong(before, happens):
+def test_results_are_outdated_after_a_relevant_change(before, happens):
     daemon = before()
 
     def situation():
@@ -110,7 +110,7 @@ def test_what_a_check_has_found_is_not_told_after_something_that_may_make_it_wro
     assert not judged.is_still(situation())
 
 
-def test_a_look_that_fails_makes_no_finding_wrong():
+def test_failed_probe_does_not_outdate_results():
     daemon = watching()
     judged = situation_of(daemon.machine, daemon.now, daemon.policy)
     daemon.sees(healthy(), gone())

@@ -1,4 +1,4 @@
-"""What a start comes to: what is imported, what is refused in a line, and whose its files are."""
+"""Daemon startup: imports, error messages and file ownership."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ print(json.dumps({"status": status, "imported": sorted(sys.modules)}))
 """
 
 
-def test_a_start_imports_the_whole_daemon_so_that_a_failover_needs_no_file_of_it(tmp_path):
-    """As far as it comes without a configuration."""
-    done = subprocess.run(
+def test_startup_imports_every_module_that_a_failover_needs(tmp_path):
+    """The imports happen even though the configuration file is missing."""
+    result = subprocess.run(
         [sys.executable, "-c", AFTER_A_START, "run", "--config", str(tmp_path / "config.yaml")],
         capture_output=True, text=True, check=True,
     )  # fmt: skip
-    started = json.loads(done.stdout.splitlines()[-1])
+    started = json.loads(result.stdout.splitlines()[-1])
     assert started["status"] == 78
     assert {
         "failoverd.daemon.service",
@@ -48,7 +48,7 @@ clusters:
 
 
 def started_without_a_socket(tmp_path):
-    """It ends where its control socket cannot be made, with its state directory opened."""
+    """Run a daemon that opens its state directory and then fails to create its control socket."""
     (password := tmp_path / "password").write_text("x")
     password.chmod(0o600)
     written = CONFIG.format(
@@ -59,15 +59,15 @@ def started_without_a_socket(tmp_path):
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 
-def test_a_control_socket_that_cannot_be_made_is_one_line_that_says_what_to_write(tmp_path):
-    done = started_without_a_socket(tmp_path)
-    assert done.returncode == 1
-    assert "Traceback" not in done.stdout + done.stderr
-    assert "write daemon.control_socket" in done.stdout + done.stderr
+def test_unusable_control_socket_gives_hint_without_traceback(tmp_path):
+    result = started_without_a_socket(tmp_path)
+    assert result.returncode == 1
+    assert "Traceback" not in result.stdout + result.stderr
+    assert "set daemon.control_socket" in result.stdout + result.stderr
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files that are not its owner's")
-def test_what_root_leaves_in_the_state_directory_is_the_services(tmp_path):
+def test_files_created_by_root_belong_to_state_directory_owner(tmp_path):
     state = tmp_path / "state"
     state.mkdir()
     os.chown(state, 65534, 65534)

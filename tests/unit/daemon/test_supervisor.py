@@ -1,4 +1,4 @@
-"""A reload does not wait for what is being done for the configuration before."""
+"""Reloading the configuration, and detecting changes that have not been reloaded."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.daemon.clusters import ConfigurationFile
 from failoverd.daemon.leadership import Leadership
 from failoverd.daemon.poll_schedule import LoopLag, PollBudget, SharedResources
-from failoverd.daemon.supervisor import Reload, Supervisor
+from failoverd.daemon.supervisor import ClusterSetup, Supervisor
 from failoverd.effects.context import Node
 from failoverd.journal.store import Journal
 from failoverd.transport.host import HostAnswer
@@ -32,7 +32,7 @@ POLICY = Policy(nodes={PG1: NodePolicy("127.0.0.1", 1)}, interval_s=0.1)
 
 
 class Host:
-    """`hangs`: an act on it takes as long as it may; a look does not."""
+    """A host on which actions hang if `hangs` is set. Probes always return."""
 
     node = PG1
 
@@ -54,39 +54,39 @@ class Host:
         pass
 
 
-class Nobody:
-    """Whom nothing is told to."""
+class NullListener:
+    """Ignores every call."""
 
     def __getattr__(self, name):
         return lambda *_, **__: None
 
 
-def owing():
-    """A dead-man is to be disarmed, whatever else is known."""
+def pending_disarm():
+    """Return a machine that has to disarm a dead-man switch, whatever the probes show."""
     armed = Arming(PG1, frozenset(), 5.0, Epoch(1), Phase.DISARMING, 1)
     return replace(Machine(epoch=Epoch(1)), dead_man=armed)
 
 
 @pytest.mark.timeout(60)
-async def test_an_act_on_a_host_that_hangs_keeps_nobody_from_watching_on(tmp_path):
+async def test_reload_does_not_wait_for_action_on_hung_host(tmp_path):
     journal = Journal(tmp_path)
     shared = SharedResources(LoopLag(), PollBudget(), SshConnectionPool(clock.monotonic))
     before, after = Host(hangs=True), Host(hangs=False)
     nodes = {PG1: Node(PG1, before, ADDRESS, {})}
-    begin, alone = Reload(POLICY, nodes, {}), Leadership(journal, "main")
-    one = Supervisor("main", begin, owing(), alone, Nobody(), shared)
-    running = asyncio.create_task(one.run())
+    begin, alone = ClusterSetup(POLICY, nodes, {}), Leadership(journal, "main")
+    supervisor = Supervisor("main", begin, pending_disarm(), alone, NullListener(), shared)
+    running = asyncio.create_task(supervisor.run())
     async with asyncio.timeout(25):
         await until(lambda: before.acts and before.looks, "the first one is acted on and looked at")
-        one.reload(Reload(POLICY, {PG1: Node(PG1, after, ADDRESS, {})}, {}))
+        supervisor.reload(ClusterSetup(POLICY, {PG1: Node(PG1, after, ADDRESS, {})}, {}))
         await until(lambda: after.looks and after.acts, "so is the second one")
-        one.request_stop()
+        supervisor.request_stop()
         await running
     assert before.acts == 1
     journal.close()
 
 
-async def test_what_the_file_says_by_now_is_compared_with_what_is_in_force(tmp_path):
+async def test_changed_configuration_file_is_reported_with_command_to_apply_it(tmp_path):
     path, key = tmp_path / "config.yaml", tmp_path / "key"
     key.touch(0o600)
     key.write_text("a key")
@@ -94,14 +94,14 @@ async def test_what_the_file_says_by_now_is_compared_with_what_is_in_force(tmp_p
     path.write_text(short)
     file, ours = ConfigurationFile(path, load(path)), DaemonHostReadiness()
     assert await file.compare("main", ours) == ours
-    for text, said, command in (
+    for text, problem, command in (
         (f"{short}    failover: {{cooldown: 7m}}\n", "was changed", "failoverd reload"),
         (f"{short}daemon: {{listen: '127.0.0.1:9'}}\n", "was changed", "systemctl restart"),
         (f"{short}nonsense: 1\n", "has a mistake now", "check"),
     ):
         path.write_text(text)
-        found = await file.compare("main", ours)
-        assert said in found.not_in_force
-        assert command in found.reload
+        readiness = await file.compare("main", ours)
+        assert problem in readiness.not_in_force
+        assert command in readiness.reload
     path.write_text(f"{short}# a remark\n")
     assert await file.compare("main", ours) == ours

@@ -1,4 +1,4 @@
-"""Where the demo finds PostgreSQL's programs; conda-forge is played by a server of this test."""
+"""How the demo finds PostgreSQL's programs. A local HTTP server stands in for conda-forge."""
 
 import functools
 import hashlib
@@ -18,7 +18,7 @@ NEEDED = binaries._REQUIRED_PROGRAMS
 
 
 def package():
-    """As conda packs it; each program says only which version it is."""
+    """Return a conda package whose programs only print their version."""
     program = b"#!/bin/sh\necho 'postgres (PostgreSQL) 18.6'\n"
     paths = [{"_path": f"bin/{name}", "path_type": "hardlink"} for name in NEEDED]
     index = {"name": "postgresql", "version": "18.6", "build": "0", "build_number": 0}
@@ -43,12 +43,12 @@ class Quiet(http.server.SimpleHTTPRequestHandler):
 
 @pytest.fixture
 def conda_forge(tmp_path, monkeypatch):
-    """What it serves, and a machine without a PostgreSQL."""
+    """Simulate a machine without PostgreSQL, and yield the directory that the channel serves."""
     served = tmp_path / "served"
-    there = served / "linux-64"
-    there.mkdir(parents=True)
-    (there / FILE).write_bytes(package())
-    pin(tmp_path, (there / FILE).read_bytes())
+    subdir = served / "linux-64"
+    subdir.mkdir(parents=True)
+    (subdir / FILE).write_bytes(package())
+    pin(tmp_path, (subdir / FILE).read_bytes())
     monkeypatch.setattr(binaries, "LOCK", tmp_path / "pinned")
     monkeypatch.setattr(binaries, "cache_directory", lambda: tmp_path / "cache")
     monkeypatch.setattr(binaries, "of_this_machine", lambda: ())
@@ -57,32 +57,32 @@ def conda_forge(tmp_path, monkeypatch):
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         monkeypatch.setattr(binaries, "CHANNEL", f"http://127.0.0.1:{server.server_port}")
-        yield there
+        yield subdir
         server.shutdown()
 
 
-def pin(place, content):
-    (place / "pinned").write_text(f"{hashlib.sha256(content).hexdigest()}  linux-64/{FILE}\n")
+def pin(directory, content):
+    (directory / "pinned").write_text(f"{hashlib.sha256(content).hexdigest()}  linux-64/{FILE}\n")
 
 
-def test_a_machine_without_postgresql_fetches_it_once_and_says_so(conda_forge):
-    told = []
-    found = binaries.find(tell=told.append)
-    assert found.version == "18.6"
-    assert len(told) == 1
+def test_missing_postgresql_is_downloaded_once_with_a_message(conda_forge):
+    messages = []
+    installed = binaries.find(tell=messages.append)
+    assert installed.version == "18.6"
+    assert len(messages) == 1
     (conda_forge / FILE).unlink()
-    assert binaries.find(tell=told.append) == found
-    assert len(told) == 1
+    assert binaries.find(tell=messages.append) == installed
+    assert len(messages) == 1
 
 
-def test_what_is_not_what_was_pinned_is_not_installed(conda_forge, tmp_path):
+def test_package_with_wrong_checksum_is_not_installed(conda_forge, tmp_path):
     pin(tmp_path, b"another one")
     with pytest.raises(PostgresFailed, match=r"(?s)hash.*Install your.*--postgres DIR"):
         binaries.find(tell=[].append)
     assert not list((tmp_path / "cache").glob("*/bin/postgres"))
 
 
-def test_the_machine_s_own_one_is_taken_first(conda_forge, monkeypatch, tmp_path):
+def test_installed_postgresql_is_preferred(conda_forge, monkeypatch, tmp_path):
     own = Binaries(tmp_path, "13.1")
     monkeypatch.setattr(binaries, "of_this_machine", lambda: (own,))
     assert binaries.find() == own

@@ -1,4 +1,4 @@
-"""What the demo tells of the daemon's log."""
+"""Which of the daemon's log lines the demo prints."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from failoverd.daemon.clusters import READINESS
 from failoverd.demo.narration import Narration
 
 
-def test_only_what_concerns_the_failover_that_is_watched_is_told(capsys):
+def test_narration_omits_readiness_messages(capsys):
     narration = Narration(None)
     for event, kind in (("a standby is missing", READINESS), ("pg2 takes over", "reply")):
         line = {"event": event, "kind": kind, "level": "warning"}
