@@ -1,16 +1,15 @@
-"""What leaves the process: people, programs and daemons of other versions rely on it.
+"""Compatibility with the first release, for everything that is stored or visible from outside.
 
-The code may be rearranged and renamed at will; these tests say where a name in it has become
-something that others know.
+Code may be moved and renamed freely. These tests fail when that changes a name that operators,
+programs or other versions of the daemon rely on.
 
 - `stored_shape.json`, `every_class.jsonl`: classes, fields and values in journals and in etcd.
-  `failoverd/record/stored_names.py` keeps their names where the code calls them otherwise.
-- `journal.sql.gz`, `etcd.json`: what a daemon of the first release has written.
+  `failoverd/journal/stored_names.py` maps renamed ones to their stored names.
+- `journal.sql.gz`, `etcd.json`: data written by a daemon of the first release.
 - `outputs.json`: metrics, keys of the HTTP documents, commands, log fields, variables for
-  operators' programs, the host program. Names and codes, never sentences.
+  operators' programs, and the host program's protocol. It has names and codes, never sentences.
 
-All of it is of the first release. There may be more by now, and nothing that was there may be gone;
-so these files are not written anew when something is added.
+Additions are allowed and removals are not, so these files are never regenerated.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ HERE = Path(__file__).parent
 
 @pytest.fixture(scope="session")
 def old_journal():
-    """SQL that makes it as the first release has left it."""
+    """Return the SQL dump of a journal written by the first release."""
     return gzip.decompress((HERE / "journal.sql.gz").read_bytes()).decode()
 
 
 @pytest.fixture(scope="session")
 def journal(old_journal, tmp_path_factory):
-    """Opened by the daemon of today."""
+    """Yield the first release's journal, opened by the current code."""
     directory = tmp_path_factory.mktemp("state")
     with closing(sqlite3.connect(directory / "journal.sqlite3")) as db:
         db.executescript(old_journal)
@@ -47,23 +46,23 @@ def journal(old_journal, tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def still_there():
-    """`still_there(name, found)`: whatever the first release had under that name is in `found`."""
+    """Return a function that asserts that `current` has everything recorded under `name`."""
     first_release = json.loads((HERE / "outputs.json").read_text())
 
-    def check(name, found):
-        assert list(_gone(first_release[name], json.loads(json.dumps(found)), name)) == []
+    def check(name, current):
+        assert list(_missing(first_release[name], json.loads(json.dumps(current)), name)) == []
 
     return check
 
 
-def _gone(was, now, where):
+def _missing(was, now, where):
     if isinstance(was, dict) and isinstance(now, dict):
         for key, value in was.items():
             if key in now:
-                yield from _gone(value, now[key], f"{where}: {key}")
+                yield from _missing(value, now[key], f"{where}: {key}")
             else:
                 yield f"{where}: {key}"
     elif isinstance(was, list) and isinstance(now, list):
-        yield from (f"{where}: {one}" for one in was if one not in now)
+        yield from (f"{where}: {item}" for item in was if item not in now)
     elif was != now:
         yield f"{where}: {was!r} is {now!r}"

@@ -1,4 +1,4 @@
-"""What the codec writes, by class and field, read from today's types."""
+"""Derives the stored form of journaled classes from their current types."""
 
 from __future__ import annotations
 
@@ -22,40 +22,40 @@ ROOTS = (Machine, ClusterView, JournalEntry, *typing.get_args(Event), Now, Polic
 
 
 def stored_shape() -> dict[str, Any]:
-    """`classes`: what each field may hold, by stored names. `enumerations`: their values."""
+    """Return the possible types of each field by stored name, and the values of each enum."""
     reached = reachable()
     return {
         "classes": {
             stored_class(kind): {
-                stored_field(kind, name): sorted({_word(one) for one in _parts(hint)})
+                stored_field(kind, name): sorted({_stored_type(part) for part in _parts(hint)})
                 for name, hint in _hints(kind).items()
             }
             for kind in reached
             if dataclasses.is_dataclass(kind)
         },
         "enumerations": sorted(
-            sorted(one.value for one in kind) for kind in reached if issubclass(kind, enum.Enum)
+            sorted(part.value for part in kind) for kind in reached if issubclass(kind, enum.Enum)
         ),
     }
 
 
 def reachable() -> list[type]:
-    """Classes of a stored value, by name, and enumerations."""
-    found: set[type] = set()
-    ahead = [*ROOTS]
-    while ahead:
-        kind = ahead.pop()
-        if kind in found:
+    """Return the dataclasses and enums that a stored value can contain, sorted by name."""
+    seen: set[type] = set()
+    pending = [*ROOTS]
+    while pending:
+        kind = pending.pop()
+        if kind in seen:
             continue
-        found.add(kind)
+        seen.add(kind)
         if dataclasses.is_dataclass(kind):
-            parts = [one for hint in _hints(kind).values() for one in _parts(hint)]
-            ahead += [one for one in parts if _is_ours(one)]
-    return sorted(found, key=lambda kind: kind.__name__)
+            parts = [part for hint in _hints(kind).values() for part in _parts(hint)]
+            pending += [part for part in parts if _is_ours(part)]
+    return sorted(seen, key=lambda kind: kind.__name__)
 
 
 def stored_examples() -> Mapping[str, tuple[type, str]]:
-    """One value of each class of the first release, every field set: its class, and its text."""
+    """Return the type and the JSON of a fully populated example of each first-release class."""
     kinds = {stored_class(kind): kind for kind in reachable() if dataclasses.is_dataclass(kind)}
     lines = Path(__file__).with_name("every_class.jsonl").read_text().splitlines()
     return {(name := json.loads(line)[TAG]): (kinds[name], line) for line in lines}
@@ -71,7 +71,7 @@ def _hints(kind: type) -> Mapping[str, Any]:
 
 
 def _parts(hint: Any) -> Iterator[Any]:
-    """Whatever an annotation is made of."""
+    """Yield the types that an annotation is composed of."""
     if isinstance(hint, NewType):
         yield from _parts(hint.__supertype__)
         return
@@ -81,8 +81,8 @@ def _parts(hint: Any) -> Iterator[Any]:
         return
     if isinstance(origin, type) and issubclass(origin, (tuple, frozenset, Mapping)):
         yield origin
-    for one in typing.get_args(hint):
-        yield from _parts(one)
+    for part in typing.get_args(hint):
+        yield from _parts(part)
 
 
 def _is_ours(kind: Any) -> bool:
@@ -91,8 +91,8 @@ def _is_ours(kind: Any) -> bool:
     return dataclasses.is_dataclass(kind) or issubclass(kind, enum.Enum)
 
 
-def _word(kind: Any) -> str:
-    """As JSON has it; an enumeration is text, whatever it is called."""
+def _stored_type(kind: Any) -> str:
+    """Return the JSON type or stored class name of `kind`. Every enum counts as text."""
     if _is_ours(kind) and dataclasses.is_dataclass(kind):
         return stored_class(kind)
     if kind is Ellipsis or issubclass(kind, (tuple, frozenset)):

@@ -1,4 +1,4 @@
-"""Names and codes that people, programs and other versions go by are those of the first release."""
+"""Every externally visible name and code of the first release still exists."""
 
 from __future__ import annotations
 
@@ -49,48 +49,48 @@ from tests.support.waiting import until
 
 
 def paths(document, where=""):
-    """Every key within a document, with the keys above it."""
+    """Yield the dotted path of every key in a document."""
     if isinstance(document, dict):
         for key, value in document.items():
             yield f"{where}{key}"
             yield from paths(value, f"{where}{key}.")
     elif isinstance(document, list | tuple):
-        for one in document:
-            yield from paths(one, where)
+        for item in document:
+            yield from paths(item, where)
 
 
 def all_paths(*documents):
-    return sorted({path for one in documents for path in paths(one)})
+    return sorted({path for item in documents for path in paths(item)})
 
 
-def test_metrics(still_there):
-    """After a failover; without buckets, and without what depends on the machine."""
+def test_metrics_are_compatible(still_there):
+    """Compare after a failover, without buckets and values that depend on the machine."""
     policy = replace(POLICY, targets={TargetName("haproxy"): TargetPolicy()})
     metrics = metrics_after(replace(failover(), policy=policy))
     metrics.notifying("webhook")
     text = b"".join(exposition(metrics)).decode()
-    found = {}
+    current = {}
     for family in text_string_to_metric_families(text):
         if family.name.startswith("failoverd_") and family.name != "failoverd_build_info":
-            found[family.name] = told = {"type": family.type, "labels": {}, "values": {}}
+            current[family.name] = series = {"type": family.type, "labels": {}, "values": {}}
             for sample in family.samples:
                 if not sample.name.endswith("_bucket"):
                     for name, value in sample.labels.items():
-                        told["labels"].setdefault(name, set()).add(value)
+                        series["labels"].setdefault(name, set()).add(value)
                     if sample.value:
                         labels = ",".join(f"{k}={v}" for k, v in sorted(sample.labels.items()))
-                        told["values"][f"{sample.name}{{{labels}}}"] = round(sample.value, 6)
-            told["labels"] = {name: sorted(values) for name, values in told["labels"].items()}
-    still_there("metrics", found)
+                        series["values"][f"{sample.name}{{{labels}}}"] = round(sample.value, 6)
+            series["labels"] = {name: sorted(values) for name, values in series["labels"].items()}
+    still_there("metrics", current)
     page = (Path(__file__).parents[2] / "docs" / "metrics.md").read_text()
     described = re.findall(r"^\| `(\w+)` \| (\w+) \| ([^|]*) \|", page, re.MULTILINE)
     still_there("metrics page", {name: [kind, labels] for name, kind, labels in described})
 
 
-def test_status_document(still_there, journal):
-    """Of every step in the old journal, and of one with all that may be there."""
+def test_status_document_is_compatible(still_there, journal):
+    """Compare at every step of the old journal, and with every optional part present."""
     with older_file(journal.older_files()[0]) as history:
-        decided = [one for one in all_records(history, "demo") if one.basis is not None]
+        decided = [item for item in all_records(history, "demo") if item.basis is not None]
     last = decided[-1]
     whole = replace(
         last.machine,
@@ -103,17 +103,17 @@ def test_status_document(still_there, journal):
         "status",
         all_paths(
             *(
-                status_document("demo", machine, one.basis.now, one.basis.policy)
-                for one, machine in (*((one, one.machine) for one in decided), (last, whole))
+                status_document("demo", machine, item.basis.now, item.basis.policy)
+                for item, machine in (*((item, item.machine) for item in decided), (last, whole))
             )
         ),
     )
 
 
-def test_other_documents(still_there, journal):
+def test_other_documents_are_compatible(still_there, journal):
     incidents = Incidents(journal)
     listed = incidents.listed("demo")
-    numbers = [one["id"] for one in listed]
+    numbers = [item["id"] for item in listed]
     story, survey = failover(), healthy()
     live = EventStream(story.now.wall)
     notices = []
@@ -127,73 +127,73 @@ def test_other_documents(still_there, journal):
     machine = story.steps[2][2]
     documents = {
         "incidents": listed,
-        "incident": [incidents.document("demo", one) for one in numbers],
-        "explanation": [incidents.explained("demo", one) for one in numbers],
-        "event": [one.told for one in live.recent()],
-        "notice": [one for one in notices if one is not None],
+        "incident": [incidents.document("demo", item) for item in numbers],
+        "explanation": [incidents.explained("demo", item) for item in numbers],
+        "event": [item.document for item in live.recent()],
+        "notice": [item for item in notices if item is not None],
         "leadership": leadership_document(LeadershipStatus("etcd", leads=True)),
         "readiness": readiness_document(run_checks(survey), survey.objectives, 1.0),
         "rehearsal": dry_run_document(machine, story.steps[2][4], POLICY, nodes(), order),
     }
-    still_there("documents", {name: all_paths(one) for name, one in documents.items()})
+    still_there("documents", {name: all_paths(item) for name, item in documents.items()})
 
 
 def codes(value):
-    """Figures and codes of a document, by key and by position: whatever is no sentence."""
+    """Return the numbers and codes in a document by key and position, without its sentences."""
     if isinstance(value, dict):
-        return {key: found for key, one in value.items() if (found := codes(one))}
+        return {key: current for key, item in value.items() if (current := codes(item))}
     if isinstance(value, list | tuple):
-        return codes({str(number): one for number, one in enumerate(value)})
+        return codes({str(number): item for number, item in enumerate(value)})
     return None if isinstance(value, str) and " " in value else value
 
 
-def test_an_old_incident_is_reported_as_it_was(still_there, journal):
+def test_old_incident_is_reported_with_the_same_codes(still_there, journal):
     incidents = Incidents(journal)
     reports, decisions = {}, {}
     for number in ("1", "2", "s62"):
         which = int(number) if number.isdecimal() else number
         reports[number] = codes(incidents.document("demo", which))
         explained = incidents.explained("demo", which)
-        for one in explained["decisions"]:
-            del one["differs"], one["ruled_out"]  # sentences and rows may have changed since
+        for item in explained["decisions"]:
+            # Sentences and diagnosis rules may have changed.
+            del item["differs"], item["ruled_out"]
         decisions[number] = codes(explained["decisions"])
     still_there("reports", reports)
     still_there("decisions", decisions)
 
 
-def test_http_routes(still_there):
+def test_http_routes_are_compatible(still_there):
     routes = control_application(Source()).router.routes()
-    still_there("routes", sorted({f"{one.method} {one.resource.canonical}" for one in routes}))
+    still_there("routes", sorted({f"{item.method} {item.resource.canonical}" for item in routes}))
 
 
-def test_configuration(still_there):
-    """Without its words: a configuration of the first release is taken as it was."""
+def test_configuration_schema_is_compatible(still_there):
+    """Descriptions and titles are ignored."""
 
     def bare(part):
         if isinstance(part, list):
-            return [bare(one) for one in part]
+            return [bare(item) for item in part]
         if not isinstance(part, dict):
             return part
-        told = {"description", "title"}
-        return {k: bare(v) for k, v in part.items() if k not in told or isinstance(v, dict)}
+        prose = {"description", "title"}
+        return {k: bare(v) for k, v in part.items() if k not in prose or isinstance(v, dict)}
 
     still_there("configuration", bare(schema()))
 
 
-def test_commands(still_there):
-    """What may be typed."""
+def test_commands_and_options_are_compatible(still_there):
 
     def typed(command):
-        params = [one.to_info_dict() for one in command.params]
+        params = [item.to_info_dict() for item in command.params]
         return {
-            " ".join([*one["opts"], *one["secondary_opts"]]): {
-                "kind": one["param_type_name"],
-                "required": one["required"],
-                "flag": one.get("is_flag", False),
-                "type": one["type"]["name"],
-                "choices": list(one["type"].get("choices", ())),
+            " ".join([*item["opts"], *item["secondary_opts"]]): {
+                "kind": item["param_type_name"],
+                "required": item["required"],
+                "flag": item.get("is_flag", False),
+                "type": item["type"]["name"],
+                "choices": list(item["type"].get("choices", ())),
             }
-            for one in params
+            for item in params
         }
 
     context = click.Context(cli)
@@ -203,7 +203,7 @@ def test_commands(still_there):
     )
 
 
-def test_exit_statuses(still_there, tmp_path):
+def test_exit_statuses_are_compatible(still_there, tmp_path):
     wrong = tmp_path / "config.yaml"
     wrong.write_text("clusters: 1\n")
     nobody = str(tmp_path / "nobody.sock")
@@ -214,11 +214,11 @@ def test_exit_statuses(still_there, tmp_path):
         "unreachable": ["--socket", nobody, "status"],
         "configuration": ["-c", str(wrong), "check"],
     }
-    found = {name: CliRunner().invoke(cli, words).exit_code for name, words in typed.items()}
-    still_there("exit statuses", found)
+    current = {name: CliRunner().invoke(cli, words).exit_code for name, words in typed.items()}
+    still_there("exit statuses", current)
 
 
-def test_log(still_there):
+def test_log_fields_are_compatible(still_there):
     reader, writer = os.pipe()
     log.start_logging("debug", "json", writer)
     tell(failover())
@@ -230,16 +230,16 @@ def test_log(still_there):
     still_there("message ids", {kind.value: message_id(kind) for kind in EntryKind})
 
 
-async def test_programs_of_operators(still_there, tmp_path):
-    """What is in the environment of each, and what a redirection reads."""
+async def test_input_of_operators_programs_is_compatible(still_there, tmp_path):
+    """Compare each program's environment variables, and the stdin of a redirect command."""
 
     def variables_in(file):
-        found = (line.partition("=")[0] for line in (tmp_path / file).read_text().splitlines())
-        return sorted(name for name in found if name.startswith("FAILOVERD_"))
+        current = (line.partition("=")[0] for line in (tmp_path / file).read_text().splitlines())
+        return sorted(name for name in current if name.startswith("FAILOVERD_"))
 
-    there = world(None)
-    there.nodes[PG2].arguments["data_dir"] = "/data"
-    fence = variables(Fence(PG2, StopMode.FAST, Epoch(3)), there, there.nodes[PG2])
+    context = world(None)
+    context.nodes[PG2].arguments["data_dir"] = "/data"
+    fence = variables(Fence(PG2, StopMode.FAST, Epoch(3)), context, context.nodes[PG2])
     await led(own(tmp_path, f"env >{tmp_path}/led; cat >{tmp_path}/read"))
     program = tmp_path / "tell"
     program.write_text(f"#!/bin/sh\nenv >{tmp_path}/new; mv {tmp_path}/new {tmp_path}/notified\n")
@@ -247,16 +247,16 @@ async def test_programs_of_operators(still_there, tmp_path):
     async with telling([{"command": {"argv": [str(program)]}}], tmp_path) as running:
         running.note(SAID)
         await until((tmp_path / "notified").exists, "it has run")
-    found = {
+    current = {
         "fence": sorted(fence),
         "redirect": variables_in("led"),
         "redirect reads": all_paths(json.loads((tmp_path / "read").read_text())),
         "notify": variables_in("notified"),
     }
-    still_there("programs", found)
+    still_there("programs", current)
 
 
-async def test_webhook(still_there, tmp_path):
+async def test_webhook_request_is_compatible(still_there, tmp_path):
     secret = tmp_path / "secret"
     secret.write_text("hunter2\n")
     async with hook([]) as (url, got):
@@ -268,28 +268,28 @@ async def test_webhook(still_there, tmp_path):
     still_there("webhook", {"headers": sorted(own_headers), "body": all_paths(json.loads(body))})
 
 
-def keys_said(text):
-    """By `say KEY VALUE KEY VALUE ...`, or printed as KEY=."""
+def reply_keys(text):
+    """Yield the keys that the script prints with `say KEY VALUE ...` or as `KEY=`."""
     yield from re.findall(r"(?:\bsay |printf ')([a-z_]+)\b", text)
     for pairs in re.findall(r'\bsay((?:[\s\\]+[a-z_]+ "[^"]*")+)', text):
         yield from re.findall(r'([a-z_]+) "[^"]*"', pairs)
 
 
-def test_host_program(still_there):
-    """It may be installed on hosts, as a file of another version."""
+def test_host_program_protocol_is_compatible(still_there):
+    """Hosts may have the program of another version installed."""
     text = source()
-    found = {
+    current = {
         "verbs": sorted(verbs()),
         "arguments": sorted(names()),
-        "answer": sorted(set(keys_said(text))),
+        "answer": sorted(set(reply_keys(text))),
         "files": sorted(set(re.findall(r"\bfailoverd\.(?:guard|received)\b", text))),
         "exit statuses": dict(re.findall(r"^EXIT_([A-Z_]+)=(\d+)$", text, re.MULTILINE)),
     }
-    still_there("host program", found)
+    still_there("host program", current)
 
 
-def test_an_argument_that_the_first_release_did_not_know_is_kept_from_its_program():
-    """Installed on hosts, it refuses the whole call for the sake of one."""
+def test_arguments_added_since_first_release_are_listed_as_newer():
+    """An installed program of the first release rejects any call with an unknown argument."""
     outputs = json.loads(Path(__file__).with_name("outputs.json").read_text())
     first = outputs["host program"]["arguments"]
     of_a_verb_of_its_own = {"segments"}

@@ -1,4 +1,4 @@
-"""What the first release has left on disk and in etcd is read, and written as it was."""
+"""Data that the first release stored on disk and in etcd is read and written identically."""
 
 from __future__ import annotations
 
@@ -52,9 +52,7 @@ COLUMNS = (
 
 
 @pytest.mark.parametrize(("column", "table", "kind"), COLUMNS)
-def test_every_row_of_an_old_journal_is_read_and_would_be_written_alike(
-    journal, column, table, kind
-):
+def test_every_row_of_old_journal_round_trips(journal, column, table, kind):
     with closing(sqlite3.connect(journal.path)) as db:
         rows = db.execute(f"SELECT {column} FROM {table} WHERE {column} IS NOT NULL").fetchall()
     assert rows
@@ -62,12 +60,12 @@ def test_every_row_of_an_old_journal_is_read_and_would_be_written_alike(
         assert dumps(loads(kind, text)) == text
 
 
-def test_each_class_is_read_and_written_alike():
+def test_every_stored_class_round_trips():
     for kind, text in stored_examples().values():
         assert dumps(loads(kind, text)) == text
 
 
-def test_a_daemon_goes_on_from_an_old_journal(journal):
+def test_machine_is_restored_from_old_journal(journal):
     machine = journal.latest("demo")
     assert isinstance(machine.state, Blocked)
     assert machine.state.reason is BlockReason.COOLDOWN
@@ -77,28 +75,30 @@ def test_a_daemon_goes_on_from_an_old_journal(journal):
 
 def test_old_incidents_are_listed_reported_and_explained(journal):
     incidents = Incidents(journal)
-    found = {one["id"]: (one["outcome"], one["trigger"]) for one in incidents.listed("demo")}
-    assert found[1] == ("succeeded", "automatic")
-    assert found[2] == ("succeeded", "switchover")
-    assert found["s62"] == ("refused", "automatic")
-    for number in found:
+    incidents_by_id = {
+        item["id"]: (item["outcome"], item["trigger"]) for item in incidents.listed("demo")
+    }
+    assert incidents_by_id[1] == ("succeeded", "automatic")
+    assert incidents_by_id[2] == ("succeeded", "switchover")
+    assert incidents_by_id["s62"] == ("refused", "automatic")
+    for number in incidents_by_id:
         assert incidents.text("demo", number, "markdown")
         assert incidents.text("demo", number, "svg")
         decisions = incidents.explained("demo", number)["decisions"]
         assert decisions
-        assert all(one["replayed"] for one in decisions)
-    done = [one["done"] for one in incidents.document("demo", 1)["procedure"]]
-    assert done.count(False) == 1  # no way of the applications is configured
+        assert all(item["replayed"] for item in decisions)
+    done = [item["done"] for item in incidents.document("demo", 1)["procedure"]]
+    assert done.count(False) == 1  # No redirect target is configured.
 
 
-def test_the_release_before_has_its_journal_back_as_it_left_it(old_journal, tmp_path):
+def test_documented_downgrade_restores_the_old_journal(old_journal, tmp_path):
     with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:
         db.executescript(old_journal)
         was = list(db.iterdump())
     Journal(tmp_path).close()
     (tmp_path / "journal.sqlite3-wal").write_text("of a daemon that was killed")
-    way_back = {"/var/lib/failoverd": str(tmp_path)}
-    commands = block("operation.md", "journal-before-1.sqlite3", __file__, **way_back)
+    paths = {"/var/lib/failoverd": str(tmp_path)}
+    commands = block("operation.md", "journal-before-1.sqlite3", __file__, **paths)
     subprocess.run(["sh", "-ec", commands], check=True)
     assert {file.name for file in tmp_path.glob("journal*")} == {"journal.sqlite3"}
     with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:
@@ -106,41 +106,49 @@ def test_the_release_before_has_its_journal_back_as_it_left_it(old_journal, tmp_
         assert list(db.iterdump()) == was
 
 
-def kept(key):
+def key_value(key):
     return KeyValue(IN_ETCD[key], 7, 7, 7)
 
 
-def test_what_daemons_tell_each_other_in_etcd_is_understood_and_written_alike():
-    assert read_leader(kept(f"{BELOW}leader")) == ("monitor1", "http://monitor1.example:9187/")
-    shared = read_shared(kept(f"{BELOW}machine"))
+def test_etcd_records_round_trip():
+    assert read_leader(key_value(f"{BELOW}leader")) == ("monitor1", "http://monitor1.example:9187/")
+    shared = read_shared(key_value(f"{BELOW}machine"))
     assert shared.machine.memory.primary == "pg2"
     assert dumps(shared.machine) == json.loads(shared.text)["machine"]
     (key,) = (key for key in IN_ETCD if key.startswith(f"{BELOW}daemons/"))
-    said = read_peer_report(IN_ETCD[key], Instant(100.0))
-    assert (said.name, said.primary, said.heard, said.blind) == ("monitor1", "pg1", False, False)
-    assert peer_report_text(said, Instant(100.0)) == IN_ETCD[key]
+    report = read_peer_report(IN_ETCD[key], Instant(100.0))
+    assert (report.name, report.primary, report.heard, report.blind) == (
+        "monitor1",
+        "pg1",
+        False,
+        False,
+    )
+    assert peer_report_text(report, Instant(100.0)) == IN_ETCD[key]
 
 
-def test_the_next_leader_takes_up_what_was_told_of_the_incident_and_tells_it_alike():
-    steps = {key: kept(key) for key in IN_ETCD if key.startswith(f"{BELOW}told/")}
+def test_shared_incident_log_round_trips():
+    steps = {key: key_value(key) for key in IN_ETCD if key.startswith(f"{BELOW}told/")}
     taken = SharedIncidentLog(BELOW).take_up(steps)
     assert len(taken) == len(steps) == 11
     machine = Machine()
-    telling = SharedIncidentLog(BELOW)
-    for (key, there), one in zip(sorted(steps.items()), taken, strict=True):
-        record = Record("demo", one.at, one.epoch, one.entry, machine)
-        assert telling.beside(record, Term(2)).puts == ((key, there.value),)
-        telling.written()
+    incident_log = SharedIncidentLog(BELOW)
+    for (key, stored), item in zip(sorted(steps.items()), taken, strict=True):
+        record = Record("demo", item.at, item.epoch, item.entry, machine)
+        assert incident_log.beside(record, Term(2)).puts == ((key, stored.value),)
+        incident_log.written()
 
 
-def test_etcd_has_the_keys_of_always(journal):
-    named, lease = DaemonIdentity("a", ""), EtcdLease(None, 5.0)
-    mine = EtcdLeadership("demo", "/failoverd/", named, lease, journal)
-    assert {mine._leader_key, mine._machine_key} == {f"{BELOW}leader", f"{BELOW}machine"}
-    assert mine._daemons == f"{BELOW}daemons/"
+def test_etcd_key_names_are_unchanged(journal):
+    identity, lease = DaemonIdentity("a", ""), EtcdLease(None, 5.0)
+    leadership = EtcdLeadership("demo", "/failoverd/", identity, lease, journal)
+    assert {leadership._leader_key, leadership._machine_key} == {
+        f"{BELOW}leader",
+        f"{BELOW}machine",
+    }
+    assert leadership._daemons == f"{BELOW}daemons/"
 
 
-def test_small_files_of_the_state_directory_are_read_and_written_alike(tmp_path):
+def test_term_and_notification_files_round_trip(tmp_path):
     terms, notice = tmp_path / "terms.json", tmp_path / "notifications/webhook" / f"{7:020d}.json"
     texts = {
         terms: '{"demo": ["3ce039c783c726e7", 12]}',
@@ -153,6 +161,6 @@ def test_small_files_of_the_state_directory_are_read_and_written_alike(tmp_path)
     assert Spool(tmp_path / "notifications").first("webhook").document == {"kind": "blocked"}
 
 
-def test_a_freeze_of_the_first_release_is_known_again():
-    """By the slot in the settings of the standby."""
+def test_frozen_slot_prefix_is_unchanged():
+    """The slot name identifies a standby that the first release froze."""
     assert FROZEN_SLOT == "failoverd_frozen_"

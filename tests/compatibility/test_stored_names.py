@@ -1,4 +1,4 @@
-"""Classes and fields may be renamed; journals and etcd hold them under the names of always."""
+"""Renamed classes and fields keep their original names in journals and in etcd."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ FIRST_RELEASE = json.loads(Path(__file__).with_name("stored_shape.json").read_te
 PLAIN = {"null", "boolean", "integer", "number", "text", "list", "object"}
 
 
-def test_what_the_first_release_stores_is_stored_alike():
-    """It may hold more kinds of states, events or effects than then; no less, no other data."""
+def test_stored_fields_of_first_release_keep_their_types():
+    """A field may gain new classes of states, events or effects, but no other type."""
     now = stored_shape()["classes"]
     for name, was in FIRST_RELEASE["classes"].items():
         assert was.keys() - now[name].keys() == set(), name
@@ -34,24 +34,28 @@ def test_what_the_first_release_stores_is_stored_alike():
             assert not added & PLAIN, f"{name}.{field}"
 
 
-def test_values_of_enumerations_are_those_of_the_first_release():
+def test_enum_values_of_first_release_still_exist():
     now = [set(values) for values in stored_shape()["enumerations"]]
-    gone = [was for was in FIRST_RELEASE["enumerations"] if not any(set(was) <= one for one in now)]
+    gone = [
+        was
+        for was in FIRST_RELEASE["enumerations"]
+        if not any(set(was) <= values_now for values_now in now)
+    ]
     assert gone == []
 
 
-def test_a_field_that_the_first_release_did_not_know_is_left_out_where_it_has_its_default():
-    """To be written into `ADDED`; without a default, an older journal could not be read."""
+def test_new_field_has_a_default_and_is_listed_as_added():
+    """Without a default, an older journal could not be read."""
     for kind in filter(dataclasses.is_dataclass, reachable()):
-        known = FIRST_RELEASE["classes"].get(stored_class(kind))
-        for field in dataclasses.fields(kind) if known is not None else ():
-            if stored_field(kind, field.name) not in known:
+        original = FIRST_RELEASE["classes"].get(stored_class(kind))
+        for field in dataclasses.fields(kind) if original is not None else ():
+            if stored_field(kind, field.name) not in original:
                 assert is_added(kind, field.name), f"{kind.__name__}.{field.name}"
-                made = (field.default, field.default_factory)
-                assert made != (dataclasses.MISSING, dataclasses.MISSING), field.name
+                defaults = (field.default, field.default_factory)
+                assert defaults != (dataclasses.MISSING, dataclasses.MISSING), field.name
 
 
-def test_the_tables_name_only_what_there_is():
+def test_stored_name_tables_refer_only_to_existing_names():
     fields = {
         kind.__name__: {field.name for field in dataclasses.fields(kind)}
         for kind in reachable()
@@ -73,7 +77,7 @@ class Other:
     pass
 
 
-def test_what_was_renamed_is_written_and_read_by_its_stored_name(monkeypatch):
+def test_renamed_class_and_field_use_their_stored_names(monkeypatch):
     monkeypatch.setattr(stored_names, "CLASSES", {"Renamed": "Old"})
     monkeypatch.setattr(stored_names, "FIELDS", {"Renamed": {"new": "old"}})
     monkeypatch.setattr(stored_names, "ADDED", {"Renamed": {"later"}})
@@ -84,7 +88,7 @@ def test_what_was_renamed_is_written_and_read_by_its_stored_name(monkeypatch):
         assert decode(Renamed | Other, encode(value)) == value
 
 
-def test_every_kind_has_the_word_that_people_and_programs_know_it_by():
+def test_every_result_effect_command_and_state_has_an_external_name():
     assert set(ANSWERS) == set(typing.get_args(Result))
     assert set(ANSWERS.values()) >= set(FIRST_RELEASE["answers"])
     assert set(WANTED) == set(PERFORMED_BY) == set(typing.get_args(Effect))

@@ -10,7 +10,7 @@ from tests.sim.simulation import Simulation
 
 @pytest.fixture(scope="module")
 def journaled() -> list[str]:
-    """Machines as a failover leaves them in the journal, one for each record."""
+    """Return each encoded machine that a simulated failover writes to the journal."""
     records: list[str] = []
     simulation = Simulation(plan(CRASH))
     simulation.kernel.run_until(1.0)

@@ -33,12 +33,12 @@ LIKELY = {
 
 
 class OddHost:
-    """Answers each call with exit status and nonce, and with whatever it was given to say."""
+    """A host whose replies have a valid nonce, the given exit status and the given fields."""
 
     node = PG1
 
-    def __init__(self, said: dict[str, str | None], status: int) -> None:
-        fields = {**LIKELY, **said}
+    def __init__(self, overrides: dict[str, str | None], status: int) -> None:
+        fields = {**LIKELY, **overrides}
         self._lines = "".join(f"{k}={v}\n" for k, v in fields.items() if v is not None)
         self._status = status
 
@@ -57,11 +57,11 @@ class OddHost:
         pass
 
 
-# What is no PostgreSQL, or a broken one, on the port.
+# A broken PostgreSQL server, or another program listening on its port.
 
 
 class OddServer:
-    """Answers each connection with the bytes that it was given, and hangs up."""
+    """Sends `says` to each connection and then closes it."""
 
     def __init__(self) -> None:
         self.says = b""

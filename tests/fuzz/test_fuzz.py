@@ -1,4 +1,4 @@
-"""What comes from outside, as nobody would write it: no traceback, nothing believed too soon."""
+"""Malformed external input is rejected with a clear error, never with a traceback."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ ANYTHING = st.recursive(
 @BOUNDED
 @given(st.text() | st.binary().map(lambda b: b.decode("latin-1")))
 @example("1e999")
-def test_a_journal_record_of_any_text_is_refused_in_words(text):
+def test_arbitrary_text_is_rejected_as_journal_record(text):
     with pytest.raises(RecordError):
         loads(Machine, text)
 
 
 @BOUNDED
 @given(data=st.data())
-def test_a_journal_record_with_anything_in_it_is_refused_or_is_what_it_says(journaled, data):
+def test_mutated_journal_record_is_rejected_or_round_trips(journaled, data):
     record = json.loads(data.draw(st.sampled_from(journaled)))
     here, key = record, None
     while isinstance(here, dict | list) and here:
@@ -72,7 +72,7 @@ def test_a_journal_record_with_anything_in_it_is_refused_or_is_what_it_says(jour
 
 
 @pytest.mark.long
-def test_brackets_without_end_are_refused_in_words():
+def test_deeply_nested_input_is_rejected_with_short_error():
     for text in ("[" * 100_000, '{"a":' * 100_000):
         with pytest.raises(RecordError) as refused:
             loads(Machine, text)
@@ -97,14 +97,14 @@ def refused_or_read(text: str) -> None:
 @given(st.text())
 @example("a: &a [*a]")
 @example("clusters: {main: {nodes: !!python/object:os.system x}}")
-def test_a_configuration_of_any_text_is_refused_in_words(text):
+def test_arbitrary_configuration_text_raises_only_configuration_errors(text):
     refused_or_read(text)
 
 
 @pytest.mark.long
 @BOUNDED
 @given(data=st.data())
-def test_the_example_with_any_line_changed_is_read_or_refused_in_words(data):
+def test_mutated_example_configuration_raises_only_configuration_errors(data):
     lines = (ROOT / "config.yaml").read_text().splitlines()
     n = data.draw(st.integers(0, len(lines) - 1))
     head, colon, _ = lines[n].partition(":")
@@ -113,7 +113,7 @@ def test_the_example_with_any_line_changed_is_read_or_refused_in_words(data):
     refused_or_read("\n".join(lines))
 
 
-# What a host answers.
+# Replies from a host.
 
 NONCE = "0123456789abcdef"
 CALL = Call(NodeName("pg1"), "status", {}, NONCE)
@@ -127,7 +127,7 @@ WHOLE = {
 
 @BOUNDED
 @given(st.none() | st.integers(-20, 300), st.text())
-def test_an_answer_without_our_nonce_is_never_done(exit_status, output):
+def test_reply_without_nonce_is_never_successful(exit_status, output):
     answer = CALL.answer(exit_status, output, 0.1)
     assert not answer.done
     assert host_facts(answer, Instant(1.0)) is None
@@ -137,9 +137,9 @@ def test_an_answer_without_our_nonce_is_never_done(exit_status, output):
 @given(st.sampled_from(sorted(WHOLE)), st.text(max_size=30) | st.sampled_from(
     ["nan", "inf", "-1", "1e400", "9" * 5000, "0/", "FFFFFFFFF/0", "yes", "ours", "S 10", "10"]
 ))  # fmt: skip
-def test_facts_of_a_host_are_whole_and_finite_or_none_at_all(key, value):
-    said = "".join(f"{k}={value if k == key else v}\n" for k, v in WHOLE.items())
-    answer = CALL.answer(0, f"begin={NONCE}\n{said}nonce={NONCE}\n", 0.1)
+def test_host_facts_are_complete_and_finite_or_absent(key, value):
+    output = "".join(f"{k}={value if k == key else v}\n" for k, v in WHOLE.items())
+    answer = CALL.answer(0, f"begin={NONCE}\n{output}nonce={NONCE}\n", 0.1)
     facts = host_facts(answer, Instant(1.0))
     if facts is not None:
         assert math.isfinite(facts.uptime_s)
@@ -151,18 +151,18 @@ def test_facts_of_a_host_are_whole_and_finite_or_none_at_all(key, value):
 @given(
     st.lists(st.sampled_from([*WHOLE, f"begin={NONCE}", f"nonce={NONCE}", "", "="]), max_size=30)
 )
-def test_an_answer_cut_and_mixed_in_any_way_gives_no_half_facts(parts):
+def test_truncated_or_shuffled_reply_gives_no_partial_facts(parts):
     lines = [f"{part}={WHOLE[part]}" if part in WHOLE else part for part in parts]
     answer = CALL.answer(0, "\n".join(lines), 0.1)
-    said = [line for line in lines if line]  # newlines behind the last line are no part of it
-    assert answer.outcome is not Outcome.OK or said[-1:] == [f"nonce={NONCE}"]
+    non_empty = [line for line in lines if line]  # Trailing newlines are not part of the reply.
+    assert answer.outcome is not Outcome.OK or non_empty[-1:] == [f"nonce={NONCE}"]
     facts = host_facts(answer, Instant(1.0))
     if facts is not None:
         assert facts.system_identifier == "7"
         assert facts.listener
 
 
-# What a server answers: what can be null in it may be.
+# Rows from a server, in which every nullable column may be null.
 
 
 def nullable(of: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
@@ -204,26 +204,26 @@ ROW = st.fixed_dictionaries({
 
 @BOUNDED
 @given(ROW)
-def test_a_row_of_a_server_with_anything_null_is_read_and_can_be_journaled(row):
+def test_server_row_with_nulls_is_parsed_and_encodable(row):
     facts = server_facts(row, Instant(1.0))
     assert dumps(facts)
     assert facts.receiver is None or facts.receiver.status is not None
 
 
-# What is told to Prometheus.
+# Metrics.
 
 
 @pytest.mark.long
 @BOUNDED
 @given(st.text(max_size=20), st.lists(st.text(min_size=1, max_size=20), min_size=1, max_size=3))
-def test_metrics_of_any_names_are_read_back_as_they_are(cluster, names):
+def test_arbitrary_names_survive_metrics_exposition(cluster, names):
     metrics = Metrics()
     policy = Policy(nodes={NodeName(n): NodePolicy(n) for n in names})
     metrics.add(cluster, policy)
-    found = {
+    node_labels = {
         sample.labels["node"]
         for family in text_string_to_metric_families(b"".join(exposition(metrics)).decode())
         for sample in family.samples
         if sample.name == "failoverd_node_up" and sample.labels["cluster"] == cluster
     }
-    assert found == set(names)
+    assert node_labels == set(names)

@@ -1,6 +1,6 @@
-"""Whatever a host or a server answers to an effect: a result in words, and never a traceback.
+"""An effect returns a result for any reply from a host or a server.
 
-A failure that nobody expected ends the daemon, so no answer from outside may be one.
+An unexpected exception stops the daemon, so no external reply may cause one.
 """
 
 from __future__ import annotations
@@ -67,7 +67,8 @@ from tests.fuzz.odd_peers import (
 )
 
 pytestmark = pytest.mark.filterwarnings(
-    "ignore::pytest.PytestUnraisableExceptionWarning"  # asyncpg's, of connections half made
+    # Raised by asyncpg for half-open connections.
+    "ignore::pytest.PytestUnraisableExceptionWarning"
 )
 
 BOUNDED = settings(
@@ -122,10 +123,10 @@ ODDITIES = ("nan", "gA==", "!", "9" * 5000, "1e400", "\x00", "²", "-1")
 
 @pytest.mark.long
 @pytest.mark.parametrize("effect", EFFECTS, ids=lambda effect: type(effect).__name__)
-def test_whatever_a_host_answers_an_effect_has_a_result_that_can_be_journaled(effect):
-    """One answer at a time is odd: the others let it come as far as where that one is read."""
+def test_effect_returns_encodable_result_when_one_field_is_malformed(effect):
+    """The other fields stay valid, so that the effect gets far enough to read the malformed one."""
 
-    async def all_of_them():
+    async def try_every_field():
         for key, value in itertools.product(LIKELY, ODDITIES):
             odd = world(OddHost({key: value}, 0), 1)
             async with asyncio.timeout(20):
@@ -133,17 +134,17 @@ def test_whatever_a_host_answers_an_effect_has_a_result_that_can_be_journaled(ef
             assert dumps(Replied(1, effect, result)), (key, value)
             assert result.evidence.sentence, (key, value)
 
-    asyncio.run(all_of_them())
+    asyncio.run(try_every_field())
 
 
 @BOUNDED
 @given(effect=st.sampled_from(EFFECTS), said=SAID, status=st.sampled_from([0, 1, 3, 5, 124]))
-def test_an_answer_of_which_much_is_odd_has_a_result_too(effect, said, status):
-    async def done():
+def test_effect_returns_encodable_result_when_many_fields_are_malformed(effect, said, status):
+    async def run():
         async with asyncio.timeout(20):
             return await perform(effect, world(OddHost(said, status), 1))
 
-    assert dumps(asyncio.run(done()))
+    assert dumps(asyncio.run(run()))
 
 
 @pytest.fixture(scope="module")
@@ -158,15 +159,15 @@ def server():
 @example(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 @example(b"R\xff\xff\xff\xff")
 @example(message(b"E", b"SFATAL\x00C\xff\xff\xff\x00M\xff\x00\x00"))
-def test_what_is_no_postgresql_on_the_port_is_a_look_that_failed(server, said):
+def test_non_postgresql_reply_is_a_failed_probe(server, said):
     server.says = said
 
-    async def looked():
+    async def probe():
         address = SqlAddress("127.0.0.1", server.port, "u", "d", lambda: "x", "disable")
         async with asyncio.timeout(10):
             return await connect(address, monotonic, 2.0)
 
-    look, session = asyncio.run(looked())
+    look, session = asyncio.run(probe())
     assert session is None
     assert not look.ok
     assert math.isfinite(look.ended_at)
@@ -178,15 +179,15 @@ def test_what_is_no_postgresql_on_the_port_is_a_look_that_failed(server, said):
 @given(ODD)
 @example(b"")
 @example(message(b"E", b"SERROR\x00CXXXXX\x00Mno\x00\x00"))
-def test_a_server_that_loses_its_mind_after_the_login_promotes_and_confirms_nothing(server, said):
+def test_malformed_reply_after_login_fails_promote_and_confirm(server, said):
     server.says = LOGGED_IN + said
 
-    async def done():
-        asked = world(OddHost({}, 0), server.port)
+    async def run():
+        context = world(OddHost({}, 0), server.port)
         effects = (Promote(PG2, PROOF, AT, EPOCH), Confirm(PG2, ONE))
         async with asyncio.timeout(20):
-            return [await perform(effect, asked) for effect in effects]
+            return [await perform(effect, context) for effect in effects]
 
-    for result in asyncio.run(done()):
+    for result in asyncio.run(run()):
         assert type(result).__name__ in ("EffectFailed", "StillAlive")
         assert dumps(result)

@@ -1,6 +1,6 @@
-"""Whatever etcd answers, and whatever stands in it: a refusal in words, and never a traceback.
+"""Malformed etcd replies and values are rejected with a clear error.
 
-What nobody expected ends the daemon; so nothing that somebody else has written may be that.
+An unexpected exception stops the daemon, so nothing that others can write may cause one.
 """
 
 from __future__ import annotations
@@ -77,11 +77,11 @@ WHOLE: dict[str, object] = {
 RIGHT = sorted(set(WHOLE) - {"error", "message", "code"})
 
 
-# What a member answers.
+# Replies from an etcd member.
 
 
 class OddMember:
-    """Answers each question with the status and the bytes that it was given."""
+    """Answers every request with `status` and the body `says`."""
 
     def __init__(self) -> None:
         member = self
@@ -119,8 +119,8 @@ PASSWORD_FILE = __file__
 PASSWORD = Path(__file__).read_text().partition("\n")[0]
 
 
-async def asked_everything(url: str, user: str | None) -> list[object]:
-    """What came of each question that there is."""
+async def send_all_requests(url: str, user: str | None) -> list[object]:
+    """Send every kind of request and return the results of those that succeed."""
     client = EtcdClient(at(url, user=user, password_file=PASSWORD_FILE if user else None))
     answers: list[object] = []
     for question in (
@@ -144,10 +144,10 @@ async def asked_everything(url: str, user: str | None) -> list[object]:
     return answers
 
 
-def usable(answers: list[object]) -> None:
-    """What is believed of an answer can be counted with."""
-    for one in answers:
-        match one:
+def assert_valid(answers: list[object]) -> None:
+    """Assert that every accepted result has a valid type and range."""
+    for item in answers:
+        match item:
             case GrantedLease(lease=lease, ttl_s=ttl_s):
                 assert type(lease) is int
                 assert lease > 0
@@ -155,13 +155,13 @@ def usable(answers: list[object]) -> None:
             case bool() | None:
                 pass
             case int() | float():
-                assert 0 <= one < 2**63
+                assert 0 <= item < 2**63
             case Refused(found=found):
-                usable([found])
+                assert_valid([found])
             case dict():
-                assert all(isinstance(kept, KeyValue) for kept in one.values())
+                assert all(isinstance(kept, KeyValue) for kept in item.values())
             case _:
-                pytest.fail(f"nothing that a client answers: {one!r}")
+                pytest.fail(f"nothing that a client answers: {item!r}")
 
 
 @pytest.mark.long
@@ -174,9 +174,9 @@ def usable(answers: list[object]) -> None:
 @example(body=DEEP.encode(), status=200, user=None)
 @example(body=b"", status=200, user=None)
 @example(body=b"\xff{}", status=200, user=None)
-def test_an_answer_of_any_bytes_is_a_failure_in_words_or_nothing_worse(member, body, status, user):
+def test_arbitrary_reply_body_fails_cleanly_or_gives_valid_result(member, body, status, user):
     member.status, member.says = status, body
-    usable(asyncio.run(asked_everything(member.url, user)))
+    assert_valid(asyncio.run(send_all_requests(member.url, user)))
 
 
 @pytest.mark.long
@@ -196,25 +196,23 @@ def test_an_answer_of_any_bytes_is_a_failure_in_words_or_nothing_worse(member, b
 @example(changed={"code": []}, left_out=set(), status=400, user=None)
 @example(changed={"kvs": None}, left_out=set(), status=200, user=None)
 @example(changed={"header": None}, left_out=set(), status=200, user=None)
-def test_an_answer_with_anything_in_it_is_understood_or_refused_in_words(
-    member, changed, left_out, status, user
-):
-    said = {key: WHOLE[key] for key in RIGHT if key not in left_out} | changed
-    member.status, member.says = status, json.dumps(said).encode()
-    usable(asyncio.run(asked_everything(member.url, user)))
+def test_mutated_reply_fails_cleanly_or_gives_valid_result(member, changed, left_out, status, user):
+    reply = {key: WHOLE[key] for key in RIGHT if key not in left_out} | changed
+    member.status, member.says = status, json.dumps(reply).encode()
+    assert_valid(asyncio.run(send_all_requests(member.url, user)))
 
 
 @pytest.mark.long
 @BOUNDED
 @given(spoilt=st.sampled_from(sorted(LEADER)), value=ANYTHING)
-def test_a_key_of_which_anything_is_odd_is_understood_or_refused_in_words(member, spoilt, value):
+def test_mutated_key_fails_cleanly_or_gives_valid_result(member, spoilt, value):
     odd = {**LEADER, spoilt: value}
-    said = {**WHOLE, "kvs": [odd], "responses": [{"response_range": {"kvs": [odd]}}]}
+    reply = {**WHOLE, "kvs": [odd], "responses": [{"response_range": {"kvs": [odd]}}]}
     for key in ("error", "message", "code"):
-        said.pop(key)
+        reply.pop(key)
     for succeeded in (True, False):
-        member.status, member.says = 200, json.dumps({**said, "succeeded": succeeded}).encode()
-        usable(asyncio.run(asked_everything(member.url, None)))
+        member.status, member.says = 200, json.dumps({**reply, "succeeded": succeeded}).encode()
+        assert_valid(asyncio.run(send_all_requests(member.url, None)))
 
 
 @BOUNDED
@@ -222,7 +220,7 @@ def test_a_key_of_which_anything_is_odd_is_understood_or_refused_in_words(member
 @example(changed={"TTL": 10**400})
 @example(changed={"TTL": "3000000000"})
 @example(changed={"ID": "0"})
-def test_a_lease_is_never_longer_than_was_asked_for_and_never_one_without_a_number(member, changed):
+def test_lease_has_an_id_and_never_outlasts_requested_ttl(member, changed):
     right = {key: WHOLE[key] for key in ("ID", "TTL", "result")}
     member.status, member.says = 200, json.dumps({**right, **changed}).encode()
 
@@ -245,13 +243,13 @@ def test_a_lease_is_never_longer_than_was_asked_for_and_never_one_without_a_numb
     assert not may_act(held, Instant(lease.renewed_at + 5.0))
 
 
-# What stands in it, written by whoever can.
+# Values in etcd, which anyone with write access can change.
 
 SHARED = {"version": 1, "group": "c0ffee", "terms_from": 3}
 SAID = {"name": "monitor2", "primary": "pg1", "heard": True, "blind": False, "age_s": 0.2}
 
 
-def kept(text: str) -> KeyValue:
+def key_value(text: str) -> KeyValue:
     return KeyValue(text, 5, 9, 0)
 
 
@@ -259,13 +257,13 @@ def kept(text: str) -> KeyValue:
 @given(text=st.text(max_size=40) | ANYTHING.map(json.dumps))
 @example(text=DEEP)
 @example(text="")
-def test_a_value_of_any_text_is_read_or_refused_in_words(text):
+def test_arbitrary_value_is_parsed_or_rejected_cleanly(text):
     with contextlib.suppress(RecordError):
-        assert isinstance(read_shared(kept(text)), SharedMachine)
-    name, address = read_leader(kept(text))
+        assert isinstance(read_shared(key_value(text)), SharedMachine)
+    name, address = read_leader(key_value(text))
     assert (name + address).isprintable()
-    said = read_peer_report(text, Instant(100.0))
-    assert said is None or isinstance(said, DaemonReport)
+    report = read_peer_report(text, Instant(100.0))
+    assert report is None or isinstance(report, DaemonReport)
 
 
 @BOUNDED
@@ -276,15 +274,15 @@ def test_a_value_of_any_text_is_read_or_refused_in_words(text):
 @example(changed={"age_s": True})
 @example(changed={"name": "a\nb", "address": "http://x/\x1b[31m"})
 @example(changed={"primary": "\ud800"})
-def test_what_another_daemon_says_can_be_journaled_or_is_not_believed(changed):
+def test_mutated_peer_report_is_encodable_or_ignored(changed):
     text = json.dumps({**SAID, **changed})
-    said = read_peer_report(text, Instant(100.0))
-    if said is not None:
-        assert dumps(ClusterView({}, daemons={"x": said}))
-        assert said.looked_at <= 100.0
-        assert said.name.isprintable()
-        assert len(said.name) <= 200
-    name, address = read_leader(kept(text))
+    report = read_peer_report(text, Instant(100.0))
+    if report is not None:
+        assert dumps(ClusterView({}, daemons={"x": report}))
+        assert report.looked_at <= 100.0
+        assert report.name.isprintable()
+        assert len(report.name) <= 200
+    name, address = read_leader(key_value(text))
     assert (name + address).isprintable()
     assert len(name + address) <= 400
 
@@ -299,13 +297,11 @@ def test_what_another_daemon_says_can_be_journaled_or_is_not_believed(changed):
 @example(changed={"terms_from": True}, left_out=set())
 @example(changed={"group": "a b; c"}, left_out=set())
 @example(changed={"machine": DEEP}, left_out=set())
-def test_a_shared_journal_with_anything_in_it_names_a_group_and_a_term_or_is_refused_in_words(
-    changed, left_out
-):
+def test_mutated_shared_machine_has_valid_term_or_is_rejected(changed, left_out):
     whole = {**SHARED, "machine": dumps(Machine())}
-    said = {key: value for key, value in whole.items() if key not in left_out} | changed
+    document = {key: value for key, value in whole.items() if key not in left_out} | changed
     try:
-        shared = read_shared(kept(json.dumps(said)))
+        shared = read_shared(key_value(json.dumps(document)))
     except RecordError as refused:
         assert len(str(refused)) < 500
         return
@@ -330,11 +326,13 @@ TOLD = {"version": 1, "at": 1.7e9, "epoch": 3, "entry": encode(
 @example(changed={"at": 1e999}, key="1-1/1")
 @example(changed={"epoch": 2**63}, key="1-1/1")
 @example(changed={"salvaged_bytes": True}, key="1-1/1")
-def test_what_a_leader_has_told_can_be_journaled_by_the_next_one_or_is_left_out(changed, key):
+def test_mutated_incident_entry_is_encodable_or_ignored(changed, key):
     entry = {**TOLD["entry"], **{k: v for k, v in changed.items() if k in TOLD["entry"]}}
-    said = {**TOLD, **{k: v for k, v in changed.items() if k in TOLD}, "entry": entry}
-    told = SharedIncidentLog("/t/main/")
-    for one in told.take_up({f"{told.below}{key}": kept(json.dumps(said))}):
-        assert dumps(one.entry)
-        assert 0 <= one.epoch < 2**63
-        assert 0 <= one.at < 1e12
+    document = {**TOLD, **{k: v for k, v in changed.items() if k in TOLD}, "entry": entry}
+    incident_log = SharedIncidentLog("/t/main/")
+    for item in incident_log.take_up(
+        {f"{incident_log.below}{key}": key_value(json.dumps(document))}
+    ):
+        assert dumps(item.entry)
+        assert 0 <= item.epoch < 2**63
+        assert 0 <= item.at < 1e12

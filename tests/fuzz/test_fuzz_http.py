@@ -1,4 +1,4 @@
-"""What is sent to the control socket is answered in words, and what is taken can be journaled."""
+"""The control socket answers any request, and accepts only commands that can be journaled."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ PATHS = st.lists(
 
 
 class Journaling:
-    """Takes what a daemon takes, and journals it as a daemon does."""
+    """Accepts every command and encodes it as the daemon's journal would."""
 
     def __init__(self) -> None:
         self.taken: list[Command] = []
@@ -81,7 +81,7 @@ class Journaling:
 
 
 @pytest.fixture(scope="module")
-def asked(tmp_path_factory) -> Iterator[tuple[Path, Journaling]]:
+def control(tmp_path_factory) -> Iterator[tuple[Path, Journaling]]:
     path, target = tmp_path_factory.mktemp("control") / "control.sock", Journaling()
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
@@ -94,7 +94,7 @@ def asked(tmp_path_factory) -> Iterator[tuple[Path, Journaling]]:
 
 
 def exchange(path: Path, request: bytes, *, say_no_more: bool = False) -> bytes:
-    """All that comes back until the other end hangs up."""
+    """Send the request and return everything received until the server closes the connection."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(10)
         connection.connect(str(path))
@@ -109,18 +109,18 @@ def exchange(path: Path, request: bytes, *, say_no_more: bool = False) -> bytes:
 def post(path: Path, verb: str, body: bytes, kind: str = "application/json") -> tuple[int, dict]:
     head = f"POST /api/v1/clusters/main/{verb} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"
     head += f"Content-Type: {kind}\r\nContent-Length: {len(body)}\r\n\r\n"
-    return answered(exchange(path, head.encode() + body))
+    return parse_response(exchange(path, head.encode() + body))
 
 
-def answered(raw: bytes) -> tuple[int, dict]:
+def parse_response(raw: bytes) -> tuple[int, dict]:
     head, _, body = raw.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1."), raw[:100]
     return int(head.split()[1]), json.loads(body) if b"application/json" in head else {}
 
 
 def still_serves(path: Path) -> bool:
-    status, said = answered(exchange(path, b"GET /healthz HTTP/1.0\r\n\r\n"))
-    return status == http.client.OK and said["ok"]
+    status, reply = parse_response(exchange(path, b"GET /healthz HTTP/1.0\r\n\r\n"))
+    return status == http.client.OK and reply["ok"]
 
 
 @BOUNDED
@@ -129,13 +129,13 @@ def still_serves(path: Path) -> bool:
 @example(verb="pause", body={"for_s": 10**400})
 @example(verb="switchover", body={"at": float("inf")})
 @example(verb="failover", body={"accept_loss_bytes": True})
-def test_what_is_asked_for_can_be_journaled_or_is_refused_in_words(asked, verb, body):
-    path, target = asked
+def test_command_is_encodable_or_rejected_as_bad_request(control, verb, body):
+    path, target = control
     before = len(target.taken)
-    status, said = post(path, verb, json.dumps(body).encode())
-    assert status in (200, 400), (status, said)
+    status, reply = post(path, verb, json.dumps(body).encode())
+    assert status in (200, 400), (status, reply)
     if status == http.client.BAD_REQUEST:
-        assert said["message"].startswith("bad request: ")
+        assert reply["message"].startswith("bad request: ")
         assert len(target.taken) == before
     for command in target.taken[before:]:
         if isinstance(command, OperatorFailover):
@@ -152,32 +152,32 @@ def test_what_is_asked_for_can_be_journaled_or_is_refused_in_words(asked, verb, 
 )
 @example(verb="ack", body=b"{}", kind="application/json; charset=no-such")
 @example(verb="ack", body=b"[" * 60_000, kind="application/json")
-def test_a_body_of_any_bytes_is_answered_in_words(asked, verb, body, kind):
-    path, _ = asked
-    status, said = post(path, verb, body, kind)
-    assert status in (200, 400), (status, said)
-    assert said
+def test_arbitrary_body_gets_json_reply(control, verb, body, kind):
+    path, _ = control
+    status, reply = post(path, verb, body, kind)
+    assert status in (200, 400), (status, reply)
+    assert reply
 
 
 @BOUNDED
 @given(st.binary(max_size=200) | st.binary(max_size=80).map(lambda b: b"GET /" + b + b"\r\n\r\n"))
-def test_bytes_that_are_no_request_leave_the_daemon_serving(asked, request_bytes):
-    path, _ = asked
+def test_malformed_request_does_not_stop_the_server(control, request_bytes):
+    path, _ = control
     exchange(path, request_bytes, say_no_more=True)
     assert still_serves(path)
 
 
 @BOUNDED
 @given(first=st.sampled_from(["api", "clusters", "primary", "replica"]), parts=PATHS)
-def test_no_path_is_an_error_of_ours(asked, first, parts):
-    path, _ = asked
+def test_no_path_causes_a_server_error(control, first, parts):
+    path, _ = control
     target = f"/{'/'.join([first, *parts])}".encode()
-    status, _ = answered(exchange(path, b"GET " + target + b" HTTP/1.0\r\n\r\n"))
+    status, _ = parse_response(exchange(path, b"GET " + target + b" HTTP/1.0\r\n\r\n"))
     assert status < http.client.INTERNAL_SERVER_ERROR
 
 
-def test_a_request_too_large_is_refused_in_words(asked):
-    path, _ = asked
-    status, said = post(path, "ack", b'{"x": "' + b"a" * 3_000_000 + b'"}')
+def test_oversized_request_is_rejected_with_a_message(control):
+    path, _ = control
+    status, reply = post(path, "ack", b'{"x": "' + b"a" * 3_000_000 + b'"}')
     assert status == http.client.REQUEST_ENTITY_TOO_LARGE
-    assert said["message"]
+    assert reply["message"]

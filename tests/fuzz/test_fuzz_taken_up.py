@@ -1,7 +1,7 @@
-"""Whatever stands in the journal that is shared: whoever takes it up promotes nobody by it.
+"""A daemon never promotes a standby on the strength of the shared machine alone.
 
-It may have been written by anybody who can write to etcd, and is valid in its form. A proof in it
-counts for nothing, and what does not fit the configuration is no reason to fall.
+Anyone with write access to etcd can store a well-formed machine. A fence proof in it must not be
+trusted, and values that do not match the configuration must not crash the daemon.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ OWN = crashed().machine
 AT = Instant(200.0)
 
 
-def mutated(chance: random.Random, record: Any) -> None:
-    """One value of it, however deep, is another."""
+def mutate(rng: random.Random, record: Any) -> None:
+    """Replace one value, at a random depth, in place."""
     here, key = record, None
     while isinstance(here, dict | list) and here:
-        key = chance.choice(sorted(here) if isinstance(here, dict) else range(len(here)))
-        if not isinstance(here[key], dict | list) or chance.random() < 0.25:
+        key = rng.choice(sorted(here) if isinstance(here, dict) else range(len(here)))
+        if not isinstance(here[key], dict | list) or rng.random() < 0.25:
             break
         here = here[key]
     if isinstance(here, dict | list) and here:
-        here[key] = chance.choice(ODD)
+        here[key] = rng.choice(ODD)
 
 
-def shared(chance: random.Random, record: Any) -> Machine | None:
-    for _ in range(chance.randint(1, 2)):
-        mutated(chance, record)
+def shared(rng: random.Random, record: Any) -> Machine | None:
+    for _ in range(rng.randint(1, 2)):
+        mutate(rng, record)
     document = {"version": 1, "group": "c0ffee", "terms_from": 3, "machine": json.dumps(record)}
     try:
         return read_shared(KeyValue(json.dumps(document), 1, 1, 0)).machine
@@ -54,23 +54,23 @@ def shared(chance: random.Random, record: Any) -> Machine | None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
-def test_who_takes_up_a_journal_with_anything_in_it_promotes_nobody_before_a_fence(
+def test_mutated_shared_machine_never_causes_promotion_without_fence(
     journaled,  # noqa: F811
     seed,
 ):
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     read = 0
     for _ in range(MACHINES):
-        machine = shared(chance, json.loads(chance.choice(journaled)))
+        machine = shared(rng, json.loads(rng.choice(journaled)))
         if machine is None:
             continue
         read += 1
         assert dumps(follower_machine(machine, OWN, AT))
-        resumed = chance.choice([restore_machine(machine, AT), take_over_machine(machine, OWN, AT)])
+        resumed = rng.choice([restore_machine(machine, AT), take_over_machine(machine, OWN, AT)])
         daemon = Daemon(machine=resumed, at=AT)
         for _ in range(6):
-            primary, standby = chance.choice(SIGHTS)
-            daemon.at += chance.choice([0.21, 1.0, 40.0])
+            primary, standby = rng.choice(SIGHTS)
+            daemon.at += rng.choice([0.21, 1.0, 40.0])
             daemon.happens(Observed(view(primary, standby, None, daemon.at))).happens(
                 DeadlinePassed()
             )

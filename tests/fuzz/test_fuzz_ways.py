@@ -1,6 +1,6 @@
-"""Whatever a pooler, a balancer or a name server answers: where it leads is told, or why it is not.
+"""Redirect targets handle any reply from PgBouncer, HAProxy or a DNS server.
 
-What nobody expected ends the daemon, and what never ends holds up all of it.
+An unexpected exception would stop the daemon, and a call that never returns would stall it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ from tests.support.builders import PG1, PG2
 from tests.support.fake_targets import COLUMNS, HOSTS, WAY, world
 
 pytestmark = pytest.mark.filterwarnings(
-    "ignore::pytest.PytestUnraisableExceptionWarning"  # asyncpg's, of connections half made
+    # Raised by asyncpg for half-open connections.
+    "ignore::pytest.PytestUnraisableExceptionWarning"
 )
 BOUNDED = settings(
     max_examples=120, deadline=None, suppress_health_check=list(HealthCheck), derandomize=True
@@ -45,23 +46,23 @@ def server():
     odd.close()
 
 
-def comes_to_an_end(way):
-    """Each thing that is asked of a way, within a time, with a result that can be journaled."""
+def exercise(target):
+    """Probe, redirect and close the target, and assert timely results that can be journaled."""
 
-    async def asked():
-        around = world(way)
+    async def run():
+        context = world(target)
         async with asyncio.timeout(LONGER_THAN_ANY_S):
-            report = await look_at(WAY, around)
+            report = await look_at(WAY, context)
             done = [
-                (one, await act(one, around))
-                for one, act in (
+                (effect, await act(effect, context))
+                for effect, act in (
                     (Redirect(PG2, WAY, Epoch(3), 1), redirect),
                     (CloseTarget(PG1, WAY, Epoch(3)), close_target),
                 )
             ]
         return report, done
 
-    report, done = asyncio.run(asked())
+    report, done = asyncio.run(run())
     assert report is not None
     assert report.sentence
     for effect, result in done:
@@ -90,7 +91,7 @@ SHOWN = row_description(*NAMES) + data_row("app", HOSTS[PG2], "5432", "0") + REA
 
 
 class OddConsole(OddServer):
-    """Lets in whoever asks, and answers each command with the bytes that it was given."""
+    """Accepts any login and answers every command with `says`."""
 
     def _answer(self, connection: socket.socket) -> None:
         connection.settimeout(5)
@@ -122,7 +123,7 @@ def pooler(port: int, limit: str = "100ms") -> PgBouncer:
 @given(said=ODD)
 @example(said=SHOWN)
 @example(said=b"")
-@example(said=b"T\x00\x00\x00\x00")  # a length in which it does not find room itself
+@example(said=b"T\x00\x00\x00\x00")  # The length is too short to cover itself.
 @example(said=b"T\xff\xff\xff\xff")
 @example(said=b"D\x80\x00\x00\x00")
 @example(said=b"T\x7f\xff\xff\xff" + bytes(2000))
@@ -133,16 +134,16 @@ def pooler(port: int, limit: str = "100ms") -> PgBouncer:
 @example(said=row_description(*NAMES) + message(b"D", b"\x00\x02\x7f\xff\xff\xff") + READY)
 @example(said=row_description(*NAMES) + message(b"D", b"") + READY)
 @example(said=message(b"E", b"\xff\xff") + READY)
-def test_a_pooler_that_answers_anything_is_told_of_in_words(console, said):
+def test_arbitrary_pgbouncer_reply_gives_a_result(console, said):
     console.says = said
-    report = comes_to_an_end(pooler(console.port))
+    report = exercise(pooler(console.port))
     assert said == SHOWN or not report.points_at
 
 
 @pytest.mark.long
-def test_a_pooler_that_answers_as_it_should_is_believed(console):
+def test_valid_pgbouncer_reply_is_parsed(console):
     console.says = SHOWN
-    assert comes_to_an_end(pooler(console.port, "5s")).points_at == {PG2}
+    assert exercise(pooler(console.port, "5s")).points_at == {PG2}
 
 
 # HAProxy.
@@ -154,17 +155,17 @@ LINES = st.lists(FIELDS, max_size=26).map(" ".join)
 @BOUNDED
 @given(
     said=st.binary(max_size=80)
-    | st.lists(LINES | st.just(COLUMNS), max_size=5).map(lambda found: "\n".join(found).encode())
+    | st.lists(LINES | st.just(COLUMNS), max_size=5).map(lambda lines: "\n".join(lines).encode())
 )
 @example(said=b"\xff" * 100)
-def test_a_balancer_that_answers_anything_is_told_of_in_words(server, said):
+def test_arbitrary_haproxy_reply_gives_a_result(server, said):
     server.says = said
-    there = {"host": "127.0.0.1", "port": server.port, "backend": "postgres", "timeout": LIMIT}
-    comes_to_an_end(Haproxy(section.Haproxy(**there), PLACES))
-    comes_to_an_end(Haproxy(section.Haproxy(**there, server="pg1"), PLACES))
+    options = {"host": "127.0.0.1", "port": server.port, "backend": "postgres", "timeout": LIMIT}
+    exercise(Haproxy(section.Haproxy(**options), PLACES))
+    exercise(Haproxy(section.Haproxy(**options, server="pg1"), PLACES))
 
 
-# A name server.
+# DNS.
 
 
 @BOUNDED
@@ -172,13 +173,13 @@ def test_a_balancer_that_answers_anything_is_told_of_in_words(server, said):
 @example(body=b"", length=None)
 @example(body=b"\x00", length=40)
 @example(body=bytes(12), length=None)
-def test_a_name_server_that_answers_anything_is_told_of_in_words(server, body, length):
+def test_arbitrary_dns_reply_gives_a_result(server, body, length):
     server.says = struct.pack("!H", len(body) if length is None else length) + body
     config = section.Dns(
         server="127.0.0.1", port=server.port, zone="example", record="db", timeout=LIMIT,
         key={"name": "key", "secret": {"env": "HOME"}},
     )  # fmt: skip
-    way = DnsName(config, PLACES)
-    report = comes_to_an_end(way)
+    target = DnsName(config, PLACES)
+    report = exercise(target)
     assert not report.points_at
-    assert NodeName("pg1") in way.addresses
+    assert NodeName("pg1") in target.addresses

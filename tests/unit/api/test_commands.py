@@ -1,4 +1,4 @@
-"""Over TCP, nobody acts but whoever has the token, and nobody on the way can read it."""
+"""Commands over TCP require a token, which is only accepted over TLS."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ RELOAD = "/api/v1/reload"
 PAUSE = "/api/v1/clusters/main/pause"
 
 
-async def test_whoever_has_the_token_acts_and_the_audit_log_says_who_it_was(tmp_path, authority):
+async def test_command_with_token_is_accepted_and_audited(tmp_path, authority):
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
         _, answer = await port.post(RELOAD, port.trust(), TOKEN)
-        # Taken, and refused for what it comes to: the keys of the nodes are not there.
+        # The token is accepted; the reload fails because the nodes' key files are missing.
         assert "409" in answer.split("\r\n", 1)[0]
         await until(port.kept, "a thread has written it")
     (line,) = port.kept()
@@ -40,7 +40,7 @@ async def test_whoever_has_the_token_acts_and_the_audit_log_says_who_it_was(tmp_
 
 @pytest.mark.parametrize("token", [None, "", "wrong", TOKEN[:-1], TOKEN + "0", "é" * 40])
 @pytest.mark.parametrize("path", [RELOAD, PAUSE])
-async def test_without_the_right_token_nothing_is_done(tmp_path, authority, token, path):
+async def test_command_without_valid_token_is_rejected(tmp_path, authority, token, path):
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
         status, answer = await port.post(path, port.trust(), token)
     assert status == 401
@@ -48,9 +48,7 @@ async def test_without_the_right_token_nothing_is_done(tmp_path, authority, toke
     assert port.kept() == []
 
 
-async def test_a_token_that_was_changed_holds_at_once_and_one_open_to_others_holds_no_more(
-    tmp_path, authority
-):
+async def test_token_file_is_reread_and_rejected_if_readable_by_others(tmp_path, authority):
     file = tmp_path / "automation"
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
         file.write_text(TOKEN[::-1])
@@ -63,7 +61,7 @@ async def test_a_token_that_was_changed_holds_at_once_and_one_open_to_others_hol
 
 
 @pytest.mark.parametrize("lines", [(), (TLS,)], ids=["plain TCP", "TLS without a token"])
-async def test_where_there_is_no_token_there_are_no_acts(tmp_path, authority, lines):
+async def test_commands_are_not_served_without_configured_token(tmp_path, authority, lines):
     async with daemon(configured(tmp_path, *lines)) as port:
         tls = port.trust() if lines else None
         for path in (RELOAD, PAUSE):
@@ -72,7 +70,7 @@ async def test_where_there_is_no_token_there_are_no_acts(tmp_path, authority, li
     assert port.kept() == []
 
 
-async def test_with_tls_nothing_is_told_in_clear(tmp_path, authority):
+async def test_tls_port_does_not_answer_plain_http(tmp_path, authority):
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
         writer.write(b"POST /api/v1/reload HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
@@ -82,68 +80,68 @@ async def test_with_tls_nothing_is_told_in_clear(tmp_path, authority):
         writer.close()
 
 
-async def test_a_client_that_trusts_another_authority_sends_no_token(tmp_path, authority):
+async def test_client_rejects_certificate_of_untrusted_authority(tmp_path, authority):
     written(tmp_path, "another", issue("another authority"))
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
         with pytest.raises(ssl.SSLCertVerificationError):
             await port.post(RELOAD, port.trust("another"), TOKEN)
 
 
-async def test_with_an_authority_for_clients_the_token_alone_is_not_enough(tmp_path, authority):
+async def test_client_ca_requires_client_certificate_as_well_as_token(tmp_path, authority):
     mine = written(tmp_path, "mine", issue("mine", authority))
     foreign = written(tmp_path, "foreign", issue("foreign", issue("another authority")))
     more = f", client_ca_file: {tmp_path}/authority.crt"
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN, more=more)) as port:
         for client in (None, foreign):
-            # With TLS 1.3 a client is told after its handshake: the answer is none, or an error.
+            # TLS 1.3 rejects a client after the handshake, so it sees an error or no reply.
             with pytest.raises((ssl.SSLError, ConnectionError, IndexError)):
                 await port.post(RELOAD, port.trust(client=client), TOKEN)
         assert port.kept() == []
         assert (await port.post(RELOAD, port.trust(client=mine), TOKEN))[0] == 409
 
 
-def test_a_token_without_tls_is_refused_with_what_to_write(tmp_path, authority):
-    (found,) = told(configured(tmp_path, WITH_TOKEN), check_files=False)
-    assert "token_file" in found
-    assert "would be sent in clear" in found
-    assert "write tls: {cert_file: ..., key_file: ...}" in found
+def test_token_without_tls_is_a_configuration_error(tmp_path, authority):
+    (error,) = told(configured(tmp_path, WITH_TOKEN), check_files=False)
+    assert "token_file" in error
+    assert "would be sent unencrypted" in error
+    assert "write tls: {cert_file: ..., key_file: ...}" in error
 
 
-def of_access(file):
-    return [one for one in told(file) if "daemon" in one]
+def daemon_errors(file):
+    return [error for error in told(file) if "daemon" in error]
 
 
 @pytest.mark.parametrize("name", ["automation", "failoverd.pem"])
-def test_a_token_or_key_that_others_may_read_is_refused(tmp_path, authority, name):
+def test_token_or_key_readable_by_others_is_a_configuration_error(tmp_path, authority, name):
     (tmp_path / name).chmod(0o640)
-    (found,) = of_access(configured(tmp_path, TLS, WITH_TOKEN))
-    assert f"run: chmod 600 {tmp_path}/{name}" in found
+    (error,) = daemon_errors(configured(tmp_path, TLS, WITH_TOKEN))
+    assert f"run: chmod 600 {tmp_path}/{name}" in error
 
 
 @pytest.mark.parametrize("token", ["hunter2hunter2", "hunter2 " * 10, "\n" + TOKEN, "hunter2é" * 9])
-def test_a_token_that_could_be_guessed_or_not_be_sent_is_refused(tmp_path, authority, token):
+def test_weak_or_malformed_token_is_a_configuration_error(tmp_path, authority, token):
     (tmp_path / "automation").write_text(token)
-    (found,) = of_access(configured(tmp_path, TLS, WITH_TOKEN))
-    assert f"openssl rand -hex 32 > {tmp_path}/automation" in found
-    assert "hunter2" not in found
+    (error,) = daemon_errors(configured(tmp_path, TLS, WITH_TOKEN))
+    assert f"openssl rand -hex 32 > {tmp_path}/automation" in error
+    assert "hunter2" not in error
 
 
-def test_a_key_of_another_certificate_is_refused(tmp_path, authority):
+def test_key_that_does_not_match_certificate_is_a_configuration_error(tmp_path, authority):
     other = issue("failoverd", authority)
     certificate = (tmp_path / "failoverd.crt").read_bytes()
     written(tmp_path, "failoverd", other).chmod(0o600)
     (tmp_path / "failoverd.crt").write_bytes(certificate)
-    (found,) = of_access(configured(tmp_path, TLS, WITH_TOKEN))
-    assert "write files that belong together" in found
+    (error,) = daemon_errors(configured(tmp_path, TLS, WITH_TOKEN))
+    assert "write the paths of matching files" in error
 
 
-async def ended(port, *said):
-    """Until the other end hangs up, having been told so much, a piece after the other."""
+async def wait_for_close(port, *chunks):
+    """Send the chunks one at a time, then wait until the server closes the connection."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     with contextlib.suppress(ConnectionError):
         async with asyncio.timeout(60):
             reading = asyncio.ensure_future(reader.read())
-            for piece in said:
+            for piece in chunks:
                 writer.write(piece)
                 await asyncio.wait([reading], timeout=0.05)
             await reading
@@ -151,29 +149,27 @@ async def ended(port, *said):
 
 
 @pytest.mark.parametrize("lines", [(), (TLS,)], ids=["HTTP", "HTTPS"])
-async def test_who_says_nothing_or_never_comes_to_an_end_is_hung_up_on(
-    tmp_path, authority, monkeypatch, lines
-):
+async def test_silent_or_endless_request_is_disconnected(tmp_path, authority, monkeypatch, lines):
     monkeypatch.setattr(listening, "SILENT_S", 0.5)
     monkeypatch.setattr(listening, "HANDSHAKE_S", 0.5)
     async with daemon(configured(tmp_path, *lines)) as port:
-        await ended(port.port)
+        await wait_for_close(port.port)
         if not lines:
             head = [b"GET /healthz HTTP/1.1\r\n", *[b"X-More: and more\r\n"] * 100]
-            await ended(port.port, *head)
+            await wait_for_close(port.port, *head)
 
 
 @pytest.mark.parametrize("lines", [(), (TLS,)], ids=["HTTP", "HTTPS"])
-async def test_many_that_come_at_once_and_say_nothing_take_no_more_than_there_may_be(
+async def test_idle_connections_count_against_the_connection_limit(
     tmp_path, authority, monkeypatch, lines
 ):
     monkeypatch.setattr(listening, "CONNECTIONS", 2)
     async with daemon(configured(tmp_path, *lines)) as port:
         tls = port.trust() if lines else None
         silent = [socket.create_connection(("127.0.0.1", port.port), 60) for _ in range(2)]
-        await ended(port.port)
-        for one in silent:
-            one.close()
+        await wait_for_close(port.port)
+        for connection in silent:
+            connection.close()
         async with asyncio.timeout(60):
             while True:
                 with contextlib.suppress(OSError, IndexError):

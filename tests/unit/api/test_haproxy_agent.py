@@ -1,4 +1,4 @@
-"""An agent check answers with one word, or with none."""
+"""Replies to HAProxy agent checks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.builders import PG1, PG2
 from tests.support.haproxy_agent import word
 
 
-async def test_an_agent_check_is_answered_with_one_word_or_with_none():
+async def test_agent_check_replies_up_down_or_nothing_if_primary_is_unknown():
     machine = [Machine(state=Watching(), memory=Memory(primary=PG1))]
     (number,) = free_ports(1)
     serving = asyncio.create_task(

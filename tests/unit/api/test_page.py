@@ -1,4 +1,4 @@
-"""The status page is whole by itself, and the stream of events loses nothing."""
+"""The status page is self-contained, and the event stream loses no events."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ EMPTY = {"meta", "img", "br", "link", "input"}
 
 
 class Checked(HTMLParser):
-    """Every element is closed where it was opened; each id is there once."""
+    """Parses HTML and collects unbalanced tags and duplicate ids in `wrong`."""
 
     def __init__(self, text):
         super().__init__()
@@ -40,12 +40,12 @@ class Checked(HTMLParser):
         self.feed(text)
         self.close()
         self.wrong += self.open
-        self.wrong += [one for one in self.ids if self.ids.count(one) > 1]
+        self.wrong += [item for item in self.ids if self.ids.count(item) > 1]
 
     def handle_starttag(self, tag, attrs):
-        found = dict(attrs)
-        self.ids += [found["id"]] if "id" in found else []
-        self.addresses += [found[name] for name in ("src", "href") if name in found]
+        attributes = dict(attrs)
+        self.ids += [attributes["id"]] if "id" in attributes else []
+        self.addresses += [attributes[name] for name in ("src", "href") if name in attributes]
         if tag not in EMPTY:
             self.open.append(tag)
 
@@ -67,32 +67,32 @@ def parsed(*clusters, events=()):
     return checked
 
 
-def blocked(said="no answer from pg1"):
+def blocked(evidence="no answer from pg1"):
     story = Story().all_well().primary_dies()
     fence, *_ = effects_of_state(story.machine)
-    failed = EffectFailed("timed_out", Evidence(said), "turn pg1 off")
+    failed = EffectFailed("timed_out", Evidence(evidence), "turn pg1 off")
     story.happens(Replied(story.machine.visit, fence, failed))
     return story
 
 
-def test_who_is_the_primary_and_who_streams_from_whom_can_be_read():
+def test_page_names_primary_and_standbys():
     words = parsed(shown(Story().all_well())).words
     assert "All is well: pg1 is the primary." in words
-    assert "If pg1 died now, pg2 would take over." in words
+    assert "If pg1 failed now, pg2 would take over." in words
     assert "pg1 primary 192.0.2.11:5432" in words
     assert "up to date pg2 standby 192.0.2.12:5432" in words
 
 
 def drawn(status, kind):
-    """The names in cards of that kind."""
+    """Return the node names on the cards that have this CSS class."""
     drawing = ET.fromstring(topology(status))
-    groups = [one for one in drawing.iter("g") if one.get("class") == kind]
+    groups = [item for item in drawing.iter("g") if item.get("class") == kind]
     return [
-        one.text for group in groups for one in group.iter("text") if one.get("class") == "name"
+        item.text for group in groups for item in group.iter("text") if item.get("class") == "name"
     ]
 
 
-def test_a_standby_hangs_on_the_node_that_it_streams_from():
+def test_cascading_standby_is_drawn_below_its_upstream():
     status = shown(Story().all_well()).status
     nodes = status["nodes"]
     below = {
@@ -107,7 +107,7 @@ def test_a_standby_hangs_on_the_node_that_it_streams_from():
     assert "5 MB, 3 s behind, synchronous" in text
 
 
-def test_nodes_that_follow_each_other_are_drawn_all_the_same():
+def test_replication_cycle_is_drawn():
     status = shown(Story().all_well()).status
     ring = {"a": {**status["nodes"]["pg2"], "follows": "b"}}
     ring["b"] = {**ring["a"], "follows": "a"}
@@ -115,7 +115,7 @@ def test_nodes_that_follow_each_other_are_drawn_all_the_same():
     assert ">b<" in topology({**status, "nodes": ring})
 
 
-def test_the_failed_primary_is_crossed_out_before_and_after_the_failover():
+def test_failed_primary_is_crossed_out_during_and_after_failover():
     assert drawn(shown(Story().all_well().primary_dies()).status, "lost") == ["pg1"]
     after = shown(failover()).status
     assert drawn(after, "lost") == ["pg1"]
@@ -123,24 +123,24 @@ def test_the_failed_primary_is_crossed_out_before_and_after_the_failover():
 
 
 @pytest.mark.parametrize(("to", "kind"), [("pg1", "wire led"), ("pg2", "wire led astray")])
-def test_it_is_drawn_where_applications_are_led(to, kind):
-    way = {"haproxy": {"leads_to": [to]}}
-    text = topology({**shown(Story().all_well()).status, "targets": way})
+def test_redirect_target_is_drawn_and_marked_if_it_points_at_a_standby(to, kind):
+    targets = {"haproxy": {"leads_to": [to]}}
+    text = topology({**shown(Story().all_well()).status, "targets": targets})
     assert f'class="{kind}"' in text
     assert "by haproxy" in text
 
 
-def test_the_last_hours_are_kept_by_the_minute_and_forgotten_after_six():
+def test_recent_series_keeps_worst_value_per_minute_for_six_hours():
     hours = RecentHours(Instant(0.0))
     for minute in range(400):
         hours.note(WRITE, minute, Instant(minute * 60.0))
         hours.note(WRITE, 1, Instant(minute * 60.0 + 1))
-    known = hours.document(Now(Instant(401 * 60.0), WallTime(1e9)))
-    assert known["series"][WRITE] == [*range(42, 400), None, None]
-    assert known["whole"]
+    document = hours.document(Now(Instant(401 * 60.0), WallTime(1e9)))
+    assert document["series"][WRITE] == [*range(42, 400), None, None]
+    assert document["whole"]
 
 
-def test_the_curves_have_the_write_check_the_lag_and_who_was_the_primary():
+def test_charts_show_write_check_lag_and_primary():
     story, hours = Story().all_well(), RecentHours(Instant(0.0))
     for node in story.machine.view.nodes.values():
         hours.probed(node, story.machine)
@@ -148,40 +148,40 @@ def test_the_curves_have_the_write_check_the_lag_and_who_was_the_primary():
     ended = datetime.fromtimestamp(recent["until"] - 60, UTC).isoformat()
     incident = {"new_primary": "pg1", "old_primary": "pg2", "ended": ended}
     words = " ".join(ET.fromstring(last_hours(recent, shown(story).status, [incident])).itertext())
-    for said in (
+    for expected in (
         "Write check at most 10 ms",
         "Lag of pg2 at most 0 bytes",
         "Primary pg1 pg1 pg2 pg2",
     ):
-        assert said in words
+        assert expected in words
 
 
-def test_what_blocks_is_an_alert_with_the_command_that_would_help():
+def test_blocked_failover_is_an_alert_with_unblocking_command():
     text = page([shown(blocked())], [])
     assert 'role="alert"' in text
     assert "<p>turn pg1 off, then: </p><pre>failoverd confirm-fenced pg1 --accept-loss " in text
 
 
-def test_what_a_server_said_is_text_and_nothing_else():
+def test_server_output_is_html_escaped():
     evil = "<img src=x onerror=alert(1)>"
-    text = page([shown(blocked(evil))], [{**happening(), "sentence": evil}])
+    text = page([shown(blocked(evil))], [{**live_event(), "sentence": evil}])
     assert evil not in text
     assert "&lt;img src=x" in text
 
 
-def test_nothing_comes_from_elsewhere_and_only_its_own_script_may_run():
+def test_page_loads_nothing_external_and_allows_only_its_own_script():
     story = failover()
     rows = [(now.wall, entry) for *_, entry, now in story.steps if entry is not None]
     line = report.line("main", 1, rows)
     checked = parsed(shown(story, [line]))
     assert checked.addresses
-    assert all(one.startswith(("/", "#")) for one in checked.addresses)
+    assert all(item.startswith(("/", "#")) for item in checked.addresses)
     digest = base64.b64encode(hashlib.sha256(SCRIPT.encode()).digest()).decode()
     assert f"script-src 'sha256-{digest}'" in CONTENT_POLICY
     assert "default-src 'none'" in CONTENT_POLICY
 
 
-def test_the_last_incident_is_told_in_steps_and_leads_to_its_report():
+def test_last_incident_has_timeline_and_link_to_report():
     story = failover()
     rows = [(now.wall, entry) for *_, entry, now in story.steps if entry is not None]
     checked = parsed(shown(story, [report.line("main", 1, rows)]))
@@ -189,7 +189,7 @@ def test_the_last_incident_is_told_in_steps_and_leads_to_its_report():
     assert "pg2 is promoted" in checked.words
 
 
-def test_the_report_of_an_incident_is_a_page_with_its_evidence_on_request():
+def test_incident_page_has_collapsed_evidence():
     rows = [(now.wall, entry) for *_, entry, now in failover().steps if entry is not None]
     text = incident_page(report.document("main", 1, rows), "evidence of <pg1>")
     checked = Checked(text)
@@ -199,41 +199,41 @@ def test_the_report_of_an_incident_is_a_page_with_its_evidence_on_request():
     assert "<details><summary>Evidence and commands</summary><pre>evidence of &lt;pg1&gt;" in text
 
 
-def test_many_clusters_are_a_list_that_leads_to_each_and_begins_with_trouble():
+def test_overview_links_every_cluster_and_lists_problems_first():
     well, names = Story().all_well(), [f"c{n}" for n in range(48)]
     clusters = [shown(well, name=name) for name in names]
     clusters += [shown(failover(), name="y"), shown(blocked(), name="z")]
     checked = parsed(*clusters)
-    listed = [one.rpartition("=")[2] for one in checked.addresses if "cluster=" in one]
+    listed = [item.rpartition("=")[2] for item in checked.addresses if "cluster=" in item]
     assert listed[:2] == ["z", "y"]
     assert sorted(listed[2:]) == sorted(names)
-    assert "2 of 50 clusters need a look" in checked.words
+    assert "2 of 50 clusters need attention" in checked.words
 
 
-def test_what_stands_in_the_way_has_its_fix():
-    one = shown(Story().all_well())
+def test_failed_check_is_shown_with_its_fix():
+    cluster = shown(Story().all_well())
     check = {"check": "sudo", "node": "pg2", "verdict": "fail", "sentence": "no sudo",
              "fix": "visudo\ntrue"}  # fmt: skip
     passing = {**check, "verdict": "pass", "sentence": "fine"}
     fault = {"fault": "crash", "worst_s": 0.9, "by": "stop", "sentence": "crash: at most 0.9 s"}
     readiness = {"ready": False, "checks": [check, passing], "objectives": [fault]}
-    words = parsed(ClusterOnPage({**one.status, "readiness": readiness}, ())).words
-    assert "Checks: 1 to look at, 1 pass" in words
+    words = parsed(ClusterOnPage({**cluster.status, "readiness": readiness}, ())).words
+    assert "Checks: 1 need attention, 1 pass" in words
     assert "pg2: no sudo visudo true" in words
     assert "crash: at most 0.9 s" in words
 
 
-# The events.
+# The event stream.
 
 
-def happening(**other):
-    told = {"cluster": "main", "at": "2026-01-02T03:04:05.678+00:00", "state": "watching"}
-    return {**told, "sentence": "watching: pg1 is the primary", **other}
+def live_event(**other):
+    event = {"cluster": "main", "at": "2026-01-02T03:04:05.678+00:00", "state": "watching"}
+    return {**event, "sentence": "watching: pg1 is the primary", **other}
 
 
 @pytest.fixture
-async def asked():
-    """A client of what is served, and the source behind it."""
+async def client():
+    """Yield an HTTP client whose `source` attribute is the data being served."""
     source = Source()
     async with TestClient(TestServer(application(source))) as client:
         client.source = source
@@ -241,14 +241,14 @@ async def asked():
 
 
 async def read_event(stream):
-    """The next one: its id, and what it tells."""
-    found = {}
+    """Return the id and the data of the next event."""
+    fields = {}
     async with asyncio.timeout(60):
-        while line := (await stream.content.readline()).decode().strip() or not found:
+        while line := (await stream.content.readline()).decode().strip() or not fields:
             if isinstance(line, str) and ": " in line and not line.startswith(("retry", ":")):
                 key, _, value = line.partition(": ")
-                found[key] = value
-    return int(found["id"]), json.loads(found["data"])
+                fields[key] = value
+    return int(fields["id"]), json.loads(fields["data"])
 
 
 async def listening(client, after=None):
@@ -259,64 +259,64 @@ async def listening(client, after=None):
     return stream
 
 
-async def test_an_event_reaches_whoever_listens(asked):
-    stream = await listening(asked)
-    asked.source.live.publish(happening(state="suspect"))
-    _, told = await read_event(stream)
-    assert told["state"] == "suspect"
+async def test_published_event_reaches_listener(client):
+    stream = await listening(client)
+    client.source.live.publish(live_event(state="suspect"))
+    _, event = await read_event(stream)
+    assert event["state"] == "suspect"
 
 
-async def test_whoever_was_cut_off_gets_what_was_missed(asked):
-    stream = await listening(asked)
-    asked.source.live.publish(happening(state="suspect"))
+async def test_reconnecting_listener_receives_missed_events(client):
+    stream = await listening(client)
+    client.source.live.publish(live_event(state="suspect"))
     number, _ = await read_event(stream)
     stream.close()
-    asked.source.live.publish(happening(state="fencing"))
-    again = await listening(asked, after=number)
-    _, told = await read_event(again)
-    assert told["state"] == "fencing"
+    client.source.live.publish(live_event(state="fencing"))
+    again = await listening(client, after=number)
+    _, event = await read_event(again)
+    assert event["state"] == "fencing"
 
 
-def test_numbers_of_events_grow_over_a_restart():
+def test_event_ids_increase_across_restart():
     first, later = EventStream(WallTime(1000.0)), EventStream(WallTime(1010.0))
-    first.publish(happening())
-    later.publish(happening())
+    first.publish(live_event())
+    later.publish(live_event())
     assert later.recent()[0].number > first.recent()[0].number
 
 
-async def test_a_listener_that_does_not_read_costs_nobody_anything():
+async def test_listener_that_falls_behind_is_dropped():
     live = EventStream(WallTime(1000.0))
     with live.listening() as queue:
         for _ in range(live_module.BEHIND + 10):
-            live.publish(happening())
+            live.publish(live_event())
         assert await queue.get() is None
 
 
-async def test_so_many_may_listen_and_no_more(asked, monkeypatch):
+async def test_number_of_listeners_is_limited(client, monkeypatch):
     monkeypatch.setattr(live_module, "LISTENERS", 1)
-    stream = await listening(asked)
-    assert (await asked.get("/api/v1/events")).status == 503
+    stream = await listening(client)
+    assert (await client.get("/api/v1/events")).status == 503
     stream.close()
 
 
-async def test_the_last_events_can_be_had_as_json(asked):
-    asked.source.live.publish(happening())
-    answer = await asked.get("/api/v1/events", headers={"Accept": "application/json"})
-    assert [one["state"] for one in (await answer.json())["events"]] == ["watching"]
+async def test_recent_events_are_available_as_json(client):
+    client.source.live.publish(live_event())
+    answer = await client.get("/api/v1/events", headers={"Accept": "application/json"})
+    assert [event["state"] for event in (await answer.json())["events"]] == ["watching"]
 
 
-async def test_the_page_is_served_with_its_policy(asked):
-    answer = await asked.get("/")
+async def test_page_is_served_with_content_security_policy(client):
+    answer = await client.get("/")
     assert answer.status == 200
     assert answer.headers["Content-Security-Policy"] == CONTENT_POLICY
     assert "pg1 is the primary" in await answer.text()
-    assert (await asked.get("/?cluster=none")).status == 404
+    assert (await client.get("/?cluster=none")).status == 404
 
 
-# What may be asked at most.
+# Request limits.
 
 
-def test_an_address_may_ask_so_often_and_others_are_not_kept_from_it():
+def test_rate_limit_applies_per_address():
     now = [100.0]
     rate = Rate(lambda: now[0])
     assert [rate.allows("a") for _ in range(int(AT_ONCE))] == [True] * int(AT_ONCE)
@@ -326,7 +326,7 @@ def test_an_address_may_ask_so_often_and_others_are_not_kept_from_it():
     assert rate.allows("a")
 
 
-async def test_too_many_requests_are_told_so():
+async def test_requests_over_rate_limit_get_429():
     source = Source()
     app = application(source, limited(lambda: 100.0))
     async with TestClient(TestServer(app)) as client:
@@ -335,7 +335,7 @@ async def test_too_many_requests_are_told_so():
 
 
 @pytest.mark.parametrize("method", ["post", "put", "delete", "patch"])
-async def test_over_tcp_nothing_can_be_done(asked, method):
-    ask = getattr(asked, method)
+async def test_read_only_api_rejects_commands(client, method):
+    ask = getattr(client, method)
     for path in ("/api/v1/clusters/main/failover", "/api/v1/reload", "/"):
         assert (await ask(path)).status in (404, 405)

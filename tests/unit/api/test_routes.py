@@ -1,4 +1,4 @@
-"""A scrape of very many series holds up nothing else, and nobody who takes it slowly stays."""
+"""A large or slow metrics scrape does not block the daemon."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ def source():
 
 @pytest.fixture
 async def client(source):
-    async with TestClient(TestServer(application(source))) as one:
-        yield one
+    async with TestClient(TestServer(application(source))) as test_client:
+        yield test_client
 
 
-async def test_what_else_is_due_comes_between_two_parts(source, client, monkeypatch):
+async def test_scrape_yields_to_event_loop_between_chunks(source, client, monkeypatch):
     monkeypatch.setattr(http, "TURN_S", 0.0)
     order: list[str] = []
 
@@ -45,30 +45,30 @@ async def test_what_else_is_due_comes_between_two_parts(source, client, monkeypa
     assert order == ["part", "another"] * PARTS
 
 
-async def test_some_metrics_are_told_alone_by_their_names(source, client):
+async def test_metrics_can_be_filtered_by_name(source, client):
     metrics = Metrics()
     metrics.add("main", POLICY)
     source.metrics = functools.partial(exposition, metrics)
 
-    async def told(*names: str) -> set[str]:
+    async def families(*names: str) -> set[str]:
         answer = await client.get("/metrics", params=[("name[]", name) for name in names])
         lines = (await answer.text()).splitlines()
         return {line.split()[2] for line in lines if line.startswith("# TYPE")}
 
     late, lag = "failoverd_round_late_seconds", "failoverd_event_loop_lag_seconds"
-    assert await told(f"{late}_bucket") == {late}
+    assert await families(f"{late}_bucket") == {late}
     steps = "failoverd_step_duration_seconds"
-    assert await told(f"{steps}_sum", "failoverd_state") == {steps, "failoverd_state"}
-    assert await told(late, lag, "process_cpu_seconds_total") == {
+    assert await families(f"{steps}_sum", "failoverd_state") == {steps, "failoverd_state"}
+    assert await families(late, lag, "process_cpu_seconds_total") == {
         late,
         lag,
         "process_cpu_seconds_total",
     }
-    assert await told("no_such") == set()
-    assert {late, lag, "process_cpu_seconds_total"} < await told()
+    assert await families("no_such") == set()
+    assert {late, lag, "process_cpu_seconds_total"} < await families()
 
 
-async def test_whoever_takes_it_too_slowly_is_let_go(source, client, monkeypatch):
+async def test_slow_scraper_is_disconnected(source, client, monkeypatch):
     monkeypatch.setattr(http, "TAKEN_WITHIN_S", 0.2)
     ended = asyncio.Event()
 

@@ -1,4 +1,4 @@
-"""The port for readers cannot take the descriptors that the watch needs."""
+"""The HTTP port cannot use up the file descriptors that monitoring needs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ async def hello(_):
 
 
 async def answered(port):
-    """What a new connection is told, and the connection; empty where it was let go at once."""
+    """Connect and return the status line (empty if the server hung up) and the writer."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     async with asyncio.timeout(20):
         try:
@@ -27,7 +27,7 @@ async def answered(port):
             return b"", writer
 
 
-async def test_connections_are_so_many_and_one_that_ends_makes_room(monkeypatch):
+async def test_connection_over_limit_is_closed_until_another_ends(monkeypatch):
     monkeypatch.setattr(listening, "CONNECTIONS", 2)
     app = web.Application()
     app.router.add_get("/", hello)
@@ -36,17 +36,17 @@ async def test_connections_are_so_many_and_one_that_ends_makes_room(monkeypatch)
     server = await listening.listen(runner, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     try:
-        first, one = await answered(port)
-        second, two = await answered(port)
+        first, first_writer = await answered(port)
+        second, second_writer = await answered(port)
         assert first == second == b"HTTP/1.1 200 OK\r\n"
-        third, three = await answered(port)
+        third, third_writer = await answered(port)
         assert third == b""
-        one.close()
-        await one.wait_closed()
+        first_writer.close()
+        await first_writer.wait_closed()
         await until(lambda: len(runner.server.connections) <= 1, "the server has seen its end")
-        fourth, four = await answered(port)
+        fourth, fourth_writer = await answered(port)
         assert fourth == first
-        for writer in (two, three, four):
+        for writer in (second_writer, third_writer, fourth_writer):
             writer.close()
     finally:
         server.close()

@@ -1,4 +1,4 @@
-"""`failoverd check` of many clusters takes as long as the slowest of them."""
+"""`failoverd check` checks all clusters concurrently."""
 
 from __future__ import annotations
 
@@ -13,24 +13,24 @@ from failoverd.config import load as load_module
 from tests.support.config_files import SHORT
 
 
-def test_clusters_are_looked_at_beside_each_other_and_told_in_order(tmp_path, monkeypatch):
+def test_clusters_are_checked_concurrently_and_reported_in_order(tmp_path, monkeypatch):
     names = [f"c{number}" for number in range(50, 0, -1)]
     head, _, cluster = SHORT.partition("  main:")
     assert cluster
     config = tmp_path / "config.yaml"
-    own = (cluster.replace("192.0.2.1", f"192.0.{number}.1") for number in range(50))
+    bodies = (cluster.replace("192.0.2.1", f"192.0.{number}.1") for number in range(50))
     config.write_text(
-        head + "".join(f"  {name}:{one}" for name, one in zip(names, own, strict=True))
+        head + "".join(f"  {name}:{item}" for name, item in zip(names, bodies, strict=True))
     )
-    all_of_them = Barrier(len(names), timeout=20)
+    barrier = Barrier(len(names), timeout=20)
 
-    async def look(name, _):
-        all_of_them.wait()
+    async def check(name, _):
+        barrier.wait()
         return {"ready": True, "checks": [], "of": name}
 
     load = load_module.load
     monkeypatch.setattr(load_module, "load", lambda file, **_: load(file, check_files=False))
-    monkeypatch.setattr(check_direct, "check_without_daemon", look)
-    done = CliRunner().invoke(cli, ["-c", str(config), "check", "--direct", "--json"])
-    assert [one["of"] for one in json.loads(done.stdout)["clusters"].values()] == names
-    assert done.exit_code == 0
+    monkeypatch.setattr(check_direct, "check_without_daemon", check)
+    result = CliRunner().invoke(cli, ["-c", str(config), "check", "--direct", "--json"])
+    assert [item["of"] for item in json.loads(result.stdout)["clusters"].values()] == names
+    assert result.exit_code == 0

@@ -1,4 +1,4 @@
-"""The commands, over HTTPS to a daemon elsewhere."""
+"""The CLI talks to a remote daemon over HTTPS."""
 
 from __future__ import annotations
 
@@ -15,70 +15,68 @@ from tests.support.certificates import issue, written
 __all__ = ["authority"]
 
 
-async def ran(port, *words, root="authority", token=True):
-    """Its exit status, and what it said."""
+async def run_cli(port, *words, root="authority", token=True):
+    """Run a CLI command against the daemon and return its exit status and output."""
     given = ["--url", f"https://127.0.0.1:{port.port}", "--ca-file", f"{port.folder}/{root}.crt"]
     if token:
         given += ["--token-file", f"{port.folder}/automation"]
-    done = await asyncio.to_thread(CliRunner().invoke, cli, [*words, *given])
-    return done.exit_code, done.output
+    result = await asyncio.to_thread(CliRunner().invoke, cli, [*words, *given])
+    return result.exit_code, result.output
 
 
-async def test_a_command_acts_with_the_token_and_reads_without_it(tmp_path, authority):
+async def test_commands_need_the_token_but_status_does_not(tmp_path, authority):
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
-        status, said = await ran(port, "status", token=False)
-        assert (status, "main: " in said) == (0, True)
-        status, said = await ran(port, "reload")
-        # Taken, and refused for what it comes to: the keys of the nodes are not there.
-        assert (status, "/key cannot be read" in said) == (1, True)
-        status, said = await ran(port, "reload", token=False)
-        assert (status, "Authorization: Bearer" in said) == (1, True)
+        status, output = await run_cli(port, "status", token=False)
+        assert (status, "main: " in output) == (0, True)
+        status, output = await run_cli(port, "reload")
+        # The token is accepted; the reload fails because the nodes' key files are missing.
+        assert (status, "/key cannot be read" in output) == (1, True)
+        status, output = await run_cli(port, "reload", token=False)
+        assert (status, "Authorization: Bearer" in output) == (1, True)
 
 
 @pytest.mark.parametrize("command", ["failover", "switchover", "drill"])
-async def test_nothing_is_asked_for_while_no_primary_is_known(tmp_path, authority, command):
+async def test_command_is_refused_while_primary_is_unknown(tmp_path, authority, command):
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
-        status, said = await ran(port, command, "--yes")
+        status, output = await run_cli(port, command, "--yes")
     assert status == 1
-    assert said == (
-        "refused: it is not known yet which server is the primary. Looking at every server first.\n"
-    )
+    assert output == ("refused: the primary is not known yet. Probing every node.\n")
 
 
-async def test_a_daemon_that_has_just_started_has_not_been_starting_for_hours(tmp_path, authority):
+async def test_new_daemon_reports_short_time_in_state(tmp_path, authority):
     async with daemon(configured(tmp_path, TLS)) as port:
-        _, said = await ran(port, "status", "--json", token=False)
-    assert json.loads(said)["since_s"] < 60
+        _, output = await run_cli(port, "status", "--json", token=False)
+    assert json.loads(output)["since_s"] < 60
 
 
-async def test_a_daemon_that_takes_no_acts_is_said_to_take_none(tmp_path, authority):
+async def test_daemon_without_token_is_reported_as_not_accepting_commands(tmp_path, authority):
     async with daemon(configured(tmp_path, TLS)) as port:
-        status, said = await ran(port, "reload")
+        status, output = await run_cli(port, "reload")
     assert status == 1
-    assert "takes no acts over TCP" in said
+    assert "does not accept commands over TCP" in output
 
 
-async def test_a_daemon_that_is_not_the_right_one_is_not_told_the_token(tmp_path, authority):
+async def test_token_is_not_sent_to_untrusted_daemon(tmp_path, authority):
     written(tmp_path, "another", issue("another authority"))
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
-        status, said = await ran(port, "reload", root="another")
+        status, output = await run_cli(port, "reload", root="another")
         assert port.kept() == []
     assert status == 3
-    assert "no daemon that can be trusted" in said
-    assert TOKEN not in said
+    assert "could not connect securely" in output
+    assert TOKEN not in output
 
 
 @pytest.mark.parametrize(
-    ("given", "told"),
+    ("given", "hint"),
     [
-        (["--url", "http://monitor:9187"], "write one like https://monitor:9187"),
-        (["--url", "monitor:9187"], "write one like https://monitor:9187"),
-        (["--url", "https://monitor:port"], "write one like https://monitor:9187"),
-        (["--token-file", "/token"], "belong to --url"),
+        (["--url", "http://monitor:9187"], "such as https://monitor:9187"),
+        (["--url", "monitor:9187"], "such as https://monitor:9187"),
+        (["--url", "https://monitor:port"], "such as https://monitor:9187"),
+        (["--token-file", "/token"], "require --url"),
         (["--url", "https://monitor", "--token-file", "/nowhere"], "/nowhere cannot be read"),
     ],
 )
-def test_what_is_given_wrongly_is_told_with_what_to_write(given, told):
-    done = CliRunner().invoke(cli, ["status", *given])
-    assert done.exit_code == 2
-    assert told in done.output
+def test_invalid_connection_option_is_a_usage_error_with_hint(given, hint):
+    result = CliRunner().invoke(cli, ["status", *given])
+    assert result.exit_code == 2
+    assert hint in result.output

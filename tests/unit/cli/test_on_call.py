@@ -1,6 +1,6 @@
-"""What somebody new on call asks at three in the morning is answered by the program alone.
+"""The program's output answers the questions of an engineer who is new to being on call.
 
-A question names the command that is read; the answer is what must stand there.
+Each case gives a situation, a question, the command to read, and text that its output must have.
 """
 
 from __future__ import annotations
@@ -193,18 +193,18 @@ def a_burst_of_wal():
     return daemon
 
 
-ASKED = [
+QUESTIONS = [
     (all_is_well, "who is the primary?", "status", "All is well: pg1 is the primary."),
-    (all_is_well, "is it safe now?", "status", "If pg1 died now, pg2 would take over."),
+    (all_is_well, "is it safe now?", "status", "If pg1 failed now, pg2 would take over."),
     (failed_over, "what happened?", "status", "pg1 crashed, pg2 took over in 1.0 s"),
-    (failed_over, "is data lost?", "notice", "As far as is known, no data is lost."),
-    (failed_over, "is data lost?", "status", "as far as is known no data was lost"),
-    (failed_over, "is it safe now?", "status", "nobody would take over: pg1 must first be brought"),
-    (failed_over, "when is pg1 back?", "status", "a standby again in 60 s"),
-    (failed_over, "may I start pg1?", "check", "failoverd rejoin pg1   # never start it by hand"),
-    (failed_over, "what is left to do?", "report", "or you have typed `failoverd ack`"),
-    (failed_over, "may I start pg1?", "report", "Never start pg1 by hand"),
-    (failed_over, "why did it fail over?", "explain", "Two looks showed it, 1.00 s apart"),
+    (failed_over, "is data lost?", "notice", "No data loss is expected."),
+    (failed_over, "is data lost?", "status", "no data is known to be lost"),
+    (failed_over, "is it safe now?", "status", "no standby would take over: pg1 must first rejoin"),
+    (failed_over, "when is pg1 back?", "status", "rejoins in 60 s"),
+    (failed_over, "may I start pg1?", "check", "failoverd rejoin pg1   # never start it manually"),
+    (failed_over, "what is left to do?", "report", "To allow it sooner, run `failoverd ack`"),
+    (failed_over, "may I start pg1?", "report", "Do not start pg1 by hand"),
+    (failed_over, "why did it fail over?", "explain", "Two probes confirmed it, 1.00 s apart"),
     (host_lost, "why didn't it fail over?", "status", "it is not certain that pg1 is stopped"),
     (host_lost, "what must I type?", "status",
      "\nTo do: make sure that pg1 is off for good, then: failoverd confirm-fenced pg1"),
@@ -217,40 +217,41 @@ ASKED = [
     (standby_far_behind, "and afterwards?", "history", "no failover was possible"),
     (shut_down_by_somebody, "what happened?", "status", "pg1 was shut down cleanly."),
     (shut_down_by_somebody, "why didn't it fail over?", "status", "on_clean_stop is wait"),
-    (shut_down_by_somebody, "what must I type?", "status", "replace it: failoverd failover"),
+    (shut_down_by_somebody, "what must I type?", "status", "manually: failoverd failover"),
     (left_to_people, "why didn't it fail over?", "status", "failover.mode is manual"),
-    (left_to_people, "what must I type?", "status", "replace it: failoverd failover"),
-    (beside_patroni, "why didn't it fail over?", "status", "since patroni also manages pg1."),
+    (left_to_people, "what must I type?", "status", "manually: failoverd failover"),
+    (beside_patroni, "why didn't it fail over?", "status", "because patroni also manages pg1."),
     (beside_patroni, "what happened?", "notice", "pg2, but patroni also manages pg1."),
     (paused, "is the database down?", "status", "pg1 has crashed; failoverd is paused"),
     (paused, "why didn't it fail over?", "status", "failoverd is paused by ann (a new switch)"),
     (paused, "what must I type?", "status", "failoverd resume"),
-    (the_old_primary_came_back, "what is wrong?", "status", "take writes at the same time"),
+    (the_old_primary_came_back, "what is wrong?", "status", "accepting writes at the same time"),
     (the_old_primary_came_back, "what must I type?", "status", "\nTo do: failoverd fence pg1"),
-    (two_primaries_were_there, "what happened?", "status", "3 s ago pg1 took writes, too"),
-    (two_primaries_were_there, "is it over?", "report", "Only one node takes writes again."),
+    (two_primaries_were_there, "what happened?", "status", "3 s ago pg1 also accepted writes"),
+    (two_primaries_were_there, "is it over?", "report", "Only one node accepts writes now."),
     (both_are_down, "what must I type?", "status", "\nTo do: failoverd unfence pg1"),
     (wal_is_being_saved, "what does it do?", "status", "Copying the WAL that pg2 may lack"),
-    (wal_is_being_saved, "may I start pg1?", "check", "don't start it by hand"),
+    (wal_is_being_saved, "may I start pg1?", "check", "do not start it manually"),
     (it_stumbled, "was anything wrong?", "history", "false alarm about pg1"),
     (it_has_no_connection_left, "what must I do?", "check", "pg_stat_activity"),
-    (its_disk_is_full, "what is wrong?", "status", "pg1 can be read, but a test write failed."),
+    (its_disk_is_full, "what is wrong?", "status", "pg1 answers queries, but a test write failed."),
     (its_disk_is_full, "where do I look?", "check", 'df -h "$PGDATA"   # on pg1 as postgres'),
-    (it_was_alive_after_all, "what happened?", "status", "a failover from pg1 was taken back"),
-    (it_was_alive_after_all, "is anything left?", "report", "all was taken back"),
-    (the_standby_does_not_stream, "is all well?", "status", "`failoverd check` says what to mend."),
+    (it_was_alive_after_all, "what happened?", "status", "a failover from pg1 was rolled back"),
+    (it_was_alive_after_all, "is anything left?", "report", "all changes were undone"),
+    (the_standby_does_not_stream, "is all well?", "status", "fails: see `failoverd check`."),
     (it_is_being_moved, "does pg1 still serve?", "status", "primary  running"),
     (died_again, "why didn't it fail over?", "status", "pg2 has crashed; the last failover was"),
     (died_again, "what must I type?", "status", "\nTo do: failoverd ack"),
     (standby_is_rebooted, "why is pg2 away?", "status", "maintenance until"),
-    (standby_is_rebooted, "may I reboot pg1?", "status", "If pg1 died now, nobody would take over"),
-    (only_we_are_cut_off, "is the database down?", "status", "pg1 is alive, since others reach it"),
+    (standby_is_rebooted, "may I reboot pg1?", "status", "If pg1 failed now, no standby"),
+    (only_we_are_cut_off, "is the database down?", "status", "pg1 is alive: others can reach it"),
     (only_we_are_cut_off, "what must I do?", "check", "ping 192.0.2.11"),
-    (a_burst_of_wal, "why is it off?", "status", "The dead-man is off: pg1 wrote so much lately"),
-    (a_burst_of_wal, "and when is it on?", "status", "switched on again after 4 min"),
+    (a_burst_of_wal, "why is it off?", "status", "is not armed: at the recent peak WAL rate of pg1"),
+    (a_burst_of_wal, "and when is it on?", "status", "armed again after 4 min"),
     (a_burst_of_wal, "how does it stay on?", "check", "failover: {max_data_loss: 256MB}"),
 ]  # fmt: skip
-SITUATIONS = dict.fromkeys(case[0] for case in ASKED)
+FORECAST = r"If pg\d failed now|If this|To do: |There will be no automatic failover|This alone"
+SITUATIONS = dict.fromkeys(case[0] for case in QUESTIONS)
 
 
 @cache
@@ -260,55 +261,57 @@ def read(situation):
 
 @pytest.mark.parametrize(
     ("situation", "question", "command", "answer"),
-    ASKED,
-    ids=[f"{case[0].__name__}: {case[1]}" for case in ASKED],
+    QUESTIONS,
+    ids=[f"{case[0].__name__}: {case[1]}" for case in QUESTIONS],
 )
-def test_the_question_is_answered(situation, question, command, answer):
-    said = read(situation)[command]
-    assert answer in said, f"{question}\n{said}"
+def test_output_answers_the_question(situation, question, command, answer):
+    output = read(situation)[command]
+    assert answer in output, f"{question}\n{output}"
 
 
 @pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
-def test_the_answer_stands_in_the_first_two_lines(situation):
+def test_second_status_line_gives_forecast_or_next_step(situation):
     first, second, *_ = read(situation)["status"].splitlines()
     assert first.startswith("main: ")
     if first.startswith(("main: Copying ", "main: Switching over")):
-        return  # it needs nobody
-    assert re.match(r"If pg\d died now|If that lasts|To do: |Nobody takes over|That alone", second)
+        return  # An operation in progress needs no operator.
+    assert re.match(FORECAST, second)
 
 
 @pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
-def test_nobody_is_told_anything_in_words_of_the_design(situation):
-    ours = r"\b(frozen|freez\w+|thaw\w*|guard\w*|rungs?|owed|vouch\w*|quarantin\w+|epochs?|blind)\b"
-    for command, said in read(situation).items():
-        assert re.findall(ours, said) == [], command
+def test_output_avoids_design_terms(situation):
+    design_terms = (
+        r"\b(frozen|freez\w+|thaw\w*|guard\w*|rungs?|owed|vouch\w*|quarantin\w+|epochs?|blind)\b"
+    )
+    for command, output in read(situation).items():
+        assert re.findall(design_terms, output) == [], command
 
 
 @pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
-def test_check_and_status_say_the_same_is_to_be_done(situation):
-    said = read(situation)
-    asked = re.search("^To do: (.*?)(   #.*)?$", said["status"], re.MULTILINE)
-    fixes = re.findall("fix: (.*)", said["check"])
-    if asked:
-        assert asked[1] in fixes
+def test_check_and_status_give_the_same_advice(situation):
+    output = read(situation)
+    todo = re.search("^To do: (.*?)(   #.*)?$", output["status"], re.MULTILINE)
+    fixes = re.findall("fix: (.*)", output["check"])
+    if todo:
+        assert todo[1] in fixes
         assert [fix for fix in fixes if " start " in fix] == []
 
 
 @pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
-def test_each_line_of_the_history_names_a_node(situation):
+def test_every_history_line_names_a_node(situation):
     assert [line for line in read(situation)["history"].splitlines()[1:] if "pg" not in line] == []
 
 
 @pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
-def test_a_report_gives_no_advice_of_then(situation):
-    """Whoever reads it later would do what is wrong by now."""
-    said = read(situation)["report"]
-    assert "To do: " not in said or ": under way" in said.splitlines()[0]
-    assert "NODE" not in said
-    assert "What only" not in said or "split brain" in said.splitlines()[0]
+def test_finished_report_omits_outdated_advice(situation):
+    """Advice that applied during the incident could be harmful when the report is read later."""
+    output = read(situation)["report"]
+    assert "To do: " not in output or ": under way" in output.splitlines()[0]
+    assert "NODE" not in output
+    assert "What only" not in output or "split brain" in output.splitlines()[0]
 
 
 @pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)
-def test_all_is_never_well_above_a_check_that_fails(situation):
-    said = read(situation)["status"]
-    assert "All is well" not in said or "failoverd check: fail" not in said
+def test_status_never_says_all_is_well_while_a_check_fails(situation):
+    output = read(situation)["status"]
+    assert "All is well" not in output or "failoverd check: fail" not in output

@@ -1,4 +1,4 @@
-"""Times that people type and read, on the days on which their clocks are changed."""
+"""Operator commands: local times around daylight saving changes, and final messages."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from failoverd.observability.headline import clock_time
 
 @pytest.fixture(autouse=True)
 def central_europe(monkeypatch):
-    """By its rules alone: no file of time zones is needed."""
-    with monkeypatch.context() as there:
-        there.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+    """Set the time zone with a POSIX rule, which needs no time zone database."""
+    with monkeypatch.context() as patch:
+        patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
         time.tzset()
         yield
     time.tzset()
@@ -34,38 +34,38 @@ def utc(*parts):
 
 
 @pytest.mark.parametrize(
-    ("told", "now", "meant"),
+    ("typed", "now", "meant"),
     [
-        # Set back at 03:00 CEST on October 25th, so that it is 02:00 CET once more.
+        # Clocks go back from 03:00 CEST to 02:00 CET on October 25.
         ("23:30", utc(2026, 10, 25, 10), utc(2026, 10, 24, 21, 30)),
         ("12:00", utc(2026, 10, 25, 10), utc(2026, 10, 24, 10)),
         ("02:30", utc(2026, 10, 25, 10), utc(2026, 10, 25, 1, 30)),
         ("02:30", utc(2026, 10, 25, 0, 45), utc(2026, 10, 25, 0, 30)),
-        # Set forward at 02:00 CET on March 29th.
+        # Clocks go forward at 02:00 CET on March 29.
         ("12:00", utc(2026, 3, 29, 9), utc(2026, 3, 28, 11)),
         ("03:10", utc(2026, 3, 29, 9), utc(2026, 3, 29, 1, 10)),
     ],
 )
-def test_a_time_of_day_is_when_the_clocks_showed_it_last(told, now, meant):
-    assert last_time_at(time_of_day.fromisoformat(told), now) == meant
+def test_time_of_day_means_its_most_recent_occurrence(typed, now, meant):
+    assert last_time_at(time_of_day.fromisoformat(typed), now) == meant
 
 
-def test_a_time_to_come_is_that_of_the_clocks_then():
+def test_date_and_time_use_the_utc_offset_of_that_date():
     assert _seconds("2026-10-25T12:00") - _seconds("2026-10-24T12:00") == 25 * 3600
     assert _seconds("2026-10-25T12:00+02:00") == utc(2026, 10, 25, 10)
     assert clock_time(utc(2026, 3, 28, 11)) == "2026-03-28 12:00 CET"
     assert clock_time(utc(2026, 3, 29, 10)) == "2026-03-29 12:00 CEST"
 
 
-# What is said at the end of an act that was followed.
+# The final message of a command that was followed to its end.
 
 
-def test_only_a_primary_that_serves_is_said_to_be_as_before():
+def test_old_primary_is_called_unchanged_only_if_it_works():
     assert frozenset(FINE) == SERVES
-    assert current_state("pg1", {"diagnosis": "healthy"}) == "pg1 is the primary as before."
+    assert current_state("pg1", {"diagnosis": "healthy"}) == "pg1 is still the primary."
     blocked = {"diagnosis": "crashed", "blocked": {"advice": "failoverd unfence pg1"}}
-    said = "Nobody has replaced pg1, and it does not work. To do: failoverd unfence pg1"
-    assert current_state("pg1", blocked) == said
+    expected = "pg1 is not working and has not been replaced. To do: failoverd unfence pg1"
+    assert current_state("pg1", blocked) == expected
     suspect = {"diagnosis": "crashed", "blocked": None}
     assert current_state("pg1", suspect).endswith("To do: failoverd status")
 
@@ -80,7 +80,5 @@ def test_only_a_primary_that_serves_is_said_to_be_as_before():
         ("blocked", "crashed", True),
     ],
 )
-def test_a_way_back_is_followed_until_somebody_serves_or_nothing_goes_forward(
-    state, diagnosis, over
-):
+def test_revert_is_followed_until_primary_works_or_daemon_is_blocked(state, diagnosis, over):
     assert was_reverted({"state": state, "diagnosis": diagnosis}) is over

@@ -1,4 +1,4 @@
-"""A screen that is drawn over itself fits its terminal, and a pipe hears only of changes."""
+"""`status --watch` fits its terminal, and prints only changes when piped."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def lines(frame):
     return re.sub(r"\x1b\[[0-9?]*[A-Za-z]", "", frame).split("\r\n")
 
 
-def test_a_screen_has_the_clusters_and_below_them_what_happened_last():
+def test_watch_screen_shows_clusters_above_recent_events():
     shown = lines(watch.frame(([status(Story().all_well())], [EVENT]), "03:04:05", 200, 50))
     text = "\n".join(shown)
     assert text.index("main: All is well: pg1 is the primary.") < text.index(
@@ -28,7 +28,7 @@ def test_a_screen_has_the_clusters_and_below_them_what_happened_last():
     )
 
 
-def test_a_screen_is_never_larger_than_its_terminal():
+def test_watch_screen_never_exceeds_terminal_size():
     for columns, rows in ((80, 24), (40, 10), (20, 3)):
         frame = watch.frame(([status(Story().all_well())], [EVENT] * 50), "03:04:05", columns, rows)
         shown = lines(frame)
@@ -36,12 +36,12 @@ def test_a_screen_is_never_larger_than_its_terminal():
         assert all(len(line) <= columns for line in shown)
 
 
-def test_a_daemon_that_does_not_answer_is_said_where_the_status_stood():
+def test_watch_screen_shows_error_when_daemon_is_unreachable():
     shown = lines(watch.frame("no daemon answers on /run/x", "03:04:05", 80, 24))
     assert "no daemon answers on /run/x" in shown
 
 
-def test_what_changes_by_itself_is_no_change():
+def test_passing_time_does_not_count_as_a_change():
     story = Story().all_well()
     before = watch._at_rest(status(story))
     story.all_well()

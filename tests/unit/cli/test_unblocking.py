@@ -1,4 +1,4 @@
-"""Whatever blocks a failover, `failoverd status` names the command that ends it, and it works."""
+"""For every blocked state, `failoverd status` shows a command that unblocks it."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ from tests.support.unblocking import Cluster
 
 
 def host_gone(written=0):
-    """The host of the primary is silent, and nothing else can fence it."""
+    """The primary's host stops responding, and there is no other way to fence it."""
     daemon = watching().sees(healthy(HERE + written), streaming())
     while not isinstance(daemon.state, Fencing):
         daemon.sees(gone(), QUIET)
@@ -57,7 +57,7 @@ def host_gone(written=0):
 
 
 def busy_host_gone():
-    """It wrote 20 MB a second: more than `max_data_loss` may be lost."""
+    """The primary was writing 20 MB/s, so the possible loss exceeds `max_data_loss`."""
     daemon = watching().sees(healthy(HERE + 20 * MEGABYTE), streaming(-20 * MEGABYTE))
     while not isinstance(daemon.state, Blocked):
         daemon.sees(gone(), QUIET)
@@ -65,7 +65,7 @@ def busy_host_gone():
 
 
 def crashed_where(**changes):
-    """It crashes in a cluster of which that is known."""
+    """The primary crashes after these changes to the machine and its memory."""
     daemon = watching()
     memory = replace(daemon.machine.memory, **changes.pop("memory", {}))
     daemon.machine = replace(daemon.machine, memory=memory, **changes)
@@ -77,7 +77,7 @@ def seen(pg1, pg2, daemon=None):
 
 
 def lacks_much():
-    """The standby lacks 48 MB of what the disk of the primary holds."""
+    """The standby lacks 48 MB of the WAL on the primary's disk."""
     end = WalEnd(Timeline(1), Lsn(HERE), Lsn(HERE + 48 * MEGABYTE))
     disk = NotSalvaged(WORDS, end)
     daemon = salvaging().answered(Salvage, disk)
@@ -112,11 +112,11 @@ BLOCKED = {
     BlockReason.PROMOTION_PENDING: [lambda: not_promoted(cut_off()), lambda: not_promoted(gone())],
     BlockReason.UNCONFIRMED: [lambda: not_confirmed(NEW_PRIMARY), lambda: not_confirmed(gone())],
 }
-"""Each situation that has a command of its own."""
+"""For each reason, the situations that need different commands."""
 
 
 @pytest.mark.parametrize("reason", BlockReason)
-def test_the_command_that_status_names_ends_it(reason):
+def test_command_shown_by_status_unblocks_the_cluster(reason):
     for scene in BLOCKED[reason]:
         cluster, typed = scene(), []
         assert cluster.daemon.state.reason is reason
@@ -129,18 +129,18 @@ def test_the_command_that_status_names_ends_it(reason):
         assert cluster.daemon.machine.primary_report.writable, typed
 
 
-def test_nobody_is_adopted_beside_another_that_takes_writes():
-    """Applications would be led to one of two primaries."""
+def test_adopt_is_refused_while_another_node_accepts_writes():
+    """Otherwise applications would be redirected to one of two primaries."""
     daemon = not_confirmed(NEW_PRIMARY).daemon
     adopt = OperatorAdopts("me", PG2)
     assert command_refusal(daemon.machine, adopt, daemon.policy) is None
     both = Observed(view(healthy(), NEW_PRIMARY, at=daemon.at + 1))
     machine = daemon.machine.with_view(both, daemon.policy)
-    assert "pg1 takes writes, too" in (command_refusal(machine, adopt, daemon.policy) or "")
+    assert "pg1 also accepts writes" in (command_refusal(machine, adopt, daemon.policy) or "")
 
 
 def waits(cluster, minutes):
-    """Nothing changes, and it is tried again and again."""
+    """Let time pass while every retry of the fence fails."""
     daemon = cluster.daemon
     for _ in range(2 * minutes):
         daemon.sees(gone(), cut_off(), after=30)
@@ -150,18 +150,18 @@ def waits(cluster, minutes):
 
 
 def accepted(cluster):
-    """The size in the command that is named."""
+    """Return the `--accept-loss` size in the suggested command."""
     return cluster.blocked["command"].partition("--accept-loss ")[2].partition(" ")[0]
 
 
-def test_the_loss_grows_while_nothing_shows_that_the_old_primary_writes_no_more():
+def test_estimated_loss_grows_while_old_primary_may_still_be_writing():
     cluster = host_gone(written=MEGABYTE)
     assert accepted(cluster) == "16MB"
     assert accepted(waits(cluster, 2)) == "128MB"
     assert accepted(waits(cluster, 10)) == "1GB"
 
 
-def test_it_ends_growing_when_its_processes_are_seen_dead():
+def test_estimated_loss_stops_growing_once_primary_is_seen_dead():
     cluster = crashed_where()
     cluster.daemon.answered(Fence, FAILED)
     for _ in range(20):
@@ -172,7 +172,7 @@ def test_it_ends_growing_when_its_processes_are_seen_dead():
     assert accepted(cluster) == "16MB"
 
 
-def test_what_was_shown_may_be_typed_an_hour_later():
+def test_suggested_command_still_works_an_hour_later():
     cluster = host_gone(written=MEGABYTE)
     shown = cluster.blocked["command"]
     waits(cluster, 60)
@@ -184,17 +184,17 @@ def test_what_was_shown_may_be_typed_an_hour_later():
 CONFIRM = 'failoverd confirm-fenced pg1 --reason "the rack"'
 
 
-def test_too_little_is_refused_at_once_with_what_is_enough():
+def test_insufficient_accept_loss_is_refused_with_a_working_command():
     cluster = waits(host_gone(written=MEGABYTE), 5)
     output, status = cluster.types(f"{CONFIRM} --accept-loss 1MB")
     assert status == 1
     assert isinstance(cluster.daemon.state, Blocked)
-    assert cluster.types(output.partition("To accept that: ")[2])[1] == 0
+    assert cluster.types(output.partition("To accept the loss: ")[2])[1] == 0
     cluster.goes_on()
     assert cluster.daemon.machine.memory.primary == PG2
 
 
-def test_what_came_after_it_went_off_is_not_counted(monkeypatch):
+def test_off_since_excludes_later_time_from_estimated_loss(monkeypatch):
     cluster = host_gone(written=MEGABYTE)
     daemon, went_off = cluster.daemon, datetime.fromtimestamp(cluster.daemon.now.wall, UTC)
     waits(cluster, 60)
@@ -205,7 +205,7 @@ def test_what_came_after_it_went_off_is_not_counted(monkeypatch):
     assert daemon.machine.memory.primary == PG2
 
 
-def test_nothing_is_advised_that_would_be_refused():
+def test_no_command_is_suggested_when_it_would_be_refused():
     daemon = host_gone().daemon
     follower = status_document("main", daemon.machine, daemon.now, daemon.policy, leads=False)
     assert (follower["blocked"]["command"], follower["blocked"]["advice"]) == ("", "")
@@ -216,15 +216,18 @@ def test_nothing_is_advised_that_would_be_refused():
     assert observing.blocked is None
 
 
-def test_a_primary_that_does_not_start_again_is_mended_or_given_up_and_not_both():
+def test_advice_offers_repair_and_confirm_fenced_as_alternatives():
     daemon = host_gone().daemon
     advice = start_by_hand_advice(PG1)
     daemon.machine = replace(daemon.machine, state=replace(daemon.state, advice=advice))
-    said = advice_to_unblock(daemon.machine, daemon.policy)
-    assert f"{advice}; or make sure that it is off for good, then: failoverd confirm" in said
+    full_advice = advice_to_unblock(daemon.machine, daemon.policy)
+    assert (
+        f"{advice}; or make sure that it is off and stays off, then: failoverd confirm"
+        in full_advice
+    )
 
 
-def test_the_command_is_in_the_notice_and_in_the_report():
+def test_unblocking_command_is_in_notification_and_journal_entry():
     daemon = watching()
     while not isinstance(daemon.state, Fencing):
         daemon.sees(gone(), QUIET)
@@ -234,5 +237,5 @@ def test_the_command_is_in_the_notice_and_in_the_report():
     command = command_to_unblock(after, daemon.policy)
     assert command.startswith("failoverd confirm-fenced pg1 --accept-loss 16MB")
     assert command in entry.sentence
-    told = notice("main", before, after, entry, 1, daemon.now.wall, daemon.policy)
-    assert command in told["advice"]
+    notification = notice("main", before, after, entry, 1, daemon.now.wall, daemon.policy)
+    assert command in notification["advice"]

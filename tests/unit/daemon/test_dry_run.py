@@ -48,7 +48,7 @@ def test_dry_run_gives_the_reason_for_each_rejected_standby():
     daemon = watching(TRIO).sees(healthy(), streaming(), gone())
     document = dry_run(daemon)
     assert document["election"]["candidate"] == PG2
-    assert document["election"]["refused"] == {PG3: "does not answer (timed out)"}
+    assert document["election"]["refused"] == {PG3: "is not responding (timed out)"}
 
 
 def test_dry_run_reports_refusal_and_has_no_steps_without_candidate():
@@ -73,7 +73,7 @@ def test_cli_prints_dry_run_as_numbered_steps():
 
     output = CliRunner().invoke(shown).output
     assert "pg2 would take over" in output
-    assert "  pg3 is equally good, but pg2 comes first by name" in output
+    assert "  pg3 is also eligible, but pg2 comes first by name" in output
     assert "1. pg1 is stopped, can then only start as a standby," in output
     assert output.endswith("Nothing was done.\n")
 

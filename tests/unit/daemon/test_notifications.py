@@ -275,11 +275,11 @@ def test_truncated_spool_file_is_skipped(tmp_path):
 @pytest.mark.parametrize(
     ("written", "wrong"),
     [
-        ({"webhook": {"url": "ftp://x"}}, "is no address of a webhook; write one like https://"),
-        ({"webhook": {"url": "http://hooks..example/x"}}, "has no valid host name"),
-        ({"webhook": {}}, "must have one address; write url or url_secret"),
-        ({}, "must be one who is told; write {webhook"),
-        ("pagerduty", "is nobody who can be told; write {webhook"),
+        ({"webhook": {"url": "ftp://x"}}, "is not an HTTP URL; write a URL such as https://"),
+        ({"webhook": {"url": "http://hooks..example/x"}}, "has an invalid host or port"),
+        ({"webhook": {}}, "must have exactly one URL; write url or url_secret"),
+        ({}, "must be exactly one notification target; write {webhook"),
+        ("pagerduty", "is not a notification target; write {webhook"),
     ],
 )
 def test_invalid_receiver_is_rejected_with_example(written, wrong):

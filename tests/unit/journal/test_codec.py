@@ -1,4 +1,4 @@
-"""What is journaled is read back as it was, whatever it holds."""
+"""Journaled values survive a round trip, and malformed records are rejected."""
 
 from __future__ import annotations
 
@@ -28,28 +28,28 @@ st.register_type_strategy(Lsn, st.builds(Lsn, st.integers(0, 2**64 - 1)))
     [(Machine, 15), (Event, 60), (State, 60), (Result, 90)],
     ids=["machine", "event", "state", "result"],
 )
-def test_whatever_there_may_be_survives_being_written(kind, many):
+def test_generated_values_round_trip(kind, many):
     @settings(max_examples=many, deadline=None, suppress_health_check=list(HealthCheck))
     @given(st.from_type(kind))
-    def survives(one):
-        assert decode(kind, json.loads(dumps(one))) == one
+    def survives(value):
+        assert decode(kind, json.loads(dumps(value))) == value
 
     survives()
 
 
-def test_every_step_of_a_real_failover_survives_being_written():
+def test_every_step_of_a_failover_round_trips():
     story = failover()
     for _, _, after, entry, _ in story.steps:
         assert loads(Machine, dumps(after)) == after
         assert entry is None or loads(JournalEntry, dumps(entry)) == entry
 
 
-def test_a_string_that_no_server_should_send_survives():
+def test_string_with_nul_and_surrogate_round_trips():
     look = Look(Outcome.REJECTED, detail="\udcff\x00\n☃")
     assert loads(Look, dumps(look)) == look
 
 
-def test_without_secrets_a_password_is_nowhere_in_the_text():
+def test_encoding_without_secrets_masks_the_password():
     machine = failover().steps[6][2]
     assert "hunter2" in dumps(machine)
     text = dumps(machine, secrets=False)
@@ -58,21 +58,21 @@ def test_without_secrets_a_password_is_nowhere_in_the_text():
     assert set(loads(Machine, text).saved.values()) == {hidden}
 
 
-def test_a_setting_that_was_not_set_is_told_from_a_hidden_one():
+def test_unset_setting_is_distinct_from_masked_setting():
     saved = SavedSettings((("primary_slot_name", None), *SAVED.values))
     assert encode(saved, secrets=False)["values"] == [
         ["primary_slot_name", None], ["primary_conninfo", "***"]
     ]  # fmt: skip
 
 
-def test_a_field_that_an_older_version_did_not_write_takes_its_default():
+def test_missing_optional_field_takes_its_default():
     data = encode(Look(Outcome.OK))
     del data["detail"]
     assert decode(Look, data) == Look(Outcome.OK)
 
 
 @pytest.mark.parametrize(
-    ("data", "said"),
+    ("data", "message"),
     [
         ({TAG: "Look", "outcome": "ok", "color": 1}, r"\$: Look has no color"),
         ({TAG: "Look", "outcome": "fine"}, r"\$\.outcome: 'fine' is not a valid Outcome"),
@@ -82,41 +82,41 @@ def test_a_field_that_an_older_version_did_not_write_takes_its_default():
         ([], r"\$: an object expected, not list"),
     ],
 )
-def test_what_is_not_as_it_should_be_is_named_with_its_place(data, said):
-    with pytest.raises(RecordError, match=said):
+def test_decode_error_names_the_json_path(data, message):
+    with pytest.raises(RecordError, match=message):
         decode(Look, data)
 
 
-def test_a_state_that_nobody_knows_is_refused():
-    with pytest.raises(RecordError, match=r"'Dreaming' is none of \['Blocked'"):
+def test_unknown_state_is_rejected():
+    with pytest.raises(RecordError, match=r"'Dreaming' is not one of \['Blocked'"):
         decode(State, {TAG: "Dreaming"})
 
 
-def test_a_required_field_that_is_missing_is_named():
+def test_missing_required_fields_are_named():
     with pytest.raises(RecordError, match="Blocked lacks reason, retry_at, since, why"):
         decode(Blocked, {TAG: "Blocked"})
 
 
-def test_an_error_never_shows_the_value():
+def test_decode_error_does_not_reveal_the_value():
     with pytest.raises(RecordError) as caught:
         decode(SavedSettings, {TAG: "SavedSettings", "values": "hunter2"})
     assert "hunter2" not in str(caught.value)
 
 
-def test_what_is_not_finite_is_refused_when_it_is_written():
+def test_non_finite_number_cannot_be_encoded():
     with pytest.raises(RecordError, match="not a finite number"):
         encode(float("nan"))
 
 
-def test_what_is_not_of_the_core_is_refused():
+def test_unsupported_type_cannot_be_encoded():
     @dataclasses.dataclass
     class Odd:
         what: object
 
-    with pytest.raises(RecordError, match="nothing of the core: object"):
+    with pytest.raises(RecordError, match="cannot encode a value of type object"):
         encode(Odd(object()))
 
 
-def test_text_that_is_no_json_is_refused():
+def test_invalid_json_is_rejected():
     with pytest.raises(RecordError, match="not JSON"):
         loads(Machine, '{TAG: "Mach')

@@ -1,4 +1,4 @@
-"""The release before this one goes on from what this one has left: an upgrade has a way back."""
+"""The previous release can start from this release's journal, so an upgrade can be undone."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.journal_records import all_upkeep, keep
 from tests.support.releases import package_before
 from tests.support.scripted_failover import failover
 
-GO_ON = """
+READ_JOURNAL = """
 import sys
 from pathlib import Path
 from failoverd import __version__
@@ -24,21 +24,21 @@ journal.close()
 """
 
 
-async def left_by(journal):
+async def write_failover(journal):
     await keep(journal, failover())
     await all_upkeep(journal)
     journal.close()
 
 
-def test_the_release_before_starts_with_the_journal_of_this_one(tmp_path):
+def test_previous_release_reads_current_journal(tmp_path):
     package = package_before()
     journal = Journal(tmp_path)
-    asyncio.run(left_by(journal))
-    done = subprocess.run(
-        [sys.executable, "-c", GO_ON, str(tmp_path)],
+    asyncio.run(write_failover(journal))
+    result = subprocess.run(
+        [sys.executable, "-c", READ_JOURNAL, str(tmp_path)],
         env={"PYTHONPATH": str(package)}, cwd=tmp_path, capture_output=True, text=True, check=False,
     )  # fmt: skip
-    assert done.stdout == "0.1.0 pg2 Watching (1,)\n", done.stderr
+    assert result.stdout == "0.1.0 pg2 Watching (1,)\n", result.stderr
     again = Journal(tmp_path)
     assert again.latest("main") == replace(failover().machine, view=again.latest("main").view)
     again.close()

@@ -1,4 +1,4 @@
-"""The journal of many years starts as quickly as a new one, and stays within its bounds."""
+"""A large journal opens quickly, stays within its size limit, and survives damage."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ MB = 1 << 20
 
 @contextmanager
 def reads_at_most(size):
-    """Of all files. Source: proc(5), io: what was asked for, in memory or not."""
+    """Assert that the block reads less than `size` bytes, cached or not (rchar in proc(5))."""
 
     def read():
         return int(Path("/proc/self/io").read_text().split()[1])
@@ -41,7 +41,7 @@ def reads_at_most(size):
 
 @pytest.fixture
 def old(tmp_path):
-    """A journal of the first release, many years old: its last record is of this moment."""
+    """Return a directory with a large journal of the first release whose last record is recent."""
     with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:
         db.executescript((KEPT / "schema-2.sql").read_text())
         (last,) = db.execute("SELECT max(id) FROM records").fetchone()
@@ -58,7 +58,7 @@ def old(tmp_path):
     return tmp_path
 
 
-def test_an_old_journal_is_taken_over_without_being_read(old):
+def test_old_journal_is_upgraded_without_reading_its_history(old):
     before = (old / "journal.sqlite3").stat().st_size
     assert before > 40 * MB
     with reads_at_most(4 * MB):
@@ -76,7 +76,7 @@ def test_an_old_journal_is_taken_over_without_being_read(old):
     journal.close()
 
 
-async def test_a_start_reads_no_history(tmp_path):
+async def test_startup_does_not_read_history(tmp_path):
     journal = Journal(tmp_path)
     story = failover()
     await keep(journal, story)
@@ -90,7 +90,7 @@ async def test_a_start_reads_no_history(tmp_path):
 
 
 @pytest.mark.long
-async def test_what_is_oldest_goes_in_small_steps_until_the_file_is_as_small_as_it_may_be(tmp_path):
+async def test_oldest_records_are_pruned_in_small_steps_down_to_size_limit(tmp_path):
     journal = Journal(tmp_path)
     await keep(journal, failover())
     journal.close()
@@ -116,7 +116,7 @@ async def test_what_is_oldest_goes_in_small_steps_until_the_file_is_as_small_as_
 
 
 async def bounded_step(journal):
-    """Whatever the journal holds."""
+    """Run one pruning step and assert that its work is bounded, however large the journal is."""
     before = journal._writer.total_changes
     with reads_at_most(8 * MB):
         more = await journal.keep_up()
@@ -124,10 +124,10 @@ async def bounded_step(journal):
     return more
 
 
-async def test_of_incidents_the_last_ones_stay_whatever_the_size(tmp_path):
+async def test_latest_incidents_are_kept_regardless_of_size_limit(tmp_path):
     journal = Journal(tmp_path, Bounds(1))
     await keep(journal, failover())
-    record = next(one for one in records_of(failover()) if one.epoch)
+    record = next(item for item in records_of(failover()) if item.epoch)
     for number in range(2, 40):
         await journal.append(replace(record, epoch=number))
     await all_upkeep(journal)
@@ -136,31 +136,31 @@ async def test_of_incidents_the_last_ones_stay_whatever_the_size(tmp_path):
 
 
 @pytest.mark.long
-async def test_an_incident_without_end_is_told_from_its_first_record_to_its_last(tmp_path):
-    """And the journal keeps to its size all the while."""
+async def test_very_long_incident_keeps_its_first_and_last_records(tmp_path):
+    """The journal also stays within its size limit throughout."""
     journal = Journal(tmp_path, Bounds(16 * MB))
-    records = [one for one in records_of(failover()) if one.epoch]
+    records = [item for item in records_of(failover()) if item.epoch]
     for record in records[:3]:
         await journal.append(record)
     for tens in range(150):
         tried = [replace(records[3].entry, sentence=f"tried {tens} {n} " * 500) for n in range(10)]
-        await asyncio.gather(*(journal.append(replace(records[3], entry=one)) for one in tried))
+        await asyncio.gather(*(journal.append(replace(records[3], entry=item)) for item in tried))
         await all_upkeep(journal)
         assert journal.path.stat().st_size <= 16 * MB
     for record in records[4:]:
         await journal.append(record)
     for _ in range(2):
-        told = journal.entries("main", 1)
-        assert len(told) == 2 * EACH_END + 1
-        assert told[0].entry == records[0].entry
-        assert told[-1].entry == records[-1].entry
-        assert "left out" in told[EACH_END].entry.sentence
+        entries = journal.entries("main", 1)
+        assert len(entries) == 2 * EACH_END + 1
+        assert entries[0].entry == records[0].entry
+        assert entries[-1].entry == records[-1].entry
+        assert "steps are omitted here" in entries[EACH_END].entry.sentence
         assert Incidents(journal).document("main", 1)["outcome"] == "succeeded"
         await all_upkeep(journal)
     journal.close()
 
 
-async def test_what_a_blocked_cluster_repeats_is_counted(tmp_path):
+async def test_repeated_steps_of_blocked_cluster_are_collapsed_into_a_count(tmp_path):
     journal = Journal(tmp_path)
     story = Story().all_well().primary_dies()
     for _ in range(100):
@@ -178,55 +178,57 @@ async def test_what_a_blocked_cluster_repeats_is_counted(tmp_path):
             basis = Basis(before, event, now, story.policy)
             record = Record("main", now.wall, epoch, entry, after, basis)
             await journal.append(record)
-    told = [one.entry for one in journal.entries("main", 1)]
-    assert len(told) < 10
-    assert max(one.repeated for one in told) >= 98
+    entries = [item.entry for item in journal.entries("main", 1)]
+    assert len(entries) < 10
+    assert max(item.repeated for item in entries) >= 98
     assert journal.latest("main") == without_view(record.machine)
     assert journal.transitions("main")["fencing", "blocked", "automatic"] == 100
     assert not any(replay(record).differs for record in journal.decided("main", 1))
     incidents = Incidents(journal)
-    assert "times more, until +" in incidents.text("main", 1, "full")
+    assert "more times, until +" in incidents.text("main", 1, "full")
     assert incidents.listed("main")[0]["duration_s"] > 2900
     journal.close()
 
 
-def spoil(path, text):
-    """Each page that holds it."""
+def zero_pages(path, text):
+    """Overwrite every database page that contains the text with zeros."""
     data = bytearray(path.read_bytes())
-    found = data.find(text)
-    while found >= 0:
-        page = found // 4096 * 4096
+    offset = data.find(text)
+    while offset >= 0:
+        page = offset // 4096 * 4096
         data[page : page + 4096] = bytes(4096)
-        found = data.find(text, page + 4096)
+        offset = data.find(text, page + 4096)
     path.write_bytes(data)
 
 
-async def test_damage_in_the_history_is_told_and_the_watch_goes_on(tmp_path):
+async def test_damaged_history_raises_alert_and_journal_continues_in_new_file(tmp_path):
     journal = Journal(tmp_path)
     story = failover()
     await keep(journal, story)
     journal.close()
     fill(journal.path, machine='"spoilt"' + " " * 5000, many=100)
-    spoil(journal.path, b'"spoilt"')
+    zero_pages(journal.path, b'"spoilt"')
     again = Journal(tmp_path)
     alerts = []
     again.alert = alerts.append
     assert again.latest("main") == without_view(story.machine)
     await all_upkeep(again)
     (aside,) = again.older_files()
-    assert alerts == [f"the journal was damaged, and goes on in a new file; the old one is {aside}"]
+    assert alerts == [
+        f"the journal was damaged and continues in a new file; the old one is {aside}"
+    ]
     assert aside.name == "journal-damaged-1.sqlite3"
     await keep(again, Story().all_well(), "other")
     again.close()
     after = Journal(tmp_path)
     assert after.latest("main") == without_view(story.machine)
     assert sorted(after._machines) == ["main", "other"]
-    assert len(after.entries("main", 1)) > 5  # as the damaged file tells it
+    assert len(after.entries("main", 1)) > 5  # Read from the damaged file.
     assert after.failovers("main") == {("automatic", "succeeded"): 1}
     after.close()
 
 
-async def test_a_new_file_that_can_not_be_made_is_tried_again_with_the_next_record(tmp_path):
+async def test_failed_file_replacement_is_retried_on_next_append(tmp_path):
     journal = Journal(tmp_path)
     alerts = []
     journal.alert = alerts.append
@@ -235,7 +237,7 @@ async def test_a_new_file_that_can_not_be_made_is_tried_again_with_the_next_reco
     journal._writer.close()
     in_the_way = tmp_path / "journal.new"
     in_the_way.mkdir()
-    with pytest.raises(JournalFailed, match="no new file can take its place"):
+    with pytest.raises(JournalFailed, match="could not be replaced"):
         await journal.append(second)
     assert len(alerts) == 1
     in_the_way.rmdir()
@@ -246,7 +248,7 @@ async def test_a_new_file_that_can_not_be_made_is_tried_again_with_the_next_reco
     journal.close()
 
 
-async def test_a_record_that_meets_damage_is_written_to_a_new_file(tmp_path):
+async def test_append_to_damaged_file_is_written_to_a_new_file(tmp_path):
     journal = Journal(tmp_path)
     await keep(journal, failover())
     (page,) = journal._writer.execute(
@@ -298,14 +300,14 @@ asyncio.run(go_on())
 
 
 @pytest.mark.long
-def test_a_failover_has_room_in_the_journal_when_the_disk_is_full(tmp_path):
-    said = in_a_file_system('mount -t tmpfs -o size=24m tmpfs "$2"', FULL, tmp_path)
-    assert "No space left on device" in said
-    assert said.endswith("goes on\n")
+def test_reserved_space_lets_failovers_be_journaled_on_full_disk(tmp_path):
+    output = in_a_file_system('mount -t tmpfs -o size=24m tmpfs "$2"', FULL, tmp_path)
+    assert "No space left on device" in output
+    assert output.endswith("goes on\n")
 
 
-async def test_a_start_needs_no_new_place_on_the_disk_for_the_next_failovers(tmp_path):
-    """It may be full by then: SQLite's log stays as long as it was, and is written over again."""
+async def test_failovers_after_restart_need_no_new_disk_space(tmp_path):
+    """The disk may be full by then, so SQLite's log keeps its size and is overwritten."""
     journal = Journal(tmp_path)
     await keep(journal, failover())
     await all_upkeep(journal)

@@ -1,4 +1,4 @@
-"""A journal of any version can be read; one that is damaged, or has no room, is not guessed at."""
+"""Journals of every version can be read. Damage and lack of space are reported clearly."""
 
 from __future__ import annotations
 
@@ -17,7 +17,14 @@ from failoverd.core.state.results import EffectFailed
 from failoverd.core.state.states import Promoting, StateName, name_of
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.journal.records import Basis
-from failoverd.journal.schema import SCHEMA_VERSION, JournalCorrupt, JournalError
+from failoverd.journal.schema import (
+    OLDEST_SQLITE,
+    SCHEMA_VERSION,
+    JournalCorrupt,
+    JournalError,
+    JournalFailed,
+    require_supported_sqlite,
+)
 from failoverd.journal.store import Journal
 from tests.support.journal_files import KEPT, in_a_file_system
 from tests.support.journal_records import all_records, keep, records_of, without_view
@@ -37,7 +44,7 @@ def blocked() -> Story:
     return story
 
 
-def killed_while_it_was_asked() -> Story:
+def killed_during_promotion() -> Story:
     story = Story().all_well().primary_dies()
     while not isinstance(story.machine.state, Promoting):
         story.answers(limit=1)
@@ -48,12 +55,12 @@ STORIES = {
     "main": failover,
     "planned": switchover,
     "stuck": blocked,
-    "killed": killed_while_it_was_asked,
+    "killed": killed_during_promotion,
 }
 
 
 async def write_of_this_version() -> Path:
-    """What a later version must read: run when the schema changes, before it does.
+    """Write the journal fixture that later versions must read. Run this before a schema change.
 
     python -c 'import asyncio; from tests.unit.journal.test_schema import *
     asyncio.run(write_of_this_version())'
@@ -61,7 +68,7 @@ async def write_of_this_version() -> Path:
     directory = KEPT / "made"
     journal = Journal(directory)
     for cluster, story in STORIES.items():
-        await keep_whole(journal, story(), cluster)
+        await keep_with_basis(journal, story(), cluster)
         journal.decided(cluster, 1)
     journal.close()
     with closing(sqlite3.connect(directory / "journal.sqlite3")) as db:
@@ -74,10 +81,10 @@ async def write_of_this_version() -> Path:
     return file
 
 
-async def keep_whole(journal, story, cluster):
-    """With what each step was decided on."""
-    told = [one for one in story.steps if one[3] is not None]
-    for record, (before, event, _, _, now) in zip(records_of(story, cluster), told, strict=True):
+async def keep_with_basis(journal, story, cluster):
+    """Append the story's records, each with the inputs of its decision."""
+    steps = [step for step in story.steps if step[3] is not None]
+    for record, (before, event, _, _, now) in zip(records_of(story, cluster), steps, strict=True):
         basis = Basis(before, event, now, story.policy)
         await journal.append(replace(record, basis=basis))
 
@@ -90,29 +97,29 @@ def opened_from(kept: Path, directory: Path) -> Journal:
 
 
 @pytest.mark.parametrize("kept", sorted(KEPT.glob("*.sql")), ids=lambda path: path.stem)
-async def test_a_journal_of_that_version_is_read_and_gone_on_with(kept, tmp_path):
+async def test_journal_of_each_version_is_read_and_upgraded(kept, tmp_path):
     journal = opened_from(kept, tmp_path / "state")
     machine = journal.latest("main")
     assert machine is not None
     assert (machine.memory.primary, name_of(machine.state)) == ("pg2", StateName.WATCHING)
     assert journal.incidents("main") == (1,)
-    told = journal.entries("main", 1)
-    assert told[-1].entry.sentence.endswith("watching: pg2 is the primary on timeline 2")
+    entries = journal.entries("main", 1)
+    assert entries[-1].entry.sentence.endswith("watching: pg2 is the primary on timeline 2")
     assert journal.transitions("main")["confirming", "settling", "automatic"] == 1
-    assert len(all_records(journal._history)) > len(told) - 1
+    assert len(all_records(journal._history)) > len(entries) - 1
     await keep(journal, failover())
     journal.close()
     with closing(sqlite3.connect(tmp_path / "state/journal.sqlite3")) as db:
         assert db.execute("PRAGMA user_version").fetchone() == (SCHEMA_VERSION,)
 
 
-def test_every_version_that_was_written_is_kept():
+def test_every_schema_version_has_a_fixture():
     kept = {int(path.stem.removeprefix("schema-")) for path in KEPT.glob("*.sql")}
     assert set(range(2, SCHEMA_VERSION + 1)) <= kept
 
 
 @pytest.mark.parametrize("kept", sorted(KEPT.glob("*.sql")), ids=lambda path: path.stem)
-def test_a_daemon_takes_up_what_one_of_that_version_has_left(kept, tmp_path):
+def test_machine_is_restored_from_journal_of_each_version(kept, tmp_path):
     journal = opened_from(kept, tmp_path / "state")
     left = {cluster: journal.latest(cluster) for cluster in STORIES}
     names = {cluster: name_of(machine.state).value for cluster, machine in left.items()}
@@ -133,7 +140,7 @@ def test_a_daemon_takes_up_what_one_of_that_version_has_left(kept, tmp_path):
 
 @pytest.fixture
 async def written(tmp_path):
-    """The bytes of a journal at rest, and the last machine in it."""
+    """Return the bytes of a closed journal and the last machine in it."""
     journal = Journal(tmp_path / "whole")
     story = failover()
     await keep(journal, story)
@@ -141,25 +148,23 @@ async def written(tmp_path):
     return (tmp_path / "whole/journal.sqlite3").read_bytes(), without_view(story.machine)
 
 
-def cut_off(data, chance):
-    return data[: chance.randrange(1, len(data))]
+def cut_off(data, rng):
+    return data[: rng.randrange(1, len(data))]
 
 
-def with_a_block_of_noise(data, chance):
-    at = chance.randrange(0, len(data), 512)
-    return data[:at] + chance.randbytes(512) + data[at + 512 :]
+def with_a_block_of_noise(data, rng):
+    at = rng.randrange(0, len(data), 512)
+    return data[:at] + rng.randbytes(512) + data[at + 512 :]
 
 
-def with_a_page_of_nothing(data, chance):
-    at = chance.randrange(0, len(data), 4096)
+def with_a_page_of_nothing(data, rng):
+    at = rng.randrange(0, len(data), 4096)
     return data[:at] + bytes(4096) + data[at + 4096 :]
 
 
 @pytest.mark.parametrize("damage", [cut_off, with_a_block_of_noise, with_a_page_of_nothing])
-async def test_a_damaged_journal_gives_what_was_written_or_says_what_to_do(
-    written, tmp_path, damage
-):
-    """Never another machine: a daemon that resumed from one would act on it."""
+async def test_damaged_journal_returns_correct_machine_or_raises(written, tmp_path, damage):
+    """It must never return a wrong machine, because the daemon would act on it."""
     whole, last = written
     refused = 0
     for seed in range(40):
@@ -183,7 +188,7 @@ async def test_a_damaged_journal_gives_what_was_written_or_says_what_to_do(
     assert refused > 0
 
 
-async def test_a_damaged_journal_that_is_moved_aside_is_a_way_on(written, tmp_path):
+async def test_moving_damaged_journal_aside_allows_a_fresh_start(written, tmp_path):
     whole, _ = written
     directory = tmp_path / "state"
     directory.mkdir(mode=0o700)
@@ -239,19 +244,49 @@ except JournalFailed as error:
 """
 
 
-def test_a_full_disk_fails_what_was_not_written_and_room_lets_it_go_on(tmp_path):
-    said = in_a_file_system(
+def test_append_fails_on_full_disk_and_succeeds_once_space_is_freed(tmp_path):
+    output = in_a_file_system(
         'mount -t tmpfs -o size=2m tmpfs "$2" && head -c 1m /dev/zero >"$2/ballast"', FILL, tmp_path
     )
-    assert "refused after" in said
-    assert "journal.sqlite3: database or disk is full" in said
-    assert said.endswith("goes on\n")
+    assert "refused after" in output
+    assert "journal.sqlite3: database or disk is full" in output
+    assert output.endswith("goes on\n")
 
 
-def test_a_state_directory_that_is_read_only_is_said_at_the_start(tmp_path):
+def test_read_only_state_directory_is_reported_at_startup(tmp_path):
     (tmp_path / "state").mkdir()
-    said = in_a_file_system(
+    output = in_a_file_system(
         'mount --bind "$2" "$2" && mount -o remount,bind,ro "$2"', OPEN, tmp_path
     )
-    assert "the state directory cannot be used" in said
-    assert "Read-only file system" in said
+    assert "the state directory cannot be used" in output
+    assert "Read-only file system" in output
+
+
+def test_too_old_sqlite_is_rejected_before_anything_is_written(tmp_path, monkeypatch):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 7, 17))
+    monkeypatch.setattr(sqlite3, "sqlite_version", "3.7.17")
+    with pytest.raises(JournalFailed, match=r"needs SQLite [\d.]+ or later.* 3\.7\.17\. Upgrade"):
+        Journal(tmp_path)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_oldest_supported_sqlite_is_accepted(monkeypatch):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", OLDEST_SQLITE)
+    require_supported_sqlite()
+
+
+def test_sqlite_without_json_functions_is_rejected(tmp_path, monkeypatch):
+    connect = sqlite3.connect
+
+    def connect_without_json(*arguments, **options):
+        db = connect(*arguments, **options)
+        db.set_authorizer(
+            lambda _action, _table, function, *_: (
+                sqlite3.SQLITE_DENY if str(function).startswith("json") else sqlite3.SQLITE_OK
+            )
+        )
+        return db
+
+    monkeypatch.setattr(sqlite3, "connect", connect_without_json)
+    with pytest.raises(JournalFailed, match="needs SQLite's JSON functions"):
+        Journal(tmp_path)

@@ -1,4 +1,4 @@
-"""What was journaled survives; what cannot be journaled is not done."""
+"""Appended records are durable, and a failed append is reported to the caller."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def journal(tmp_path):
     opened.close()
 
 
-async def test_a_restart_finds_the_last_machine(tmp_path):
+async def test_latest_machine_survives_restart(tmp_path):
     story = failover()
     journal = Journal(tmp_path)
     await keep(journal, story)
@@ -41,7 +41,7 @@ async def test_a_restart_finds_the_last_machine(tmp_path):
     again.close()
 
 
-async def test_a_state_directory_keeps_the_identity_that_its_daemon_acts_by(tmp_path):
+async def test_identity_is_unique_per_state_directory_and_survives_restart(tmp_path):
     first = Journal(tmp_path / "one")
     other = Journal(tmp_path / "other")
     assert first.identity != other.identity
@@ -52,35 +52,35 @@ async def test_a_state_directory_keeps_the_identity_that_its_daemon_acts_by(tmp_
     again.close()
 
 
-async def test_a_cluster_that_was_never_journaled_has_no_machine(journal):
+async def test_unknown_cluster_has_no_machine(journal):
     assert journal.latest("main") is None
 
 
-async def test_clusters_do_not_see_each_other(journal):
+async def test_clusters_have_separate_histories(journal):
     await keep(journal, failover(), "one")
     await keep(journal, Story().all_well(), "two")
     assert journal.incidents("two") == ()
     assert journal.transitions("two") == {("starting", "watching", "automatic"): 1}
 
 
-async def test_an_incident_is_told_from_the_first_suspicion_to_the_end(journal):
+async def test_incident_entries_run_from_first_suspicion_to_the_end(journal):
     await keep(journal, failover())
     assert journal.incidents("main") == (1,)
-    told = journal.entries("main", 1)
-    assert told[0].entry.to_state is StateName.SUSPECT
-    assert told[-1].entry.sentence.endswith("pg2 is the primary, on timeline 2.")
+    entries = journal.entries("main", 1)
+    assert entries[0].entry.to_state is StateName.SUSPECT
+    assert entries[-1].entry.sentence.endswith("pg2 is the primary, on timeline 2.")
     assert (
-        "pg1: a new connection: refused (Connection refused), 0.01 s before"
-        in told[1].entry.observations
+        "pg1: new connection: connection refused (Connection refused), 0.01 s earlier"
+        in entries[1].entry.observations
     )
 
 
-async def test_no_incident_has_another_number(journal):
+async def test_unknown_incident_has_no_entries(journal):
     await keep(journal, failover())
     assert journal.entries("main", 7) == ()
 
 
-async def test_the_view_is_kept_where_it_was_decided_on(journal):
+async def test_record_of_decision_includes_the_view(journal):
     story = failover()
     await keep(journal, story)
     deciding = [r for r in all_records(journal._history) if r.entry.to_state is StateName.FENCING]
@@ -89,7 +89,7 @@ async def test_the_view_is_kept_where_it_was_decided_on(journal):
     )
 
 
-async def test_old_records_go_and_the_machine_the_counts_and_the_last_incidents_stay(tmp_path):
+async def test_pruning_by_age_keeps_machine_counters_and_latest_incidents(tmp_path):
     journal = Journal(tmp_path, Bounds(age_s=30 * 86400.0))
     cancelled = Story().all_well().primary_dies().answers(StillAlive)
     await keep(journal, cancelled)
@@ -107,7 +107,7 @@ async def test_old_records_go_and_the_machine_the_counts_and_the_last_incidents_
     again.close()
 
 
-async def test_only_its_owner_can_read_it(journal):
+async def test_journal_files_are_private(journal):
     await keep(journal, failover())
     modes = {p.name: stat.S_IMODE(p.stat().st_mode) for p in journal.directory.iterdir()}
     assert set(modes.values()) == {0o600}
@@ -115,17 +115,17 @@ async def test_only_its_owner_can_read_it(journal):
     assert stat.S_IMODE(journal.directory.stat().st_mode) == 0o700
 
 
-def test_a_second_daemon_is_told_who_holds_the_directory(journal):
+def test_second_open_fails_and_names_the_holding_process(journal):
     with pytest.raises(StateDirectoryInUse, match=f"process {os.getpid()}$"):
         Journal(journal.directory)
 
 
-def test_after_a_close_the_directory_is_free_again(tmp_path):
+def test_close_releases_the_directory(tmp_path):
     Journal(tmp_path).close()
     Journal(tmp_path).close()
 
 
-async def test_a_record_counts_as_written_only_when_another_connection_sees_it(journal):
+async def test_appended_records_are_committed_on_return(journal):
     story = Story().all_well()
     await keep(journal, story)
     other = sqlite3.connect(journal.path)
@@ -134,7 +134,7 @@ async def test_a_record_counts_as_written_only_when_another_connection_sees_it(j
     assert count == len(story.entries)
 
 
-async def test_a_file_that_cannot_be_written_fails_the_append(journal):
+async def test_append_fails_while_database_is_locked(journal):
     story = Story().all_well()
     other = sqlite3.connect(journal.path, isolation_level=None)
     other.execute("BEGIN EXCLUSIVE")
@@ -146,7 +146,7 @@ async def test_a_file_that_cannot_be_written_fails_the_append(journal):
     assert journal.latest("main") is not None
 
 
-async def test_a_disk_that_hangs_fails_the_append_at_its_deadline(journal, monkeypatch):
+async def test_append_times_out_when_disk_hangs(journal, monkeypatch):
     monkeypatch.setattr(journal_module, "DEADLINE_S", 0.05)
     hangs = threading.Event()
     journal._write_thread.submit(hangs.wait)
@@ -159,7 +159,7 @@ async def test_a_disk_that_hangs_fails_the_append_at_its_deadline(journal, monke
 
 @contextlib.contextmanager
 def writing_held(journal):
-    """Nothing is written until the end; what was journaled meanwhile waits."""
+    """Block the writer thread, so that appends queue up until the block ends."""
     hangs = threading.Event()
     journal._write_thread.submit(hangs.wait)
     try:
@@ -173,19 +173,19 @@ def one_each(clusters):
     return [replace(record, cluster=f"c{number}") for number in range(clusters)]
 
 
-async def test_a_thousand_clusters_that_journal_at_once_need_few_transactions(journal, monkeypatch):
-    monkeypatch.setattr(journal_module, "DEADLINE_S", 60.0)  # how many, not how fast
+async def test_concurrent_appends_are_batched_into_few_transactions(journal, monkeypatch):
+    monkeypatch.setattr(journal_module, "DEADLINE_S", 60.0)  # This tests batching, not speed.
     statements = []
     journal._writer.set_trace_callback(statements.append)
     with writing_held(journal):
-        waiting = [asyncio.create_task(journal.append(one)) for one in one_each(1000)]
+        waiting = [asyncio.create_task(journal.append(item)) for item in one_each(1000)]
         await asyncio.sleep(0)
     await asyncio.gather(*waiting)
     assert statements.count("COMMIT") == 1000 / journal_module.AT_ONCE
     assert set(journal._machines) == {f"c{number}" for number in range(1000)}
 
 
-async def test_records_of_one_turn_share_a_transaction_or_none_is_there(journal):
+async def test_records_of_one_append_are_written_atomically(journal):
     records, statements = list(records_of(Story().all_well())), []
     journal._writer.set_trace_callback(statements.append)
     await journal.append(*records)
@@ -198,31 +198,31 @@ async def test_records_of_one_turn_share_a_transaction_or_none_is_there(journal)
     assert journal.latest("c0") is None
 
 
-async def test_one_that_cannot_be_encoded_takes_no_other_with_it(journal):
+async def test_unencodable_record_does_not_fail_the_rest_of_its_batch(journal):
     first, second, third = one_each(3)
     second = replace(second, machine=replace(second.machine, visit=float("nan")))
     with writing_held(journal):
-        waiting = [asyncio.create_task(journal.append(one)) for one in (first, second, third)]
+        waiting = [asyncio.create_task(journal.append(item)) for item in (first, second, third)]
         await asyncio.sleep(0)
-    ended = await asyncio.gather(*waiting, return_exceptions=True)
-    assert [type(one) for one in ended] == [type(None), JournalFailed, type(None)]
+    results = await asyncio.gather(*waiting, return_exceptions=True)
+    assert [type(item) for item in results] == [type(None), JournalFailed, type(None)]
     assert tuple(sorted(journal._machines)) == ("c0", "c2")
 
 
-async def test_all_that_share_a_transaction_that_fails_are_told(journal):
+async def test_failed_transaction_fails_every_append_in_its_batch(journal):
     other = sqlite3.connect(journal.path, isolation_level=None)
     other.execute("BEGIN EXCLUSIVE")
     with writing_held(journal):
-        waiting = [asyncio.create_task(journal.append(one)) for one in one_each(3)]
+        waiting = [asyncio.create_task(journal.append(item)) for item in one_each(3)]
         await asyncio.sleep(0)
-    ended = await asyncio.gather(*waiting, return_exceptions=True)
-    assert [type(one) for one in ended] == [JournalFailed] * 3
+    results = await asyncio.gather(*waiting, return_exceptions=True)
+    assert [type(item) for item in results] == [JournalFailed] * 3
     other.execute("ROLLBACK")
     other.close()
     assert tuple(sorted(journal._machines)) == ()
 
 
-async def test_a_record_that_nobody_waits_for_any_more_is_not_written(journal, monkeypatch):
+async def test_timed_out_record_is_not_written_later(journal, monkeypatch):
     monkeypatch.setattr(journal_module, "DEADLINE_S", 0.05)
     given_up, waited_for = one_each(2)
     with writing_held(journal), pytest.raises(JournalFailed):
@@ -232,47 +232,47 @@ async def test_a_record_that_nobody_waits_for_any_more_is_not_written(journal, m
     assert tuple(sorted(journal._machines)) == ("c1",)
 
 
-async def test_after_a_close_nothing_is_accepted(tmp_path):
+async def test_append_after_close_fails(tmp_path):
     journal = Journal(tmp_path)
     journal.close()
     with pytest.raises(JournalFailed):
         await keep(journal, Story().all_well())
 
 
-def broken(journal, sql):
+def execute(journal, sql):
     other = sqlite3.connect(journal.path)
     other.execute(sql)
     other.commit()
     other.close()
 
 
-async def test_a_machine_that_is_not_what_was_written_is_never_gone_on_from(tmp_path):
+async def test_machine_with_wrong_checksum_is_rejected(tmp_path):
     journal = Journal(tmp_path)
     await keep(journal, Story().all_well())
     journal.close()
-    broken(journal, "UPDATE machines SET machine = replace(machine, 'pg1', 'pg2')")
+    execute(journal, "UPDATE machines SET machine = replace(machine, 'pg1', 'pg2')")
     with pytest.raises(JournalCorrupt, match=r"the checksum of cluster main is wrong.*by hand"):
         Journal(tmp_path)
 
 
-async def test_a_machine_of_a_newer_version_is_not_guessed_at(tmp_path):
+async def test_machine_of_newer_version_is_rejected(tmp_path):
     journal = Journal(tmp_path)
     await keep(journal, Story().all_well())
     journal.close()
-    broken(journal, "UPDATE machines SET version = 99")
+    execute(journal, "UPDATE machines SET version = 99")
     again = Journal(tmp_path)
     with pytest.raises(JournalCorrupt, match="newer version"):
         again.latest("main")
     again.close()
 
 
-def test_a_file_that_is_no_database_is_said_to_be_corrupt(tmp_path):
+def test_file_that_is_not_a_database_is_reported_as_corrupt(tmp_path):
     (tmp_path / "journal.sqlite3").write_bytes(b"this is not a database" * 100)
     with pytest.raises(JournalCorrupt, match=r"journal\.sqlite3 is corrupt"):
         Journal(tmp_path)
 
 
-def test_a_file_of_a_newer_version_is_left_alone(tmp_path):
+def test_file_of_newer_version_is_rejected_and_left_unchanged(tmp_path):
     Journal(tmp_path).close()
     other = sqlite3.connect(tmp_path / "journal.sqlite3")
     other.execute("PRAGMA user_version = 99")
@@ -284,7 +284,7 @@ def test_a_file_of_a_newer_version_is_left_alone(tmp_path):
     other.close()
 
 
-def test_a_directory_that_cannot_be_made_is_said(tmp_path):
+def test_unusable_state_directory_is_reported(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(JournalFailed, match="cannot be used"):
         Journal(tmp_path / "file" / "state")

@@ -1,4 +1,4 @@
-"""Alerts and dashboard ask only for what is served, and each alert says what to do."""
+"""Alert rules and the dashboard query only metrics that exist, and each alert has a runbook."""
 
 from __future__ import annotations
 
@@ -32,43 +32,43 @@ def failover_and_maintenance():
 
 @pytest.fixture(scope="module")
 def exposition():
-    """Of a cluster with a standby, and after a failover: every series that may be there is."""
+    """Return the metrics of a healthy cluster and of a failover, which cover every series."""
     metrics = told(failover_and_maintenance(), told(Story().all_well()))
     return b"".join(served(metrics)).decode()
 
 
-def test_every_alert_that_was_promised_is_there():
+def test_required_alerts_exist():
     assert set(ALERTS) >= WANTED
 
 
-def test_an_alert_says_what_it_is_about_and_how_grave():
+def test_every_alert_has_severity_and_annotations():
     for name, rule in ALERTS.items():
         assert rule["labels"]["severity"] in ("critical", "warning"), name
         assert set(rule["annotations"]) == {"summary", "description", "runbook_url"}, name
 
 
-def test_no_runbook_is_left_of_an_alert_that_is_gone():
+def test_runbooks_and_alerts_match_one_to_one():
     assert {page.stem for page in monitored.RUNBOOKS.glob("*.md")} == set(ALERTS)
 
 
-def test_alerts_panels_and_legends_ask_for_what_is_served(exposition):
-    asked = [rule["expr"] for rule in ALERTS.values()] + list(monitored.queries())
-    asked += [f"{query} by ({label})" for query, label in monitored.legends()]
-    assert [wrong for one in asked for wrong in monitored.unserved(one, exposition)] == []
+def test_alerts_panels_and_legends_query_only_served_metrics(exposition):
+    queries = [rule["expr"] for rule in ALERTS.values()] + list(monitored.queries())
+    queries += [f"{query} by ({label})" for query, label in monitored.legends()]
+    assert [wrong for item in queries for wrong in monitored.unserved(item, exposition)] == []
 
 
-def test_an_alert_names_only_labels_that_its_query_leaves(exposition):
+def test_alert_annotations_use_only_labels_that_the_query_keeps(exposition):
     for rule in ALERTS.values():
         metric = monitored.SELECTOR.search(rule["expr"])[1]
         served = monitored.samples(exposition)
-        labels = set().union(*(one.labels for one in served if one.name == metric))
+        labels = set().union(*(item.labels for item in served if item.name == metric))
         groups = monitored.GROUPED.findall(rule["expr"])
         for label in re.findall(r"\$labels\.(\w+)", " ".join(rule["annotations"].values())):
             assert label in labels, rule["alert"]
             assert all(label in re.split(r",\s*", group) for group in groups), rule["alert"]
 
 
-def test_a_query_for_what_is_not_served_would_be_found(exposition):
+def test_query_for_unknown_metric_or_label_is_detected(exposition):
     for wrong in (
         "failoverd_no_such_thing",
         'failoverd_state{state="asleep"} == 1',
@@ -78,10 +78,10 @@ def test_a_query_for_what_is_not_served_would_be_found(exposition):
         assert monitored.unserved(wrong, exposition) != [], wrong
 
 
-def test_the_dashboard_can_be_imported_anywhere():
+def test_dashboard_has_variable_datasource_and_unique_panel_ids():
     board = monitored.dashboard()
     assert board["uid"] == "failoverd"
-    variables = {one["name"]: one for one in board["templating"]["list"]}
+    variables = {item["name"]: item for item in board["templating"]["list"]}
     assert variables["datasource"]["type"] == "datasource"
     for panel in board["panels"]:
         assert panel["datasource"]["uid"] == "${datasource}"
@@ -89,7 +89,7 @@ def test_the_dashboard_can_be_imported_anywhere():
     assert len(set(numbers)) == len(numbers)
 
 
-def test_no_two_panels_lie_over_each_other():
+def test_dashboard_panels_do_not_overlap():
     taken = set()
     for panel in monitored.dashboard()["panels"]:
         place = panel["gridPos"]

@@ -1,4 +1,4 @@
-"""What a server, a host or an operator's own command said is text wherever it is shown."""
+"""Output from servers, hosts and operators' programs is escaped wherever it is displayed."""
 
 from __future__ import annotations
 
@@ -23,49 +23,49 @@ from failoverd.observability.status_document import status_document
 from tests.support.scripted_failover import POLICY, failover
 
 COLOURED = "redirect: \x1b[32mOK\x1b[0m: leading to pg2 \x07"
-"""What an operator's own program says that colours its words."""
+"""Output of an operator's program that contains terminal escape sequences."""
 CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 @pytest.fixture
-def told():
+def entries():
     rows = [(now.wall, entry) for *_, entry, now in failover().steps if entry is not None]
     first = next(n for n, (_, entry) in enumerate(rows) if entry.to_state == "suspect")
     return rows[first:]
 
 
-def saying(told, words):
-    """The same, with these words in each sentence."""
-    return [(at, replace(entry, sentence=f"{entry.sentence}; {words}")) for at, entry in told]
+def with_suffix(entries, words):
+    """Return the entries with `words` appended to each sentence."""
+    return [(at, replace(entry, sentence=f"{entry.sentence}; {words}")) for at, entry in entries]
 
 
 @pytest.mark.parametrize("words", [COLOURED, "a\x00b", "\x0b", "half of a pair: \ud83d", "\ufffe"])
-def test_its_picture_can_be_drawn_whatever_was_said(told, words, tmp_path):
-    written = report.write(tmp_path, "main", 1, saying(told, words))
+def test_svg_report_is_valid_xml_for_any_output(entries, words, tmp_path):
+    written = report.write(tmp_path, "main", 1, with_suffix(entries, words))
     ET.fromstring(written.with_suffix(".svg").read_bytes())
 
 
-def test_no_report_gives_orders_to_the_terminal_that_shows_it(told):
-    shown = report.markdown("main", 1, saying(told, COLOURED))
+def test_markdown_report_has_no_control_characters(entries):
+    shown = report.markdown("main", 1, with_suffix(entries, COLOURED))
     assert CONTROL.search(shown) is None
 
 
-def test_a_report_says_what_was_said_and_no_markdown(told):
-    """Else `<app>` is lost, and `__x__` is bold, where somebody reads it as Markdown."""
-    said = "user <app> of __x__ `y`"
-    page = MarkdownIt("commonmark").render(report.markdown("main", 1, saying(told, said)))
-    assert page.count(f"; {escape(said)}") > len(told)
+def test_markdown_report_escapes_markup_in_quoted_output(entries):
+    """Otherwise a Markdown renderer would drop `<app>` and print `__x__` in bold."""
+    text = "user <app> of __x__ `y`"
+    page = MarkdownIt("commonmark").render(report.markdown("main", 1, with_suffix(entries, text)))
+    assert page.count(f"; {escape(text)}") > len(entries)
     assert "<app>" not in page
 
 
-def test_the_status_gives_none_either():
+def test_status_screen_has_no_control_characters():
     story = failover()
     document = status_document("main", story.machine, story.now, POLICY)
     document = {**document, "sentence": COLOURED, "diagnosis_detail": COLOURED}
     assert CONTROL.search(status_screen(document)) is None
 
 
-def test_nor_does_the_screen_that_is_drawn_over_itself():
+def test_watch_screen_has_no_control_characters():
     story = failover()
     document = {**status_document("main", story.machine, story.now, POLICY), "sentence": COLOURED}
     drawn = frame(([document], []), "12:00", 200, 50)
@@ -73,18 +73,18 @@ def test_nor_does_the_screen_that_is_drawn_over_itself():
     assert CONTROL.search(drawn) is None
 
 
-def test_nor_do_lines_of_the_log_for_people():
+def test_console_log_has_no_control_characters():
     reading, writing = os.pipe()
     log.start_logging("info", "console", writing)
     log.logger().info(COLOURED, cluster="main")
     log.stop_logging()
     os.close(writing)
     with os.fdopen(reading, "rb") as stream:
-        said = stream.read().decode()
-    assert CONTROL.search(said) is None
+        text = stream.read().decode()
+    assert CONTROL.search(text) is None
 
 
-# Letters that are no UTF-8 (a terminal in Latin-1) keep nobody from reading what happened.
+# Invalid UTF-8, for example from a Latin-1 terminal, must not break any page.
 
 
 REASON = b"Stecker gezogen, Gru\xdf".decode(errors="surrogateescape")
@@ -149,7 +149,7 @@ class Source:
         "/api/v1/clusters/main/incidents/1/explanation?format=text",
     ],
 )
-async def test_every_page_is_there(where):
+async def test_every_page_is_served_despite_invalid_utf8(where):
     async with TestClient(TestServer(application(Source(failover())))) as client:
         answer = await client.get(where)
         assert answer.status == 200

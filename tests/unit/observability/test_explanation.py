@@ -1,4 +1,4 @@
-"""What was decided can be decided again, and says by which row and which rule."""
+"""Journaled decisions can be replayed and explained."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.journal_records import all_records
 from tests.support.scripted_failover import PG2
 
 
-async def kept(directory, records):
+async def journal_with(directory, records):
     journal = Journal(directory)
     for record in records:
         await journal.append(record)
@@ -30,33 +30,33 @@ async def kept(directory, records):
 
 @pytest.fixture
 async def journal(tmp_path):
-    opened = await kept(tmp_path / "state", decisions())
+    opened = await journal_with(tmp_path / "state", decisions())
     yield opened
     opened.close()
 
 
-async def test_each_decision_of_an_incident_comes_out_the_same_from_the_journal(journal):
+async def test_replay_reproduces_every_decision_of_an_incident(journal):
     replayed = [replay(record) for record in journal.decided("main", 1)]
     assert len(replayed) == 8
-    assert [one.differs for one in replayed] == [()] * len(replayed)
-    assert all(one.explanation is not None for one in replayed)
-    said = explanation.text("main", 1, replayed)
-    assert f"{len(replayed)} of {len(replayed)} steps" in said
-    assert "each came out the same" in said
+    assert [item.differs for item in replayed] == [()] * len(replayed)
+    assert all(item.explanation is not None for item in replayed)
+    text = explanation.text("main", 1, replayed)
+    assert f"{len(replayed)} of {len(replayed)} steps" in text
+    assert "each gave the same result" in text
 
 
-async def test_the_decision_to_fence_names_its_row_and_its_figures(journal):
+async def test_fence_decision_names_its_diagnosis_and_rule(journal):
     begun = next(
-        one for one in map(replay, journal.decided("main", 1))
-        if one.record.entry.to_state is StateName.FENCING
+        item for item in map(replay, journal.decided("main", 1))
+        if item.record.entry.to_state is StateName.FENCING
     ).explanation  # fmt: skip
     assert begun.diagnosis == "crashed"
     assert begun.calls == "after_two_looks"
     assert "demoted" in begun.ruled_out
-    assert begun.rule == "Two looks showed it, 0.27 s apart (0.15 s are enough)."
+    assert begun.rule == "Two probes confirmed it, 0.27 s apart (minimum 0.15 s)."
 
 
-async def test_what_would_be_decided_otherwise_now_is_told(journal):
+async def test_replay_reports_a_decision_that_now_differs(journal):
     begun, *_ = journal.decided("main", 1)
     basis = replace(begun.basis, policy=replace(begun.basis.policy, fast_path=False))
     other = replay(replace(begun, basis=basis))
@@ -64,20 +64,20 @@ async def test_what_would_be_decided_otherwise_now_is_told(journal):
     assert "to_state" in other.differs
     document = explanation.document("main", 1, [other])
     assert not document["same"]
-    assert "come out otherwise now" in explanation.text("main", 1, [other])
+    assert "1 of them gave a different" in explanation.text("main", 1, [other])
 
 
-async def test_what_the_release_before_did_not_know_is_no_difference(journal):
-    """Of several daemons one may still be of that release, and finish a failover."""
-    last = next(one for one in journal.decided("main", 1) if one.entry.old_primary)
+async def test_field_unknown_to_previous_release_is_not_a_difference(journal):
+    """During an upgrade, a daemon of the previous release may finish a failover."""
+    last = next(item for item in journal.decided("main", 1) if item.entry.old_primary)
     older = replace(last, entry=replace(last.entry, old_primary=None))
     assert replay(older).differs == ()
     wrong = replace(last, entry=replace(last.entry, old_primary=PG2))
     assert replay(wrong).differs == ("old_primary",)
 
 
-async def test_other_words_for_the_same_decision_are_no_difference(journal, monkeypatch):
-    """A journal is read for years, and sentences get better."""
+async def test_reworded_sentence_is_not_a_difference(journal, monkeypatch):
+    """A journal is kept for years, and messages are reworded in the meantime."""
     monkeypatch.setattr(journal_entry, "state_change_text", lambda *_: "another sentence")
     for record in journal.decided("main", 1):
         state, entry = record.machine.state, record.entry
@@ -90,17 +90,17 @@ async def test_other_words_for_the_same_decision_are_no_difference(journal, monk
         )
 
 
-async def test_a_decision_stands_where_its_basis_was_not_kept(tmp_path):
-    journal = await kept(tmp_path, (replace(one, basis=None) for one in decisions()))
+async def test_decision_without_recorded_basis_has_no_explanation(tmp_path):
+    journal = await journal_with(tmp_path, (replace(item, basis=None) for item in decisions()))
     replayed = [replay(record) for record in journal.decided("main", 1)]
-    assert [one.explanation for one in replayed] == [None] * len(replayed)
-    assert "was not kept" in explanation.text("main", 1, replayed)
+    assert [item.explanation for item in replayed] == [None] * len(replayed)
+    assert "not stored here" in explanation.text("main", 1, replayed)
     journal.close()
 
 
-async def test_a_daemon_that_is_killed_right_after_a_decision_has_kept_its_basis(tmp_path):
+async def test_basis_survives_a_kill_right_after_the_decision(tmp_path):
     journal = Journal(tmp_path / "state")
-    of_an_incident = [one for one in decisions() if one.epoch]
+    of_an_incident = [item for item in decisions() if item.epoch]
     assert len(of_an_incident) == 8
     for number, record in enumerate(of_an_incident):
         await journal.append(record)
@@ -112,7 +112,7 @@ async def test_a_daemon_that_is_killed_right_after_a_decision_has_kept_its_basis
     journal.close()
 
 
-async def test_a_policy_is_kept_once(journal):
+async def test_policy_is_stored_once(journal):
     with closing(sqlite3.connect(journal.path)) as db, db:
         assert db.execute("SELECT count(*) FROM policies").fetchone() == (1,)
 
@@ -126,14 +126,14 @@ def test_every_step_of_a_failover_has_a_rule():
             assert why.row
 
 
-async def test_no_password_of_a_frozen_standby_is_shown(tmp_path):
-    journal = await kept(tmp_path, decisions())
-    found = journal.decided("main", 1)
-    shown = explanation.text("main", 1, [replay(one) for one in found])
-    shown += str(explanation.document("main", 1, [replay(one) for one in found]))
+async def test_explanation_omits_saved_standby_settings(tmp_path):
+    journal = await journal_with(tmp_path, decisions())
+    records = journal.decided("main", 1)
+    shown = explanation.text("main", 1, [replay(item) for item in records])
+    shown += str(explanation.document("main", 1, [replay(item) for item in records]))
     values = {
         value
-        for record in found
+        for record in records
         for saved in record.machine.saved.values()
         for _, value in saved.values
         if value
@@ -143,12 +143,12 @@ async def test_no_password_of_a_frozen_standby_is_shown(tmp_path):
     journal.close()
 
 
-async def test_a_false_alarm_is_explained_by_its_own_number(tmp_path):
-    suspected = [one for one in decisions() if one.entry.to_state is StateName.SUSPECT]
-    journal = await kept(tmp_path, suspected)
+async def test_false_alarm_is_explained_under_its_own_id(tmp_path):
+    suspected = [item for item in decisions() if item.entry.to_state is StateName.SUSPECT]
+    journal = await journal_with(tmp_path, suspected)
     (doubt,) = journal.doubts("main")
-    found = journal.decided("main", f"s{doubt.number}")
-    assert [one.entry for one in found] == [one.entry for one in suspected]
-    assert replay(found[0]).explanation.diagnosis == "crashed"
+    records = journal.decided("main", f"s{doubt.number}")
+    assert [item.entry for item in records] == [item.entry for item in suspected]
+    assert replay(records[0]).explanation.diagnosis == "crashed"
     assert journal.decided("main", "s999") == ()
     journal.close()

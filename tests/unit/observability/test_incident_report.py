@@ -1,4 +1,4 @@
-"""The report says what was seen, what was done, and what is left to do."""
+"""An incident report shows what was observed, what was done, and what is left to do."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ from tests.support.split_brain import counts, isolated
 NEVER = {PG1: POLICY.nodes[PG1], PG2: POLICY.nodes[PG2]}
 
 
-def told(story):
-    """As the journal gives it: from the first suspicion to the end of the incident."""
+def entries_of(story):
+    """Return the entries as the journal would, from the first suspicion to the end."""
     rows = [(now.wall, entry) for *_, entry, now in story.steps if entry is not None]
     first = next(n for n, (_, entry) in enumerate(rows) if entry.to_state == "suspect")
     return rows[first:]
@@ -49,25 +49,25 @@ def told(story):
 
 @pytest.fixture
 def succeeded():
-    return told(failover())
+    return entries_of(failover())
 
 
 def done(rows):
     return {step: done for step, done, _ in report.procedure(rows)}
 
 
-def test_a_failover_is_summed_up_in_a_line(succeeded):
+def test_summary_has_outcome_trigger_diagnosis_and_times(succeeded):
     line = report.summary("main", 1, succeeded)
     assert line["outcome"] == "succeeded"
     assert line["trigger"] == "automatic"
     assert line["diagnosis"] == "crashed"
-    assert line["sentence"].startswith("pg2 is the primary now, on timeline 2")
+    assert line["sentence"].startswith("pg2 is now the primary, on timeline 2")
     assert line["suspected"] < line["began"] < line["ended"]
     assert 0 < line["duration_s"] < 2
 
 
-def test_each_line_of_the_procedure_is_done_or_says_why_not(succeeded):
-    lines = {step: (was, said) for step, was, said in report.procedure(succeeded)}
+def test_each_procedure_step_is_done_or_gives_a_reason(succeeded):
+    lines = {step: (was, text) for step, was, text in report.procedure(succeeded)}
     assert done(succeeded) == {
         ProcedureStep.FENCE: True,
         ProcedureStep.FREEZE: True,
@@ -84,27 +84,27 @@ def test_each_line_of_the_procedure_is_done_or_says_why_not(succeeded):
     assert lines[ProcedureStep.REPOINT][1] == "there is no other standby"
 
 
-def test_before_it_has_been_tried_nothing_is_called_not_configured(succeeded):
+def test_step_not_yet_reached_is_not_called_not_configured(succeeded):
     upto = [row for row in succeeded if row[1].from_state not in ("salvaging", "settling")]
-    lines = {step: said for step, _, said in report.procedure(upto)}
+    lines = {step: text for step, _, text in report.procedure(upto)}
     assert lines[ProcedureStep.REDIRECT] == "not done"
 
 
-def test_what_was_seen_is_there_with_who_saw_it_and_how_old_it_was(succeeded):
+def test_report_lists_observations_with_source_and_age(succeeded):
     text = report.markdown("main", 1, succeeded)
-    assert "- pg1: a new connection: refused (Connection refused), 0.01 s before" in text
-    assert "- pg1: its host: no process of the data directory, does not listen" in text
+    assert "- pg1: new connection: connection refused (Connection refused), 0.01 s earlier" in text
+    assert "- pg1: host: 0 PostgreSQL processes, not listening" in text
 
 
-def test_a_loss_that_is_estimated_is_said_to_be(succeeded):
-    assert "Estimated, in bytes of WAL" in report.markdown("main", 1, succeeded)
+def test_estimated_loss_is_labelled_as_estimated(succeeded):
+    assert "Estimated" in report.markdown("main", 1, succeeded)
 
 
-def test_the_new_primarys_own_lines_are_quoted(succeeded):
+def test_report_quotes_the_new_primarys_log(succeeded):
     assert "LOG:  selected new timeline ID: 2" in report.markdown("main", 1, succeeded)
 
 
-def test_output_that_looks_like_markdown_cannot_break_out_of_its_block(succeeded):
+def test_backticks_in_output_do_not_end_the_code_block(succeeded):
     lines = report.markdown("main", 1, succeeded).splitlines()
     start = lines.index("kill -0 70")
     end = lines.index("````", start)
@@ -112,17 +112,17 @@ def test_output_that_looks_like_markdown_cannot_break_out_of_its_block(succeeded
     assert "```" in lines[start:end]
 
 
-def test_a_password_is_in_neither_form(succeeded):
+def test_report_contains_no_password(succeeded):
     text = report.markdown("main", 1, succeeded) + json.dumps(report.document("main", 1, succeeded))
     assert "hunter2" not in text
 
 
-def test_a_cancelled_failover_says_that_nothing_has_changed():
-    rows = told(Story().all_well().primary_dies().answers(StillAlive))
+def test_cancelled_failover_reports_that_nothing_changed():
+    rows = entries_of(Story().all_well().primary_dies().answers(StillAlive))
     assert report.outcome(rows) == "cancelled"
     assert not any(done(rows).values())
     text = report.markdown("main", 1, rows)
-    assert "Nothing has changed" in text
+    assert "all changes were undone, and pg1 was not replaced" in text
     assert "a postmaster runs on pg1" in text
 
 
@@ -136,28 +136,28 @@ def blocked_story():
     return story
 
 
-def test_one_that_waits_for_a_person_is_under_way():
-    rows = told(blocked_story())
+def test_blocked_failover_is_reported_as_under_way():
+    rows = entries_of(blocked_story())
     assert report.outcome(rows) == "under_way"
     assert "To do: failoverd confirm-fenced pg1" in report.markdown("main", 1, rows)
 
 
-def test_whoever_vouched_for_the_fence_is_named():
+def test_report_names_operator_who_confirmed_the_fence():
     story = blocked_story()
     story.happens(OperatorVouches("alice", PG1, "I pulled its plug"))
     story.answers()
-    rows = told(story)
+    rows = entries_of(story)
     assert report.outcome(rows) == "succeeded"
-    said = next(said for _, _, said in report.procedure(rows))
-    assert said.startswith("alice confirms that pg1 is off: I pulled its plug")
+    text = next(text for _, _, text in report.procedure(rows))
+    assert text.startswith("alice confirmed that pg1 is off: I pulled its plug")
 
 
-def test_a_sentence_stays_on_its_line(succeeded):
-    for line in report.markdown("main", 1, told(blocked_story())).splitlines():
+def test_newline_in_evidence_does_not_start_a_new_line(succeeded):
+    for line in report.markdown("main", 1, entries_of(blocked_story())).splitlines():
         assert not line.startswith("from pg1")
 
 
-def test_a_log_that_could_not_be_read_is_said():
+def test_unreadable_server_log_is_reported():
     rows = [
         (
             at,
@@ -165,7 +165,7 @@ def test_a_log_that_could_not_be_read_is_said():
                 **{**fields(entry), "server_log": (), "server_log_unreadable": "EACCES"}
             ),
         )
-        for at, entry in told(failover())
+        for at, entry in entries_of(failover())
     ]
     assert "not readable: EACCES" in report.markdown("main", 1, rows)
 
@@ -174,94 +174,94 @@ def fields(entry):
     return {name: getattr(entry, name) for name in entry.__dataclass_fields__}
 
 
-def test_all_forms_are_written_whole_for_their_owner_alone(tmp_path, succeeded):
+def test_report_is_written_privately_in_all_formats(tmp_path, succeeded):
     file = report.write(tmp_path / "reports", "main.eu", 7, succeeded)
     assert file.name == "main.eu-7.md"
-    names = sorted(one.name for one in file.parent.iterdir())
+    names = sorted(item.name for item in file.parent.iterdir())
     assert names == ["main.eu-7.json", "main.eu-7.md", "main.eu-7.svg"]
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert json.loads(file.with_name("main.eu-7.json").read_text())["id"] == 7
 
 
-def test_a_report_written_again_replaces_the_first(tmp_path, succeeded):
+def test_rewritten_report_replaces_the_earlier_one(tmp_path, succeeded):
     report.write(tmp_path, "main", 1, succeeded[:3])
     file = report.write(tmp_path, "main", 1, succeeded)
     assert file.read_text() == report.markdown("main", 1, succeeded)
 
 
-def kept(story):
-    """As the journal numbers what never became an incident."""
+def false_alarms_of(story):
+    """Return the entries of each suspicion that did not become an incident."""
     rows = [
         (n, incident_of_step(before, event, after) is not None, TimedEntry(now.wall, entry))
         for n, (before, event, after, entry, now) in enumerate(story.steps)
         if entry is not None
     ]
-    return [[(one.at, one.entry) for one in doubt.told] for doubt in false_alarms(rows)]
+    return [[(item.at, item.entry) for item in doubt.told] for doubt in false_alarms(rows)]
 
 
 def false_alarm():
     return Story().all_well().stumbles().all_well()
 
 
-def test_a_primary_that_was_well_again_by_itself_is_a_false_alarm_with_a_report():
-    (rows,) = kept(false_alarm())
+def test_primary_that_recovers_by_itself_is_reported_as_false_alarm():
+    (rows,) = false_alarms_of(false_alarm())
     assert report.outcome(rows) == "false_alarm"
     text = report.markdown("main", "s7", rows)
     assert text.startswith("# False alarm s7 of cluster main: false alarm")
-    assert "pg1: a new connection: timed out (no answer), 0.01 s before" in text
-    assert "The procedure" not in text
+    assert "pg1: new connection: timed out (no answer), 0.01 s earlier" in text
+    assert "Failover checklist" not in text
     assert "Nothing was done." in text
 
 
-def test_a_suspicion_that_is_not_over_is_under_way():
-    (rows,) = kept(Story().all_well().stumbles())
+def test_ongoing_suspicion_is_reported_as_under_way():
+    (rows,) = false_alarms_of(Story().all_well().stumbles())
     assert report.outcome(rows) == "under_way"
 
 
-def test_a_suspicion_that_became_a_failover_is_told_there_alone():
-    assert kept(failover()) == []
+def test_suspicion_that_leads_to_failover_is_not_a_false_alarm():
+    assert false_alarms_of(failover()) == []
 
 
-def test_a_failover_that_was_called_for_and_not_begun_has_a_report_with_its_reason():
+def test_refused_failover_is_reported_with_its_reason():
     story = Story().all_well(1)
     story.policy = replace(POLICY, nodes={n: replace(p, never=True) for n, p in NEVER.items()})
     story.all_well().primary_dies()
-    (rows,) = kept(story)
+    (rows,) = false_alarms_of(story)
     assert report.outcome(rows) == "refused"
     assert report.markdown("main", "s9", rows).startswith("# Refusal s9")
     assert "no standby can take over" in rows[-1][1].sentence
 
 
-def test_what_was_left_to_others_is_one_report_to_the_end_of_the_suspicion():
+def test_observe_mode_gives_one_report_per_suspicion():
     story = Story(policy=replace(POLICY, mode=Mode.OBSERVE)).all_well().primary_dies()
     story.primary_dies().all_well()
-    (rows,) = kept(story)
+    (rows,) = false_alarms_of(story)
     assert report.outcome(rows) == "observed"
     assert "failoverd would fail over from pg1" in report.summary("main", "s7", rows)["sentence"]
 
 
-def test_what_is_to_be_done_next_is_no_more_than_what_is_left():
-    rows = told(failover())
+def test_next_steps_omit_what_is_already_done():
+    rows = entries_of(failover())
     text = "\n".join(report.document("main", 1, rows)["next"])
-    assert "See that applications find pg2, where no `redirect` leads them" in text
-    assert "Never start pg1 by hand" in text
-    assert "must be rejoined" not in text
+    assert "reconnected to pg2. No `redirect` is configured" in text
+    assert "Do not start pg1 by hand" in text
+    assert "needs rejoin" not in text
     back = replace(rows[-1][1], answer="Rejoined", sentence="pg1 streams from pg2", outcome=None)
     text = "\n".join(report.document("main", 1, [*rows, (rows[-1][0], back)])["next"])
-    assert "Never start pg1 by hand" not in text
+    assert "Do not start pg1 by hand" not in text
 
 
-def test_the_picture_is_well_formed_and_names_every_state_node_and_milestone(succeeded):
+def test_svg_names_states_nodes_and_milestones(succeeded):
     drawing = ET.fromstring(report.svg("main", 1, succeeded))
     words = "\n".join(drawing.itertext())
     for state in ("suspect", "fencing", "electing", "salvaging", "promoting", "confirming"):
         assert state in words, state
     assert "pg1" in words
-    assert "The failover begins: pg1 crashed" in words
-    assert "pg2 takes writes" in words
+    assert "Failover started: pg1 crashed" in words
+    assert "pg2 accepts writes" in words
 
 
-def test_nothing_of_the_picture_lies_outside_of_it(succeeded):
+def test_svg_shapes_stay_inside_the_view_box(succeeded):
     drawing = ET.fromstring(report.svg("main", 1, succeeded))
     width, height = (float(number) for number in drawing.get("viewBox").split()[2:])
     for shape in drawing.iter("{http://www.w3.org/2000/svg}rect"):
@@ -272,8 +272,8 @@ def test_nothing_of_the_picture_lies_outside_of_it(succeeded):
         assert top + float(shape.get("height")) <= height
 
 
-def test_a_picture_holds_what_a_server_said_and_nothing_that_it_could_run():
-    rows = told(failover())
+def test_svg_escapes_server_output():
+    rows = entries_of(failover())
     evil = replace(
         rows[2][1], sentence="<script>alert(1)</script> & more", to_state=StateName.BLOCKED
     )
@@ -282,21 +282,21 @@ def test_a_picture_holds_what_a_server_said_and_nothing_that_it_could_run():
     assert "&lt;script&gt;" in text
 
 
-def test_a_rejoin_of_hours_leaves_the_procedure_its_room():
-    rows = told(failover())
+def test_late_rejoin_does_not_change_the_svg():
+    rows = entries_of(failover())
     late = replace(rows[-1][1], answer="Rejoined", sentence="pg1 streams from pg2", outcome=None)
     assert report.svg("main", 1, [*rows, (rows[-1][0] + 7200, late)]) == report.svg("main", 1, rows)
 
 
 def switchover():
-    """Its checkpoint takes 30 s, while the old primary still serves."""
+    """Return a switchover whose checkpoint takes 30 s, during which the old primary still works."""
     story = Story(policy=replace(POLICY, can_rejoin=True)).all_well()
     story.happens(OperatorSwitchover("ann"))
     story.at += 30
     return story.answers(Salvaged)
 
 
-def test_the_outage_of_a_switchover_begins_when_the_old_primary_is_told_to_stop():
+def test_switchover_outage_starts_when_old_primary_is_stopped():
     story = switchover()
     rows = [(now.wall, entry) for *_, entry, now in story.steps if entry is not None]
     line = report.summary("main", 1, rows[2:])
@@ -304,15 +304,15 @@ def test_the_outage_of_a_switchover_begins_when_the_old_primary_is_told_to_stop(
     assert line["old_primary"] == "pg1"
     assert line["duration_s"] > 30
     assert 0 < line["outage_s"] < 1
-    assert f"Nobody could write for {span(line['outage_s'])}." in line["sentence"]
+    assert f"Writes were unavailable for {span(line['outage_s'])}." in line["sentence"]
 
 
-def test_the_outage_of_a_failover_after_a_switchover_is_its_own():
+def test_switchover_clears_its_outage_start_time():
     story = switchover()
     assert story.machine.stopping_since is None
 
 
-def test_a_report_is_one_page_and_the_evidence_comes_on_request(succeeded):
+def test_short_report_fits_one_page_and_omits_evidence(succeeded):
     page = report.markdown("main", 1, succeeded, full=False)
     assert len(page.splitlines()) < 40
     assert "pg1 crashed, pg2 took over in 0.4 s" in page
@@ -323,7 +323,7 @@ def test_a_report_is_one_page_and_the_evidence_comes_on_request(succeeded):
     assert "kill -0 70" in report.markdown("main", 1, succeeded)
 
 
-def test_an_incident_of_days_is_told_in_a_few_steps(succeeded):
+def test_timeline_of_long_incident_is_truncated(succeeded):
     at, last = succeeded[-1]
     tried = [(at + n, replace(last, answer="Rejoined", sentence=f"try {n}")) for n in range(500)]
     steps = report.line("main", 1, [*succeeded, *tried])["course"]
@@ -331,20 +331,20 @@ def test_an_incident_of_days_is_told_in_a_few_steps(succeeded):
     assert steps[-1]["what"] == "try 499"
 
 
-def test_the_history_is_a_table_whatever_happened(succeeded):
-    stories = [succeeded, *kept(false_alarm()), told(blocked_story())]
-    stories.append(told(Story().all_well().primary_dies().answers(StillAlive)))
-    rows = [history_row(report.summary("main", n, told)) for n, told in enumerate(stories)]
+def test_history_row_has_the_same_columns_for_every_outcome(succeeded):
+    stories = [succeeded, *false_alarms_of(false_alarm()), entries_of(blocked_story())]
+    stories.append(entries_of(Story().all_well().primary_dies().answers(StillAlive)))
+    rows = [history_row(report.summary("main", n, story)) for n, story in enumerate(stories)]
     assert {len(row) for row in rows} == {len(HISTORY)}
     assert rows[0][1:] == (
         "failover: pg1 crashed", "pg1", "pg2", "0.4 s", "probably nothing", "0",
     )  # fmt: skip
     assert [row[1] for row in rows[1:]] == [
-        "false alarm about pg1", "under way: pg1 crashed", "taken back, pg1 was left alone",
+        "false alarm about pg1", "in progress: pg1 crashed", "cancelled, pg1 was not replaced",
     ]  # fmt: skip
 
 
-def test_old_reports_of_one_cluster_are_forgotten_and_none_of_another(tmp_path):
+def test_pruning_reports_affects_only_the_given_cluster(tmp_path):
     rows = [(now.wall, entry) for *_, entry, now in failover().steps if entry is not None]
     for cluster, number in (
         ("shop-staging", 1),
@@ -354,14 +354,14 @@ def test_old_reports_of_one_cluster_are_forgotten_and_none_of_another(tmp_path):
     ):
         report.write(tmp_path, cluster, number, rows)
     report.forget_all_but(tmp_path, "shop", 1)
-    assert sorted(one.name for one in tmp_path.glob("*.md")) == [
+    assert sorted(item.name for item in tmp_path.glob("*.md")) == [
         "shop-s8.md",
         "shop-staging-1.md",
         "shop-staging-2.md",
     ]
 
 
-# What the report, the status and the log say of a split brain.
+# Split brain in the report, the status and the log.
 
 
 COMMAND = "pg_waldump --path=/d/pg_wal --timeline=1 --start=0/64 --rmgr=Transaction"
@@ -369,42 +369,42 @@ COMMAND = "pg_waldump --path=/d/pg_wal --timeline=1 --start=0/64 --rmgr=Transact
 
 @pytest.fixture
 def split_brain_teller():
-    """Seen, counted while it writes, stopped, counted again."""
+    """Script a split brain that is measured before and after the stale primary stops."""
     teller = Teller(isolated())
     daemon = teller.daemon.sees(healthy(), healthy(timeline=2))
     for running in (True, False):
-        (asked,) = counts(daemon)
-        found = divergence(
+        (effect,) = counts(daemon)
+        measured = divergence(
             commits=5 if running else 7, running=running, commands=(COMMAND,), wal_bytes=900
         )
-        daemon.happens(Replied(daemon.machine.visit, asked, DivergenceMeasured(found, WORDS)))
+        daemon.happens(Replied(daemon.machine.visit, effect, DivergenceMeasured(measured, WORDS)))
         daemon.sees(dead(), healthy(timeline=2))
     return teller
 
 
-def test_the_report_tells_how_much_only_the_stale_one_has_and_how_to_look_at_it(split_brain_teller):
-    (number,) = {found for found, *_ in split_brain_teller.rows if found}
+def test_split_brain_report_gives_divergence_and_command_to_inspect_it(split_brain_teller):
+    (number,) = {incident for incident, *_ in split_brain_teller.rows if incident}
     rows = split_brain_teller.of(number)
     text = report.markdown("main", number, rows)
     assert f"# Incident {number} of cluster main: split brain" in text
     assert "pg1 has 7 transactions and 900 bytes of WAL that pg2 lacks" in text
     assert f"      {COMMAND}" in text
-    assert "pg1: takes writes on timeline 1" in text
-    assert "pg2: takes writes on timeline 2" in text
+    assert "pg1: accepts writes on timeline 1" in text
+    assert "pg2: accepts writes on timeline 2" in text
     assert "Before pg1 is rebuilt" in text
     assert ProcedureStep.FENCE not in text
     document = json.loads(json.dumps(report.document("main", number, rows)))
-    assert [one["commits"] for one in document["divergences"]] == [7]
+    assert [item["commits"] for item in document["divergences"]] == [7]
     assert document["outcome"] == "split_brain"
     assert document["diagnosis"] == "split_brain"
 
 
-def test_what_was_counted_last_counts(split_brain_teller):
-    (found,) = parted.latest([(at, entry) for _, at, entry in split_brain_teller.rows])
-    assert (found.commits, found.running) == (7, False)
+def test_latest_divergence_measurement_is_used(split_brain_teller):
+    (latest,) = parted.latest([(at, entry) for _, at, entry in split_brain_teller.rows])
+    assert (latest.commits, latest.running) == (7, False)
 
 
-def test_status_and_metrics_have_the_figures(split_brain_teller):
+def test_status_and_metrics_include_divergence(split_brain_teller):
     status = status_document(
         "main", split_brain_teller.daemon.machine, split_brain_teller.daemon.now, PAIR
     )
@@ -428,25 +428,25 @@ def errors(capfd, happens):
     return [line["event"] for line in lines if line["level"] == "error"]
 
 
-def test_it_is_an_error_in_the_log_also_where_it_was_blocked_for_another_reason(capfd):
+def test_split_brain_is_logged_as_error_while_blocked_for_another_reason(capfd):
     daemon = watching()
     for _ in range(2):
         daemon.sees(dead(), dead(), after=0.21)
     assert "no_candidate" in str(daemon.state)
     teller = Teller(daemon)
-    said = errors(capfd, lambda: teller.daemon.sees(healthy(), healthy(timeline=2)))
-    assert len(said) == 1
-    assert "take writes" in said[0]
+    messages = errors(capfd, lambda: teller.daemon.sees(healthy(), healthy(timeline=2)))
+    assert len(messages) == 1
+    assert "are accepting writes" in messages[0]
 
 
-def test_it_is_an_error_in_the_log_also_while_paused(capfd):
+def test_split_brain_is_logged_as_error_while_paused(capfd):
     teller = Teller(watching().told(OperatorPause("me")))
-    said = errors(capfd, lambda: teller.daemon.sees(healthy(), healthy(timeline=2)))
-    assert len(said) == 1
-    assert "not the only server that takes writes" in said[0]
+    messages = errors(capfd, lambda: teller.daemon.sees(healthy(), healthy(timeline=2)))
+    assert len(messages) == 1
+    assert "not the only server that accepts writes" in messages[0]
 
 
-def test_an_adopted_one_is_named_in_the_advice():
+def test_advice_after_adopt_is_to_fence_the_other_primary():
     daemon = watching().sees(healthy(), healthy(timeline=2)).told(OperatorAdopts("me", PG2))
     daemon.sees(healthy(), healthy(timeline=2))
     assert daemon.state.advice == "failoverd fence pg1"

@@ -1,4 +1,4 @@
-"""What the journal holds is listed, told and written, whoever it is about."""
+"""Failovers and false alarms in the journal can be listed, read and written as reports."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from failoverd.observability.incidents import Incidents
 from tests.support.scripted_failover import Story, failover
 
 
-async def kept(directory, *stories):
-    """A journal with the stories, one after the other, and what reads it."""
+async def journal_with(directory, *stories):
+    """Journal the stories in order, and return the journal and its `Incidents`."""
     journal = Journal(directory)
     for story in stories:
         for before, event, after, entry, now in story.steps:
@@ -22,30 +22,33 @@ async def kept(directory, *stories):
     return journal, Incidents(journal)
 
 
-async def test_a_false_alarm_stands_in_the_history_beside_a_failover(tmp_path):
+async def test_history_lists_false_alarms_and_failovers(tmp_path):
     alarm = Story().all_well().stumbles().all_well()
-    journal, incidents = await kept(tmp_path, alarm, failover())
-    outcomes = {one["id"]: one["outcome"] for one in incidents.listed("main")}
+    journal, incidents = await journal_with(tmp_path, alarm, failover())
+    outcomes = {incident["id"]: incident["outcome"] for incident in incidents.listed("main")}
     journal.close()
     assert sorted(outcomes.values()) == ["false_alarm", "succeeded"]
     assert outcomes[1] == "succeeded"
 
 
-async def test_each_can_be_told_by_the_id_that_the_history_gives_it(tmp_path):
+async def test_every_listed_incident_can_be_read_by_its_id(tmp_path):
     alarm = Story().all_well().stumbles().all_well()
-    journal, incidents = await kept(tmp_path, alarm, failover())
-    for one in incidents.listed("main"):
-        document = json.loads(json.dumps(incidents.document("main", one["id"])))
-        assert document["outcome"] == one["outcome"]
-        assert str(one["id"]) in incidents.text("main", one["id"], "markdown").splitlines()[0]
-        assert incidents.text("main", one["id"], "svg").startswith("<svg")
+    journal, incidents = await journal_with(tmp_path, alarm, failover())
+    for incident in incidents.listed("main"):
+        document = json.loads(json.dumps(incidents.document("main", incident["id"])))
+        assert document["outcome"] == incident["outcome"]
+        assert (
+            str(incident["id"])
+            in incidents.text("main", incident["id"], "markdown").splitlines()[0]
+        )
+        assert incidents.text("main", incident["id"], "svg").startswith("<svg")
     assert incidents.document("main", "s999") is None
     assert incidents.document("main", 999) is None
     journal.close()
 
 
-async def test_the_report_of_a_false_alarm_is_written_when_it_is_over(tmp_path):
-    journal, incidents = await kept(tmp_path, Story().all_well().stumbles().all_well())
+async def test_finished_false_alarm_is_written_in_all_formats(tmp_path):
+    journal, incidents = await journal_with(tmp_path, Story().all_well().stumbles().all_well())
     incidents.write_soon("main", None, say=True)
     journal.close()
     (number,) = {file.stem for file in (tmp_path / "reports").iterdir()}
@@ -54,8 +57,8 @@ async def test_the_report_of_a_false_alarm_is_written_when_it_is_over(tmp_path):
     assert forms == [".json", ".md", ".svg"]
 
 
-async def test_what_was_listed_is_listed_anew_when_something_was_told(tmp_path):
-    journal, incidents = await kept(tmp_path, failover())
+async def test_incident_list_is_cached_until_marked_changed(tmp_path):
+    journal, incidents = await journal_with(tmp_path, failover())
     assert len(incidents.listed("main")) == 1
     story = Story().all_well().stumbles().all_well()
     for before, event, after, entry, now in story.steps:

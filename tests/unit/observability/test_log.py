@@ -1,4 +1,4 @@
-"""Log lines never hold anything up, and nothing is lost unsaid."""
+"""Logging never blocks the daemon, and dropped lines are counted and reported."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.scripted_failover import Story, failover
 
 @pytest.fixture
 def pipe():
-    """A log and the end of it that is read."""
+    """Yield the read and write ends of a pipe for the log."""
     reader, writer = os.pipe()
     yield reader, writer
     log.stop_logging()
@@ -37,7 +37,7 @@ def dropped():
     return family.samples[0].value
 
 
-def test_a_failover_is_a_line_for_each_entry(pipe):
+def test_each_journal_entry_is_logged_as_one_line(pipe):
     log.start_logging("debug", "json", pipe[1])
     story = failover()
     tell(story)
@@ -49,13 +49,13 @@ def test_a_failover_is_a_line_for_each_entry(pipe):
     assert confirmed["level"] == "info"
 
 
-def test_a_password_is_in_no_line(pipe):
+def test_log_contains_no_password(pipe):
     log.start_logging("debug", "json", pipe[1])
     tell(failover())
     assert "hunter2" not in "".join(written(*pipe))
 
 
-def test_what_needs_a_person_is_an_error(pipe):
+def test_blocked_failover_is_logged_as_error(pipe):
     log.start_logging("info", "json", pipe[1])
     story = Story().all_well().primary_dies()
     fence, *_ = effects_of_state(story.machine)
@@ -65,13 +65,13 @@ def test_what_needs_a_person_is_an_error(pipe):
     assert json.loads(written(*pipe)[-1])["level"] == "error"
 
 
-def test_lines_below_the_level_are_left_out(pipe):
+def test_lines_below_the_level_are_omitted(pipe):
     log.start_logging("warning", "json", pipe[1])
     tell(Story().all_well())
     assert written(*pipe) == []
 
 
-def test_for_people_a_line_begins_with_the_time_and_has_the_sentence(pipe):
+def test_console_line_has_message_and_fields_without_colour(pipe):
     log.start_logging("info", "console", pipe[1])
     log.logger().warning("fencing pg1", cluster="main")
     (line,) = written(*pipe)
@@ -80,7 +80,7 @@ def test_for_people_a_line_begins_with_the_time_and_has_the_sentence(pipe):
     assert "\x1b" not in line
 
 
-def test_under_systemd_each_line_of_each_entry_begins_with_its_priority(pipe, monkeypatch):
+def test_every_line_has_priority_prefix_under_systemd(pipe, monkeypatch):
     monkeypatch.setenv("JOURNAL_STREAM", "8:1")
     log.start_logging("info", "console", pipe[1])
     log.logger().info("one")
@@ -88,14 +88,14 @@ def test_under_systemd_each_line_of_each_entry_begins_with_its_priority(pipe, mo
     assert [line[:3] for line in written(*pipe)] == ["<6>", "<3>", "<3>"]
 
 
-def test_elsewhere_no_priority_is_written(pipe, monkeypatch):
+def test_lines_have_no_priority_prefix_outside_systemd(pipe, monkeypatch):
     monkeypatch.delenv("JOURNAL_STREAM", raising=False)
     log.start_logging("info", "json", pipe[1])
     log.logger().info("one")
     assert written(*pipe)[0].startswith("{")
 
 
-def test_a_pipe_that_nobody_reads_holds_nothing_up_and_is_counted(monkeypatch):
+def test_unread_pipe_drops_and_counts_lines_without_blocking(monkeypatch):
     monkeypatch.setattr(log, "QUEUED", 5)
     monkeypatch.setattr(log, "STOP_S", 0.05)
     reader, writer = os.pipe()
@@ -113,7 +113,7 @@ def test_a_pipe_that_nobody_reads_holds_nothing_up_and_is_counted(monkeypatch):
 
 
 @pytest.mark.long
-def test_a_process_whose_output_nobody_reads_ends_all_the_same():
+def test_process_exits_although_its_output_is_not_read():
     program = """
 from failoverd.observability import log
 log.start_logging("info", "json")
@@ -125,7 +125,7 @@ log.stop_logging()
         assert process.wait(30) == 0
 
 
-def test_when_the_reader_is_back_it_is_told_what_it_missed(pipe, monkeypatch):
+def test_dropped_lines_are_reported_when_reader_resumes(pipe, monkeypatch):
     monkeypatch.setattr(log, "QUEUED", 2)
     log.start_logging("info", "json", pipe[1])
     before = dropped()
@@ -137,7 +137,7 @@ def test_when_the_reader_is_back_it_is_told_what_it_missed(pipe, monkeypatch):
         log.logger().info("back")
 
 
-def test_a_reader_that_is_gone_holds_nothing_up():
+def test_closed_pipe_drops_lines_without_blocking():
     reader, writer = os.pipe()
     os.close(reader)
     log.start_logging("info", "json", writer)
@@ -148,7 +148,7 @@ def test_a_reader_that_is_gone_holds_nothing_up():
     assert dropped() == before + 1
 
 
-def test_a_warning_of_a_library_takes_the_same_way(pipe):
+def test_library_warning_goes_to_the_same_log(pipe):
     log.start_logging("info", "json", pipe[1])
     logging.getLogger("asyncssh").warning("host key of %s changed", "pg1")
     (line,) = written(*pipe)
@@ -156,7 +156,7 @@ def test_a_warning_of_a_library_takes_the_same_way(pipe):
     assert json.loads(line)["library"] == "asyncssh"
 
 
-def test_a_connection_that_was_given_up_is_no_error_of_a_library(pipe):
+def test_asyncio_error_about_abandoned_connection_is_suppressed(pipe):
     log.start_logging("info", "json", pipe[1])
     error = ConnectionError("unexpected connection_lost() call")
     logging.getLogger("asyncio").error("Future exception was never retrieved", exc_info=error)
@@ -166,7 +166,7 @@ def test_a_connection_that_was_given_up_is_no_error_of_a_library(pipe):
 
 
 @pytest.mark.parametrize("form", ["json", "console"])
-def test_an_exception_is_written_with_its_trace(pipe, form):
+def test_exception_is_logged_with_traceback(pipe, form):
     log.start_logging("info", form, pipe[1])
     try:
         int("seven")
@@ -177,19 +177,19 @@ def test_an_exception_is_written_with_its_trace(pipe, form):
 
 @pytest.fixture
 def journald(tmp_path, monkeypatch, pipe):
-    """A socket in the place of systemd's, and our output as the stream that systemd gives."""
+    """Yield a socket that stands in for journald, with JOURNAL_STREAM set to the log pipe."""
     path = str(tmp_path / "socket")
-    taken = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-    taken.bind(path)
-    taken.settimeout(10)
+    receiver = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    receiver.bind(path)
+    receiver.settimeout(10)
     monkeypatch.setattr(log, "SOCKET", path)
     stream = os.fstat(pipe[1])
     monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
-    yield taken
-    taken.close()
+    yield receiver
+    receiver.close()
 
 
-def test_the_journal_of_systemd_gets_each_line_with_the_fields_to_search_by(pipe, journald):
+def test_journald_receives_searchable_fields(pipe, journald):
     log.start_logging("debug", "json", pipe[1])
     story = failover()
     tell(story)
@@ -203,7 +203,7 @@ def test_the_journal_of_systemd_gets_each_line_with_the_fields_to_search_by(pipe
     assert written(*pipe) == []
 
 
-def test_what_the_journal_of_systemd_does_not_take_is_written_as_ever(pipe, journald):
+def test_line_goes_to_the_stream_when_journald_is_unavailable(pipe, journald):
     journald.close()
     log.start_logging("debug", "json", pipe[1])
     log.logger().warning("all is not well")
@@ -211,7 +211,7 @@ def test_what_the_journal_of_systemd_does_not_take_is_written_as_ever(pipe, jour
     assert line.startswith("<4>{")
 
 
-def test_the_same_sentence_is_written_once_a_minute_and_then_with_how_often_it_was_left_out():
+def test_repeated_message_is_logged_once_a_minute_with_a_count():
     now = [100.0]
     once = without_repeats(lambda: now[0])
     line = {"event": "no answer from pg1 in 3.1 s", "cluster": "main"}
@@ -223,7 +223,7 @@ def test_the_same_sentence_is_written_once_a_minute_and_then_with_how_often_it_w
     assert once(None, "warning", dict(line))["repeated"] == 3
 
 
-def test_another_node_another_level_and_a_change_of_state_are_no_repeats():
+def test_different_node_level_cluster_or_transition_is_not_a_repeat():
     once = without_repeats(lambda: 100.0)
     line = {"event": "no answer from pg1 in 3.1 s", "cluster": "main"}
     once(None, "warning", dict(line))
@@ -237,7 +237,7 @@ def test_another_node_another_level_and_a_change_of_state_are_no_repeats():
         assert once(None, level, dict(other)) == other
 
 
-def test_during_an_incident_every_line_has_its_number_and_afterwards_none(monkeypatch):
+def test_lines_carry_incident_number_only_during_an_incident(monkeypatch):
     def number(**fields):
         return log.numbered(None, "info", {"event": "x", **fields}).get("incident")
 

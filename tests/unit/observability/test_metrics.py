@@ -1,4 +1,4 @@
-"""What is served is what happened, from the first event on, and is documented."""
+"""Metrics are accurate, documented, and present from startup."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def value(metrics, name, **labels):
 
 
 def chosen(metrics, name, label):
-    """The members whose series are 1."""
+    """Return the values of `label` for which the series is 1."""
     return [
         dict(labels)[label]
         for (served_name, labels), amount in served(metrics).items()
@@ -45,7 +45,7 @@ def chosen(metrics, name, label):
     ]
 
 
-def test_every_family_that_is_served_is_documented():
+def test_every_served_metric_is_documented():
     document = DOCUMENT.read_text()
     text = b"".join(exposition(told(failover()))).decode()
     for family in text_string_to_metric_families(text):
@@ -54,7 +54,7 @@ def test_every_family_that_is_served_is_documented():
             assert f"`{name}`" in document
 
 
-def test_every_documented_series_exists_before_anything_happened():
+def test_every_documented_metric_exists_at_startup():
     metrics = Metrics()
     metrics.add("main", replace(POLICY, targets={TargetName("haproxy"): TargetPolicy()}))
     metrics.notifying("webhook")
@@ -71,11 +71,11 @@ def test_every_documented_series_exists_before_anything_happened():
     for line in DOCUMENT.read_text().splitlines():
         if line.startswith("| `failoverd_"):
             name = line.split("`")[1]
-            found = {name, f"{name}_count"} & names
-            assert found or name in absent_where_unknown, name
+            present = {name, f"{name}_count"} & names
+            assert present or name in absent_where_unknown, name
 
 
-def test_every_declared_transition_exists_at_zero():
+def test_every_declared_transition_starts_at_zero():
     metrics = Metrics()
     metrics.add("main", POLICY)
     zero = {
@@ -86,7 +86,7 @@ def test_every_declared_transition_exists_at_zero():
     assert {(name_of(before), name_of(after)) for before, after in transitions()} <= zero
 
 
-def test_a_story_creates_no_transition_that_was_not_there_before():
+def test_failover_and_pause_create_no_new_transition_series():
     metrics = Metrics()
     metrics.add("main", POLICY)
     before = {key for key in served(metrics) if "transitions" in key[0]}
@@ -97,7 +97,7 @@ def test_a_story_creates_no_transition_that_was_not_there_before():
     assert {key for key in served(metrics) if "transitions" in key[0]} == before
 
 
-def test_counters_go_on_from_the_journal():
+def test_counters_resume_from_the_journal():
     metrics = Metrics()
     metrics.add(
         "main",
@@ -112,7 +112,7 @@ def test_counters_go_on_from_the_journal():
     assert value(metrics, "failoverd_failovers_total", **ended) == 4
 
 
-def test_exactly_one_state_is_one():
+def test_only_the_current_state_is_set():
     story = failover()
     for steps in range(1, len(story.steps) + 1, 3):
         part = replace(story, steps=story.steps[:steps])
@@ -121,7 +121,7 @@ def test_exactly_one_state_is_one():
         ]
 
 
-def test_after_a_failover_the_other_node_is_the_primary():
+def test_gauges_show_new_primary_after_failover():
     metrics = told(failover())
     assert chosen(metrics, "failoverd_primary", "node") == ["pg2"]
     assert value(metrics, "failoverd_timeline") == 2
@@ -130,7 +130,7 @@ def test_after_a_failover_the_other_node_is_the_primary():
     assert value(metrics, "failoverd_wal_lost_bytes") == 0
 
 
-def test_a_failover_is_timed_from_the_first_failed_look():
+def test_failover_duration_starts_at_first_failed_probe():
     story = failover()
     metrics = told(story)
     first = next(
@@ -145,12 +145,12 @@ def test_a_failover_is_timed_from_the_first_failed_look():
 @pytest.mark.parametrize(
     "step", ["detect", "fence", "elect", "salvage", "promote", "confirm", "redirect"]
 )
-def test_each_step_of_a_failover_is_timed(step):
+def test_each_failover_step_is_timed(step):
     metrics = told(failover())
     assert value(metrics, "failoverd_step_duration_seconds_count", step=step) == 1
 
 
-def test_each_fence_counts_by_its_result():
+def test_fence_attempts_are_counted_by_outcome():
     metrics = told(failover())
     told(Story().all_well().primary_dies().answers(StillAlive), metrics)
     name = "failoverd_fence_attempts_total"
@@ -160,7 +160,7 @@ def test_each_fence_counts_by_its_result():
     assert value(metrics, "failoverd_failovers_total", **ended) == 1
 
 
-def test_a_look_that_is_reported_again_counts_once():
+def test_repeated_probe_report_is_counted_once():
     metrics = told(Story().all_well(1))
     story = Story().all_well(1)
     report = dead(NodeName("pg1"), 2, 200.0)
@@ -171,7 +171,7 @@ def test_a_look_that_is_reported_again_counts_once():
     assert value(metrics, "failoverd_node_up", node="pg1") == 0
 
 
-def test_the_lag_of_a_standby_that_does_not_answer_is_absent_and_not_zero():
+def test_lag_of_unreachable_standby_is_absent_rather_than_zero():
     story = Story().all_well()
     metrics = told(story)
     behind = well(NodeName("pg2"), 9, story.at, lsn=0x3000000)
@@ -183,7 +183,7 @@ def test_the_lag_of_a_standby_that_does_not_answer_is_absent_and_not_zero():
     assert not [key for key in served(metrics) if key[0] == "failoverd_replication_lag_bytes"]
 
 
-def test_a_node_that_was_removed_is_forgotten():
+def test_removed_node_has_no_series():
     story = Story().all_well()
     metrics = told(story)
     policy = replace(POLICY, nodes={"pg1": NodePolicy("192.0.2.11")})
@@ -192,18 +192,18 @@ def test_a_node_that_was_removed_is_forgotten():
     assert not [key for key in served(metrics) if ("node", "pg2") in key[1]]
 
 
-def test_a_refused_reload_counts_and_does_not_move_the_time():
+def test_refused_reload_is_counted_but_keeps_last_success_time():
     metrics = Metrics()
     metrics.reloaded(ok=True, at=1234.0)
     metrics.reloaded(ok=False, at=9999.0)
-    found = served(metrics)
+    samples = served(metrics)
     at = "failoverd_last_config_reload_success_timestamp_seconds"
-    assert found[at, frozenset()] == 1234.0
+    assert samples[at, frozenset()] == 1234.0
     refused = frozenset({("outcome", "refused")})
-    assert found["failoverd_config_reloads_total", refused] == 1
+    assert samples["failoverd_config_reloads_total", refused] == 1
 
 
-def test_readiness_is_one_only_where_nothing_is_in_the_way():
+def test_pause_clears_ready():
     story = Story().all_well()
     assert value(told(story), "failoverd_ready") == 1
     story.happens(OperatorPause("alice"))
@@ -217,7 +217,7 @@ def a_round_without_the_standby(story):
     story.sees(well(PG1, 9, story.at), late)
 
 
-def test_readiness_does_not_flap_with_one_late_look_and_falls_with_a_silence_that_lasts():
+def test_ready_tolerates_one_failed_probe_but_not_a_lasting_outage():
     story = Story().all_well()
     a_round_without_the_standby(story)
     assert value(told(story), "failoverd_ready") == 1
@@ -232,14 +232,14 @@ def test_readiness_does_not_flap_with_one_late_look_and_falls_with_a_silence_tha
     assert value(told(story), "failoverd_ready") == 1
 
 
-def test_a_rule_in_the_way_counts_at_once_beside_a_late_look():
+def test_pause_clears_ready_immediately_despite_failed_probe():
     story = Story().all_well()
     a_round_without_the_standby(story)
     story.happens(OperatorPause("alice"))
     assert value(told(story), "failoverd_ready") == 0
 
 
-def test_maintenance_excuses_only_what_it_explains():
+def test_ready_but_for_maintenance_ignores_only_maintenance():
     def excused():
         return value(told(story), "failoverd_ready_but_for_maintenance")
 
@@ -266,15 +266,19 @@ def incidents(metrics):
     ]
 
 
-def test_the_latest_incident_is_named_and_no_other():
+def test_last_incident_info_has_only_the_latest_incident():
     metrics = told(Story().all_well().primary_dies())
-    assert [(one["incident"], one["outcome"]) for one in incidents(metrics)] == [("1", "under_way")]
+    assert [(item["incident"], item["outcome"]) for item in incidents(metrics)] == [
+        ("1", "under_way")
+    ]
     metrics = told(failover())
-    assert [(one["incident"], one["outcome"]) for one in incidents(metrics)] == [("1", "succeeded")]
+    assert [(item["incident"], item["outcome"]) for item in incidents(metrics)] == [
+        ("1", "succeeded")
+    ]
 
 
 class _ByTheLibrary(Collector):
-    """The same series as families of prometheus_client, for it to write."""
+    """The same series as prometheus_client families, so that the library formats them."""
 
     def __init__(self, metrics):
         self._metrics = metrics
@@ -294,7 +298,7 @@ class _ByTheLibrary(Collector):
             for name, cluster in self._metrics.clusters.items():
                 for labels, value in metric.samples(cluster):
                     if isinstance(value, Durations):
-                        bounds = [floatToGoString(one) for one in (*BUCKETS, math.inf)]
+                        bounds = [floatToGoString(item) for item in (*BUCKETS, math.inf)]
                         buckets = list(zip(bounds, itertools.accumulate(value.counts), strict=True))
                         family.add_metric((name, *labels), buckets, value.total_s)
                     else:
@@ -302,18 +306,18 @@ class _ByTheLibrary(Collector):
             yield family
 
 
-def test_what_is_written_here_is_what_prometheus_client_would_write():
+def test_exposition_matches_prometheus_client():
     metrics = told(failover())
     metrics.add('odd "name"\\\n%s', POLICY)
     theirs = CollectorRegistry()
     theirs.register(_ByTheLibrary(metrics))
 
     def read(text):
-        """Every line; labels in whatever order."""
+        """Parse the samples, so that the order of labels does not matter."""
         return [
-            (family.name, family.type, family.documentation, one.name, one.labels, one.value)
+            (family.name, family.type, family.documentation, item.name, item.labels, item.value)
             for family in text_string_to_metric_families(text.decode())
-            for one in family.samples
+            for item in family.samples
         ]
 
     ours, expected = read(b"".join(exposition(metrics))), read(generate_latest(theirs))
@@ -322,16 +326,16 @@ def test_what_is_written_here_is_what_prometheus_client_would_write():
 
 
 @pytest.mark.parametrize("late_s", [0.0, 0.005, 0.0051, 0.3, 300.0, 301.0])
-def test_an_observation_counts_where_prometheus_client_counts_it(late_s):
+def test_histogram_buckets_match_prometheus_client(late_s):
     ours, theirs = Durations(), prometheus_client.Histogram("a", "", buckets=BUCKETS, registry=None)
     ours.observe(late_s)
     theirs.observe(late_s)
     (family,) = theirs.collect()
-    counted = [one.value for one in family.samples if one.name == "a_bucket"]
+    counted = [item.value for item in family.samples if item.name == "a_bucket"]
     assert list(itertools.accumulate(ours.counts)) == counted
 
 
-def test_a_cluster_that_is_watched_no_more_is_told_no_more():
+def test_removed_cluster_has_no_series():
     metrics = told(failover())
     metrics.add("other", POLICY)
     del metrics.clusters["main"]

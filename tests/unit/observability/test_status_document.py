@@ -1,4 +1,4 @@
-"""What is shown of a cluster: everything that helps, and no secret."""
+"""The status document describes the cluster and contains no secrets."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def shown(story):
     return status_document("main", story.machine, story.now, story.policy)
 
 
-def test_a_healthy_cluster_on_one_page():
+def test_status_of_healthy_cluster():
     page = shown(Story().all_well())
     assert page["state"] == "watching"
     assert page["sentence"] == "pg1 is the primary, on timeline 1."
@@ -41,7 +41,7 @@ def test_a_healthy_cluster_on_one_page():
     assert page["nodes"]["pg2"]["receiver"] == "streaming"
 
 
-def test_before_anything_was_seen_there_is_a_page_too():
+def test_status_before_first_probe_has_unknown_roles():
     page = status_document("main", Machine(), Story().now, POLICY)
     assert page["state"] == "starting"
     assert page["primary"] is None
@@ -49,28 +49,28 @@ def test_before_anything_was_seen_there_is_a_page_too():
     assert page["nodes"]["pg2"]["seen_s_ago"] is None
 
 
-def test_every_step_of_a_failover_can_be_shown_without_a_secret():
+def test_status_contains_no_password_at_any_failover_step():
     story = failover()
     for _, _, after, _, now in story.steps:
         text = json.dumps(status_document("main", after, now, story.policy))
         assert "hunter2" not in text
 
 
-def test_in_a_failover_its_number_and_its_reason_are_shown():
+def test_status_during_failover_has_incident():
     page = shown(Story().all_well().primary_dies())
     assert page["state"] == "fencing"
     incident = {"epoch": 1, "trigger": "automatic", "diagnosis": "crashed", "by": ""}
     assert page["incident"] == incident
 
 
-def test_after_it_the_old_primary_waits_to_be_rebuilt():
+def test_status_after_failover_shows_quarantined_old_primary_and_cooldown():
     page = shown(failover())
     assert page["primary"] == "pg2"
     assert page["nodes"]["pg1"]["job"] == "quarantined"
     assert page["cooldown_remaining_s"] == pytest.approx(600, abs=1)
 
 
-def test_what_blocks_is_shown_with_what_to_type_and_when_it_is_asked_again():
+def test_blocked_status_has_command_and_retry_time():
     story = Story().all_well().primary_dies()
     fence, *_ = effects_of_state(story.machine)
     failed = EffectFailed("timed_out", Evidence("no answer"), "turn pg1 off")
@@ -82,7 +82,7 @@ def test_what_blocks_is_shown_with_what_to_type_and_when_it_is_asked_again():
     assert blocked["retry_in_s"] > 0
 
 
-def test_a_node_that_does_not_answer_says_how():
+def test_unreachable_node_shows_probe_outcomes():
     story = Story().all_well()
     story.sees(dead("pg1", 9, story.at), well(PG2, 9, story.at))
     node = shown(story)["nodes"]["pg1"]
@@ -90,41 +90,41 @@ def test_a_node_that_does_not_answer_says_how():
     assert node["detail"] == "Connection refused"
 
 
-def test_the_age_of_what_is_shown_grows_while_nothing_new_is_seen():
+def test_age_of_last_probe_grows_without_new_probes():
     story = Story().all_well()
     story.at += 30
     assert shown(story)["nodes"]["pg1"]["seen_s_ago"] > 30
 
 
-def test_a_primary_is_not_behind_itself():
+def test_primary_has_no_lag():
     assert shown(Story().all_well())["nodes"]["pg1"]["lag_bytes"] is None
 
 
-def test_a_node_that_left_the_configuration_is_not_shown():
+def test_removed_node_is_omitted():
     story = Story().all_well()
     story.policy = replace(POLICY, nodes={"pg1": POLICY.nodes["pg1"]})
     assert set(shown(story)["nodes"]) == {"pg1"}
 
 
-# Alive but refusing: what was heard, how far it has come, and when somebody must look.
+# A primary that is running but refuses connections.
 
 
 def reading(segment):
     def node(name, at):
-        said = says(Outcome.STARTING_UP)(name, at)
-        facts = replace(said.host.facts, recovering=segment)
-        return replace(said, host=replace(said.host, facts=facts))
+        report = says(Outcome.STARTING_UP)(name, at)
+        facts = replace(report.host.facts, recovering=segment)
+        return replace(report, host=replace(report.host, facts=facts))
 
     return node
 
 
-def test_a_recovery_is_shown_with_the_wal_file_that_it_reads_and_how_much_of_its_limit_is_spent():
+def test_recovering_primary_shows_wal_file_and_elapsed_time():
     daemon = watching()
     for number in range(4):
         daemon.sees(reading(f"00000001000000000000000{number}"), streaming())
     shown = status_document("main", daemon.machine, daemon.now, PAIR)
     assert shown["diagnosis"] == "recovering"
-    detail = "(it reads 000000010000000000000003) for 3 s (recovery_limit is 300 s)"
+    detail = "(replaying 000000010000000000000003) for 3 s (recovery_limit is 300 s)"
     assert shown["diagnosis_detail"] == detail
     assert shown["nodes"]["pg1"]["recovering"] == "000000010000000000000003"
 
@@ -136,7 +136,7 @@ def refusing(seconds, policy=PAIR):
     return teller.daemon
 
 
-def test_who_only_refuses_for_longer_than_busy_limit_is_told_once_as_an_error(capfd):
+def test_primary_busy_beyond_busy_limit_logs_one_error(capfd):
     log.start_logging("info", "json")
     try:
         daemon = refusing(80)
@@ -145,20 +145,20 @@ def test_who_only_refuses_for_longer_than_busy_limit_is_told_once_as_an_error(ca
     lines = [json.loads(line) for line in capfd.readouterr().out.splitlines()]
     errors = [line["event"] for line in lines if line["level"] == "error"]
     assert len(errors) == 1
-    assert "pg1 is alive, but refuses new sessions" in errors[0]
+    assert "pg1 is running, but refuses new sessions" in errors[0]
     assert "longer than busy_limit" in errors[0]
     assert isinstance(daemon.state, Suspect)
     assert daemon.machine.diagnosis is Diagnosis.BUSY
 
 
-def test_before_it_nobody_is_called():
+def test_primary_busy_within_busy_limit_is_not_overdue():
     daemon = refusing(60)
     assert isinstance(daemon.state, Suspect)
     assert not daemon.state.overdue
 
 
 @pytest.mark.parametrize("limit", [5.0, 20.0])
-def test_busy_limit_is_the_policys(limit):
+def test_busy_limit_comes_from_the_policy(limit):
     daemon = refusing(int(limit) + 2, replace(PAIR, busy_limit_s=limit))
     assert isinstance(daemon.state, Suspect)
     assert daemon.state.overdue
