@@ -15,7 +15,7 @@ from failoverd.cli.client import remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail, with_global_options
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
 from failoverd.cli.operator_commands import COMMANDS
-from failoverd.cli.setup import setup
+from failoverd.cli.setup import setup, start_gate
 from failoverd.observability.headline import clock_time
 
 SECTIONS = {
@@ -24,7 +24,7 @@ SECTIONS = {
         "maintenance", "switchover", "failover", "drill", "pause", "resume", "ack",
     ),
     "Repair": ("confirm-fenced", "rejoin", "fence", "unfence", "adopt", "accept"),
-    "Set up": ("setup", "grants", "host-program", "schema", "reload", "run", "demo"),
+    "Set up": ("setup", "grants", "host-program", "start-gate", "schema", "reload", "run", "demo"),
 }  # fmt: skip
 
 FORMER_NAMES = {"fenced": "confirm-fenced"}
@@ -255,5 +255,5 @@ def demo(*, fault: str, keep: bool, postgres: Path | None) -> None:
     sys.exit(demonstrate(fault, keep=keep, directory=postgres))
 
 
-for command in (*COMMANDS, *OF_INCIDENTS, check, host_program, setup):
+for command in (*COMMANDS, *OF_INCIDENTS, check, host_program, setup, start_gate):
     cli.add_command(command)

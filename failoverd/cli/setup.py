@@ -16,7 +16,7 @@ from failoverd.cli.context import EXIT_USAGE, Context, fail
 from failoverd.text import shell_word
 
 if TYPE_CHECKING:
-    from failoverd.setup.hosts import Machine
+    from failoverd.setup.hosts import Shell
 
 END_S = 60
 """How long to wait for the daemon to exit. It first finishes any failover in progress."""
@@ -27,6 +27,12 @@ END_S = 60
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--applications", type=click.Choice(["direct", "other"]), help="How applications"
               " find the primary: `direct` if they list all nodes when connecting.")  # fmt: skip
+@click.option("--auto-recovery/--no-auto-recovery", default=None, help="Add the dead-man switch and"
+              " the settings for recovery without an operator. With --yes, the default is to add"
+              " them only to a new configuration.")  # fmt: skip
+@click.option("--start-gate/--no-start-gate", default=None, help="Install the start gate. With"
+              " --yes, an existing installation gets it only with this option or"
+              " --auto-recovery.")  # fmt: skip
 @click.option("--port", type=int, help="Select the server by port, if a host runs several.")
 @click.option("--data-dir", help="Select the server by data directory, if a host runs several.")
 @click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
@@ -62,7 +68,15 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
         fail(str(error))
 
 
-def _end_daemon(obj: Context, here: Machine, state_dir: Path) -> None:
+@click.command("start-gate")
+def start_gate() -> None:
+    """Print the script that keeps a replaced primary from starting, to install on each host."""
+    from failoverd.host_program import program
+
+    click.echo(program.start_gate(), nl=False)
+
+
+def _end_daemon(obj: Context, here: Shell, state_dir: Path) -> None:
     """Stop the daemon. Raise SetupError if a failover has, or may have, unfinished work."""
     from failoverd.api.server import peer_of
     from failoverd.setup.hosts import SetupError

@@ -37,13 +37,16 @@ def failover_timing(cluster: Cluster) -> FailoverTiming:
         stop_fast_s=cluster.limits.stop_fast,
         stop_immediate_s=cluster.limits.stop_immediate,
         ways_s=max(limits, default=0.0),
+        start_s=cluster.limits.start,
         rto_s=cluster.failover.rto,
     )
 
 
 def _rung_timing(rung: AnyRung) -> RungTiming:
     match rung:
-        case Agent(timeout=limit_s) | OwnCommand(timeout=limit_s) | DeadMan(ttl=limit_s):
+        case Agent():
+            return RungTiming(rung.name, rung.timeout, str(rung.path))
+        case OwnCommand(timeout=limit_s) | DeadMan(ttl=limit_s):
             return RungTiming(rung.name, limit_s)
         case Stop():
             return RungTiming(rung.name)

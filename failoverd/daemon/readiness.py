@@ -16,6 +16,7 @@ from failoverd import clock
 from failoverd.config.models import Agent, AnyRung, Stop
 from failoverd.core.diagnosis.memory import backlog_bytes
 from failoverd.core.facts.cluster import Instant, Look, NodeName, Now, Outcome
+from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
     cooldown_remaining_s,
     preview_failover,
@@ -34,6 +35,7 @@ from failoverd.core.readiness.survey import (
     ServerReadiness,
     Survey,
 )
+from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
 from failoverd.core.reporting.advice import advice_to_unblock, command_by_hand
 from failoverd.core.state.machine import Machine
@@ -166,6 +168,10 @@ def survey_of(
     if policy.dead_man is not None and findings.own.in_daemon:
         timing = replace(timing, dead_man_off=why_not_to_count_on(machine, now, policy))
     preview = preview_failover(machine, now, policy)
+    host_loss = coverage(machine, now, policy).host_loss
+    # Without a daemon the dead-man switch is never armed, so its coverage says nothing.
+    is_predictable = findings.own.in_daemon or policy.dead_man is None
+    is_arming = _is_arming_pending(machine, now, policy)
     survey = Survey(
         at=now.wall,
         view=machine.view,
@@ -175,6 +181,10 @@ def survey_of(
         targets=machine.targets_seen,
         dead_man=None if policy.dead_man is None else why_not_armed(machine, now, policy),
         dead_man_loss_bytes=lost_until_it_ends(machine, policy),
+        dead_man_pending=is_arming,
+        host_loss_gap=host_loss.why
+        if is_predictable and not preview.obstacles and not is_arming
+        else "",
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
         to_do=advice_to_unblock(machine, policy),
         by_hand=command_by_hand(machine, policy),
@@ -183,6 +193,15 @@ def survey_of(
         means=timing,
     )
     return replace(survey, objectives=objectives_now(machine, policy, timing))
+
+
+def _is_arming_pending(machine: Machine, now: Now, policy: Policy) -> bool:
+    """Return whether the dead-man switch is being armed, or only waits for the gate to close."""
+    if policy.dead_man is None or not why_not_armed(machine, now, policy):
+        return False
+    gate = machine.gates.get(machine.primary_report.name)
+    is_closing = gate is not None and gate.closed and not gate.confirmed and not gate.attempt
+    return is_closing or not why_not_to_count_on(machine, now, policy)
 
 
 def _is_held_down(machine: Machine, node: NodeName) -> bool:
@@ -213,6 +232,8 @@ def objectives_now(
         without_disk = trial_election(None, machine, policy, disk_is_lost=True)
         if without_disk.candidate is None:
             least = replace(least, why_disk_is_needed=without_disk.sentence)
+        elif policy.fences_without_host:
+            timing = replace(timing, power_off_refused=why_not_power_off(None, machine, policy))
     return objectives(policy, timing, least)
 
 

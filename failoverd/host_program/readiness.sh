@@ -49,6 +49,29 @@ say_shared_memory() {
 	case $(timeout -k 1 2 loginctl show-user -p RemoveIPC 2>/dev/null) in *=yes) say loses_memory_of "$OWNER_NAME" ;; esac
 }
 
+# Report whether logind kills this session's processes at logout, which include the dead-man switch's
+# watcher. Lingering does not exempt them. Source: logind.conf(5), KillUserProcesses.
+say_killed_at_logout() {
+	session_uid=$(sed -n 's,.*/user-\([0-9]*\)\.slice/session-.*,\1,p' /proc/self/cgroup 2>/dev/null | head -n 1)
+	[ -n "$session_uid" ] && session_user=$(id -un "$session_uid") || return 0
+	! timeout -k 1 2 loginctl show-user 2>/dev/null | logind_kills "$session_user" || say kills_processes_of "$session_user"
+}
+
+# logind_kills USER: read logind's properties from standard input, and succeed if it kills the user.
+logind_kills() {
+	kills=no excluded='' only=''
+	while IFS='=' read -r property value; do
+		case $property in
+		KillUserProcesses) kills=$value ;;
+		KillExcludeUsers) excluded=$value ;;
+		KillOnlyUsers) only=$value ;;
+		esac
+	done
+	case " ${excluded:-root} " in *" $1 "*) return 1 ;; esac
+	case " $only " in *" $1 "*) return 0 ;; esac
+	[ -z "$only" ] && [ "$kills" = yes ]
+}
+
 # Report if the epoch could not be stored at the start of a failover. This creates no files.
 say_epoch_kept() {
 	state=${FD_state_dir:-${HOME:-/}/.failoverd}
@@ -125,6 +148,7 @@ verb_readiness() {
 		finish "$EXIT_NO_DATA_DIR" no_data_dir "no data directory at $FD_data_dir"
 	say user "$(id -un)"
 	say program "$DIGEST"
+	say knows_gate yes
 	say_tools
 	if [ "$ME" = 0 ] || [ "$ME" = "$identity" ]; then
 		say owns_data yes
@@ -143,6 +167,7 @@ verb_readiness() {
 	fi
 	say_unit
 	say_shared_memory
+	say_killed_at_logout
 	say_address
 	say clock "$(date +%s)"
 	read_now

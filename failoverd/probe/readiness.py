@@ -18,6 +18,7 @@ from failoverd.core.facts.cluster import Look, Outcome, WallTime
 from failoverd.core.readiness.server_checks import SETTINGS
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
+    GateStatus,
     HostReadiness,
     OwnCertificate,
     Reader,
@@ -38,7 +39,7 @@ async def look_at_host_readiness(
     wall: Callable[[], WallTime],
     timeout_s: float,
 ) -> tuple[Look, HostReadiness | None]:
-    """Collect a host's readiness facts with one call of the verb `readiness`."""
+    """Collect a host's readiness facts with the verbs `readiness` and `gate_status`."""
     began, began_at = monotonic(), wall()
     answer = await host.call("readiness", arguments, timeout_s=timeout_s)
     ended, ended_at = monotonic(), wall()
@@ -51,7 +52,18 @@ async def look_at_host_readiness(
         readiness = host_readiness(answer, ended - began, began_at, ended_at)
     except ValueError:
         return Look(Outcome.UNKNOWN, began, ended, "the reply could not be parsed"), None
-    return Look(Outcome.OK, began, ended), readiness
+    gate: GateStatus | None = GateStatus()
+    if answer.field("knows_gate"):  # An older installed program would refuse the verb.
+        gate = gate_status(await host.call("gate_status", arguments, timeout_s=timeout_s))
+    return Look(Outcome.OK, began, ended), replace(readiness, start_gate=gate)
+
+
+def gate_status(answer: HostAnswer) -> GateStatus | None:
+    """Parse the reply to the verb `gate_status`, or return None if the verb failed."""
+    if not answer.done:
+        return None
+    is_attached = answer.field("attached") == "yes"
+    return GateStatus(answer.field("start_gate"), is_attached, answer.field("reason"))
 
 
 def host_readiness(
@@ -84,6 +96,7 @@ def host_readiness(
         shared_unit=answer.field("shared_unit"),
         own_unit=answer.field("own_unit"),
         loses_memory_of=answer.field("loses_memory_of"),
+        kills_processes_of=answer.field("kills_processes_of"),
         sudo={"yes": True, "no": False}.get(answer.field("sudo")),
         address_secondary=answer.field("address") == "secondary",
         program_outdated=answer.field("program") != digest(),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import functools
 import hashlib
 import os
 import shlex
@@ -17,7 +18,7 @@ from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Cluster, Daemon
 from failoverd.config.policy import USUAL_PASSWORD_FILE
-from failoverd.setup import steps
+from failoverd.setup import auto_recovery, start_gate, steps
 from failoverd.setup.carry_out import (
     Record,
     carry_out,
@@ -35,10 +36,12 @@ from failoverd.setup.plan import (
     cluster_of,
     configuration_text,
     refuse,
+    start_gates,
     steps_of,
     with_found,
 )
 from failoverd.setup.steps import Step
+from failoverd.setup.yaml_edit import with_additions
 
 APPLICATIONS_QUESTION = """
 How do applications find the primary?
@@ -64,6 +67,10 @@ class Wanted:
     yes: bool = False
     before: tuple[Path, ...] = ()
     """Configuration files of the previous failover manager, which describe its nodes."""
+    auto_recovery: bool | None = None
+    """Whether to write the settings for automatic recovery, or None if no flag was given."""
+    start_gate: bool | None = None
+    """Whether to install the start gate, or None if no flag was given."""
 
     def say(self, text: str) -> None:
         """Print a message, on stderr if stdout is reserved for commands to paste."""
@@ -72,6 +79,27 @@ class Wanted:
     @property
     def asks(self) -> bool:
         return not self.yes and sys.stdin.isatty()
+
+
+@dataclass(frozen=True, slots=True)
+class Draft:
+    """The configuration file, existing or about to be written, before the last question."""
+
+    file: Path
+    text: str
+    name: str
+    cluster: Cluster
+    exists: bool
+
+    @property
+    def offer(self) -> auto_recovery.Settings:
+        """Return the settings for automatic recovery that the cluster lacks."""
+        return auto_recovery.missing_settings(self.cluster)
+
+    @property
+    def text_with_offer(self) -> str | None:
+        """Return the text with those settings, or None if they must be added by hand."""
+        return with_additions(self.text, {"clusters": {self.name: self.offer}})
 
 
 def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
@@ -86,7 +114,10 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
         servers = _discover_members(wanted, existing, imported, logins)
         record = Record(local, str(wanted.file.parent))
         refuse(servers, record.has_made)
-        plan = _plan(wanted, existing, imported, local, servers)
+        draft = _draft(wanted, existing, imported, servers)
+        cluster = with_found(draft.cluster, servers)
+        gates = start_gates(cluster, servers) if _should_gate(wanted, draft, servers) else []
+        plan = [*_plan(cluster, local, servers), *(gate.step() for gate in gates)]
         shells = {"": local, **{member.name: member.host.machine for member in servers}}
         pending = what_is_left(plan, shells)
         by_hand = [
@@ -96,18 +127,27 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
             and (wanted.to_print or (step.needs_root and shells[step.node].user != "root"))
         ]
         pending = [step for step in pending if step not in by_hand]
-        is_stopped = local.run("systemctl is-active failoverd").status != 0
-        changes_locally = any(step.node == "" for step in pending)
-        if not by_hand and _has_service(local) and (changes_locally or is_stopped):
-            pending.append(Step("", "the service failoverd: started, and in the boot", "service"))
+        if any(step.program == "start_gate" for step in (*pending, *by_hand)):
+            wanted.say(f"\n{start_gate.COST}")
+        final_steps = functools.partial(_final_steps, draft, local, pending, starts=not by_hand)
+        to_confirm = [*pending, *final_steps(recovers=bool(wanted.auto_recovery))]
+        if to_confirm:
+            confirm("\n".join(_describe_plan(to_confirm, shells)))
+        # This question comes last, so that scripted answers to the others keep their meaning.
+        pending = [*pending, *final_steps(recovers=_should_recover(wanted, draft))]
         if pending:
-            confirm("\n".join(_describe_plan(pending, shells)))
             for step in carry_out(pending, shells, record):
                 wanted.say(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
         elif not by_hand:
             wanted.say("Everything is already set up.")
         if by_hand:
             click.echo("\n".join(_to_paste(by_hand, shells)))
+    for gate in gates:
+        if gate.line_for_start_script:
+            wanted.say(
+                f"\nOn {gate.member.name}, the script that starts PostgreSQL must run this line"
+                f" first:\n  {gate.line_for_start_script}"
+            )
     if wanted.to_print:
         wanted.say(
             "\nAfter running these commands, run `failoverd setup` again to start monitoring."
@@ -251,27 +291,106 @@ def _with_imported_names(servers: Sequence[Member], imported: Sequence[Told]) ->
     return tuple(renamed)
 
 
-def _plan(
-    wanted: Wanted,
-    existing: Existing | None,
-    imported: Sequence[Told],
-    local: Shell,
-    servers: Sequence[Member],
+def _draft(
+    wanted: Wanted, existing: Existing | None, imported: Sequence[Told], servers: Sequence[Member]
+) -> Draft:
+    if existing is not None:
+        return Draft(wanted.file, wanted.file.read_bytes().decode(), *existing, exists=True)
+    name, observe = wanted.cluster or "main", _should_only_observe(wanted, imported, servers)
+    text = configuration_text(servers, str(wanted.file.parent), name, observe=observe)
+    return Draft(wanted.file, text, name, cluster_of(text), exists=False)
+
+
+def _should_gate(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> bool:
+    """Return whether to install or update the start gate.
+
+    The gate can hold a start that used to succeed. So `--yes` alone, which a script may run after
+    every upgrade, does not introduce it into an existing installation.
+    """
+    if wanted.start_gate is not None:
+        return wanted.start_gate
+    is_in_use = any(member.host.has_start_gate for member in servers)
+    if is_in_use or wanted.auto_recovery or not (draft.exists and wanted.yes):
+        return True
+    wanted.say(
+        "\nThe start gate is not installed, and --yes alone does not add it to an existing"
+        " installation (docs/start-gate.md). To install it:\n  failoverd setup --start-gate"
+    )
+    return False
+
+
+def _should_recover(wanted: Wanted, draft: Draft) -> bool:
+    """Return whether to write the settings for automatic recovery, asking if necessary.
+
+    The default is yes for a new configuration, and no for an existing one.
+    """
+    if not draft.offer or wanted.auto_recovery is False:
+        return False
+    wanted.say(f"\n{auto_recovery.explanation(draft.offer)}")
+    if draft.text_with_offer is None:
+        advice = (
+            f"setup cannot add these settings to {draft.file} safely, for example because YAML"
+            " anchors share the section. Add them by hand, then run: failoverd reload"
+        )
+        if wanted.auto_recovery:
+            raise SetupError(f"{advice}\nNothing was changed.")
+        wanted.say(advice)
+        return False
+    if wanted.auto_recovery:
+        return True
+    if wanted.asks:
+        return _ask(wanted, "Recover automatically?", default=not draft.exists)
+    if draft.exists:
+        wanted.say("They were not added. To add them:\n  failoverd setup --auto-recovery")
+    return not draft.exists
+
+
+def _ask(wanted: Wanted, question: str, *, default: bool) -> bool:
+    """Ask a yes-or-no question. The end of input selects the default, and Ctrl-C aborts."""
+    try:
+        return click.confirm(question, default=default, err=wanted.to_print)
+    except click.Abort as abort:
+        if not isinstance(abort.__context__, EOFError):
+            raise
+        wanted.say("yes" if default else "no")
+        return default
+
+
+def _final_steps(
+    draft: Draft, local: Shell, earlier: Sequence[Step], *, recovers: bool, starts: bool
 ) -> list[Step]:
-    """Return all steps, with the configuration file last so that it exists only once usable."""
-    folder = str(wanted.file.parent)
+    """Return the steps that write the configuration and start the service.
+
+    They come last, so that the file exists only once it is usable.
+    """
+    text = (draft.text_with_offer if recovers else None) or draft.text
+    path, final = str(draft.file), []
+    if not draft.exists:
+        group = f":{daemon}" if (daemon := _daemon_user(local)) else ""
+        title = f"{path}: the configuration"
+        final.append(steps.new_file("", title, path, text, mode="640", owner=group))
+    elif text != draft.text:
+        title = f"{path}: automatic recovery for cluster {draft.name}"
+        lines = [title, *auto_recovery.as_lines(draft.offer)]
+        final.append(steps.edited_file("\n".join(lines), path, draft.text, text))
+    changes_locally = any(step.node == "" for step in (*earlier, *final))
+    is_stopped = local.run("systemctl is-active failoverd").status != 0
+    if starts and _has_service(local) and (changes_locally or is_stopped):
+        final.append(Step("", "the service failoverd: started, and in the boot", "service"))
+    return final
+
+
+def _daemon_user(local: Shell) -> str:
+    return "failoverd" if local.run("id -u failoverd").status == 0 else ""
+
+
+def _plan(cluster: Cluster, local: Shell, servers: Sequence[Member]) -> list[Step]:
+    """Return the steps that create failoverd's credentials and give it access to the hosts."""
     plan: list[Step] = []
-    if existing is None:
-        observe = _should_only_observe(wanted, imported, servers)
-        text = configuration_text(servers, folder, wanted.cluster or "main", observe=observe)
-        cluster = cluster_of(text)
-    else:
-        text, (_, cluster) = "", existing
-    cluster = with_found(cluster, servers)
     password = None if cluster.sql.password else cluster.sql.password_file or USUAL_PASSWORD_FILE
     replication = cluster.replication.password_file
     secrets = read_secrets(local, cluster.ssh.key, password, replication)
-    daemon = "failoverd" if local.run("id -u failoverd").status == 0 else ""
+    daemon = _daemon_user(local)
     for file, content, title in (
         (cluster.ssh.key, secrets.private_key, "failoverd's own SSH key"),
         (password, f"{secrets.password}\n", "the password of its role"),
@@ -282,10 +401,6 @@ def _plan(
             plan.append(steps.new_file("", what, str(file), content, mode="400", owner=daemon))
     plan.append(_known_hosts(str(cluster.ssh.host_keys), servers))
     plan += steps_of(cluster, servers, secrets)
-    if existing is None:
-        mode, group = "640", f":{daemon}" if daemon else ""
-        title = f"{wanted.file}: the configuration"
-        plan.append(steps.new_file("", title, str(wanted.file), text, mode=mode, owner=group))
     return plan
 
 

@@ -23,9 +23,11 @@ class Server:
     port: int = 0
     socket_dir: str = ""
     owner: str = ""
+    home: str = ""
+    """The owner's home directory."""
     superuser: str = ""
     unit: str = ""
-    """The systemd unit, or "" if systemd did not start the server."""
+    """The systemd unit, or "" if no unit is known to start the server."""
     debian_cluster: str = ""
     sql: Mapping[str, Any] = field(default_factory=dict)
     """The result of the query in `look.sh`."""
@@ -53,6 +55,8 @@ class Found:
     host_keys: tuple[str, ...] = ()
     managers: tuple[str, ...] = ()
     """Other failover managers that run on the host."""
+    has_systemd: bool = False
+    has_start_gate: bool = False
 
     @property
     def target(self) -> str:
@@ -60,7 +64,10 @@ class Found:
         return self.machine.called
 
 
-_HOST_FIELDS = ("host_name", "program", "watched", "host_key", "manager", "addresses")
+_HOST_FIELDS = (
+    "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
+    "has_start_gate",
+)  # fmt: skip
 
 
 def read_host(shell: Shell, text: str) -> Found:
@@ -81,6 +88,7 @@ def read_host(shell: Shell, text: str) -> Found:
         "".join(shlex.split("".join(values["watched"]))),
         frozenset(" ".join(values["addresses"]).split()), tuple(values["host_key"]),
         tuple(dict.fromkeys(values["manager"])),
+        has_systemd=bool(values["has_systemd"]), has_start_gate=bool(values["has_start_gate"]),
     )  # fmt: skip
 
 

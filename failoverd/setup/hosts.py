@@ -119,10 +119,6 @@ class Shell:
         self.user = "root"
 
 
-Machine = Shell
-"""An alias for importers that use this name."""
-
-
 def this_machine(folder: Path) -> Shell:
     """Return a local shell, which uses sudo only if the user cannot write to `folder`."""
     shell = Shell("")

@@ -70,12 +70,19 @@ for process in /proc/[0-9]*; do
 	say socket_dir "$socket_dir"
 	owner=$(stat -L -c %U "$process/cwd")
 	say owner "$owner"
+	say home "$(getent passwd "$owner" | cut -d : -f 6)"
 	# Use the unit only if the postmaster is its main process. A server started by hand runs in sshd's
 	# unit, which must not be stopped.
 	unit=$(sed -n 's,.*/\([^/]*\)\.service$,\1,p' "$process/cgroup" | head -n 1)
 	[ -n "$unit" ] && [ "$(systemctl show -p MainPID "$unit" 2>/dev/null)" = "MainPID=$pid" ] || unit=
+	cluster=$(tr '\0' '\n' <"$process/cmdline" | sed -n 's,^config_file=/etc/postgresql/\([^/]*/[^/]*\)/postgresql.conf$,\1,p')
+	# Debian's unit starts the cluster at boot, however the running server was started.
+	if [ -z "$unit" ] && [ -n "$cluster" ] && [ -d /run/systemd/system ]; then
+		unit=postgresql@${cluster%%/*}-${cluster#*/}
+		[ "$(systemctl show -p LoadState "$unit" 2>/dev/null)" != LoadState=not-found ] || unit=
+	fi
 	say unit "$unit"
-	say debian_cluster "$(tr '\0' '\n' <"$process/cmdline" | sed -n 's,^config_file=/etc/postgresql/\([^/]*/[^/]*\)/postgresql.conf$,\1,p')"
+	say debian_cluster "$cluster"
 	ask
 done
 
@@ -90,6 +97,10 @@ else
 fi
 say program "$program"
 say watched "$(sed -n 's/^PINNED_data_dir=//p' "$program" 2>/dev/null)"
+for folder in /usr/local/libexec "${program%/*}"; do
+	[ ! -e "$folder/failoverd-start-gate" ] || say has_start_gate yes
+done
+[ ! -d /run/systemd/system ] || say has_systemd yes
 say addresses "$(ip -o addr show 2>/dev/null | sed -n 's#.* inet6\{0,1\} \([^/ ]*\).*#\1#p')"
 for key in /etc/ssh/ssh_host_*_key.pub; do
 	[ ! -r "$key" ] || say host_key "$(cut -d ' ' -f 1,2 "$key")"

@@ -17,6 +17,7 @@ from failoverd.daemon.connections import installed_program
 from failoverd.setup import steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
+from failoverd.setup.start_gate import StartGate
 from failoverd.setup.steps import Step
 from failoverd.text import hba_rule
 
@@ -151,6 +152,10 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
         yield from (
             steps.own_name(member) for member in standbys if not member.server.sql["own_name"]
         )
+
+
+def start_gates(cluster: Cluster, members: Sequence[Member]) -> list[StartGate]:
+    return [StartGate(member, node_settings(cluster, member.name).postgres) for member in members]
 
 
 def _roles(cluster: Cluster, primary: Member, secrets: Secrets) -> Iterator[Step]:

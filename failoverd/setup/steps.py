@@ -36,6 +36,8 @@ class Step:
     """Whether the step must be undone on whichever node is the primary at that time."""
     instead: str = ""
     """A shorter equivalent to print for pasting, if the script is too long to review."""
+    undoes_partly: bool = False
+    """Whether `take_back` runs even after a modification, and decides itself what must stay."""
 
     def _text(self, *without: str) -> str:
         """Return the script's variables and functions, omitting the arguments in `without`."""
@@ -57,12 +59,27 @@ class Step:
     @property
     def take_back(self) -> str:
         """Return the undo script, which exits with TO_DO if the change was modified since."""
+        if self.undoes_partly:
+            return f"set -e\n{self._text('content')}take_back\n"
         return f"{self.look}set -e\ntake_back\n"
 
     @property
     def to_paste(self) -> str:
         """Return the commands to paste, in a subshell so that an error does not end the session."""
         return self.instead or f"(\n{self.act.rstrip()}\n)"
+
+
+def checksum(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+def edited_file(title: str, path: str, old: str, new: str) -> Step:
+    """Return a step that replaces the text of a local file, provided that it is still `old`."""
+    arguments = {
+        "path": path, "sum": checksum(new), "content": new,
+        "old_sum": checksum(old), "old_content": old,
+    }  # fmt: skip
+    return Step("", title, "edit", arguments)
 
 
 def new_file(
@@ -74,7 +91,7 @@ def new_file(
     installed.
     """
     arguments = {
-        "path": path, "sum": hashlib.sha256(text.encode()).hexdigest(), "content": text,
+        "path": path, "sum": checksum(text), "content": text,
         "mode": mode, "owned_by": owner, "check": check,
     }  # fmt: skip
     return Step(node, title, "file", arguments)

@@ -21,6 +21,7 @@ from failoverd.core.readiness.server_checks import PRIVILEGES
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
     Findings,
+    GateStatus,
     HostReadiness,
     Login,
     OwnCertificate,
@@ -86,6 +87,7 @@ def host() -> HostReadiness:
         unit="postgresql-16",
         restart="no",
         sudo=True,
+        start_gate=GateStatus("closed", is_attached=True),
         login_s=0.03,
     )
 
@@ -127,7 +129,8 @@ def healthy() -> Survey:
         calibrations={PG1: calibration, PG2: calibration},
         installations={PG1: FOUND},
     )
-    means = FailoverTiming((RungTiming("stop"), RungTiming("agent", 2.0)), rto_s=20.0)
+    agent = RungTiming("agent", 2.0, "/usr/sbin/fence_ipmilan")
+    means = FailoverTiming((RungTiming("stop"), agent), rto_s=20.0)
     fine = look(Outcome.OK, story.at)
     return Survey(
         at=WallTime(WALL),

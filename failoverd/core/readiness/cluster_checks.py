@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from failoverd.core.facts.cluster import NodeName, Outcome, WalLoss, WallTime
-from failoverd.core.failover.operator_commands import size_to_accept
+from failoverd.core.facts.cluster import NodeName, Outcome, WallTime
+from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
-from failoverd.core.readiness.fixes import as_postgres, here
+from failoverd.core.readiness.fixes import Fix, as_postgres, here
 from failoverd.core.readiness.host_checks import judge_certificate
+from failoverd.core.readiness.recovery_time import USUAL_MAX_LAG_MB, unseen_writes_to_allow_s
 from failoverd.core.readiness.survey import (
     Check,
     OfCluster,
@@ -21,7 +22,7 @@ from failoverd.core.readiness.survey import (
     passes,
     warns,
 )
-from failoverd.text import listed, shell_word, size, they, typed_size
+from failoverd.text import listed, shell_word, size, span, they
 
 STATE_DIR_FAIL_BYTES, STATE_DIR_WARN_BYTES = 64 << 20, 1 << 30
 
@@ -140,30 +141,49 @@ def dead_man(survey: Survey) -> Check | None:
         return not_known("the dead-man switch is armed only while a failover is possible")
     if not survey.dead_man:
         return passes(f"the dead-man switch is armed{_cost_of_dead_man(survey)}")
-    needed = _max_data_loss_with_dead_man(survey)
+    if survey.dead_man_pending:
+        return not_known("the dead-man switch is about to be armed")
     message = f"the dead-man switch is not armed: {survey.dead_man}"
-    if needed:
-        return warns(
-            message,
-            here(
-                f"failover: {{max_data_loss: {needed}}}",
-                "or use synchronous: managed, which loses no acknowledged commits",
-            ),
-        )
+    if _limits_prevent_arming(survey):
+        return warns(message, *_loss_limit_fixes(survey))
     return fails(message, here("failoverd status", "shows what it is waiting for"))
 
 
 def _cost_of_dead_man(survey: Survey) -> str:
-    lost = survey.dead_man_loss_bytes
+    lost, policy = survey.dead_man_loss_bytes, survey.policy
+    if policy.max_unseen_writes_s is not None:
+        period = span(stops_within_s(policy))
+        return f"; an isolated asynchronous primary can lose its last {period} of commits"
     return f"; up to {size(lost)} of WAL may be lost before it stops the primary" if lost else ""
 
 
-def _max_data_loss_with_dead_man(survey: Survey) -> str:
-    """Return the `max_data_loss` that the switch needs at this load, or "" if it is enough."""
-    lost = survey.dead_man_loss_bytes
-    if lost <= survey.policy.max_data_loss_bytes:
-        return ""
-    return typed_size(size_to_accept(WalLoss(lost, False, "")) or 0)
+def _limits_prevent_arming(survey: Survey) -> bool:
+    """Return whether the limits on data loss are too low for the switch at the current load."""
+    lost, policy = survey.dead_man_loss_bytes, survey.policy
+    if policy.max_unseen_writes_s is None:
+        return lost > policy.max_data_loss_bytes
+    is_too_short = policy.max_unseen_writes_s < stops_within_s(policy)
+    return is_too_short or lost > policy.max_data_loss_bytes // 2
+
+
+_BY_SETUP = "or: failoverd setup --auto-recovery"
+
+
+def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
+    """Return the change to the limits on data loss that lets a lost host be replaced under load."""
+    policy = survey.policy
+    if not policy.max_data_loss_bytes:
+        return (here("synchronous: managed", "because max_data_loss: 0 allows no loss"),)
+    seconds = unseen_writes_to_allow_s(policy)
+    cost = f"an isolated asynchronous primary can then lose its last {seconds} s of commits"
+    if policy.max_unseen_writes_s is None:
+        limits = f"max_unseen_writes: {seconds}s, max_data_loss: {USUAL_MAX_LAG_MB}MB"
+        if policy.max_data_loss_bytes > USUAL_MAX_LAG_MB << 20:
+            limits = f"max_unseen_writes: {seconds}s"
+        return (here(f"failover: {{{limits}}}", f"{cost}, plus the standby's lag; {_BY_SETUP}"),)
+    if policy.max_unseen_writes_s < seconds:
+        return (here(f"failover: {{max_unseen_writes: {seconds}s}}", cost),)
+    return (here("failoverd status --watch", "the standby must catch up; or raise max_data_loss"),)
 
 
 def redirect(survey: Survey) -> Check | None:
@@ -308,19 +328,20 @@ def not_covered(survey: Survey) -> Check | None:
                 " failover.max_data_loss",
             ),
         )
+    if survey.host_loss_gap and survey.policy.fences_without_host:
+        message = f"if the primary's host is lost or isolated, {survey.host_loss_gap}"
+        return warns(message, *_loss_limit_fixes(survey))
     if unfenced:
-        needed = _max_data_loss_with_dead_man(survey)
-        note = "needed for the dead-man switch"
-        allowed = (here(f"failover: {{max_data_loss: {needed}}}", note),) if needed else ()
+        has_limit = survey.policy.max_unseen_writes_s is not None
         return warns(
             "if the primary's host is lost or isolated, the failover waits until you confirm that"
             " the host is off",
             here(
                 "fencing: {ladder: [stop, {dead_man: {ttl: 5s}}]}",
-                f"an isolated primary then stops itself{_cost_of_dead_man(survey)}; requirements:"
-                " docs/dead-man.md; or power the host off with a fence agent: docs/fencing.md",
+                "an isolated primary then stops itself (docs/dead-man.md); or use a fence agent"
+                " (docs/fencing.md)",
             ),
-            *allowed,
+            *(() if has_limit else _loss_limit_fixes(survey)),
         )
     if gaps:
         return passes(f"these faults are left to an operator: {listed(gap.fault for gap in gaps)}")

@@ -200,9 +200,7 @@ def host_program(_: Survey, node: NodeName, host: HostReadiness) -> Check | None
     name = shell_word(node)
     return warns(
         "the host program is from another release: it works, but may lack newer features",
-        here(
-            f"failoverd host-program {name} > failoverd-host.{name}", "then install it on the host"
-        ),
+        here("failoverd setup", f"updates it; by hand: failoverd host-program {name}"),
     )
 
 
@@ -313,7 +311,7 @@ def _fenced(survey: Survey, node: NodeName) -> Check:
     automatic = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
     when = "automatically" if automatic else "when you request it"
     return fails(
-        f"this old primary must stay stopped: it rejoins as a standby {when}",
+        f"this old primary must not run as a primary: it rejoins as a standby {when}",
         here(f"failoverd rejoin {shell_word(node)}", "never start it manually"),
     )
 

@@ -7,11 +7,14 @@ probe timeout. The amount of WAL to salvage and replay is unbounded, so the curr
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from failoverd.core.facts.dead_man import FIRES_WITHIN_S
-from failoverd.core.policy import Choice, Mode, Policy
+from failoverd.core.failover.preconditions import stops_within_s
+from failoverd.core.policy import Choice, Mode, OnCrash, Policy
+from failoverd.core.state.recovery import MAX_FAILED_STARTS
 
 
 class Fault(enum.StrEnum):
@@ -44,6 +47,8 @@ class RungTiming:
 
     name: str
     limit_s: float = 0.0
+    program: str = ""
+    """The path of the fence agent. Empty for other steps."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +62,10 @@ class FailoverTiming:
     """The longest timeout of any redirect target."""
     dead_man_off: str = ""
     """Why the dead-man switch is not armed. Empty if it is armed or not configured."""
+    power_off_refused: str = ""
+    """Why a fence agent or command would not be run. Empty if it would, or is not configured."""
+    start_s: float = 60.0
+    """The timeout for starting a server."""
     rto_s: float | None = None
     """The recovery time objective, `failover.rto`."""
 
@@ -113,6 +122,20 @@ REPLAYED_BYTES_S = 30 << 20
 """Conservative rates for salvage and replay on small hosts."""
 
 
+USUAL_UNSEEN_WRITES_S = 10
+USUAL_MAX_LAG_MB = 128
+"""The `max_data_loss` to propose together with `max_unseen_writes`."""
+
+
+def unseen_writes_to_allow_s(policy: Policy) -> int:
+    """Return a `max_unseen_writes` under which every step of the fencing ladder can be used."""
+    needed_s = max(USUAL_UNSEEN_WRITES_S, stops_within_s(policy))
+    if policy.fences_without_host:
+        detect_s = policy.interval_s + _detect_s(Fault.HOST_LOST, policy)
+        needed_s = max(needed_s, detect_s + policy.power_off_s)
+    return math.ceil(needed_s)
+
+
 def objectives(policy: Policy, means: FailoverTiming, backlog: Backlog) -> tuple[Objective, ...]:
     return tuple(_objective(fault, policy, means, backlog) for fault in Fault)
 
@@ -126,11 +149,15 @@ def _objective(fault: Fault, policy: Policy, means: FailoverTiming, backlog: Bac
         why = "no step of fencing.ladder works without the host: add agent, command or dead_man"
         if means.dead_man_off:
             why = f"the dead-man switch is not armed: {means.dead_man_off}"
+        elif means.power_off_refused:
+            why = f"the host would not be powered off: {means.power_off_refused}"
         return Objective(fault, None, "", why)
     by = tried[-1][0]
     if fault in SILENT_HOST and backlog.why_disk_is_needed:
         return Objective(fault, None, by, backlog.why_disk_is_needed)
     steps = {"detect": _detect_s(fault, policy)}
+    if fault is Fault.CRASH and policy.restart and policy.on_crash is OnCrash.RESTART:
+        steps["failed restarts"] = MAX_FAILED_STARTS * means.start_s
     for name, seconds, _ in tried:
         steps[_FENCE_STEP.format(name)] = seconds
     if by == "dead_man":
@@ -195,6 +222,8 @@ def _rungs_tried(fault: Fault, means: FailoverTiming) -> Iterator[tuple[str, flo
                 yield rung.name, _stop_s(fault, means), True
                 return
             case "dead_man" if means.dead_man_off:
+                continue
+            case "agent" | "command" if means.power_off_refused:
                 continue
             case "agent":
                 yield rung.name, 2 * rung.limit_s, True

@@ -116,6 +116,18 @@ class ServerReadiness:
 
 
 @dataclass(frozen=True, slots=True)
+class GateStatus:
+    """The state of a server's start gate. The defaults describe a host program that has none."""
+
+    state: str = ""
+    """`none` if the gate is not installed, and otherwise `open` or `closed`."""
+    is_attached: bool = False
+    """Whether the unit or script that starts the server runs the gate."""
+    problem: str = ""
+    """Why the gate is not attached."""
+
+
+@dataclass(frozen=True, slots=True)
 class HostReadiness:
     """A database host's programs, disk space and permissions."""
 
@@ -155,6 +167,10 @@ class HostReadiness:
     """The unit that runs only this server, if `shared_unit` is set."""
     loses_memory_of: str = ""
     """The server's owner, if systemd removes that user's shared memory at logout."""
+    kills_processes_of: str = ""
+    """The SSH user, if logind kills that user's processes at logout."""
+    start_gate: GateStatus | None = None
+    """The state of the start gate, or None if the host did not report it."""
     sudo: bool | None = None
     """Whether we have permission to stop the unit. None if no permission is needed."""
     address_secondary: bool = False
@@ -252,6 +268,10 @@ class Survey:
     """
     dead_man_loss_bytes: int = 0
     """The possible loss with the dead-man switch, which `max_data_loss` must allow."""
+    dead_man_pending: bool = False
+    """Whether the dead-man switch is not armed yet, but will be within seconds."""
+    host_loss_gap: str = ""
+    """Why a lost host would not be replaced although a crashed primary would be. Empty if not."""
     fenced: frozenset[NodeName] = frozenset()
     """The nodes that we keep stopped. Starting them manually would do harm."""
     to_do: str = ""

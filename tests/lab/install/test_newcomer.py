@@ -1,4 +1,4 @@
-"""Who is given nothing but the README sets it up, and sees a failover; or does it all by hand."""
+"""A new user gets a working cluster from the README alone, or by hand from `check`'s fixes."""
 
 from __future__ import annotations
 
@@ -14,42 +14,41 @@ from tests.support.written import blocks
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 
 DIRECT, GO_ON = "1", "y"
-LEFT_TO_CHOOSE = "not_covered"
-"""What an operator decides: a rung that works without the host."""
-OF_A_BUSY_MACHINE = "login_shell"
+EXPECTED_WARNINGS = {"start_gate", "login_shell"}
+"""These hosts have no unit that could run the gate, and logins are slow on a busy machine."""
 TURNS = 6
 
 
-def warned(said: str) -> set[str]:
-    return {line.split(": ")[1] for line in said.splitlines() if line[:4] in ("warn", "FAIL")}
+def warned(output: str) -> set[str]:
+    return {line.split(": ")[1] for line in output.splitlines() if line[:4] in ("warn", "FAIL")}
 
 
 @pytest.mark.systemd
-def test_the_readme_leads_from_two_fresh_hosts_to_a_failover_that_is_explained(lab):
-    someone = Newcomer(lab, ServiceMonitor)
-    said = {}
+def test_readme_leads_from_fresh_hosts_to_an_explained_failover(lab):
+    operator = Newcomer(lab, ServiceMonitor)
+    outputs = {}
     for block in blocks("lab"):
         if block.how == "answers":
-            done = someone.answers(block.text, DIRECT, GO_ON)
+            done = operator.answers(block.text, DIRECT, GO_ON)
         else:
-            done = someone.types(block.text, someone.host(block.how) if block.how else None)
-        said[block.text.split()[1]] = done.stdout
+            done = operator.types(block.text, operator.host(block.how) if block.how else None)
+        outputs[block.text.split()[1]] = done.stdout
         written(lab.directory, f"{block.where.replace(':', '-')}.txt", done.stdout + done.stderr)
         assert done.returncode == 0, f"{block.where}\n{done.stdout}{done.stderr}"
         printed = " ".join(done.stdout.split())
         assert [line for line in block.shown if not re.search(line, printed)] == [], done.stdout
         if block.how == "answers":
-            someone.sees(lambda: would_work(lab), "a failover would work")
+            operator.sees(lambda: would_work(lab), "a failover would work")
         elif block.how:
-            someone.sees(
+            operator.sees(
                 lambda: (s := lab.monitor.status())["primary"] == "pg2" and not s["incident"],
                 "pg2 is the primary",
             )
-    assert warned(said["setup"]) <= {LEFT_TO_CHOOSE, OF_A_BUSY_MACHINE}
-    assert "pg1 crashed, pg2 took over" in said["report"]
-    assert "no data was lost" in said["report"]
-    assert "DIFFERS" not in said["explain"]
-    assert someone.host("pg2").timeline == 2
+    assert warned(outputs["setup"]) <= EXPECTED_WARNINGS
+    assert "pg1 crashed, pg2 took over" in outputs["report"]
+    assert "no data was lost" in outputs["report"]
+    assert "DIFFERS" not in outputs["explain"]
+    assert operator.host("pg2").timeline == 2
 
 
 BY_HAND = """
@@ -77,28 +76,28 @@ failoverd grants --version 15 --password-file /etc/failoverd/password |
 """
 
 
-def until_green(someone: Newcomer, text: str) -> str:
-    """Check, paste what it says where it says so, and check again; what it said in the end."""
-    told = set()
+def until_green(operator: Newcomer, text: str) -> str:
+    """Run the check and paste its fixes until it passes, and return its last output."""
+    applied = set()
     for turn in range(TURNS):
-        done = someone.types(text)
-        written(someone.lab.directory, f"check-{turn}.txt", done.stdout + done.stderr)
+        done = operator.types(text)
+        written(operator.lab.directory, f"check-{turn}.txt", done.stdout + done.stderr)
         to_paste = [*fixes(done.stdout, "FAIL"), *fixes(done.stdout, "warn")]
-        new = [fix for fix in to_paste if fix.host and fix not in told]
+        new = [fix for fix in to_paste if fix.host and fix not in applied]
         if done.returncode == 0 and not new:
             assert turn > 0, f"nothing was missing:\n{done.stdout}"
             return done.stdout
-        assert new, f"it fails, and nothing new is to be pasted:\n{done.stdout}{done.stderr}"
+        assert new, f"the check fails without a new fix:\n{done.stdout}{done.stderr}"
         for fix in new:
-            pasted = someone.types(fix.words, someone.host(fix.host), fix.user)
+            pasted = operator.types(fix.words, operator.host(fix.host), fix.user)
             assert pasted.returncode == 0, f"{fix}\n{pasted.stdout}{pasted.stderr}"
-        told.update(new)
+        applied.update(new)
     raise AssertionError(f"not green after {TURNS} turns:\n{done.stdout}")
 
 
 @pytest.mark.campaign
-def test_who_writes_the_configuration_by_hand_is_led_by_what_check_says(lab):
-    someone = Newcomer(lab)
-    assert someone.types(BY_HAND).returncode == 0
-    said = until_green(someone, "failoverd check")
-    assert warned(said) <= {LEFT_TO_CHOOSE, OF_A_BUSY_MACHINE, "primary_conninfo"}
+def test_fixes_from_check_complete_a_handwritten_configuration(lab):
+    operator = Newcomer(lab)
+    assert operator.types(BY_HAND).returncode == 0
+    output = until_green(operator, "failoverd check")
+    assert warned(output) <= {*EXPECTED_WARNINGS, "not_covered", "primary_conninfo"}

@@ -1,4 +1,4 @@
-"""`failoverd setup`: from servers that nobody watches to a green check, by one command."""
+"""`failoverd setup` takes unmonitored servers to a passing check with one command."""
 
 from __future__ import annotations
 
@@ -8,68 +8,131 @@ import pytest
 
 from tests.lab.harness.debian import DebianHost
 from tests.lab.harness.newcomer import FreshHost, Newcomer, written
+from tests.lab.harness.systemd_host import SystemdHost
 from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 
 
 class FreshDebian(FreshHost, DebianHost):
-    """Its configuration is in /etc, its unit postgresql@15-main."""
+    """A host with its configuration in /etc, and the unit postgresql@15-main."""
+
+    may = ()
+
+
+class FreshUnit(FreshHost, SystemdHost):
+    """A host whose unit runs as postgres, like PGDG's."""
 
     may = ()
 
 
 SETUP = block("install.md", "failoverd setup", __file__)
-DIRECT, GO_ON = "1", "y"
+DIRECT, YES, NO = "1", "y", "n"
+CONFIG = "/etc/failoverd/config.yaml"
+GATE_FILES = (
+    "find /usr/local /opt /etc/systemd/system /var/lib/postgresql"
+    " -name 'failoverd-start-gate*' -o -path '*/.failoverd/gate'"
+)
 
 
-def complaints(said):
-    return {line.split(": ")[1] for line in said.splitlines() if line[:4] in ("warn", "FAIL")}
+def warnings(output):
+    """Return the checks that warn or fail, except the one that depends on the machine's load."""
+    lines = [line for line in output.splitlines() if line[:4] in ("warn", "FAIL")]
+    return {line.split(": ")[1] for line in lines} - {"login_shell"}
+
+
+def gate_files(host):
+    return host.run(["sh", "-c", GATE_FILES], check=False).stdout.split()
 
 
 @pytest.mark.parametrize(
-    "hosts", [FreshHost, pytest.param(FreshDebian, marks=pytest.mark.campaign)]
+    ("hosts", "expected"),
+    [
+        (FreshHost, {"start_gate"}),
+        pytest.param(FreshDebian, set(), marks=pytest.mark.campaign),
+        pytest.param(FreshUnit, {"unit_restart"}, marks=pytest.mark.campaign),
+    ],
 )
-def test_one_command_and_two_answers_lead_to_a_green_check_and_one_takes_it_back(lab, hosts):
-    someone = Newcomer(lab, hosts=hosts)
-    done = someone.answers(SETUP, DIRECT, GO_ON)
+def test_setup_leads_to_a_passing_check_and_undo_removes_everything(lab, hosts, expected):
+    operator = Newcomer(lab, hosts=hosts)
+    pg1 = operator.host("pg1")
+    if hosts is FreshDebian:  # The unit gets the gate even though it did not start this server.
+        operator.types("systemctl stop postgresql@15-main", pg1)
+        start = "pg_ctlcluster --skip-systemctl-redirect 15 main start >/dev/null 2>&1 </dev/null"
+        assert operator.types(start, pg1).returncode == 0
+    done = operator.answers(SETUP, DIRECT, YES)  # The end of input answers the last question.
     written(lab.directory, "setup.txt", done.stdout)
     assert done.returncode == 0, done.stdout
-    assert complaints(done.stdout) <= {"not_covered", "login_shell"}
-    keys = someone.host("pg1").run(["cat", "/var/lib/postgresql/.ssh/authorized_keys"]).stdout
+    assert warnings(done.stdout) == expected, done.stdout
+    assert "A bare `pg_ctl start` bypasses the gate" in done.stdout
+    assert ("/15/main || exit" in done.stdout) is (hosts is FreshHost)
+    assert "dead_man" in operator.types(f"cat {CONFIG}").stdout
+    keys = pg1.run(["cat", "/var/lib/postgresql/.ssh/authorized_keys"]).stdout
     key = re.match(r'restrict,from="192\.0\.2\.1",command="([^"]+)"', keys)
     assert key, keys
-    program = someone.host("pg1").run(["cat", key[1]]).stdout
+    program = pg1.run(["cat", key[1]]).stdout
     assert ("PINNED_debian_cluster=15/main" in program) is (hosts is FreshDebian)
-    again = someone.answers(SETUP)
+    assert len(gate_files(pg1)) == (2 if hosts is FreshHost else 3)
+    again = operator.answers(SETUP)
     assert again.returncode == 0, again.stdout
-    assert "Everything is as it should be." in again.stdout
+    assert "Everything is already set up." in again.stdout
     assert "To be changed" not in again.stdout
-    gone = someone.answers("failoverd setup --undo", GO_ON)
-    assert gone.returncode == 0, gone.stdout
-    assert "kept" not in gone.stdout
-    roles = "select count(*) from pg_roles where rolname like 'failoverd%'"
-    assert someone.host("pg1").sql(roles) == "0"
-    assert someone.host("pg1").sql("show wal_keep_size") == "0"
-    assert "failoverd" not in (someone.host("pg1").data / "pg_hba.conf").read_text()
+    undone = operator.answers("failoverd setup --undo", YES)
+    assert undone.returncode == 0, undone.stdout
+    assert "kept" not in undone.stdout
+    assert gate_files(pg1) == []
+    assert pg1.sql("select count(*) from pg_roles where rolname like 'failoverd%'") == "0"
+    assert pg1.sql("show wal_keep_size") == "0"
+    assert "failoverd" not in (pg1.data / "pg_hba.conf").read_text()
 
 
 @pytest.mark.campaign
-def test_what_is_in_the_way_is_said_and_nothing_is_changed(lab):
-    """A mistake that stands in pg_hba.conf, a host that nobody reaches, several servers."""
-    someone = Newcomer(lab)
-    pg1 = someone.host("pg1")
+def test_existing_installation_gets_gate_and_settings_only_on_request(lab):
+    operator = Newcomer(lab, hosts=FreshUnit)
+    pg1 = operator.host("pg1")
+    first = operator.answers(f"{SETUP.strip()} --no-start-gate", DIRECT, YES, NO)
+    assert {"start_gate", "not_covered"} <= warnings(first.stdout), first.stdout
+    before = operator.types(f"sed -i '1i # ours' {CONFIG}; cat {CONFIG}").stdout
+    program = "$(find /usr/local /opt -name failoverd-host)"
+    operator.types(f"sed -i 's/^DIGEST=.*/DIGEST=old/' {program}", pg1)
+    assert "host_program" in warnings(operator.types("failoverd check").stdout)
+
+    upgrade = operator.types("failoverd setup --yes")
+    assert warnings(upgrade.stdout) == {"start_gate", "not_covered", "unit_restart"}, upgrade
+    assert operator.types(f"cat {CONFIG}").stdout == before
+    assert gate_files(pg1) == []
+
+    accepted = operator.types("failoverd setup --yes --auto-recovery")
+    assert warnings(accepted.stdout) == {"unit_restart"}, accepted
+    after = operator.types(f"cat {CONFIG}").stdout
+    assert after.startswith(before)
+    assert "dead_man" in after
+
+    # A drop-in that ignores the gate's exit status no longer protects anything.
+    drop_in = f"/etc/systemd/system/{pg1.service}.service.d/failoverd-start-gate.conf"
+    operator.types(f"sed -i 's/Pre=/Pre=-/' {drop_in}; systemctl daemon-reload", pg1)
+    assert "warn  main/pg1: start_gate" in operator.types("failoverd check").stdout
+    undone = operator.types("failoverd setup --undo --yes")
+    assert "has changed since setup created it, and needs the script" in undone.stdout
+    assert len(gate_files(pg1)) == 2
+    assert operator.types(f"systemctl restart {pg1.service}", pg1).returncode == 0
+
+
+@pytest.mark.campaign
+def test_hba_error_or_unreachable_host_stops_setup_before_any_change(lab):
+    operator = Newcomer(lab)
+    pg1 = operator.host("pg1")
     rules = pg1.data / "pg_hba.conf"
     before = rules.read_text()
     rules.write_text(f"{before}\nhots all all all trust\n")
-    wrong = someone.types(f"{SETUP.strip()} --yes")
-    assert wrong.returncode == 1
-    assert "has a mistake, so PostgreSQL takes up no change of it: line" in wrong.stderr
+    invalid = operator.types(f"{SETUP.strip()} --yes")
+    assert invalid.returncode == 1
+    assert "has an error, so PostgreSQL cannot reload it: line" in invalid.stderr
     rules.write_text(before)
-    lab.part(lab.monitor, someone.host("pg2"))
-    cut_off = someone.types(f"{SETUP.strip()} --yes")
-    assert cut_off.returncode == 1
-    assert "can't log in to pg2: " in cut_off.stderr
+    lab.part(lab.monitor, operator.host("pg2"))
+    unreachable = operator.types(f"{SETUP.strip()} --yes")
+    assert unreachable.returncode == 1
+    assert "can't log in to pg2: " in unreachable.stderr
     assert pg1.sql("select count(*) from pg_roles where rolname like 'failoverd%'") == "0"
     assert rules.read_text() == before
-    assert someone.types("ls -A /etc/failoverd").stdout == ""
+    assert operator.types("ls -A /etc/failoverd").stdout == ""

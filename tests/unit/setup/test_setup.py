@@ -1,4 +1,4 @@
-"""`failoverd setup`: what it makes of what was found, without a host."""
+"""`failoverd setup` derives a configuration and steps from the inspected hosts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from failoverd.daemon.connections import installed_program, nodes_of
 from failoverd.host_program.program import PINNED
 from failoverd.setup.carry_out import Record
 from failoverd.setup.findings import Member, choose_servers, members, not_named, read_host
-from failoverd.setup.hosts import TARGET, Machine, SetupError
+from failoverd.setup.hosts import TARGET, SetupError, Shell
 from failoverd.setup.other_tools import Told, hand_over, read_other
 from failoverd.setup.plan import (
     Secrets,
@@ -35,53 +35,53 @@ KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHoHHGXfLSWbzD3dPPk8O58TYYKKPbH3l9s/H
 SECRETS = Secrets("private", KEY, "a password", "another")
 
 
-def asked(**told):
-    """What a primary without standbys answers."""
+def query_result(**overrides):
+    """Return the inspection query's result for a primary without standbys."""
     return {
         "system_identifier": "7", "in_recovery": False, "version": 150018, "upstream": None,
         "hba_file": "/data/pg_hba.conf", "hba_errors": [], "keeps_wal": False, "own_name": "",
-        "slot": "", "synchronous": "", "standbys": [], "passwords": {}, **told,
+        "slot": "", "synchronous": "", "standbys": [], "passwords": {}, **overrides,
     }  # fmt: skip
 
 
 def lines(port=5432, data_dir="/data", sql=None, **more):
-    told = {
+    values = {
         "server": port, "data_dir": data_dir, "bin_dir": "/usr/pgsql-15/bin", "port": port,
         "socket_dir": "/run/postgresql", "owner": "postgres", "superuser": "postgres", "unit": "",
-        "debian_cluster": "", "sql": json.dumps(sql or asked()), **more,
+        "debian_cluster": "", "sql": json.dumps(sql or query_result()), **more,
     }  # fmt: skip
-    return "".join(f"{name}={value}\n" for name, value in told.items())
+    return "".join(f"{name}={value}\n" for name, value in values.items())
 
 
 def host(name, text, address="192.0.2.11", more=""):
-    machine = Machine(name, address=address, own_address=address, seen_from="192.0.2.1")
+    shell = Shell(name, address=address, own_address=address, seen_from="192.0.2.1")
     program = "program=/usr/local/libexec/failoverd-host\n"
     rest = f"host_name={name}\naddresses=127.0.0.1 {address}\n"
-    return read_host(machine, text + program + more + rest)
+    return read_host(shell, text + program + more + rest)
 
 
 def pair(primary=None, standby=None, **second):
     streams = [{"name": "pg2", "address": "192.0.2.12"}]
-    one = host("pg1", lines(sql=asked(standbys=streams, **(primary or {}))))
+    pg1 = host("pg1", lines(sql=query_result(standbys=streams, **(primary or {}))))
     follows = {"in_recovery": True, "upstream": {"host": "192.0.2.11", "port": 5432}}
-    told = asked(**follows, own_name="pg2", **(standby or {}))
-    other = host("pg2.example.com", lines(sql=told, **second), "192.0.2.12")
-    return members(choose_servers([other, one]))
+    standby_sql = query_result(**follows, own_name="pg2", **(standby or {}))
+    pg2 = host("pg2.example.com", lines(sql=standby_sql, **second), "192.0.2.12")
+    return members(choose_servers([pg2, pg1]))
 
 
-def written(found, tmp_path, **how):
+def written(servers, tmp_path, **options):
     file = tmp_path / "config.yaml"
-    text = configuration_text(found, "/etc/failoverd", "main", **{"observe": False, **how})
+    text = configuration_text(servers, "/etc/failoverd", "main", **{"observe": False, **options})
     file.write_text(text)
     return text, load(file, check_files=False).clusters["main"]
 
 
-def steps_for(found):
-    text = configuration_text(found, "/etc/failoverd", "main", observe=False)
-    return list(steps_of(with_found(cluster_of(text), found), found, SECRETS))
+def steps_for(servers):
+    text = configuration_text(servers, "/etc/failoverd", "main", observe=False)
+    return list(steps_of(with_found(cluster_of(text), servers), servers, SECRETS))
 
 
-def test_the_configuration_is_short_and_says_only_once_what_all_nodes_have(tmp_path):
+def test_configuration_lists_shared_settings_once(tmp_path):
     text, cluster = written(pair(), tmp_path)
     assert len(text.splitlines()) <= 6
     assert "pg1: {host: 192.0.2.11}" in text
@@ -92,27 +92,27 @@ def test_the_configuration_is_short_and_says_only_once_what_all_nodes_have(tmp_p
     assert "key_file: /home/me/id_ed25519" in elsewhere
 
 
-def test_a_node_that_is_laid_out_otherwise_says_so_itself(tmp_path):
+def test_node_with_another_port_gets_its_own_setting(tmp_path):
     _, cluster = written(pair(port=5433, data_dir="/srv/pg"), tmp_path, observe=True)
     assert cluster.nodes["pg2"].postgres.port == 5433
     assert cluster.nodes["pg1"].postgres.port == 5432
     assert cluster.failover.mode.value == "observe"
 
 
-def test_the_program_of_a_host_is_for_the_server_that_is_there_where_no_file_says_which():
-    found = pair(port=5433, data_dir="/srv/pg")
+def test_host_program_is_pinned_to_the_detected_server():
+    servers = pair(port=5433, data_dir="/srv/pg")
     nodes = {"pg1": {"host": "192.0.2.11"}, "pg2": {"host": "192.0.2.12"}}
     short = Cluster.model_validate({"nodes": nodes})
-    whole = with_found(short, found)
-    # What the daemon says before and after it has found the server, the program agrees with.
-    asked, known = (nodes_of("main", one)[NodeName("pg2")].arguments for one in (short, whole))
-    assert [name for name in PINNED if asked.get(name, "") not in ("", known.get(name, ""))] == []
-    told = installed_program(whole, "pg2").splitlines()
-    assert {"PINNED_data_dir=/srv/pg", "PINNED_port=5433"} <= set(told)
-    assert "PINNED_socket_dir=/run/postgresql" in told
+    whole = with_found(short, servers)
+    # The program accepts the daemon's arguments from before and after it detects the server.
+    before, after = (nodes_of("main", one)[NodeName("pg2")].arguments for one in (short, whole))
+    assert [name for name in PINNED if before.get(name, "") not in ("", after.get(name, ""))] == []
+    program = installed_program(whole, "pg2").splitlines()
+    assert {"PINNED_data_dir=/srv/pg", "PINNED_port=5433"} <= set(program)
+    assert "PINNED_socket_dir=/run/postgresql" in program
 
 
-def test_of_several_servers_on_a_host_none_is_guessed():
+def test_several_servers_on_a_host_require_a_choice():
     both = host("pg1", lines() + lines(port=5433, data_dir="/other"))
     with pytest.raises(
         SetupError, match=r"2 PostgreSQL servers.*\n.*5432.*\n.*5433: /other\n.*--port"
@@ -122,37 +122,37 @@ def test_of_several_servers_on_a_host_none_is_guessed():
     assert choose_servers([both], data_dir="/data")[0][1].port == 5432
 
 
-def test_the_copy_of_another_hosts_server_is_the_one_that_is_meant():
-    strange = lines(port=5433, data_dir="/other", sql=asked(system_identifier="9"))
-    both, one = host("pg1", lines() + strange), host("pg2", lines())
-    assert [server.port for _, server in choose_servers([both, one])] == [5432, 5432]
+def test_server_is_chosen_by_another_hosts_system_identifier():
+    strange = lines(port=5433, data_dir="/other", sql=query_result(system_identifier="9"))
+    both, single = host("pg1", lines() + strange), host("pg2", lines())
+    assert [server.port for _, server in choose_servers([both, single])] == [5432, 5432]
 
 
-def test_a_server_in_a_container_is_said_and_not_touched():
+def test_server_in_a_container_is_refused():
     inside = host("pg1", "server=7\ndata_dir=/var/lib/postgresql/data\ncontainer=yes\n")
     with pytest.raises(SetupError, match="it runs in a container"):
         choose_servers([inside])
 
 
-def test_a_standby_that_was_not_named_is_told():
-    primary = asked(standbys=[{"name": "pg2", "address": "192.0.2.12"}])
-    (one,) = members([(found := host("pg1", lines(sql=primary)), found.servers[0])])
-    assert not_named([one]) == ("192.0.2.12",)
+def test_unlisted_standby_is_reported():
+    primary = query_result(standbys=[{"name": "pg2", "address": "192.0.2.12"}])
+    (member,) = members([(pg1 := host("pg1", lines(sql=primary)), pg1.servers[0])])
+    assert not_named([member]) == ("192.0.2.12",)
     assert not_named(pair()) == ()
 
 
-def test_copies_of_different_servers_are_no_cluster():
-    with pytest.raises(SetupError, match="not copies of each other"):
+def test_different_system_identifiers_are_refused():
+    with pytest.raises(SetupError, match="the system identifiers differ"):
         pair(standby={"system_identifier": "8"})
 
 
-def test_a_mistake_that_stands_in_pg_hba_conf_is_to_be_mended_first():
-    with pytest.raises(SetupError, match=r"line 7: invalid.*\nMend that line"):
+def test_existing_hba_error_is_refused():
+    with pytest.raises(SetupError, match=r"line 7: invalid.*\nFix that line"):
         refuse(pair({"hba_errors": ["line 7: invalid connection type"]}), lambda *_: False)
 
 
-def test_the_password_of_a_role_that_another_failoverd_may_use_is_left_alone():
-    with pytest.raises(SetupError, match="another failoverd may use it"):
+def test_existing_role_password_is_never_replaced():
+    with pytest.raises(SetupError, match="Another failoverd may be using it"):
         steps_for(pair({"passwords": {"failoverd": verifier("somebody else's")}}))
     known = verifier("a password")
     role = steps_for(pair({"passwords": {"failoverd": known}}))[0]
@@ -162,7 +162,7 @@ def test_the_password_of_a_role_that_another_failoverd_may_use_is_left_alone():
     )
 
 
-def test_the_verifier_of_a_password_stays_as_it_is():
+def test_existing_verifier_is_reused():
     kept = verifier("it's secret")
     assert has_password(kept, "it's secret")
     assert not has_password(kept, "another")
@@ -170,40 +170,42 @@ def test_the_verifier_of_a_password_stays_as_it_is():
     assert kept in grants(15, "failoverd", password=kept)
 
 
-def test_nobody_is_let_in_from_anywhere_else():
+def test_access_is_limited_to_known_addresses():
     rules = {
-        one.node: one.arguments["rules"] for one in steps_for(pair()) if "rules" in one.arguments
+        step.node: step.arguments["rules"]
+        for step in steps_for(pair())
+        if "rules" in step.arguments
     }
     assert rules["pg1"].splitlines() == [
         'host "postgres" "failoverd" 192.0.2.1/32 scram-sha-256',
         'host replication,"postgres" "failoverd_replication" 192.0.2.12/32 scram-sha-256',
     ]
-    (key, _) = [one for one in steps_for(pair()) if one.program == "authorized_key"]
+    (key, _) = [step for step in steps_for(pair()) if step.program == "authorized_key"]
     assert key.arguments["from"] == "192.0.2.1"
     assert key.arguments["command"] == "/usr/local/libexec/failoverd-host"
 
 
-def test_each_node_keeps_wal_for_a_standby_that_was_away_since_each_may_be_the_primary_next():
-    def kept_by(*found):
-        return [one.node for one in steps_for(pair(*found)) if "wal_keep_size" in one.title]
+def test_wal_is_kept_on_every_node_unless_slots_keep_it():
+    def kept_by(*servers):
+        return [step.node for step in steps_for(pair(*servers)) if "wal_keep_size" in step.title]
 
     assert kept_by() == ["pg1", "pg2"]
     assert kept_by({"keeps_wal": True}) == ["pg2"]
     assert kept_by({}, {"slot": "pg2"}) == []
 
 
-def test_a_server_that_another_failoverd_watches_keeps_its_program(tmp_path):
-    """Its own `setup` makes anew, where the server lies elsewhere since."""
+def test_host_program_of_another_server_is_not_replaced(tmp_path):
+    """A program that this setup created is replaced, because its data directory has moved."""
     watched = host("pg1", lines(), more="watched='/srv/an other'\n")
-    found = [Member("pg1", watched, watched.servers[0])]
-    record = Record(Machine(""), str(tmp_path))
+    servers = [Member("pg1", watched, watched.servers[0])]
+    record = Record(Shell(""), str(tmp_path))
     with pytest.raises(
-        SetupError, match=r"watches another server of pg1 already \(/srv/an other\)"
+        SetupError, match=r"on pg1 is already set up for another server \(/srv/an other\)"
     ):
-        refuse(found, record.has_made)
-    (program, _) = [one for one in steps_for(pair()) if one.title.startswith(watched.program)]
+        refuse(servers, record.has_made)
+    (program, _) = [step for step in steps_for(pair()) if step.title.startswith(watched.program)]
     record.add(program, "pg1")
-    refuse(found, record.has_made)
+    refuse(servers, record.has_made)
 
 
 REPMGR = """\
@@ -222,34 +224,36 @@ tags: {failover_priority: 3}
 """
 
 
-def test_what_another_tool_knew_of_its_node_is_taken_over():
+def test_repmgr_and_patroni_nodes_are_imported():
     assert read_other(REPMGR, "repmgr.conf") == Told("repmgr", "pg1", "192.0.2.11", "never")
     assert read_other(PATRONI, "patroni.yml") == Told("patroni", "pg2", "192.0.2.12", 3)
     with pytest.raises(SetupError, match="hosts is neither"):
         read_other("127.0.0.1 localhost\n", "/etc/hosts")
 
 
-def test_whoever_comes_from_another_tool_is_told_to_stop_it_before_failoverd_acts():
+def test_hand_over_stops_the_other_manager_first():
     for tool, first in (("patroni", "patronictl pause"), ("repmgr", "repmgr service pause")):
-        told = hand_over(tool)
-        assert told.index(first) < told.index("systemctl disable") < told.index("mode: observe")
+        advice = hand_over(tool)
+        assert (
+            advice.index(first) < advice.index("systemctl disable") < advice.index("mode: observe")
+        )
     assert "stop Pacemaker on every node" in hand_over("Pacemaker")
 
 
-def test_nobody_is_let_in_twice_nor_shut_out_by_the_key_of_another_failoverd(tmp_path):
+def test_authorized_key_is_added_once_and_keeps_other_entries(tmp_path):
     file = tmp_path / ".ssh/authorized_keys"
     file.parent.mkdir()
     program = (Path(setup.__file__).parent / "steps/authorized_key.sh").read_text()
     other = 'restrict,from="192.0.2.9",command="/x" ssh-ed25519 OURS failoverd\n'
     file.write_text(f"ssh-rsa SOMEBODY\nssh-ed25519 OURS failoverd\n{other}")
-    told = "from=192.0.2.1 command=/x key='ssh-ed25519 OURS failoverd' owner=nobody\n"
+    variables = "from=192.0.2.1 command=/x key='ssh-ed25519 OURS failoverd' owner=nobody\n"
     fakes = f'as_owner() {{ "$@"; }}\nsshd() {{ echo authorizedkeysfile {file}; }}\n'
     fakes += "restorecon() { :; }\n"
-    script = f"set -e\n{told}{program}\n{fakes}act\nis_done\n"
+    script = f"set -e\n{variables}{program}\n{fakes}act\nis_done\n"
     assert run(script).returncode == 0
     ours = other.replace("192.0.2.9", "192.0.2.1")
     assert file.read_text() == f"ssh-rsa SOMEBODY\n{other}{ours}"
-    assert run(f"set -e\n{told}{program}\n{fakes}take_back\n").returncode == 0
+    assert run(f"set -e\n{variables}{program}\n{fakes}take_back\n").returncode == 0
     assert file.read_text() == f"ssh-rsa SOMEBODY\n{other}"
 
 
@@ -264,7 +268,7 @@ def run(script):
         lambda path: known_hosts(path, ["pg1 ssh-ed25519 A", "pg2 ssh-ed25519 B"], ""),
     ],
 )
-def test_a_step_looks_first_and_takes_back_only_what_is_unchanged(tmp_path, make):
+def test_step_is_undone_only_if_unchanged(tmp_path, make):
     file = tmp_path / "folder" / "a file"
     step = make(str(file))
     assert run(step.look).returncode == 8
@@ -282,31 +286,31 @@ def test_a_step_looks_first_and_takes_back_only_what_is_unchanged(tmp_path, make
 
 
 @pytest.mark.parametrize("target", ["-oProxyCommand=id", "a b", "", "root@-oX", "x;id"])
-def test_what_is_no_host_never_becomes_an_option_of_ssh(target):
+def test_invalid_host_never_reaches_ssh(target):
     assert TARGET.fullmatch(target) is None
 
 
 @pytest.mark.parametrize("target", ["pg1", "root@pg1.example.com", "192.0.2.11", "me@2001:db8::1"])
-def test_a_host_may_be_named_as_ssh_takes_it(target):
+def test_valid_ssh_destinations_are_accepted(target):
     assert TARGET.fullmatch(target)
 
 
 @pytest.mark.parametrize(
-    ("incident", "job", "said"),
+    ("incident", "job", "detail"),
     [(None, "quarantined", "(pg1)"), ({"number": 1}, "ok", "(fencing)")],
 )
-def test_nothing_is_taken_back_while_a_failover_owes_something(
-    tmp_path, monkeypatch, incident, job, said
+def test_undo_is_refused_while_a_failover_has_pending_work(
+    tmp_path, monkeypatch, incident, job, detail
 ):
     made = new_file("", "a file", str(tmp_path / "made"), "text", mode="600")
-    Record(Machine(""), str(tmp_path)).add(made, "")
+    Record(Shell(""), str(tmp_path)).add(made, "")
     run(made.act)
-    told = {
+    status = {
         "cluster": "main", "state": "fencing", "incident": incident, "nodes": {"pg1": {"job": job}},
     }  # fmt: skip
-    monkeypatch.setattr("failoverd.cli.setup.ask", lambda *_: (200, {"clusters": [told]}))
+    monkeypatch.setattr("failoverd.cli.setup.ask", lambda *_: (200, {"clusters": [status]}))
     words = ["-c", str(tmp_path / "config.yaml"), "setup", "--undo", "--yes"]
     refused = CliRunner().invoke(cli, words)
     assert refused.exit_code == 1
-    assert f"The last failover of main still has something to do {said}" in refused.output
+    assert f"The last failover of main has unfinished work {detail}" in refused.output
     assert (tmp_path / "made").read_text() == "text"

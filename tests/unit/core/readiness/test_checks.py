@@ -1,4 +1,4 @@
-"""Each check both ways: well on a healthy pair, and with its fix where that is broken."""
+"""Every readiness check passes on a healthy pair, and reports its fault with a fix."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from failoverd.core.readiness.recovery_time import (
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
     Findings,
+    GateStatus,
     Reader,
     RungTrial,
     Verdict,
@@ -63,12 +64,18 @@ NO_ENTRY = (
 FAIL, WARN, UNKNOWN = Verdict.FAIL, Verdict.WARN, Verdict.UNKNOWN
 STALE = Sender("cdc", "198.51.100.7", "streaming", "async", None)
 NAMELESS = Receiver("waiting", "192.0.2.11", 5432, 0.1)
-TOLD_NOT = RungTrial("agent", False, "Connection timed out")
+AGENT_TIMEOUT = RungTrial("agent", False, "Connection timed out")
 LONG = Reader(4711, "report", "psql", 1200.0)
+NO_GATE = GateStatus("none", problem="the start gate is not installed")
+BYPASSED = GateStatus("closed", problem="the running server was not started through the gate")
+
+
+def with_agent(path):
+    return whole(means=FailoverTiming((RungTiming("stop"), RungTiming("agent", 2.0, path))))
 
 
 def standing(*, leads=False, **more):
-    """Of a daemon beside others."""
+    """Return the leadership status of a daemon that shares etcd with others."""
     return LeadershipStatus("etcd", leads, **more)
 
 
@@ -80,6 +87,16 @@ def small_wal_disk(survey):
 def writes_much_without_dead_man(survey):
     alone = objectives(survey.policy, FailoverTiming(), Backlog())
     return replace(survey, objectives=alone, dead_man_loss_bytes=140 << 20)
+
+
+def unarmed(**limits):
+    too_much = whole(dead_man="too much could be lost", dead_man_loss_bytes=2 * GB)
+    return lambda survey: too_much(policy(**limits)(survey))
+
+
+def agent_would_be_skipped(survey):
+    agent_only = policy(dead_man=None, fences_without_host=True, power_off_s=20.0)(survey)
+    return replace(agent_only, host_loss_gap="the host would not be powered off: too much loss")
 
 
 def needs_the_old_disk(survey):
@@ -94,7 +111,7 @@ def on_another_network(survey):
 
 
 BROKEN = [
-    # name, what is broken, verdict, in its sentence, in its fix
+    # Check name, fault, expected verdict, text in the message, text in the fix.
     ("sql", no_server(PG1, Outcome.REFUSED), FAIL, "PostgreSQL refuses connections",
      "systemctl start postgresql-16   # on pg1 as root"),
     ("sql", no_server(PG1, Outcome.MISCONFIGURED, NO_ENTRY), FAIL, "no pg_hba.conf entry",
@@ -103,30 +120,30 @@ BROKEN = [
      FAIL, "no pg_hba.conf entry", "2001:db8::1/128"),
     ("sql", no_server(PG1, Outcome.MISCONFIGURED, "password authentication failed (28P01)"), FAIL,
      "28P01", "failoverd grants --password-file"),
-    ("sql", no_server(PG2, Outcome.OUR_FAULT, "no such file"), FAIL, "no such file", "own machine"),
+    ("sql", no_server(PG2, Outcome.OUR_FAULT, "no such file"), FAIL, "no such file", "own host"),
     ("ssh_host_key", no_host(PG1, Outcome.MISCONFIGURED, "not verifiable", "host_key"), FAIL,
      "known_hosts", "failoverd accept pg1"),
     ("ssh_login", no_host(PG1, Outcome.MISCONFIGURED, "no login"), FAIL, "no login", "ssh-copy-id"),
     ("ssh_login", known_as(no_host(PG1, Outcome.MISCONFIGURED, "no login")), FAIL, "no login",
      "'ssh-ed25519 AAAA' >> ~/.ssh/authorized_keys\"   # on pg1 as root"),
     ("ssh_login", no_host(PG2, Outcome.MISCONFIGURED, "", "host_program"), FAIL,
-     "made for another server", "failoverd setup"),
+     "generated for another server", "failoverd setup"),
     ("ssh_login", no_host(PG1, Outcome.REJECTED, "no data directory"), FAIL, "no data", "data_dir"),
-    ("ssh_login", no_host(PG2, Outcome.TIMED_OUT, ""), FAIL, "SSH does not answer in time",
+    ("ssh_login", no_host(PG2, Outcome.TIMED_OUT, ""), FAIL, "SSH timed out",
      "systemctl start ssh"),
     ("sudo", no_host(PG1, Outcome.MISCONFIGURED, "a password is required", "become"), FAIL,
      "become", "sudoers"),
     ("sudo", of_host(PG1, owns_data=False), FAIL, "does not own", "become: [sudo"),
     ("sudo", of_host(PG1, sudo=False), WARN, "systemctl", "/etc/sudoers.d/failoverd"),
-    ("identity", other_directory, FAIL, "another server's (system identifier 1,", "data_dir"),
-    ("identity", remembers(calibrations={}), FAIL, "could not make sure that it is", "data_dir"),
+    ("identity", other_directory, FAIL, "another server (system identifier 1,", "data_dir"),
+    ("identity", remembers(calibrations={}), FAIL, "could not verify that it is", "data_dir"),
     ("identity", sees(PG2, system_identifier="7"), FAIL, "not 7)", "data_dir"),
     ("installation", remembers(moved={PG1: replace(FOUND, data_dir="/data9")}), FAIL,
-     "was /data1 and is /data9 now", "failoverd accept pg1"),
-    ("node_address", same_server, FAIL, "the very same server", "not to a virtual IP"),
+     "changed from /data1 to /data9", "failoverd accept pg1"),
+    ("node_address", same_server, FAIL, "are the same server", "not to a virtual IP"),
     ("node_address", of_server(PG1, server_port=6432), FAIL, "6432", "{port: 6432}"),
     ("node_address", of_server(PG1, server_address="", server_port=0), FAIL, "pooler", "host"),
-    ("node_address", of_host(PG1, address_secondary=True), WARN, "virtual IP", "first address"),
+    ("node_address", of_host(PG1, address_secondary=True), WARN, "virtual IP", "main address"),
     ("login_shell", of_host(PG1, login_s=0.9), WARN, "900 ms", "its /etc/hosts"),
     ("clock", of_host(PG2, clock_ahead_s=-90.0), WARN, "90 s behind", "timedatectl"),
     ("certificate", of_server(PG1, certificate_ends_at=WALL + 5 * DAY), WARN, "5 days", "renew"),
@@ -136,27 +153,27 @@ BROKEN = [
     ("server_tools", of_host(PG2, major=17), FAIL, "PostgreSQL 17", "postgresql-17"),
     ("server_tools",
      of_host(PG2, tools={k: v for k, v in host().tools.items() if k != "pg_rewind"}), WARN,
-     "could not be made a standby again", "bin_dir"),
+     "could not rejoin as a standby", "bin_dir"),
     ("local_sql", of_host(PG2, local_sql="psql: no pg_hba.conf entry"), FAIL, "Unix socket",
      "local all postgres peer"),
     ("epoch_kept", of_host(PG1, epoch_kept="/root is not writable"), FAIL, "/root", "install -d"),
     ("configuration", of_host(PG2, mistake="syntax error", mistake_at="/a b.conf:7"), FAIL,
-     "would not start again: syntax error", "sed -i '7s/^/# /' '/a b.conf'"),
+     "would fail to restart: syntax error", "sed -i '7s/^/# /' '/a b.conf'"),
     ("extensions", of_host(PG2, missing_extensions=("app.postgis",)), FAIL, "app.postgis",
-     "what the primary has"),
-    ("readable_files", of_host(PG2, unreadable=("/data/a b",)), WARN, "can't read '/data/a b'",
+     "the primary's packages"),
+    ("readable_files", of_host(PG2, unreadable=("/data/a b",)), WARN, "cannot read '/data/a b'",
      "chown postgres '/data/a b'"),
     ("disk_space", of_host(PG1, wal_free_bytes=1 << 20), FAIL, "free for WAL", "enlarge"),
     ("disk_space", of_host(PG1, wal_free_bytes=500 << 20), WARN, "500 MB", "enlarge"),
-    ("disk_space", of_host(PG1, data_free_bytes=500 << 20), WARN, "databases have 1 GB", "enlarge"),
+    ("disk_space", of_host(PG1, data_free_bytes=500 << 20), WARN, "databases take 1 GB", "enlarge"),
     ("unit_restart", of_host(PG1, restart="on-failure"), WARN, "=on-failure", "daemon-reload"),
     ("unit_restart", of_host(PG1, unit_loaded=False), FAIL, "no unit", "list-units"),
     ("own_unit", of_host(PG1, shared_unit="postgresql", own_unit="postgresql@15-main"), FAIL,
-     "would be stopped with this one", "postgres.service of pg1 to postgresql@15-main"),
+     "a failover would stop too", "postgres.service of pg1 to postgresql@15-main"),
     ("shared_memory", of_host(PG1, loses_memory_of="pg"), WARN, "RemoveIPC", "enable-linger pg"),
-    ("other_manager", remembers(other_managers={PG2: "patroni"}), FAIL, "patroni runs there",
+    ("other_manager", remembers(other_managers={PG2: "patroni"}), FAIL, "patroni runs on it",
      "disable --now patroni"),
-    ("other_manager", remembers(other_managers={PG2: "pacemakerd"}), FAIL, "pacemakerd runs there",
+    ("other_manager", remembers(other_managers={PG2: "pacemakerd"}), FAIL, "pacemakerd runs on it",
      "unrelated_managers: [pacemakerd]"),
     ("privileges", of_server(PG1, privileges=frozenset()), FAIL, "pg_monitor",
      'GRANT pg_monitor TO "failoverd";'),
@@ -165,10 +182,11 @@ BROKEN = [
     ("rewind", setting(PG1, "wal_log_hints", "off"), WARN, "wal_log_hints", "wal_log_hints = on"),
     ("rewind", setting(PG1, "full_page_writes", "off"), WARN, "full_page_writes", "= on"),
     ("max_wal_senders", setting(PG2, "max_wal_senders", "0"), FAIL, "could not serve", "= 3"),
-    ("max_wal_senders", setting(PG2, "max_wal_senders", "1"), WARN, "none would be left", "= 3"),
+    ("max_wal_senders", setting(PG2, "max_wal_senders", "1"), WARN, "too few", "= 3"),
     ("max_wal_senders", setting(PG2, "max_replication_slots", "0"), WARN, "slots is 0", "= 3"),
-    ("hot_standby", setting(PG1, "hot_standby", "off"), WARN, "answers nobody", "hot_standby = on"),
-    ("allow_alter_system", setting(PG2, "allow_alter_system", "off"), FAIL, "can't make", "= on"),
+    ("hot_standby", setting(PG1, "hot_standby", "off"), WARN, "never promoted", "hot_standby = on"),
+    ("allow_alter_system", setting(PG2, "allow_alter_system", "off"), FAIL, "cannot repoint",
+     "= on"),
     ("durability", setting(PG1, "fsync", "off"), WARN, "fsync is off", "fsync = on"),
     ("durability", setting(PG1, "synchronous_commit", "off"), WARN, "before they are", "= on"),
     ("restore_command", of_server(PG2, restore_command="scp postgres@192.0.2.11:/a/%f %p"), WARN,
@@ -176,33 +194,34 @@ BROKEN = [
     ("restore_command", restoring_in_vain, FAIL, "exit status 127", "reset restore_command"),
     ("archiver", of_server(PG1, archiving_fails="000000010000000000000007"), WARN,
      "000000010000000000000007 could not be archived", "pg_stat_archiver"),
-    ("archiver", of_host(PG1, unarchived=400), WARN, "400 WAL files wait", "pg_stat_archiver"),
+    ("archiver", of_host(PG1, unarchived=400), WARN, "400 WAL files are waiting",
+     "pg_stat_archiver"),
     ("settings", setting(PG2, "track_activities", "off"), WARN, "track_activities is off",
      "track_activities = on"),
-    ("settings", setting(PG1, "wal_level", "logical"), WARN, "replica, and on the primary logical",
+    ("settings", setting(PG1, "wal_level", "logical"), WARN, "but logical on the primary",
      "wal_level = 'logical'"),
     ("long_readers", of_server(PG2, reader=LONG), WARN, "running a query for 20 min",
      "pg_terminate_backend(4711)"),
     ("other_failoverd", of_server(PG1, other_daemons=("192.0.2.99",)), FAIL, "192.0.2.99",
      "observe"),
-    ("streaming", sees(PG2, receiver=None), FAIL, "receives no WAL", "failoverd rejoin pg2"),
+    ("streaming", sees(PG2, receiver=None), FAIL, "not receiving WAL", "failoverd rejoin pg2"),
     ("streaming", sees(PG2, receiver=NAMELESS), FAIL, "(waiting)", "failoverd rejoin pg2"),
     ("streaming", sees(PG2, primary_slot_name="failoverd_frozen_7"), FAIL, "detached", "reset"),
     ("streaming", remembers(timeline=2), FAIL, "the primary is on timeline 2", "rejoin"),
     ("lag", policy(max_data_loss_bytes=-1), WARN, "from the primary's disk", "watch"),
     ("lag", policy(max_data_loss_bytes=-1, salvage=False), FAIL, "max_data_loss", "network"),
-    ("equal_settings", sees(PG2, limits=(("max_connections", 50),)), FAIL, "would stop it",
+    ("equal_settings", sees(PG2, limits=(("max_connections", 50),)), FAIL, "shut it down",
      "max_connections = 100"),
     ("equal_settings", sees(PG2, limits=(("max_connections", 200),)), WARN, "would not start",
      "on pg1"),
     ("slots", sees(PG1, slots=()), FAIL, "missing on pg1", "pg_create_physical_replication_slot"),
-    ("slots", slot(wal_status="lost"), FAIL, "it can't catch up", "rejoin pg2"),
+    ("slots", slot(wal_status="lost"), FAIL, "it cannot catch up", "rejoin pg2"),
     ("slots", slot(wal_status="unreserved"), WARN, "about to remove", "max_slot_wal_keep_size"),
     ("slots", slot(active=False, retained_bytes=20 * GB), WARN, "20 GB", "pg_drop_"),
-    ("slots", small_wal_disk, WARN, "keeps 100 MB of WAL", "pg_drop_"),
+    ("slots", small_wal_disk, WARN, "retains 100 MB", "pg_drop_"),
     ("slots", without_slot, WARN, "wal_keep_size is 0", "primary_slot_name = 'pg2'"),
     ("collations", lambda s: sees(PG1, collations="153.14")(sees(PG2, collations="153.120")(s)),
-     WARN, "153.120, there 153.14", "REINDEX"),
+     WARN, "(153.120) differ from the primary's (153.14)", "REINDEX"),
     ("logical_slots", setting(PG2, "synchronized_standby_slots", "pg1, pg9"), WARN, "names pg9",
      "synchronized_standby_slots = 'pg1'"),
     ("primary_conninfo", sees(PG2, upstream_host=""), FAIL, "names no host", "primary_conninfo"),
@@ -214,32 +233,39 @@ BROKEN = [
      "application_name=pg2"),
     ("primary_conninfo", setting(PG2, "recovery_target_timeline", "1"), FAIL, "not latest",
      "= 'latest'"),
-    ("primary_conninfo", policy(can_rejoin=False), WARN, "no credentials", "replication:"),
+    ("primary_conninfo", policy(can_rejoin=False), WARN, "no replication credentials",
+     "replication:"),
     ("synchronous", setting(PG1, "synchronous_standby_names", "pg9"), WARN, "commits hang",
      "synchronous_standby_names = ''"),
     ("synchronous", setting(PG2, "synchronous_standby_names", "pg1"), WARN, "would hang",
      "synchronous: managed"),
-    ("one_primary", sees(PG1, in_recovery=True), FAIL, "no node takes writes", "recover"),
+    ("one_primary", sees(PG1, in_recovery=True), FAIL, "no node accepts writes", "recover"),
     ("failover_possible", whole(obstacles=("it waits",), commands=("failoverd ack",)), FAIL,
-     "if pg1 died now, nobody would take over: it waits", "failoverd ack"),
+     "if pg1 failed now, no standby would take over: it waits", "failoverd ack"),
     ("failover_possible", lambda s: policy(mode=Mode.MANUAL)(whole(obstacles=("mode",))(s)), FAIL,
      "mode", "mode: automatic"),
     ("failover_possible", whole(obstacles=("no candidate",)), FAIL, "no candidate", "status"),
-    ("fence_rungs", finds(rungs={PG1: (TOLD_NOT,)}), WARN, "Connection timed out", "action=status"),
+    ("fence_rungs", finds(rungs={PG1: (AGENT_TIMEOUT,)}), WARN, "Connection timed out",
+     "action=status"),
     ("fence_rungs",
-     lambda s: no_host(PG1, Outcome.TIMED_OUT, "")(finds(rungs={PG1: (TOLD_NOT,)})(s)), FAIL,
-     "no way to make sure that it is stopped", "action=status"),
+     lambda s: no_host(PG1, Outcome.TIMED_OUT, "")(finds(rungs={PG1: (AGENT_TIMEOUT,)})(s)), FAIL,
+     "it cannot be fenced", "action=status"),
     ("leadership", whole(shared=standing(failing="no answer", others=("b",))),
-     FAIL, "etcd can't be used, so nobody would replace a dead primary: no answer",
+     FAIL, "etcd is unavailable, so a failed primary would not be replaced: no answer",
      "endpoint health"),
     ("leadership", whole(shared=standing(others=("b",))), FAIL,
-     "no failoverd leads", "on each of them"),
+     "no daemon is the leader", "on each daemon's host"),
     ("leadership", whole(shared=standing(leads=True)), WARN, "no other", "another"),
     ("dead_man", whole(dead_man="pg1 wrote so much", dead_man_loss_bytes=140 << 20), WARN,
-     "pg1 wrote so much", "failover: {max_data_loss: 256MB}"),
+     "pg1 wrote so much", "failover: {max_unseen_writes: 10s, max_data_loss: 128MB}"),
+    ("dead_man", unarmed(max_data_loss_bytes=GB), WARN, "not armed", "{max_unseen_writes: 10s}"),
+    ("dead_man", unarmed(max_unseen_writes_s=4.0), WARN, "not armed", "{max_unseen_writes: 10s}"),
+    ("dead_man", unarmed(max_unseen_writes_s=10.0), WARN, "not armed", "must catch up"),
+    ("dead_man", unarmed(max_data_loss_bytes=0), WARN, "not armed", "synchronous: managed"),
+    ("dead_man", whole(dead_man="it is being armed", dead_man_pending=True), UNKNOWN, "about", ""),
     ("dead_man", whole(dead_man="no standby streams"), FAIL, "no standby streams", "status"),
-    ("redirect", target(Outcome.UNKNOWN), FAIL, "can't be asked", "redirect"),
-    ("redirect", target(Outcome.OK, PG2), FAIL, "applications to pg2, not to pg1", "redirect"),
+    ("redirect", target(Outcome.UNKNOWN), FAIL, "cannot be queried", "redirect"),
+    ("redirect", target(Outcome.OK, PG2), FAIL, "points at pg2, not at pg1", "redirect"),
     ("unknown_walsenders", sees(PG1, senders=(STALE,)), WARN, "cdc from 198.51.100.7", "priority"),
     ("state_dir",
      finds(own=DaemonHostReadiness(state_dir="/x", state_dir_fault="permission denied")),
@@ -247,47 +273,71 @@ BROKEN = [
     ("state_dir", finds(own=DaemonHostReadiness(state_dir="/x", state_free_bytes=1)), FAIL,
      "1 bytes",
      "enlarge"),
-    ("host_program", of_host(PG1, program_outdated=True), WARN, "is of another release",
-     "failoverd host-program pg1"),
+    ("host_program", of_host(PG1, program_outdated=True), WARN, "from another release",
+     "failoverd setup   # updates it; by hand: failoverd host-program pg1"),
     ("reload", finds(own=DaemonHostReadiness(not_in_force="/c was changed")), WARN, "was changed",
      "failoverd reload"),
     ("own_certificates", finds(own=DaemonHostReadiness(certificates=(certificate(1),))), FAIL,
-     "/etc/etcd.crt expires in 24 h", "put a new one there"),
+     "/etc/etcd.crt expires in 24 h", "replace that file"),
     ("own_certificates",
      finds(own=DaemonHostReadiness(certificates=(certificate(-1, is_needed=False),))), WARN,
-     "/etc/etcd.crt has expired", "put a new one there"),
+     "/etc/etcd.crt has expired", "replace that file"),
+    ("start_gate", of_host(PG1, start_gate=GateStatus()), WARN, "too old for the start gate",
+     "failoverd setup --start-gate"),
+    ("start_gate", of_host(PG2, start_gate=NO_GATE), WARN, "not installed: if it is replaced",
+     "failoverd setup --start-gate"),
+    ("start_gate", of_host(PG2, start_gate=NO_GATE, user="root"), WARN, "not installed",
+     "host_state_dir"),
+    ("start_gate", of_host(PG1, start_gate=BYPASSED, unit=""), WARN, "not started through",
+     "the line for your start script"),
+    ("start_gate", of_host(PG1, start_gate=None), UNKNOWN, "did not report", ""),
+    ("logind", of_host(PG2, kills_processes_of="pg"), WARN, "KillUserProcesses",
+     "'KillExcludeUsers=root pg'"),
+    ("fence_agent", with_agent("/usr/sbin/fence_vmware_rest"), WARN, "a suspended machine as off",
+     "never suspend"),
+    ("fence_agent", with_agent("/sbin/fence_virsh"), WARN, "does not know as off", "never suspend"),
     ("rto", wants(3.0), FAIL, "crash", "failover.rto"),
     ("not_covered", needs_the_old_disk, WARN, "pg2 may lack commits", "synchronous_standby_names"),
     ("not_covered",
      lambda s: replace(s, objectives=objectives(s.policy, FailoverTiming(), Backlog())), WARN,
-     "nobody takes over before you have confirmed", "dead_man"),
-    ("not_covered", writes_much_without_dead_man, WARN, "nobody takes over before",
-     "failover: {max_data_loss: 256MB}"),
+     "the failover waits until you confirm", "dead_man"),
+    ("not_covered", writes_much_without_dead_man, WARN, "the failover waits",
+     "max_data_loss: 128MB}   # an isolated asynchronous primary can then lose its last 10 s"),
+    ("not_covered", agent_would_be_skipped, WARN, "would not be powered off",
+     "max_unseen_writes: 26s"),
 ]  # fmt: skip
 
 
 def advice(survey):
-    return {one.name: one.fix for one in run_checks(survey) if one.fix}
+    return {check.name: check.fix for check in run_checks(survey) if check.fix}
 
 
-def test_nobody_is_told_to_start_a_server_that_is_fenced():
+def test_fenced_server_gets_no_advice_to_start_it():
     down = no_server(PG2, Outcome.REFUSED)(healthy())
     assert "systemctl start" in advice(down)["sql"]
-    told = advice(replace(down, fenced=frozenset({PG2})))
-    assert "failoverd rejoin pg2" in told["sql"]
-    assert not [fix for fix in told.values() if "systemctl start" in fix]
+    fixes = advice(replace(down, fenced=frozenset({PG2})))
+    assert "failoverd rejoin pg2" in fixes["sql"]
+    assert not [fix for fix in fixes.values() if "systemctl start" in fix]
     down = replace(no_server(PG1, Outcome.REFUSED)(healthy()), fenced=frozenset({PG1}))
-    told = advice(replace(down, to_do="failoverd unfence pg1", obstacles=("it is blocked",)))
-    assert set(told.values()) == {"failoverd unfence pg1"}
+    fixes = advice(replace(down, to_do="failoverd unfence pg1", obstacles=("it is blocked",)))
+    assert set(fixes.values()) == {"failoverd unfence pg1"}
 
 
-def test_a_daemon_that_does_not_lead_sends_to_the_one_that_does():
+def test_follower_daemon_refers_to_the_leader():
     others = standing(leader="monitor1", others=("monitor1",))
     survey = replace(healthy(), shared=others, obstacles=("it waits",), commands=("failoverd ack",))
-    assert advice(survey) == {"failover_possible": "failoverd check   # by monitor1, which leads"}
+    assert advice(survey) == {"failover_possible": "failoverd check   # on the leader, monitor1"}
 
 
-def test_standbys_of_a_dead_primary_are_not_to_be_rejoined():
+def test_unreachable_old_primary_is_not_reported_as_stopped():
+    lost = no_server(PG2, Outcome.TIMED_OUT)(no_host(PG2, Outcome.TIMED_OUT, "")(healthy()))
+    checks = run_checks(replace(lost, fenced=frozenset({PG2})))
+    messages = [check.sentence for check in checks if check.node == PG2]
+    assert any("old primary" in message for message in messages)
+    assert not any("stopped" in message for message in messages)
+
+
+def test_standby_of_a_dead_primary_gets_no_advice_to_rejoin():
     dead = sees(PG2, receiver=None)(no_server(PG1, Outcome.REFUSED)(healthy()))
     gone = replace(dead.view.report(PG1), server=None)
     dead = replace(dead, view=replace(dead.view, nodes={**dead.view.nodes, PG1: gone}))
@@ -295,19 +345,25 @@ def test_standbys_of_a_dead_primary_are_not_to_be_rejoined():
     assert "failoverd rejoin pg2" in " ".join(advice(sees(PG2, receiver=None)(healthy())).values())
 
 
-def test_a_host_that_is_lost_fails_once():
+def test_lost_host_fails_only_one_check():
     lost = stop_alone(no_host(PG2, Outcome.TIMED_OUT, ""))(healthy())
-    told = [one for one in run_checks(no_server(PG2, Outcome.TIMED_OUT)(lost)) if one.failed]
-    assert [one.name for one in told] == ["ssh_login"]
-    assert "ping 192.0.2.12" in told[0].fix
+    failed = [
+        check for check in run_checks(no_server(PG2, Outcome.TIMED_OUT)(lost)) if check.failed
+    ]
+    assert [check.name for check in failed] == ["ssh_login"]
+    assert "ping 192.0.2.12" in failed[0].fix
 
 
-def test_a_healthy_pair_passes_every_check_and_each_has_something_to_say():
-    found = run_checks(healthy())
-    worse = [(one.name, one.node, one.sentence) for one in found if one.verdict is not Verdict.PASS]
+def test_healthy_pair_passes_every_check_with_a_message():
+    results = run_checks(healthy())
+    worse = [
+        (check.name, check.node, check.sentence)
+        for check in results
+        if check.verdict is not Verdict.PASS
+    ]
     assert worse == []
-    assert all(one.sentence for one in found)
-    assert {one.name for one in found} == set(NAMES)
+    assert all(check.sentence for check in results)
+    assert {check.name for check in results} == set(NAMES)
 
 
 @pytest.mark.parametrize(
@@ -315,38 +371,38 @@ def test_a_healthy_pair_passes_every_check_and_each_has_something_to_say():
     BROKEN,
     ids=[f"{c[0]}: {c[3]}" for c in BROKEN],
 )
-def test_what_is_broken_is_told_by_its_check_with_a_fix(name, broken, verdict, sentence, fix):
-    found = [one for one in checks_of(broken(healthy()), name) if one.verdict is verdict]
-    assert found, checks_of(broken(healthy()), name)
-    assert any(sentence in one.sentence and fix in one.fix for one in found), found
+def test_fault_is_reported_by_its_check_with_a_fix(name, broken, verdict, sentence, fix):
+    results = [check for check in checks_of(broken(healthy()), name) if check.verdict is verdict]
+    assert results, checks_of(broken(healthy()), name)
+    assert any(sentence in check.sentence and fix in check.fix for check in results), results
 
 
-def test_every_check_is_tried_broken():
+def test_every_check_has_a_fault_case():
     assert {case[0] for case in BROKEN} == set(NAMES)
 
 
-def test_what_could_not_be_looked_at_is_not_known_and_not_well():
+def test_check_without_data_is_unknown():
     survey = no_server(PG2, Outcome.REFUSED)(healthy())
-    (found,) = [one for one in checks_of(survey, "durability") if one.node == PG2]
-    assert found.verdict is UNKNOWN
+    (result,) = [check for check in checks_of(survey, "durability") if check.node == PG2]
+    assert result.verdict is UNKNOWN
     assert "durability" not in failing(run_checks(survey))
     assert "sql" in failing(run_checks(survey))
 
 
-def test_where_no_server_answers_nobody_knows_who_takes_writes():
+def test_primary_is_unknown_when_no_server_responds():
     nothing = whole(view=ClusterView({}), memory=Memory())(healthy())
-    (found,) = checks_of(nothing, "one_primary")
-    assert found.verdict is UNKNOWN
+    (result,) = checks_of(nothing, "one_primary")
+    assert result.verdict is UNKNOWN
     (possible,) = checks_of(
         replace(nothing, obstacles=("no primary is known",)), "failover_possible"
     )
     assert (possible.verdict, possible.fix) == (
         FAIL,
-        "first mend what fails under `sql`",
+        "first fix the failures of the `sql` check",
     )
 
 
-def test_a_fix_says_where_it_is_pasted_and_as_whom():
+def test_fix_names_its_host_and_user():
     assert str(as_postgres("pg1", "psql -c 'x'", "then restart it")) == (
         "psql -c 'x'   # on pg1 as postgres, then restart it"
     )
@@ -355,43 +411,43 @@ def test_a_fix_says_where_it_is_pasted_and_as_whom():
 
 
 @pytest.mark.parametrize(
-    ("shared", "said"),
+    ("shared", "message"),
     [
-        (None, "the only one"),
+        (None, "configured to run alone"),
         (
             standing(leads=True, others=("b",)),
-            "this failoverd leads; b could take over",
+            "this daemon is the leader; b could take over",
         ),
         (
             standing(leader="b", others=("b",)),
-            "b leads; this failoverd could take over",
+            "b is the leader; this daemon could take over",
         ),
     ],
 )
-def test_a_leadership_that_is_in_order_is_told(shared, said):
-    (found,) = checks_of(replace(healthy(), shared=shared), "leadership")
-    assert found.verdict is Verdict.PASS
-    assert said in found.sentence
+def test_healthy_leadership_passes(shared, message):
+    (result,) = checks_of(replace(healthy(), shared=shared), "leadership")
+    assert result.verdict is Verdict.PASS
+    assert message in result.sentence
 
 
-def test_no_secret_of_a_restore_command_is_told():
+def test_restore_command_secret_is_never_shown():
     survey = of_server(PG2, restore_command="curl -u a:hunter2 192.0.2.11/%f -o %p")(healthy())
     assert "hunter2" not in repr(run_checks(survey))
     assert "hunter2" not in repr(survey)
 
 
-def test_an_address_is_found_as_a_word_only():
+def test_restore_command_matches_only_whole_addresses():
     survey = of_server(PG2, restore_command="scp 192.0.2.110:/a/%f %p")(healthy())
-    assert all(one.verdict is Verdict.PASS for one in checks_of(survey, "restore_command"))
+    assert all(check.verdict is Verdict.PASS for check in checks_of(survey, "restore_command"))
 
 
-# What is broken, and yet stands in nobody's way.
+# Faults that do not prevent a failover.
 
 
-def test_a_broken_standby_is_a_warning_where_another_could_take_over():
+def test_standby_failure_is_a_warning_if_another_could_take_over():
     survey = healthy()
-    known, third = survey.found, replace(survey.policy.nodes[PG2], host="192.0.2.13")
-    like = replace(known.servers[PG2], own_name="pg3", started_us=3)
+    findings, third = survey.found, replace(survey.policy.nodes[PG2], host="192.0.2.13")
+    like = replace(findings.servers[PG2], own_name="pg3", started_us=3)
     wider = replace(
         survey,
         policy=replace(survey.policy, nodes={**survey.policy.nodes, PG3: third}),
@@ -403,12 +459,12 @@ def test_a_broken_standby_is_a_warning_where_another_could_take_over():
             },
         ),
         found=Findings(
-            server_looks={**known.server_looks, PG3: known.server_looks[PG2]},
-            servers={**known.servers, PG3: like},
-            host_looks={**known.host_looks, PG3: known.host_looks[PG2]},
-            hosts={**known.hosts, PG3: known.hosts[PG2]},
-            rungs={**known.rungs, PG3: known.rungs[PG2]},
-            own=known.own,
+            server_looks={**findings.server_looks, PG3: findings.server_looks[PG2]},
+            servers={**findings.servers, PG3: like},
+            host_looks={**findings.host_looks, PG3: findings.host_looks[PG2]},
+            hosts={**findings.hosts, PG3: findings.hosts[PG2]},
+            rungs={**findings.rungs, PG3: findings.rungs[PG2]},
+            own=findings.own,
         ),
         memory=replace(
             survey.memory,
@@ -417,18 +473,18 @@ def test_a_broken_standby_is_a_warning_where_another_could_take_over():
     )
     assert failing(run_checks(wider)) == frozenset()
     broken = of_host(PG2, local_sql="no entry")(wider)
-    (found,) = [one for one in checks_of(broken, "local_sql") if one.node == PG2]
-    assert found.verdict is Verdict.WARN
-    assert "pg3 could take over" in found.sentence
+    (result,) = [check for check in checks_of(broken, "local_sql") if check.node == PG2]
+    assert result.verdict is Verdict.WARN
+    assert "pg3 could take over" in result.sentence
     both = of_host(PG3, local_sql="no entry")(broken)
     assert "local_sql" in failing(run_checks(both))
 
 
-def test_the_primary_is_never_spared():
+def test_primary_failure_is_never_downgraded():
     assert "local_sql" in failing(run_checks(of_host(PG1, local_sql="no entry")(healthy())))
 
 
-def test_beside_another_manager_or_another_daemon_one_may_observe():
+def test_observe_mode_tolerates_other_managers_and_daemons():
     observing = policy(mode=Mode.OBSERVE)(healthy())
     beside = remembers(other_managers={PG2: "patroni"})(observing)
     assert "other_manager" not in failing(run_checks(beside))
@@ -436,28 +492,28 @@ def test_beside_another_manager_or_another_daemon_one_may_observe():
     assert "other_failoverd" not in failing(run_checks(watched))
 
 
-def test_a_daemon_that_shares_the_watch_is_no_fault_and_one_more_than_are_known_is():
+def test_only_daemons_unknown_to_etcd_fail_the_check():
     here = replace(healthy(), shared=LeadershipStatus("etcd", leads=True, others=("monitor2",)))
-    known = of_server(PG1, other_daemons=("192.0.2.99",))(here)
-    assert "other_failoverd" not in failing(run_checks(known))
+    with_peer = of_server(PG1, other_daemons=("192.0.2.99",))(here)
+    assert "other_failoverd" not in failing(run_checks(with_peer))
     more = of_server(PG1, other_daemons=("192.0.2.98", "192.0.2.99"))(here)
     assert "other_failoverd" in failing(run_checks(more))
 
 
-def test_from_the_command_line_a_daemon_elsewhere_is_no_fault():
+def test_direct_check_only_warns_about_another_daemon():
     own = DaemonHostReadiness(in_daemon=False, state_dir="/x", state_free_bytes=GB)
     survey = of_server(PG1, other_daemons=("192.0.2.99",))(finds(own=own)(healthy()))
-    (found,) = [one for one in checks_of(survey, "other_failoverd") if one.node == PG1]
-    assert found.verdict is Verdict.WARN
+    (result,) = [check for check in checks_of(survey, "other_failoverd") if check.node == PG1]
+    assert result.verdict is Verdict.WARN
 
 
-def test_a_node_that_may_never_take_over_spares_nobody():
+def test_priority_never_standby_does_not_downgrade_failures():
     never = NodePolicy("192.0.2.12", never=True)
     survey = policy(nodes={**POLICY.nodes, PG2: never})(healthy())
     assert "local_sql" in failing(run_checks(of_host(PG2, local_sql="no entry")(survey)))
 
 
-def test_a_server_that_is_starting_up_is_not_told_to_let_its_owner_in():
+def test_starting_server_does_not_fail_local_sql():
     starting = "FATAL: the database system is starting up"
     survey = no_server(PG1, Outcome.STARTING_UP, starting)(
         of_host(PG1, local_sql=starting)(healthy())

@@ -1,4 +1,4 @@
-"""What a person is told to paste does what it says, however role and directory are called."""
+"""Fixes are safe to paste, whatever characters a role or directory name contains."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ words = shlex.split
 
 
 @pytest.mark.parametrize("where", ["/srv/my data", "/srv/o'brien", "/srv/$HOME"])
-def test_the_guard_is_laid_in_the_data_directory_itself(tmp_path, where):
-    made = node(tmp_path)
-    made.arguments["data_dir"] = where
-    found = commands(made)
-    assert f"{where}/standby.signal" in words(found[0].rstrip(";"))
-    assert where in words(found[1])
+def test_manual_fence_commands_quote_the_data_directory(tmp_path, where):
+    configured = node(tmp_path)
+    configured.arguments["data_dir"] = where
+    lines = commands(configured)
+    assert f"{where}/standby.signal" in words(lines[0].rstrip(";"))
+    assert where in words(lines[1])
 
 
 def hba_line(user, database="postgres"):
-    """What its `echo` would put into pg_hba.conf."""
+    """Return the line that the fix would append to pg_hba.conf."""
     where = f'host "192.0.2.1", user "{user}", database "{database}", no encryption'
     detail = f"no pg_hba.conf entry for {where}"
     fix = _sql_fix(None, NodeName("pg1"), Look(Outcome.MISCONFIGURED, 0.0, 0.0, detail))
@@ -36,13 +36,13 @@ def hba_line(user, database="postgres"):
 
 
 @pytest.mark.parametrize("user", ["fail over", "o'brien", "all", "Wa,tch"])
-def test_an_entry_of_pg_hba_names_the_role_and_nobody_else(user):
-    """An unquoted `all` is everybody; a blank makes a line that keeps the server from starting."""
+def test_hba_fix_quotes_the_role(user):
+    """Unquoted, `all` would match every role, and a space would make the file invalid."""
     assert hba_line(user) == f'host "postgres" "{user}" 192.0.2.1/32 scram-sha-256'
 
 
 @pytest.mark.parametrize("role", ["o'brien", "fail over"])
-def test_what_is_granted_is_one_word_of_the_shell(role):
+def test_grant_fix_is_a_single_shell_word(role):
     server = replace(survey.server(PG1), role=role, privileges=frozenset())
     (fix,) = privileges(survey.healthy(), PG1, server).fixes
     program, option, statements = words(fix.command)

@@ -1,4 +1,4 @@
-"""The worst outage of each kind of fault, from the configuration and from what is behind."""
+"""The worst-case outage per fault follows from the configuration and the standby's backlog."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from failoverd.config.load import load
 from failoverd.config.policy import failover_timing
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, WallTime
-from failoverd.core.policy import Choice, Mode, StepLimits
+from failoverd.core.policy import Choice, Mode, OnCrash, StepLimits
 from failoverd.core.readiness.cluster_checks import rto
 from failoverd.core.readiness.recovery_time import (
     Backlog,
@@ -28,43 +28,48 @@ STOP, AGENT, DEAD_MAN = RungTiming("stop"), RungTiming("agent", 20.0), RungTimin
 LADDER = FailoverTiming((STOP, AGENT))
 
 
-def of(fault, policy=POLICY, means=LADDER, backlog=NOTHING):
-    return next(one for one in objectives(policy, means, backlog) if one.fault is fault)
+def objective_for(fault, policy=POLICY, means=LADDER, backlog=NOTHING):
+    return next(
+        objective for objective in objectives(policy, means, backlog) if objective.fault is fault
+    )
 
 
 def worst(fault, **changed):
-    found = of(fault, **changed).worst_s
-    assert found is not None
-    return found
+    result = objective_for(fault, **changed).worst_s
+    assert result is not None
+    return result
 
 
-def test_the_ladder_decides_which_faults_are_covered():
+def test_ladder_determines_which_faults_are_covered():
     alone = FailoverTiming((STOP,))
-    assert of(Fault.CRASH, means=alone).by == "stop"
+    assert objective_for(Fault.CRASH, means=alone).by == "stop"
     for fault in (Fault.HOST_LOST, Fault.ISOLATED):
-        assert of(fault, means=alone).worst_s is None
-        assert "add agent, command or dead_man" in of(fault, means=alone).why
-        assert of(fault, means=LADDER).by == "agent"
-        assert of(fault, means=FailoverTiming((STOP, DEAD_MAN))).by == "dead_man"
-        assert of(fault, means=FailoverTiming((STOP, RungTiming("command", 3.0)))).by == "command"
+        assert objective_for(fault, means=alone).worst_s is None
+        assert "add agent, command or dead_man" in objective_for(fault, means=alone).why
+        assert objective_for(fault, means=LADDER).by == "agent"
+        assert objective_for(fault, means=FailoverTiming((STOP, DEAD_MAN))).by == "dead_man"
+        assert (
+            objective_for(fault, means=FailoverTiming((STOP, RungTiming("command", 3.0)))).by
+            == "command"
+        )
 
 
-def test_without_its_disk_nobody_replaces_a_primary_whose_standby_may_lack_commits():
+def test_lost_host_is_not_covered_if_the_old_disk_is_needed():
     why = "no standby can take over, since pg2 may lack acknowledged commits"
     needs_disk = Backlog(why_disk_is_needed=why)
-    assert of(Fault.CRASH, backlog=needs_disk).worst_s is not None
+    assert objective_for(Fault.CRASH, backlog=needs_disk).worst_s is not None
     for fault in (Fault.HOST_LOST, Fault.ISOLATED):
-        assert of(fault, backlog=needs_disk).worst_s is None
-        assert why in of(fault, backlog=needs_disk).sentence
+        assert objective_for(fault, backlog=needs_disk).worst_s is None
+        assert why in objective_for(fault, backlog=needs_disk).sentence
 
 
-def test_a_dead_man_that_is_not_armed_now_promises_nothing():
+def test_unarmed_dead_man_switch_covers_nothing():
     off = FailoverTiming((STOP, DEAD_MAN), dead_man_off="pg1 wrote so much lately")
-    assert of(Fault.ISOLATED, means=off).worst_s is None
-    assert "pg1 wrote so much lately" in of(Fault.HOST_LOST, means=off).sentence
-    assert of(Fault.CRASH, means=off).by == "stop"
+    assert objective_for(Fault.ISOLATED, means=off).worst_s is None
+    assert "pg1 wrote so much lately" in objective_for(Fault.HOST_LOST, means=off).sentence
+    assert objective_for(Fault.CRASH, means=off).by == "stop"
     with_agent = replace(off, rungs=(STOP, DEAD_MAN, AGENT))
-    assert of(Fault.HOST_LOST, means=with_agent).by == "agent"
+    assert objective_for(Fault.HOST_LOST, means=with_agent).by == "agent"
 
 
 @pytest.mark.parametrize(
@@ -75,21 +80,38 @@ def test_a_dead_man_that_is_not_armed_now_promises_nothing():
         (Fault.UNWRITABLE, "on_unwritable"),
     ],
 )
-def test_what_is_left_to_an_operator_is_not_covered_by_choice(fault, key):
-    waiting = of(fault, policy=replace(POLICY, **{key: Choice.WAIT}))
+def test_fault_set_to_wait_is_uncovered_by_choice(fault, key):
+    waiting = objective_for(fault, policy=replace(POLICY, **{key: Choice.WAIT}))
     assert (waiting.worst_s, waiting.chosen) == (None, True)
     assert f"failover.{key} is wait" in waiting.sentence
-    assert of(fault, policy=replace(POLICY, **{key: Choice.FAILOVER})).worst_s is not None
-
-
-def test_a_mode_that_does_not_act_covers_nothing():
-    assert all(
-        one.worst_s is None
-        for one in objectives(replace(POLICY, mode=Mode.MANUAL), LADDER, NOTHING)
+    assert (
+        objective_for(fault, policy=replace(POLICY, **{key: Choice.FAILOVER})).worst_s is not None
     )
 
 
-def test_the_fast_path_makes_a_crash_short_and_the_threshold_the_others_long():
+def test_agent_that_would_be_skipped_does_not_count():
+    refused = replace(LADDER, power_off_refused="it would lose too much")
+    assert objective_for(Fault.HOST_LOST, means=refused).worst_s is None
+    assert "it would lose too much" in objective_for(Fault.HOST_LOST, means=refused).why
+    with_switch = replace(refused, rungs=(STOP, AGENT, DEAD_MAN))
+    alone = FailoverTiming((STOP, DEAD_MAN))
+    assert worst(Fault.HOST_LOST, means=with_switch) == worst(Fault.HOST_LOST, means=alone)
+
+
+def test_on_crash_restart_adds_the_failed_restarts():
+    restarts = replace(POLICY, on_crash=OnCrash.RESTART)
+    assert worst(Fault.CRASH, policy=restarts) == pytest.approx(worst(Fault.CRASH) + 3 * 60)
+    assert worst(Fault.HANG, policy=restarts) == worst(Fault.HANG)
+
+
+def test_manual_mode_covers_nothing():
+    assert all(
+        objective.worst_s is None
+        for objective in objectives(replace(POLICY, mode=Mode.MANUAL), LADDER, NOTHING)
+    )
+
+
+def test_crash_uses_the_fast_path_and_hang_the_threshold():
     slow = replace(POLICY, fast_path=False)
     assert worst(Fault.CRASH) < worst(Fault.CRASH, policy=slow)
     patient = replace(POLICY, failures=10)
@@ -97,11 +119,11 @@ def test_the_fast_path_makes_a_crash_short_and_the_threshold_the_others_long():
     assert worst(Fault.CRASH, policy=patient) == worst(Fault.CRASH)
 
 
-def test_every_limit_on_the_way_counts():
+def test_every_timeout_adds_to_the_estimate():
     longer = FailoverTiming((STOP, RungTiming("agent", 60.0)))
     assert worst(Fault.HOST_LOST, means=longer) == pytest.approx(worst(Fault.HOST_LOST) + 80)
-    ways = replace(LADDER, ways_s=3.0)
-    assert worst(Fault.CRASH, means=ways) == pytest.approx(worst(Fault.CRASH) + 3)
+    with_redirect = replace(LADDER, ways_s=3.0)
+    assert worst(Fault.CRASH, means=with_redirect) == pytest.approx(worst(Fault.CRASH) + 3)
     stubborn = replace(LADDER, stop_immediate_s=30.0)
     assert worst(Fault.HANG, means=stubborn) == pytest.approx(worst(Fault.HANG) + 28)
     ttl = FailoverTiming((STOP, RungTiming("dead_man", 20.0)))
@@ -110,7 +132,7 @@ def test_every_limit_on_the_way_counts():
     )
 
 
-def test_what_is_to_be_carried_and_replayed_counts_up_to_its_limit():
+def test_salvage_and_replay_count_up_to_their_timeouts():
     behind = Backlog(missing_bytes=100 << 20, unreplayed_bytes=300 << 20)
     assert worst(Fault.CRASH, backlog=behind) > worst(Fault.CRASH) + 15
     far = Backlog(missing_bytes=1 << 40, unreplayed_bytes=1 << 40)
@@ -119,15 +141,17 @@ def test_what_is_to_be_carried_and_replayed_counts_up_to_its_limit():
     assert bounded == pytest.approx(worst(Fault.CRASH) + 10 + 9)
 
 
-def test_the_dead_man_counts_beside_our_own_detection():
-    """Measured at a TTL of 5 s: 8.4 to 8.9 s."""
+def test_dead_man_ttl_overlaps_with_detection():
+    """The estimate must exceed the real outage, which is under 9 s with a TTL of 5 s."""
     assert 9 < worst(Fault.ISOLATED, means=FailoverTiming((STOP, DEAD_MAN))) < 13
 
 
-def test_only_a_covered_fault_can_be_beyond_what_is_wanted():
+def test_rto_applies_only_to_covered_faults():
     means = FailoverTiming((STOP,), rto_s=7.0)
-    found = objectives(POLICY, means, NOTHING)
-    survey = Survey(WallTime(0.0), ClusterView({}), Memory(), POLICY, means=means, objectives=found)
+    result = objectives(POLICY, means, NOTHING)
+    survey = Survey(
+        WallTime(0.0), ClusterView({}), Memory(), POLICY, means=means, objectives=result
+    )
     judged = rto(survey)
     late = {fault for fault in Fault if f"{fault} (" in judged.sentence}
     assert late == {Fault.HANG, Fault.STOP}
@@ -148,11 +172,12 @@ CONFIGURED = """
 """
 
 
-def test_means_come_from_the_configuration(tmp_path):
-    found = failover_timing(
+def test_timing_comes_from_the_configuration(tmp_path):
+    result = failover_timing(
         load(write(tmp_path, SHORT + CONFIGURED), check_files=False).clusters["main"]
     )
-    assert [(rung.name, rung.limit_s) for rung in found.rungs] == [
+    assert [(rung.name, rung.limit_s) for rung in result.rungs] == [
         ("stop", 0.0), ("agent", 7.0), ("command", 8.0), ("dead_man", 6.0),
     ]  # fmt: skip
-    assert (found.rto_s, found.stop_immediate_s, found.ways_s) == (15.0, 4.0, 9.0)
+    assert result.rungs[1].program == "/usr/sbin/fence_ipmilan"
+    assert (result.rto_s, result.stop_immediate_s, result.ways_s) == (15.0, 4.0, 9.0)

@@ -1,0 +1,66 @@
+"""Chooses and explains the settings with which a cluster recovers without an operator."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from failoverd.config.models import Cluster
+from failoverd.config.policy import to_policy
+from failoverd.core.readiness.recovery_time import USUAL_MAX_LAG_MB, unseen_writes_to_allow_s
+from failoverd.setup.yaml_edit import flow
+
+Settings = Mapping[str, Mapping[str, Any]]
+"""Keys to add to a cluster, by section."""
+
+
+def missing_settings(cluster: Cluster) -> Settings:
+    """Return the settings to add. A key that the operator has written is never changed."""
+    ladder = cluster.fencing.ladder
+    candidates = [node for node in cluster.nodes.values() if node.priority != "never"]
+    can_arm = len(candidates) > 1 and any(rung.stop is not None for rung in ladder)
+    failover: dict[str, Any] = {}
+    if cluster.failover.max_data_loss:  # 0 allows no loss, seen or unseen
+        seconds = unseen_writes_to_allow_s(to_policy(cluster))
+        failover = {"max_unseen_writes": f"{seconds}s", "max_data_loss": f"{USUAL_MAX_LAG_MB}MB"}
+    failover |= {"cooldown_mode": "prefer_restart", "restart_without_standbys": True}
+    written = cluster.failover.model_fields_set
+    settings = {"failover": {key: value for key, value in failover.items() if key not in written}}
+    if can_arm and cluster.fencing.dead_man is None:
+        existing = [rung.section.name for rung in ladder]
+        settings["fencing"] = {"ladder": [*existing, {"dead_man": {"ttl": "5s"}}]}
+    return {section: keys for section, keys in settings.items() if keys}
+
+
+def as_lines(settings: Settings) -> Iterator[str]:
+    """Yield one line for each setting."""
+    for section, keys in settings.items():
+        for key, value in keys.items():
+            if key == "ladder":
+                yield f"{section}.{key}: add {flow(value[-1])} at the end"
+            else:
+                yield f"{section}.{key}: {flow(value)}"
+
+
+def explanation(settings: Settings) -> str:
+    """Return what the settings do and what they put at risk."""
+    failover = settings.get("failover", {})
+    lines = ["failoverd can recover from more failures without an operator:"]
+    if "fencing" in settings or "max_unseen_writes" in failover:
+        lines.append("  - A primary whose host is lost or isolated stops itself and is replaced.")
+    if "max_unseen_writes" in failover:
+        lines += [
+            "    With asynchronous replication, an isolated primary can lose the commits of its",
+            f"    last {failover['max_unseen_writes']}, plus the standby's lag at that time (at most"
+            f" {failover.get('max_data_loss', 'max_data_loss')}).",
+        ]
+    elif "fencing" in settings:
+        lines.append("    Your limits on data loss stay as they are.")
+    if "restart_without_standbys" in failover:
+        lines += [
+            "  - A crashed primary is restarted even while a standby is unreachable. If someone",
+            "    has promoted that standby by hand in the meantime, there are then two primaries.",
+        ]
+    if "cooldown_mode" in failover:
+        lines.append("  - The cooldown no longer blocks a failover when no restart is possible.")
+    return "\n".join([*lines, "The settings:", *(f"  {line}" for line in as_lines(settings))])

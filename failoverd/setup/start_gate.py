@@ -1,0 +1,106 @@
+"""Builds the step that installs the start gate on a database host (docs/start-gate.md)."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from dataclasses import dataclass
+from pathlib import PurePosixPath
+
+from failoverd.config.models import Postgres
+from failoverd.host_program.program import start_gate
+from failoverd.setup.findings import Member
+from failoverd.setup.steps import Step, checksum
+
+SCRIPT_NAME = "failoverd-start-gate"
+SYSTEM_FOLDER = "/usr/local/libexec"
+
+COST = """\
+The start gate keeps a replaced primary from accepting writes when its host boots again.
+Its cost: a primary that restarts while failoverd is unavailable waits for failoverd, or for the
+override command that the gate logs. A bare `pg_ctl start` bypasses the gate.
+See docs/start-gate.md."""
+
+
+@dataclass(frozen=True, slots=True)
+class StartGate:
+    """The start gate of one server."""
+
+    member: Member
+    postgres: Postgres
+    """The node's `postgres` settings."""
+
+    @property
+    def unit(self) -> str:
+        """Return the unit that starts the server, or "" if there is none."""
+        configured = self.postgres.service if self.member.host.has_systemd else ""
+        return (self.member.server.unit or configured).removesuffix(".service")
+
+    @property
+    def path(self) -> str:
+        """Return the script's path. A unit may run it as root, so then root must own it."""
+        if self.unit and self.member.host.machine.user != "root":
+            return f"{SYSTEM_FOLDER}/{SCRIPT_NAME}"
+        return str(PurePosixPath(self.member.host.program).with_name(SCRIPT_NAME))
+
+    @property
+    def _command(self) -> list[str]:
+        state_dir = self.postgres.host_state_dir
+        return [self.path, *(["--state-dir", state_dir] if state_dir else [])]
+
+    @property
+    def line_for_start_script(self) -> str:
+        """Return the line that a start script needs, or "" if only a unit starts the server."""
+        if self.unit and not self.postgres.start_command:
+            return ""
+        return f"{shlex.join([*self._command, self.member.server.data_dir])} || exit"
+
+    @property
+    def drop_in_text(self) -> str:
+        server = self.member.server
+        state_dir = self.postgres.host_state_dir or f"{server.home}/.failoverd"
+        words = [*map(_command_word, self._command), "--unit %n", _command_word(server.data_dir)]
+        return (
+            f"[Unit]\nRequiresMountsFor={_unit_word(state_dir)}\n\n"
+            f"[Service]\nExecStartPre={' '.join(words)}"
+        )
+
+    def step(self) -> Step:
+        server, script = self.member.server, start_gate()
+        drop_in = f"/etc/systemd/system/{self.unit}.service.d/{SCRIPT_NAME}.conf"
+        arguments = {
+            "owner": server.owner, "path": self.path, "sum": checksum(script), "content": script,
+            "data_dir": server.data_dir, "state_dir": self.postgres.host_state_dir,
+            "unit": self.unit, "drop_in": drop_in if self.unit else "",
+            "drop_in_text": self.drop_in_text,
+        }  # fmt: skip
+        to_paste = [
+            f"# First, on failoverd's host: failoverd start-gate > {SCRIPT_NAME}",
+            f"install -D -m 755 {SCRIPT_NAME} {shlex.quote(self.path)} &&",
+            shlex.join([*self._command, "--register", server.data_dir]),
+        ]
+        if self.unit:
+            to_paste[-1] += " &&"
+            to_paste += [
+                f"printf '%s\\n' {shlex.quote(self.drop_in_text)} |",
+                f"install -D -m 644 /dev/stdin {shlex.quote(drop_in)} && systemctl daemon-reload",
+            ]
+        caller = f"a drop-in for {self.unit}" if self.unit else "a line in your start script"
+        return Step(
+            self.member.name, f"{self.path}: the start gate, run by {caller}", "start_gate",
+            arguments, needs_root=bool(self.unit), instead="\n".join(to_paste),
+            undoes_partly=True,
+        )  # fmt: skip
+
+
+def _unit_word(text: str) -> str:
+    """Quote a word for a unit file. Source: systemd.syntax(7), "Quoting"."""
+    if re.fullmatch(r"[\w@./:+-]+", text):
+        return text
+    escaped = text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
+    return f'"{escaped}"'
+
+
+def _command_word(text: str) -> str:
+    """Quote a word for a unit's command line, in which systemd also expands variables."""
+    return _unit_word(text).replace("$", "$$")

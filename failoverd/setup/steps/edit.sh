@@ -1,0 +1,21 @@
+# Replaces the text of a file, keeping its owner, its mode and any symbolic link to it.
+has_sum() { echo "$1  $path" | sha256sum -c --status 2>/dev/null; }
+
+is_done() { has_sum "$sum"; }
+
+write() {
+	file=$(readlink -f "$path")
+	cp -p "$file" "$file.new"
+	printf '%s' "$1" >"$file.new"
+	mv "$file.new" "$file"
+}
+
+act() {
+	if ! has_sum "$old_sum"; then
+		echo "$path was edited while setup was running" >&2
+		exit 1
+	fi
+	write "$content"
+}
+
+take_back() { write "$old_content"; }

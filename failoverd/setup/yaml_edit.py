@@ -1,0 +1,97 @@
+"""Adds keys and list items to a YAML text, leaving its comments and layout unchanged."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import yaml
+
+from failoverd.config.document import as_yaml
+
+
+def with_additions(text: str, additions: Mapping[str, Any]) -> str | None:
+    """Return the text with the additions merged in, or None if that is not possible safely.
+
+    Mappings are merged. A list replaces nothing: it must start with the existing items, and the
+    rest are appended. The result is parsed and compared, which catches sections that are shared
+    through YAML anchors.
+    """
+    repaired = as_yaml(text)
+    try:
+        expected = _merged(yaml.safe_load(repaired), additions)
+        root = yaml.compose(repaired, Loader=yaml.SafeLoader)
+        # Insert from the end, so that earlier positions stay valid. At the same position, inner
+        # additions must end up before outer ones.
+        insertions = sorted(_insertions(root, additions, repaired), key=lambda entry: entry[0])
+        edited = text
+        for index, addition in reversed(insertions):
+            at = _index_in_original(index, text, repaired)
+            lines = addition.replace("\n", "\r\n") if "\r\n" in text else addition
+            edited = edited[:at] + lines + edited[at:]
+        return edited if yaml.safe_load(as_yaml(edited)) == expected else None
+    except (yaml.YAMLError, ValueError):
+        return None
+
+
+def flow(value: Any) -> str:
+    """Format a value as YAML on one line."""
+    in_list = yaml.safe_dump([value], default_flow_style=True, sort_keys=False, width=sys.maxsize)
+    return in_list.strip()[1:-1]
+
+
+def _merged(old: Any, new: Any) -> Any:
+    if isinstance(old, dict) and isinstance(new, Mapping):
+        return {**old, **{key: _merged(old.get(key), value) for key, value in new.items()}}
+    if isinstance(old, list) and isinstance(new, list):
+        return old + new[len(old) :]
+    return new
+
+
+def _insertions(node: yaml.Node, additions: Any, text: str) -> Iterator[tuple[int, str]]:
+    """Yield each position in the text with what to insert there, innermost first."""
+    if isinstance(node, yaml.MappingNode):
+        children = {key.value: value for key, value in node.value}
+        for key in children.keys() & additions.keys():
+            yield from _insertions(children[key], additions[key], text)
+        entries = [f"{key}: {flow(new)}" for key, new in additions.items() if key not in children]
+        column = node.value[0][0].start_mark.column if node.value else 0
+    elif isinstance(node, yaml.SequenceNode):
+        dash = "" if node.flow_style else "- "
+        entries = [dash + flow(item) for item in additions[len(node.value) :]]
+        column = node.start_mark.column
+    else:
+        raise ValueError("an existing value is never replaced")  # noqa: TRY004
+    if not entries:
+        return
+    if not node.flow_style:
+        yield _end_of_line(node, text), "".join(f"\n{' ' * column}{entry}" for entry in entries)
+    elif node.value:
+        yield _last_child(node).end_mark.index, "".join(f", {entry}" for entry in entries)
+    else:
+        yield node.end_mark.index - 1, ", ".join(entries)
+
+
+def _last_child(node: yaml.CollectionNode) -> yaml.Node:
+    child: yaml.Node = node.value[-1][1] if isinstance(node, yaml.MappingNode) else node.value[-1]
+    return child
+
+
+def _end_of_line(node: yaml.Node, text: str) -> int:
+    """Return the end of the line that holds the node's last value, after any comment."""
+    while isinstance(node, yaml.CollectionNode) and not node.flow_style:
+        node = _last_child(node)
+    end = (text + "\n").index("\n", node.end_mark.index - 1)
+    return end - 1 if text[end - 1] == "\r" else end
+
+
+def _index_in_original(index: int, original: str, repaired: str) -> int:
+    """Translate a position, given that `as_yaml` may add one space after a line's first key."""
+    *earlier, start_of_line = repaired[:index].split("\n")
+    lines = original.split("\n")
+    line, repaired_line = lines[len(earlier)], repaired.split("\n")[len(earlier)]
+    is_shifted = len(start_of_line) > len(os.path.commonprefix([line, repaired_line]))  # noqa: RUF071
+    added = len(repaired_line) - len(line) if is_shifted else 0
+    return sum(len(each) + 1 for each in lines[: len(earlier)]) + len(start_of_line) - added
