@@ -79,11 +79,11 @@ claim() {
 	{ printf '' >"$DEAD_MAN/$2.$1"; } 2>/dev/null || :
 }
 
-# Set WATCHER, SESSION and BEAT_AGE from the heartbeat. If the watcher is not working, fail and set
+# Set WATCHER, HAS_SESSION and BEAT_AGE from the heartbeat. If the watcher is not working, fail and set
 # WHY_NOT.
 watcher_lives() {
-	WATCHER='' SESSION=no BEAT_AGE='' WHY_NOT='its process has not started'
-	{ read -r WATCHER began beat SESSION _ <"$DEAD_MAN/beat.$ARMING"; } 2>/dev/null || return 1
+	WATCHER='' HAS_SESSION=no BEAT_AGE='' WHY_NOT='its process has not started'
+	{ read -r WATCHER began beat HAS_SESSION _ <"$DEAD_MAN/beat.$ARMING"; } 2>/dev/null || return 1
 	WHY_NOT="its process $WATCHER has exited"
 	is_number "$WATCHER" && is_number "$beat" && read_stat "/proc/$WATCHER" || return 1
 	case $STATE in T | t) WHY_NOT="its process $WATCHER is suspended" && return 1 ;; esac
@@ -125,7 +125,7 @@ say_armed() {
 	say armed_postmaster_pid "$ARMED_PID"
 	say armed_postmaster_started "$ARMED_STARTED"
 	say watcher_pid "$WATCHER"
-	say session "$SESSION"
+	say session "$HAS_SESSION"
 	say beat_age "$BEAT_AGE"
 	say ended "$ENDED"
 }
@@ -218,7 +218,7 @@ start_watcher() {
 	} 2>/dev/null 7<&- | setsid sh -s "$(watcher_name)" >/dev/null 2>&1 7<&- &
 }
 
-watches_in_session() { watcher_lives && [ "$SESSION" = yes ]; }
+watches_in_session() { watcher_lives && [ "$HAS_SESSION" = yes ]; }
 
 # Renew the switch. This touches only the state directory, so a hung data disk cannot cause a missed
 # renewal. The renewal is reported as failed if the watcher is not working.
@@ -276,7 +276,7 @@ describe_lost_watcher() {
 # Report the state of the switch. This needs no epoch and changes nothing.
 verb_dead_man_status() {
 	read_boot
-	WATCHER='' SESSION='' BEAT_AGE=''
+	WATCHER='' HAS_SESSION='' BEAT_AGE=''
 	{ find_dead_man && read_arming; } || say_not_armed
 	lives=yes
 	watcher_lives || lives=no
