@@ -1,4 +1,4 @@
-"""A fence that cannot be proved: no promotion, and every way out of it."""
+"""A failover is blocked while the fence is unproven. These tests cover each way to unblock it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.lab
 
 
 def lost_host(lab):
-    """pg1 hangs, and sshd on its host is out of reach: nothing can be proved there."""
+    """Hang pg1 and block SSH to its host, so that the fence cannot be proven."""
     w = watched(lab)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()

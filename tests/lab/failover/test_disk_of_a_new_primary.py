@@ -1,4 +1,4 @@
-"""What nobody reads any more does not fill the disk of a new primary."""
+"""Unused replication slots must not fill the WAL disk of a new primary."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def small_wal_disk_on_pg2(lab):
 
 
 def backed_up_from_pg1(lab):
-    """As Barman does it, by an address and a slot of its own."""
+    """Stream WAL from pg1 through a dedicated slot, as Barman does."""
     small_wal_disk_on_pg2(lab)
     pg1 = lab.servers[0]
     receive = ["env", f"PGPASSWORD={REPLICATION_PASSWORD}", f"{pg1.bin_dir}/pg_receivewal"]
@@ -46,7 +46,7 @@ def test_the_new_primary_outlives_a_reader_that_does_not_come(lab, prepare):
     w.ledger.wait_for(20)
 
 
-# The new primary lets no replication in from the old one.
+# The new primary rejects replication connections from the old one.
 REFUSES = f"sed -i '1i host replication all 192.0.2.11/32 reject' {DATA_DIR}/pg_hba.conf"
 ON_A_SMALL_DISK = f"""set -e; mkdir /opt/wal; mount -t tmpfs -o size=500m,mode=700 tmpfs /opt/wal
  chown postgres:postgres /opt/wal

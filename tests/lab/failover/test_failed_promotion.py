@@ -1,4 +1,4 @@
-"""A candidate that was asked to promote and does not: it is stopped, and the next one is asked."""
+"""A candidate whose promotion hangs is stopped before the next standby is promoted."""
 
 from __future__ import annotations
 

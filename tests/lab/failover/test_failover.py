@@ -1,4 +1,4 @@
-"""One failover, whole and for real: over SSH, between hosts, under a writing application."""
+"""End-to-end failovers between real hosts, over SSH, while an application writes."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_a_lost_primary_is_replaced_and_no_acknowledged_commit_is_missing(lab, f
 
 
 def rounds_of_pg1(entries):
-    """Why each round began on which a step up to the fence was decided."""
+    """Yield the cause of each probe of pg1 that led to a decision, up to the start of fencing."""
     because = "pg1: probed "
     for entry in entries:
         said = [line for line in entry["seen"] if line.startswith(because)]
@@ -62,9 +62,9 @@ def test_a_killed_primary_is_acted_on_before_the_second_poll(lab):
     w.wait_until_failed_over()
     entries = json.loads(lab.monitor.failoverd("report", "--json").stdout)["entries"]
     first, *_, last = rounds = list(rounds_of_pg1(entries))
-    # The kill may fall into a poll; then that one was the first.
+    # If the kill happens during a scheduled poll, that poll is the first probe.
     assert first in ("because the persistent session ended", "on schedule"), rounds
-    # A look that finds some of its processes still there is followed by another at once.
+    # A probe that still finds some server processes is repeated immediately.
     assert last in ("a second time to confirm the failure", "because the primary is suspect"), (
         rounds
     )

@@ -1,4 +1,4 @@
-"""Every acknowledged commit, failover after failover, with standbys that are far behind."""
+"""Repeated failovers lose no acknowledged commit, even if the standbys lag far behind."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Round = tuple[str, str]
 
 
 def cluster(lab: Lab, standbys: int, **failover: object) -> None:
-    """pg1 and its standbys, watched; nothing waits for a cooldown."""
+    """Start pg1, the given number of standbys and the daemon."""
     first = lab.database_host("pg1", "192.0.2.11")
     first.initdb_primary()
     for number in range(2, standbys + 2):
@@ -51,7 +51,7 @@ def primary_of(lab: Lab) -> DatabaseHost:
 
 
 def failover(lab: Lab, fault: str, replication: str) -> tuple[Account, DatabaseHost]:
-    """One of them, from a cluster that is whole; what the application was promised, and the old."""
+    """Fail the primary of a healthy cluster. Return the commit audit and the old primary."""
     old = primary_of(lab)
     others = [server for server in lab.servers if server is not old]
     lab.monitor.failoverd("ack")
@@ -83,7 +83,7 @@ def failover(lab: Lab, fault: str, replication: str) -> tuple[Account, DatabaseH
 
 
 def what_was_lost(old: DatabaseHost, new: DatabaseHost) -> int:
-    """In bytes, by the disk of the one and the history of the other."""
+    """Return the bytes of WAL on the old primary's disk beyond the new primary's switch point."""
     return max(0, true_end(old, new.timeline - 1) - switch_point(new))
 
 
@@ -115,7 +115,7 @@ def campaign(lab: Lab, standbys: int, rounds: Sequence[Round]) -> None:
 
 
 def rounds_of(count: int) -> list[Round]:
-    """Every fault with either replication, in turn."""
+    """Return `count` rounds that cycle through every fault and replication mode."""
     kinds = [(f, r) for r in (ASYNC, SYNC) for f in (CRASH, HANG, STOP)]
     return [kinds[number % len(kinds)] for number in range(count)]
 

@@ -1,4 +1,4 @@
-"""Observe mode: it watches, acts on nothing, and tells what it would have done and when."""
+"""In observe mode the daemon takes no action and records what it would have done."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is our own fault, or another node's, is never held against the primary."""
+"""A fault of the daemon or of a standby never counts as a failure of the primary."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster of three is turned round and round, by faults and on purpose, and nobody helps."""
+"""A three-node cluster survives alternating crashes and switchovers without an operator."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ EXTRA = {"failover": {"cooldown": "0s", "max_per_day": 1000}, "rejoin_delay": "0
 
 
 def three_behind_both_ways(lab):
-    """An application through HAProxy, and another one through PgBouncer."""
+    """Start three nodes, one application behind HAProxy and another behind PgBouncer."""
     lab.monitor  # noqa: B018 - its key opens the hosts: it comes first
     servers = lab.trio()
     for one in (balancer.Balancer(lab), pooler.Pooler(lab)):
@@ -41,7 +41,7 @@ def three_behind_both_ways(lab):
 
 
 def tell(way: str, account: Account) -> None:
-    """The figures, for whoever runs it with -s."""
+    """Print the outage figures, which `pytest -s` shows."""
     for kind, outages in (
         ("crashes", account.outages_ms[::2]),
         ("switchovers", account.outages_ms[1::2]),

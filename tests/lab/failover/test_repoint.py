@@ -1,4 +1,4 @@
-"""After a failover every other standby streams from the new primary, on its own settings."""
+"""After a failover, the other standbys stream from the new primary with their own settings."""
 
 from __future__ import annotations
 

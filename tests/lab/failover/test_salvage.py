@@ -1,4 +1,4 @@
-"""Salvage over SSH when something comes in between: whatever it is, the loss is known or none."""
+"""When salvage over SSH is disrupted, either nothing is lost or the loss is reported."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign]
 
 
 def behind(lab: Lab, megabytes: int, **failover: object) -> Watched:
-    """A watched pair without synchronous replication, whose standby is so far behind."""
+    """Return an asynchronous pair whose standby lags by `megabytes` of WAL."""
     w = watched(lab, synchronous=False, rate=100, failover=failover)
     hold_back(w.pg1, w.pg2)
     fill(w.pg1, megabytes)

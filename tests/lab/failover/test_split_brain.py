@@ -1,4 +1,4 @@
-"""Two primaries of one origin, really: seen, alerted, counted to the commit, fenced by right."""
+"""A real split brain is detected, reported with its diverged commits, and fenced if allowed."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 LOST = 23
 PATIENT = {"failures": 1000}
-"""Who is cut off is not fenced before somebody has promoted another."""
+"""Detection settings that leave time to promote pg2 by hand before the isolated pg1 is fenced."""
 
 
 def looked_at(lab, w, *, times):
-    """pg1 is looked at so many times more."""
+    """Wait until pg1 has been probed `times` more times."""
 
     def looks():
         return lab.monitor.metric(
@@ -28,11 +28,11 @@ def looked_at(lab, w, *, times):
 
 
 def parted(lab, **sections):
-    """pg1 is cut off and goes on; pg2 was promoted by hand beside it and is followed."""
+    """Isolate pg1, which keeps running, then promote pg2 by hand and wait until it is adopted."""
     w = watched(lab, synchronous=False, rate=50, detection=PATIENT, **sections)
     w.ledger.check(w.pg1, enough=5)
     for host in (w.pg1, w.pg2):
-        # Its own commits would be counted, too.
+        # Autovacuum's commits would be counted as diverged commits.
         host.sql("alter system set autovacuum = off")
         host.sql("select pg_reload_conf()")
     lab.link_down(w.pg1)
@@ -52,7 +52,7 @@ def commits(host, count):
 
 
 def commits_beyond_the_fork(w):
-    """As the harness itself finds them, by the rows that only pg1 has."""
+    """Return the ids of the rows that only pg1 has, as an independent count of diverged commits."""
     there = set(w.pg1.sql("select id from ledger").split())
     return there - set(w.pg2.sql("select id from ledger").split())
 
@@ -93,7 +93,7 @@ def test_an_isolated_primary_that_comes_back_is_alerted_and_its_own_commits_are_
     assert command in text
     shown = w.pg1.run(["sh", "-c", command], user="postgres", check=False).stdout
     assert shown.count("desc: COMMIT ") == len(only_there)
-    # Alert is what was asked for: nobody is touched, for as many polls as there may be.
+    # The policy is to alert only, so no node is stopped, however long this lasts.
     looked_at(lab, w, times=4)
     assert w.pg1.postmaster is not None
     assert not w.pg1.in_recovery
@@ -111,7 +111,7 @@ def test_an_isolated_primary_that_comes_back_is_alerted_and_its_own_commits_are_
 
 @pytest.mark.campaign
 def test_with_fence_the_superseded_one_is_fenced_within_seconds_and_counted_afterwards(lab):
-    """Rule 9: the journal records it as superseded."""
+    """Rule 9: pg1 may be fenced because the journal records it as superseded."""
     w = parted(lab, failover={"on_split_brain": "fence"})
     commits(w.pg1, LOST)
     only_there = commits_beyond_the_fork(w)
@@ -133,7 +133,7 @@ def test_with_fence_the_superseded_one_is_fenced_within_seconds_and_counted_afte
 
 
 def test_with_fence_of_two_that_the_journal_does_not_know_neither_is_touched(lab):
-    """Rule 9: never by its timeline number alone."""
+    """Rule 9: the timeline number alone never justifies fencing a primary."""
     w = watched(lab, synchronous=False, rate=50, failover={"on_split_brain": "fence"})
     w.pg2.pg_ctl("promote", "-w")
     status = lab.monitor.wait_for_state("blocked", 10)
@@ -148,7 +148,7 @@ def test_with_fence_of_two_that_the_journal_does_not_know_neither_is_touched(lab
 
 @pytest.mark.campaign
 def test_a_fenced_one_whose_guard_somebody_took_away_is_fenced_again_by_any_policy(lab):
-    """Rule 9: the journal records it as fenced."""
+    """Rule 9: the journal records pg1 as fenced, so `on_split_brain` does not matter."""
     w = watched(lab, rate=50)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()

@@ -1,4 +1,4 @@
-"""`synchronous: managed` on real servers: dropped, restored, and what a crash then loses."""
+"""`synchronous: managed` removes and restores standbys, which determines what a crash loses."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NAMES = "show synchronous_standby_names"
 
 
 def journaled(lab):
-    """What was written down, in its order."""
+    """Return the sentences of all journal records, oldest first."""
     path = lab.monitor.state / "journal.sqlite3"
     with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as journal:
         entries = journal.execute("select entry from records order by id").fetchall()
@@ -49,7 +49,7 @@ def test_a_lost_standby_is_dropped_and_restored_and_a_crash_then_loses_nothing(l
 
 
 def crashed_while_lowered(lab, *, max_data_loss):
-    """The primary went on alone, and is gone; its standby is back, and lacks that."""
+    """Crash the primary after it has committed without its only standby, then start the standby."""
     failover = {"max_data_loss": max_data_loss, "salvage": False}
     pg1, pg2, _, ledger = watched_with(lab, 1, synchronous_mode="managed", failover=failover)
     pg1.wait_for_sql(NAMES, 'ANY 1 ("pg2")', 20)

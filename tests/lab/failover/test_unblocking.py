@@ -1,4 +1,4 @@
-"""Whatever blocks a failover, what `failoverd status` says to type ends it, typed as it stands."""
+"""For every block reason, the command that `failoverd status` suggests works when pasted."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def somebody_made_it_a_standby(lab):
 
 
 def it_never_worked(lab):
-    """It dies before the first test write of this daemon is answered."""
+    """Kill the primary before the daemon's first test write completes."""
     servers = lab.pair(synchronous=False)
     ledger = lab.app.start_ledger(list(servers), rate=200)
     gate = lab.keep(SqlGate(lab.monitor))
@@ -92,7 +92,7 @@ def it_never_worked(lab):
 
 
 def somebody_made_room_in_its_wal(lab):
-    """The standby can't be given what it lacks, and the old primary would go on without it."""
+    """Delete a WAL segment that the standby still needs, then crash the primary."""
     w = planned(lab, failover={"max_data_loss": "1MB"})
     hold_back(w.pg1, w.pg2)
     first = w.pg1.sql("select pg_walfile_name(pg_current_wal_lsn())")
@@ -112,7 +112,7 @@ def it_is_not_promoted_in_time(lab):
 
 
 def it_is_lost_once_promoted(lab):
-    """Before a test write has shown that it is the primary."""
+    """Lose pg2 after its promotion, before a test write has confirmed it."""
     servers = lab.pair(synchronous=False)
     gate = lab.keep(SqlGate(lab.monitor))
     w = planned(lab, servers=servers, limits={"confirm": "1s"})
@@ -138,18 +138,21 @@ BLOCKED = {
     it_is_not_promoted_in_time: BlockReason.PROMOTION_PENDING,
     it_is_lost_once_promoted: BlockReason.UNCONFIRMED,
 }
-"""LOSS_TOO_LARGE ends as the old primary has started again: unit/cli/test_unblocking.py has it."""
+"""LOSS_TOO_LARGE ends when the old primary restarts.
+
+It is tested in unit/cli/test_unblocking.py.
+"""
 EACH_TIME = {nobody_is_there}
 
 
 def to_do(w: Watched) -> tuple[str, str]:
-    """What is to be typed, and its remark; empty: nothing."""
+    """Return the suggested command and its trailing comment, or two empty strings."""
     found = TO_DO.search(w.lab.monitor.failoverd("status").stdout)
     return (found[1], found[2] or "") if found else ("", "")
 
 
 def types(w: Watched, line: str, note: str) -> None:
-    """At a terminal, and confirms it; or on the host that the line names."""
+    """Run the command on the host that its comment names, or else in a terminal on the monitor."""
     there = re.match(r"on (\w+), as the owner", note)
     if there:
         of(w, there[1]).run(["sh", "-ec", line], user="postgres")
