@@ -10,7 +10,7 @@ from tests.lab.harness.host import UNPRIVILEGED
 pytestmark = pytest.mark.lab
 
 
-def lost_host(lab):
+def blocked_without_fence_proof(lab):
     """Hang pg1 and block SSH to its host, so that the fence cannot be proven."""
     w = watched(lab)
     lab.drop(lab.monitor, w.pg1, 22)
@@ -23,8 +23,8 @@ def lost_host(lab):
     return w
 
 
-def test_it_goes_on_by_itself_when_the_proof_can_be_had(lab):
-    w = lost_host(lab)
+def test_blocked_failover_continues_when_ssh_returns(lab):
+    w = blocked_without_fence_proof(lab)
     lab.heal()
     w.wait_until_failed_over(60)
     assert w.pg1.processes("postgres") == []
@@ -32,8 +32,8 @@ def test_it_goes_on_by_itself_when_the_proof_can_be_had(lab):
     assert w.ledger.check(w.pg2).lost == ()
 
 
-def test_it_takes_the_guard_back_when_the_primary_is_well_again(lab):
-    w = lost_host(lab)
+def test_blocked_failover_is_cancelled_when_primary_recovers(lab):
+    w = blocked_without_fence_proof(lab)
     w.pg1.sigcont_all()
     lab.heal()
     w.wait(
@@ -48,8 +48,8 @@ def test_it_takes_the_guard_back_when_the_primary_is_well_again(lab):
     assert w.ledger.check(w.pg1).lost == ()
 
 
-def test_an_operator_may_vouch_for_it(lab):
-    w = lost_host(lab)
+def test_confirm_fenced_unblocks_failover(lab):
+    w = blocked_without_fence_proof(lab)
     refused = lab.monitor.failoverd(
         "confirm-fenced", "pg2", "--reason", "typo", "--yes", check=False
     )

@@ -36,7 +36,7 @@ def backed_up_from_pg1(lab):
 
 
 @pytest.mark.parametrize("prepare", [small_wal_disk_on_pg2, backed_up_from_pg1])
-def test_the_new_primary_outlives_a_reader_that_does_not_come(lab, prepare):
+def test_absent_wal_consumer_does_not_fill_new_primary(lab, prepare):
     w = watched(lab, synchronous=False, rate=20, prepare=prepare)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
@@ -53,7 +53,7 @@ ON_A_SMALL_DISK = f"""set -e; mkdir /opt/wal; mount -t tmpfs -o size=500m,mode=7
  cp -a {DATA_DIR}/pg_wal/. /opt/wal/; rm -r {DATA_DIR}/pg_wal; ln -s /opt/wal {DATA_DIR}/pg_wal"""
 
 
-def test_a_way_back_that_has_failed_does_not_fill_the_new_primary(lab):
+def test_failed_rejoin_does_not_fill_new_primary(lab):
     pg1, pg2 = lab.pair(synchronous=False)
     for host in (pg1, pg2):
         host.configure(LITTLE_WAL)

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.lab
 
 
 @pytest.mark.campaign
-def test_a_candidate_that_hangs_is_stopped_and_the_next_one_takes_over(lab):
+def test_hung_candidate_is_stopped_and_next_standby_is_promoted(lab):
     pg1, pg2, (pg3,), ledger = watched_with(
         lab, 2, synchronous="ANY 2 (pg2, pg3)", limits={"promote": "2s"}
     )

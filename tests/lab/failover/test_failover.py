@@ -18,7 +18,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_lost_primary_is_replaced_and_no_acknowledged_commit_is_missing(lab, fault):
+def test_failed_primary_is_replaced_without_losing_commits(lab, fault):
     w = watched(lab)
     FAULTS[fault](w.pg1)
     w.wait_until_failed_over()
@@ -39,46 +39,46 @@ def test_a_lost_primary_is_replaced_and_no_acknowledged_commit_is_missing(lab, f
         ("confirming", "settling"),
         ("settling", "watching"),
     ):
-        seen = lab.monitor.metric(
+        count = lab.monitor.metric(
             "failoverd_state_transitions_total",
             from_state=before, to_state=after, trigger="automatic",
         )  # fmt: skip
-        assert seen == 1, (before, after)
+        assert count == 1, (before, after)
 
 
-def rounds_of_pg1(entries):
+def probe_causes(entries):
     """Yield the cause of each probe of pg1 that led to a decision, up to the start of fencing."""
-    because = "pg1: probed "
+    prefix = "pg1: probed "
     for entry in entries:
-        said = [line for line in entry["seen"] if line.startswith(because)]
-        yield said[0].removeprefix(because) if said else "on schedule"
+        lines = [line for line in entry["seen"] if line.startswith(prefix)]
+        yield lines[0].removeprefix(prefix) if lines else "on schedule"
         if entry["to_state"] == "fencing":
             return
 
 
-def test_a_killed_primary_is_acted_on_before_the_second_poll(lab):
+def test_killed_primary_is_fenced_before_second_poll(lab):
     w = watched(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     entries = json.loads(lab.monitor.failoverd("report", "--json").stdout)["entries"]
-    first, *_, last = rounds = list(rounds_of_pg1(entries))
+    first, *_, last = causes = list(probe_causes(entries))
     # If the kill happens during a scheduled poll, that poll is the first probe.
-    assert first in ("because the persistent session ended", "on schedule"), rounds
+    assert first in ("because the persistent session ended", "on schedule"), causes
     # A probe that still finds some server processes is repeated immediately.
     assert last in ("a second time to confirm the failure", "because the primary is suspect"), (
-        rounds
+        causes
     )
-    assert rounds.count("on schedule") <= 1, rounds
+    assert causes.count("on schedule") <= 1, causes
     w.ledger.wait_for(600)
     assert w.ledger.check(w.pg2).lost == ()
 
 
-def test_the_report_proves_each_line_of_the_manual_procedure(lab):
+def test_report_has_evidence_for_each_failover_step(lab):
     w = watched(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     report = lab.monitor.failoverd("report", "--full").stdout
-    for words in (
+    for expected in (
         "Fenced pg1: no PostgreSQL processes remain",
         "standby.signal",
         "pg_promote",
@@ -90,7 +90,7 @@ def test_the_report_proves_each_line_of_the_manual_procedure(lab):
         "pg2 has all of pg1's WAL",
         "redirect: not configured",
     ):
-        assert words in report, words
+        assert expected in report, expected
     document = json.loads(lab.monitor.failoverd("report", "--json").stdout)
     runs = json.dumps(document)
     assert '"duration_s"' in runs
@@ -101,7 +101,7 @@ def test_the_report_proves_each_line_of_the_manual_procedure(lab):
     assert "promoting" in lab.monitor.failoverd("report", "--svg").stdout
 
 
-def test_where_the_role_may_not_promote_the_owner_of_the_data_directory_does(lab):
+def test_promotion_falls_back_to_ssh_without_pg_promote_privilege(lab):
     w = watched(lab)
     w.pg1.sql("revoke execute on function pg_promote(boolean, integer) from failoverd")
     w.pg1.sql("revoke execute on function pg_promote(boolean, integer) from public")
@@ -115,7 +115,7 @@ def test_where_the_role_may_not_promote_the_owner_of_the_data_directory_does(lab
     assert w.ledger.check(w.pg2).lost == ()
 
 
-def test_the_old_primary_started_again_by_hand_is_read_only(lab):
+def test_old_primary_started_by_hand_is_read_only(lab):
     w = watched(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
@@ -126,7 +126,7 @@ def test_the_old_primary_started_again_by_hand_is_read_only(lab):
     assert not w.pg2.in_recovery
 
 
-def test_a_primary_that_answers_again_before_the_threshold_is_left_alone(lab):
+def test_primary_that_recovers_before_threshold_is_not_fenced(lab):
     w = watched(lab)
     w.pg1.sigstop_all()
     lab.monitor.wait_for_state("suspect", 10)
@@ -147,7 +147,7 @@ def test_a_primary_that_answers_again_before_the_threshold_is_left_alone(lab):
     assert "timed out" in report
 
 
-def test_a_primary_that_only_the_monitor_cannot_reach_is_left_alone(lab):
+def test_primary_unreachable_only_from_monitor_is_not_fenced(lab):
     w = watched(lab)
     lab.part(lab.monitor, w.pg1)
     w.wait(lambda: w.status()["diagnosis"] == "partitioned", 15, "it is partitioned")
@@ -160,7 +160,7 @@ def test_a_primary_that_only_the_monitor_cannot_reach_is_left_alone(lab):
     assert w.ledger.check(w.pg1).lost == ()
 
 
-def test_with_nobody_to_take_over_the_primary_is_not_touched(lab):
+def test_primary_is_not_fenced_without_candidate(lab):
     w = watched(lab, synchronous=False)
     w.pg2.pg_ctl_stop("immediate")
     w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 10, "pg2 is down")
@@ -178,7 +178,7 @@ def test_with_nobody_to_take_over_the_primary_is_not_touched(lab):
     assert not w.pg2.in_recovery
 
 
-def test_a_second_failover_waits_for_the_cooldown_unless_it_is_acknowledged(lab):
+def test_failover_starts_cooldown_and_ack_ends_it(lab):
     w = watched(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()

@@ -82,12 +82,12 @@ def failover(lab: Lab, fault: str, replication: str) -> tuple[Account, DatabaseH
     return ledger.check(new, enough=300), old
 
 
-def what_was_lost(old: DatabaseHost, new: DatabaseHost) -> int:
+def lost_bytes(old: DatabaseHost, new: DatabaseHost) -> int:
     """Return the bytes of WAL on the old primary's disk beyond the new primary's switch point."""
     return max(0, true_end(old, new.timeline - 1) - switch_point(new))
 
 
-def whole_again(lab: Lab) -> None:
+def rebuild_standbys(lab: Lab) -> None:
     release(lab)
     new = primary_of(lab)
     new.sql("drop table if exists filling; checkpoint")
@@ -100,16 +100,16 @@ def campaign(lab: Lab, standbys: int, rounds: Sequence[Round]) -> None:
     cluster(lab, standbys)
     for number, (fault, replication) in enumerate(rounds, 1):
         if number > 1:
-            whole_again(lab)
-        which = f"round {number}: {fault}, {replication}"
+            rebuild_standbys(lab)
+        label = f"round {number}: {fault}, {replication}"
         account, old = failover(lab, fault, replication)
         new = primary_of(lab)
-        assert account.lost == (), which
-        assert what_was_lost(old, new) == 0, which
-        assert lab.monitor.metric("failoverd_wal_lost_bytes") == 0, which
-        assert lab.monitor.metric("failoverd_wal_lost_exact") == 1, which
+        assert account.lost == (), label
+        assert lost_bytes(old, new) == 0, label
+        assert lab.monitor.metric("failoverd_wal_lost_bytes") == 0, label
+        assert lab.monitor.metric("failoverd_wal_lost_exact") == 1, label
         sys.stdout.write(
-            f"{standbys} standbys, {which}: {account.acknowledged} commits, none lost;"
+            f"{standbys} standbys, {label}: {account.acknowledged} commits, none lost;"
             f" nobody wrote for {account.outage_ms:.0f} ms\n"
         )
 
@@ -121,7 +121,7 @@ def rounds_of(count: int) -> list[Round]:
 
 
 @pytest.mark.timeout(300)
-def test_nothing_acknowledged_is_lost_with_one_standby(lab):
+def test_three_failovers_with_one_standby_lose_no_commits(lab):
     campaign(lab, 1, [(CRASH, ASYNC), (HANG, ASYNC), (STOP, SYNC)])
     assert lab.monitor.metric("failoverd_wal_salvaged_bytes_total") > 2 * LAG_MB * 1000 * 1000
 
@@ -129,16 +129,16 @@ def test_nothing_acknowledged_is_lost_with_one_standby(lab):
 @pytest.mark.campaign
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(("standbys", "count"), [(1, 24), (2, 14), (3, 12)])
-def test_nothing_acknowledged_is_lost_in_fifty_failovers(lab, standbys, count):
+def test_fifty_failovers_lose_no_commits(lab, standbys, count):
     campaign(lab, standbys, rounds_of(count))
 
 
-def test_without_salvage_the_same_crash_loses_commits_and_the_loss_is_told_to_the_byte(lab):
+def test_crash_without_salvage_loses_commits_and_reports_exact_loss(lab):
     cluster(lab, 1, salvage=False, max_data_loss="1GB")
     account, old = failover(lab, CRASH, ASYNC)
     new = primary_of(lab)
     assert account.lost != ()
-    lost = what_was_lost(old, new)
+    lost = lost_bytes(old, new)
     assert lost > LAG_MB * 1000 * 1000
     assert lab.monitor.metric("failoverd_wal_lost_bytes") == lost
     assert lab.monitor.metric("failoverd_wal_lost_exact") == 1

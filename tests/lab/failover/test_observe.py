@@ -11,23 +11,23 @@ from tests.lab.harness.cluster import watched
 pytestmark = pytest.mark.lab
 
 
-def entries_of(lab):
-    told = json.loads(lab.monitor.failoverd("history", "--json").stdout)
-    return [one for one in told if one["outcome"] == "observed"]
+def observed_incidents(lab):
+    history = json.loads(lab.monitor.failoverd("history", "--json").stdout)
+    return [incident for incident in history if incident["outcome"] == "observed"]
 
 
 @pytest.mark.campaign
-def test_beside_another_tool_it_says_what_it_would_have_done_and_follows_what_was_done(lab):
+def test_observe_mode_reports_intended_failover_and_follows_external_promotion(lab):
     w = watched(lab, synchronous=False, failover={"mode": "observe"})
     w.pg1.kill9_postmaster()
-    (would,) = lab.monitor.wait_until(
-        lambda: entries_of(lab), 15, "it says what it would have done"
+    (observed,) = lab.monitor.wait_until(
+        lambda: observed_incidents(lab), 15, "it says what it would have done"
     )
-    report = lab.monitor.failoverd("report", would["id"], "--full").stdout
+    report = lab.monitor.failoverd("report", observed["id"], "--full").stdout
     assert "failoverd would fail over from pg1 to pg2" in report
-    assert would["diagnosis"] == "crashed"
-    assert "failoverd would fail over from pg1 to pg2" in would["sentence"]
-    assert "pg2" in would["sentence"]
+    assert observed["diagnosis"] == "crashed"
+    assert "failoverd would fail over from pg1 to pg2" in observed["sentence"]
+    assert "pg2" in observed["sentence"]
     assert w.failovers_begun() == 0
     assert not (w.pg1.data / "standby.signal").exists()
     assert w.pg2.in_recovery
@@ -39,4 +39,4 @@ def test_beside_another_tool_it_says_what_it_would_have_done_and_follows_what_wa
     w.pg2.sql("select pg_promote()")
     w.wait_until_failed_over()
     assert w.failovers_begun() == 0
-    assert len(entries_of(lab)) == 1
+    assert len(observed_incidents(lab)) == 1

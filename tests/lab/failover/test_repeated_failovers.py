@@ -21,12 +21,12 @@ TURNS = 50
 EXTRA = {"failover": {"cooldown": "0s", "max_per_day": 1000}, "rejoin_delay": "0s"}
 
 
-def three_behind_both_ways(lab):
+def trio_behind_haproxy_and_pgbouncer(lab):
     """Start three nodes, one application behind HAProxy and another behind PgBouncer."""
-    lab.monitor  # noqa: B018 - its key opens the hosts: it comes first
+    lab.monitor  # noqa: B018 - create the monitor first, because the hosts authorize its key
     servers = lab.trio()
-    for one in (balancer.Balancer(lab), pooler.Pooler(lab)):
-        one.start()
+    for proxy in (balancer.Balancer(lab), pooler.Pooler(lab)):
+        proxy.start()
     lab.monitor.private_file("replication", REPLICATION_PASSWORD + "\n")
     targets = [balancer.target(), pooler.target(lab)]
     lab.monitor.write_config(lab.servers, redirect=targets, replication=REPLICATION, **EXTRA)
@@ -40,22 +40,22 @@ def three_behind_both_ways(lab):
     return Watched(lab, servers[0], servers[1], daemon, ledgers[0]), ledgers
 
 
-def tell(way: str, account: Account) -> None:
+def print_outages(route: str, account: Account) -> None:
     """Print the outage figures, which `pytest -s` shows."""
     for kind, outages in (
         ("crashes", account.outages_ms[::2]),
         ("switchovers", account.outages_ms[1::2]),
     ):
         sys.stdout.write(
-            f"{way}, {len(outages)} {kind}: nobody wrote for {statistics.median(outages):.0f} ms"
+            f"{route}, {len(outages)} {kind}: nobody wrote for {statistics.median(outages):.0f} ms"
             f" (median), {max(outages):.0f} ms (longest); {account.acknowledged} commits in all\n"
         )
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(3600)
-def test_turned_round_nothing_is_lost_and_everything_streams_again_each_time(lab):
-    w, ledgers = three_behind_both_ways(lab)
+def test_alternating_crashes_and_switchovers_lose_no_commits(lab):
+    w, ledgers = trio_behind_haproxy_and_pgbouncer(lab)
     for turn in range(TURNS):
         before = w.status()["primary"]
         w.wait(lambda: not w.status()["switchover_obstacles"], 60, "a switchover could begin")
@@ -74,9 +74,9 @@ def test_turned_round_nothing_is_lost_and_everything_streams_again_each_time(lab
         for ledger in ledgers:
             ledger.wait_for(20, 60)
     primary = of(w, w.status()["primary"])
-    for way, ledger in zip(("HAProxy", "PgBouncer"), ledgers, strict=True):
+    for route, ledger in zip(("HAProxy", "PgBouncer"), ledgers, strict=True):
         account = ledger.check(primary, enough=20 * TURNS)
-        tell(way, account)
+        print_outages(route, account)
         assert account.lost == ()
         assert account.timelines == tuple(sorted(set(account.timelines)))
     assert w.status()["timeline"] == TURNS + 1

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.lab
 @pytest.mark.parametrize(
     ("standbys", "synchronous"), [(2, ""), (3, "ANY 1 (pg2, pg3, pg4)")], ids=["two", "three"]
 )
-def test_the_others_stream_from_the_new_primary_by_themselves(lab, standbys, synchronous):
+def test_other_standbys_are_repointed_to_new_primary(lab, standbys, synchronous):
     pg1, _, _, ledger = watched_with(lab, standbys, synchronous=synchronous)
     pg1.kill9_postmaster()
     primary = new_primary(lab)
@@ -26,7 +26,7 @@ def test_the_others_stream_from_the_new_primary_by_themselves(lab, standbys, syn
     assert primary.sql("select timeline_id from pg_control_checkpoint()") == "2"
 
 
-def test_a_standby_that_comes_back_late_is_led_to_the_new_primary(lab):
+def test_standby_that_returns_after_failover_is_repointed(lab):
     pg1, _, (pg3,), ledger = watched_with(lab, 2)
     pg3.pg_ctl_stop("fast")
     lab.monitor.wait_until(

@@ -11,7 +11,7 @@ from tests.lab.harness.lab import Lab
 pytestmark = [pytest.mark.lab, pytest.mark.campaign]
 
 
-def behind(lab: Lab, megabytes: int, **failover: object) -> Watched:
+def lagging_pair(lab: Lab, megabytes: int, **failover: object) -> Watched:
     """Return an asynchronous pair whose standby lags by `megabytes` of WAL."""
     w = watched(lab, synchronous=False, rate=100, failover=failover)
     hold_back(w.pg1, w.pg2)
@@ -20,38 +20,38 @@ def behind(lab: Lab, megabytes: int, **failover: object) -> Watched:
     return w
 
 
-def nothing_lost(w: Watched) -> None:
+def assert_nothing_lost(w: Watched) -> None:
     w.wait_until_failed_over(60)
     w.ledger.wait_for(100, 30)
     assert w.ledger.check(w.pg2, enough=200).lost == ()
     assert switch_point(w.pg2) == true_end(w.pg1, 1)
 
 
-def some_has_arrived(w: Watched) -> bool:
-    return "may lack (" in w.status()["sentence"]  # so much of so much
+def salvage_has_progressed(w: Watched) -> bool:
+    return "may lack (" in w.status()["sentence"]  # The parentheses hold the progress.
 
 
-def test_a_daemon_that_is_killed_in_the_middle_goes_on_behind_what_has_arrived(lab):
-    w = behind(lab, 60, salvage_rate="3MB")
+def test_salvage_resumes_after_daemon_is_killed(lab):
+    w = lagging_pair(lab, 60, salvage_rate="3MB")
     w.pg1.kill9_all()
-    w.wait(lambda: some_has_arrived(w), 30, "some of it has arrived")
+    w.wait(lambda: salvage_has_progressed(w), 30, "some of it has arrived")
     w.daemon.kill()
     w.restart()
-    nothing_lost(w)
+    assert_nothing_lost(w)
     assert lab.monitor.metric("failoverd_wal_salvaged_bytes_total") < 50 * 1024 * 1024
 
 
-def test_a_connection_that_is_cut_in_the_middle_is_made_anew(lab):
-    w = behind(lab, 60, salvage_rate="3MB")
+def test_salvage_reconnects_after_ssh_connection_is_reset(lab):
+    w = lagging_pair(lab, 60, salvage_rate="3MB")
     w.pg1.kill9_all()
-    w.wait(lambda: some_has_arrived(w), 30, "some of it has arrived")
+    w.wait(lambda: salvage_has_progressed(w), 30, "some of it has arrived")
     lab.network.cut_sessions(lab.monitor, w.pg2, 22)
-    nothing_lost(w)
+    assert_nothing_lost(w)
     assert "is missing WAL up to" in lab.monitor.failoverd("report", "--full").stdout
 
 
-def test_what_is_lost_is_measured_when_the_disk_can_be_read_again(lab):
-    w = behind(lab, 3)
+def test_estimated_loss_becomes_exact_when_wal_is_readable_again(lab):
+    w = lagging_pair(lab, 3)
     wal, away = w.pg1.data / "pg_wal", w.pg1.data / "pg_wal.away"
     w.wait(lambda: w.status()["nodes"]["pg2"]["lag_bytes"] > 3_000_000, 10, "the lag is seen")
     wal.rename(away)
@@ -67,12 +67,12 @@ def test_what_is_lost_is_measured_when_the_disk_can_be_read_again(lab):
     lost = true_end(w.pg1, 1) - switch_point(w.pg2)
     assert 3_000_000 < lost <= estimated
     assert lab.monitor.metric("failoverd_wal_lost_bytes") == lost
-    told = lab.monitor.failoverd("report", "1", "--full").stdout
-    assert "Proven (in bytes of WAL, not in commits): " in told
+    final_report = lab.monitor.failoverd("report", "1", "--full").stdout
+    assert "Proven (in bytes of WAL, not in commits): " in final_report
 
 
-def test_zero_is_proof_or_no_promotion(lab):
-    w = behind(lab, 1, max_data_loss="0")
+def test_zero_max_data_loss_blocks_promotion_while_wal_is_unreadable(lab):
+    w = lagging_pair(lab, 1, max_data_loss="0")
     (w.pg1.data / "pg_wal").rename(w.pg1.data / "pg_wal.away")
     w.pg1.kill9_all()
     w.wait(
@@ -86,7 +86,7 @@ def test_zero_is_proof_or_no_promotion(lab):
     assert w.pg2.in_recovery
     (w.pg1.data / "pg_wal.away").rename(w.pg1.data / "pg_wal")
     w.wait(lambda: w.status()["state"] == "watching", 60, "somebody is the primary")
-    account = w.ledger
-    account.wait_for(50, 30)
+    ledger = w.ledger
+    ledger.wait_for(50, 30)
     primary = w.pg1 if w.pg2.in_recovery else w.pg2
-    assert account.check(primary, enough=100).lost == ()
+    assert ledger.check(primary, enough=100).lost == ()

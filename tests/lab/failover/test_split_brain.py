@@ -15,19 +15,19 @@ PATIENT = {"failures": 1000}
 """Detection settings that leave time to promote pg2 by hand before the isolated pg1 is fenced."""
 
 
-def looked_at(lab, w, *, times):
+def wait_for_probes(lab, w, *, times):
     """Wait until pg1 has been probed `times` more times."""
 
-    def looks():
+    def probe_count():
         return lab.monitor.metric(
             "failoverd_probe_duration_seconds_count", node="pg1", kind="fresh"
         )
 
-    seen = looks()
-    w.wait(lambda: looks() >= seen + times, 20, f"it was looked at {times} times more")
+    before = probe_count()
+    w.wait(lambda: probe_count() >= before + times, 20, f"it was looked at {times} times more")
 
 
-def parted(lab, **sections):
+def isolate_pg1_and_promote_pg2(lab, **sections):
     """Isolate pg1, which keeps running, then promote pg2 by hand and wait until it is adopted."""
     w = watched(lab, synchronous=False, rate=50, detection=PATIENT, **sections)
     w.ledger.check(w.pg1, enough=5)
@@ -53,23 +53,23 @@ def commits(host, count):
 
 def commits_beyond_the_fork(w):
     """Return the ids of the rows that only pg1 has, as an independent count of diverged commits."""
-    there = set(w.pg1.sql("select id from ledger").split())
-    return there - set(w.pg2.sql("select id from ledger").split())
+    on_pg1 = set(w.pg1.sql("select id from ledger").split())
+    return on_pg1 - set(w.pg2.sql("select id from ledger").split())
 
 
-def the_report(lab):
+def read_report(lab):
     text = lab.monitor.failoverd("report", "--full").stdout
     return text, json.loads(lab.monitor.failoverd("report", "--json").stdout)
 
 
-def test_an_isolated_primary_that_comes_back_is_alerted_and_its_own_commits_are_counted(lab):
-    w = parted(lab)
+def test_returning_isolated_primary_raises_alert_and_diverged_commits_are_counted(lab):
+    w = isolate_pg1_and_promote_pg2(lab)
     commits(w.pg1, LOST)
     w.wait(lambda: w.status()["nodes"]["pg1"]["up"] is False, 10, "pg1 is out of sight")
     only_there = commits_beyond_the_fork(w)
     assert len(only_there) >= LOST
-    rounds = w.status()["nodes"]["pg1"]
-    assert rounds["role"] == "unknown"
+    node = w.status()["nodes"]["pg1"]
+    assert node["role"] == "unknown"
     lab.heal()
     status = lab.monitor.wait_for_state("blocked", 20)
     assert status["blocked"]["reason"] == "split_brain"
@@ -78,23 +78,23 @@ def test_an_isolated_primary_that_comes_back_is_alerted_and_its_own_commits_are_
     assert lab.monitor.metric("failoverd_blocked", reason="split_brain") == 1
     assert lab.monitor.metric("failoverd_diagnosis", diagnosis="split_brain") == 1
     assert lab.monitor.metric("failoverd_split_brains_total") == 1
-    said = [line for line in w.daemon.log_text.splitlines() if '"level": "error"' in line]
-    assert any("pg1 (timeline 1) and pg2 (timeline 2) accept writes" in line for line in said)
-    found = w.wait(lambda: w.status()["nodes"]["pg1"]["divergence"], 20, "it is counted")
-    assert found["commits"] == len(only_there)
-    assert found["complete"]
-    assert found["running"]
-    assert found["wal_bytes"] > 0
+    errors = [line for line in w.daemon.log_text.splitlines() if '"level": "error"' in line]
+    assert any("pg1 (timeline 1) and pg2 (timeline 2) are accepting" in line for line in errors)
+    divergence = w.wait(lambda: w.status()["nodes"]["pg1"]["divergence"], 20, "it is counted")
+    assert divergence["commits"] == len(only_there)
+    assert divergence["complete"]
+    assert divergence["running"]
+    assert divergence["wal_bytes"] > 0
     assert lab.monitor.metric("failoverd_diverged_commits", node="pg1") == len(only_there)
-    text, document = the_report(lab)
+    text, document = read_report(lab)
     assert document["outcome"] == "split_brain"
     assert f"pg1 has {len(only_there)} transactions" in text
-    (command,) = found["commands"]
+    (command,) = divergence["commands"]
     assert command in text
-    shown = w.pg1.run(["sh", "-c", command], user="postgres", check=False).stdout
-    assert shown.count("desc: COMMIT ") == len(only_there)
+    waldump = w.pg1.run(["sh", "-c", command], user="postgres", check=False).stdout
+    assert waldump.count("desc: COMMIT ") == len(only_there)
     # The policy is to alert only, so no node is stopped, however long this lasts.
-    looked_at(lab, w, times=4)
+    wait_for_probes(lab, w, times=4)
     assert w.pg1.postmaster is not None
     assert not w.pg1.in_recovery
     lab.monitor.failoverd("fence", "pg1", "--yes")
@@ -110,9 +110,9 @@ def test_an_isolated_primary_that_comes_back_is_alerted_and_its_own_commits_are_
 
 
 @pytest.mark.campaign
-def test_with_fence_the_superseded_one_is_fenced_within_seconds_and_counted_afterwards(lab):
+def test_fence_policy_stops_superseded_primary_and_counts_its_commits(lab):
     """Rule 9: pg1 may be fenced because the journal records it as superseded."""
-    w = parted(lab, failover={"on_split_brain": "fence"})
+    w = isolate_pg1_and_promote_pg2(lab, failover={"on_split_brain": "fence"})
     commits(w.pg1, LOST)
     only_there = commits_beyond_the_fork(w)
     lab.heal()
@@ -127,19 +127,19 @@ def test_with_fence_the_superseded_one_is_fenced_within_seconds_and_counted_afte
     )
     assert final["commits"] == len(only_there)
     w.wait(lambda: w.status()["state"] == "watching", 20, "pg2 is watched")
-    text, document = the_report(lab)
+    text, document = read_report(lab)
     assert document["outcome"] == "split_brain"
     assert f"pg1 has {len(only_there)} transactions" in text
 
 
-def test_with_fence_of_two_that_the_journal_does_not_know_neither_is_touched(lab):
+def test_fence_policy_stops_neither_primary_without_journal_record(lab):
     """Rule 9: the timeline number alone never justifies fencing a primary."""
     w = watched(lab, synchronous=False, rate=50, failover={"on_split_brain": "fence"})
     w.pg2.pg_ctl("promote", "-w")
     status = lab.monitor.wait_for_state("blocked", 10)
     assert status["blocked"]["reason"] == "split_brain"
     w.wait(lambda: w.status()["nodes"]["pg1"]["divergence"], 20, "it is counted")
-    looked_at(lab, w, times=5)
+    wait_for_probes(lab, w, times=5)
     for host in (w.pg1, w.pg2):
         assert host.postmaster is not None
         assert not host.in_recovery
@@ -147,7 +147,7 @@ def test_with_fence_of_two_that_the_journal_does_not_know_neither_is_touched(lab
 
 
 @pytest.mark.campaign
-def test_a_fenced_one_whose_guard_somebody_took_away_is_fenced_again_by_any_policy(lab):
+def test_old_primary_started_without_guard_is_fenced_again(lab):
     """Rule 9: the journal records pg1 as fenced, so `on_split_brain` does not matter."""
     w = watched(lab, rate=50)
     w.pg1.kill9_postmaster()

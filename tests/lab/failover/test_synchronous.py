@@ -22,7 +22,7 @@ def journaled(lab):
     return [json.loads(entry)["sentence"] for (entry,) in entries]
 
 
-def test_a_lost_standby_is_dropped_and_restored_and_a_crash_then_loses_nothing(lab):
+def test_lost_standby_is_removed_and_restored_and_later_crash_loses_nothing(lab):
     pg1, _, (pg3,), ledger = watched_with(lab, 2, synchronous_mode="managed")
     pg1.wait_for_sql(NAMES, 'ANY 1 ("pg2", "pg3")', 20)
     pg3.pg_ctl_stop("immediate")
@@ -48,7 +48,7 @@ def test_a_lost_standby_is_dropped_and_restored_and_a_crash_then_loses_nothing(l
     assert ledger.check(primary, enough=100).lost == ()
 
 
-def crashed_while_lowered(lab, *, max_data_loss):
+def crash_while_asynchronous(lab, *, max_data_loss):
     """Crash the primary after it has committed without its only standby, then start the standby."""
     failover = {"max_data_loss": max_data_loss, "salvage": False}
     pg1, pg2, _, ledger = watched_with(lab, 1, synchronous_mode="managed", failover=failover)
@@ -62,8 +62,8 @@ def crashed_while_lowered(lab, *, max_data_loss):
 
 
 @pytest.mark.campaign
-def test_a_crash_while_it_is_lowered_promotes_within_the_loss_that_is_configured_and_says_so(lab):
-    _, pg2, ledger = crashed_while_lowered(lab, max_data_loss="16MB")
+def test_crash_while_asynchronous_promotes_within_max_data_loss_and_reports_loss(lab):
+    _, pg2, ledger = crash_while_asynchronous(lab, max_data_loss="16MB")
     assert new_primary(lab, 60) is pg2
     ledger.wait_for_node("pg2", 15)
     report = lab.monitor.failoverd("report", "--full").stdout
@@ -73,8 +73,8 @@ def test_a_crash_while_it_is_lowered_promotes_within_the_loss_that_is_configured
 
 
 @pytest.mark.campaign
-def test_a_crash_while_it_is_lowered_promotes_nobody_unless_an_operator_accepts_the_loss(lab):
-    pg1, pg2, ledger = crashed_while_lowered(lab, max_data_loss="0")
+def test_crash_while_asynchronous_blocks_until_operator_accepts_loss(lab):
+    pg1, pg2, ledger = crash_while_asynchronous(lab, max_data_loss="0")
     lab.monitor.wait_until(
         lambda: (
             (s := lab.monitor.status())["state"] == "blocked"

@@ -22,14 +22,14 @@ TO_DO = re.compile(r"^To do: (?:.*(?:then|or): )?(.*?)(?:   # (.*))?$", re.MULTI
 HOLDS = "while [ ! -e /opt/go ]; do sleep 0.1; done"
 
 
-def its_host_is_silent(lab):
+def ssh_is_unreachable(lab):
     w = planned(lab)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.kill9_all()
     return w
 
 
-def nobody_is_there(lab):
+def standby_is_down(lab):
     w = planned(lab)
     w.pg2.pg_ctl_stop("fast")
     w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 20, "pg2 is down")
@@ -37,7 +37,7 @@ def nobody_is_there(lab):
     return w
 
 
-def its_disk_cannot_be_read(lab):
+def wal_is_unreadable(lab):
     w = planned(lab, failover={"max_data_loss": "1MB"})
     hold_back(w.pg1, w.pg2)
     fill(w.pg1, 20)
@@ -48,7 +48,7 @@ def its_disk_cannot_be_read(lab):
     return w
 
 
-def it_is_the_second_one(lab, **failover):
+def second_crash_within_cooldown(lab, **failover):
     w = planned(lab, failover=failover)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
@@ -57,17 +57,17 @@ def it_is_the_second_one(lab, **failover):
     return w
 
 
-def there_was_one_today(lab):
-    return it_is_the_second_one(lab, cooldown="1s", max_per_day=1)
+def daily_limit_is_reached(lab):
+    return second_crash_within_cooldown(lab, cooldown="1s", max_per_day=1)
 
 
-def somebody_promoted_the_other(lab):
+def standby_was_promoted_by_hand(lab):
     w = planned(lab)
     w.pg2.sql("select pg_promote()")
     return w
 
 
-def somebody_made_it_a_standby(lab):
+def primary_was_demoted_by_hand(lab):
     w = planned(lab)
     w.daemon.stop()
     w.pg1.pg_ctl_stop("fast")
@@ -77,7 +77,7 @@ def somebody_made_it_a_standby(lab):
     return w
 
 
-def it_never_worked(lab):
+def primary_was_never_healthy(lab):
     """Kill the primary before the daemon's first test write completes."""
     servers = lab.pair(synchronous=False)
     ledger = lab.app.start_ledger(list(servers), rate=200)
@@ -91,7 +91,7 @@ def it_never_worked(lab):
     return w
 
 
-def somebody_made_room_in_its_wal(lab):
+def wal_segment_was_deleted(lab):
     """Delete a WAL segment that the standby still needs, then crash the primary."""
     w = planned(lab, failover={"max_data_loss": "1MB"})
     hold_back(w.pg1, w.pg2)
@@ -103,7 +103,7 @@ def somebody_made_room_in_its_wal(lab):
     return w
 
 
-def it_is_not_promoted_in_time(lab):
+def promotion_times_out(lab):
     w = planned(lab, limits={"promote": "3s"})
     w.pg2.configure({"recovery_end_command": HOLDS})
     w.pg2.reload()
@@ -111,7 +111,7 @@ def it_is_not_promoted_in_time(lab):
     return w
 
 
-def it_is_lost_once_promoted(lab):
+def new_primary_is_lost_before_confirmation(lab):
     """Lose pg2 after its promotion, before a test write has confirmed it."""
     servers = lab.pair(synchronous=False)
     gate = lab.keep(SqlGate(lab.monitor))
@@ -126,63 +126,66 @@ def it_is_lost_once_promoted(lab):
 
 
 BLOCKED = {
-    its_host_is_silent: BlockReason.NO_FENCE_PROOF,
-    its_disk_cannot_be_read: BlockReason.NO_FENCE_PROOF,
-    nobody_is_there: BlockReason.NO_CANDIDATE,
-    somebody_made_room_in_its_wal: BlockReason.NO_FENCE_PROOF,
-    it_never_worked: BlockReason.NEVER_SEEN_HEALTHY,
-    it_is_the_second_one: BlockReason.COOLDOWN,
-    there_was_one_today: BlockReason.TOO_MANY_FAILOVERS,
-    somebody_promoted_the_other: BlockReason.SPLIT_BRAIN,
-    somebody_made_it_a_standby: BlockReason.DEMOTED,
-    it_is_not_promoted_in_time: BlockReason.PROMOTION_PENDING,
-    it_is_lost_once_promoted: BlockReason.UNCONFIRMED,
+    ssh_is_unreachable: BlockReason.NO_FENCE_PROOF,
+    wal_is_unreadable: BlockReason.NO_FENCE_PROOF,
+    standby_is_down: BlockReason.NO_CANDIDATE,
+    wal_segment_was_deleted: BlockReason.NO_FENCE_PROOF,
+    primary_was_never_healthy: BlockReason.NEVER_SEEN_HEALTHY,
+    second_crash_within_cooldown: BlockReason.COOLDOWN,
+    daily_limit_is_reached: BlockReason.TOO_MANY_FAILOVERS,
+    standby_was_promoted_by_hand: BlockReason.SPLIT_BRAIN,
+    primary_was_demoted_by_hand: BlockReason.DEMOTED,
+    promotion_times_out: BlockReason.PROMOTION_PENDING,
+    new_primary_is_lost_before_confirmation: BlockReason.UNCONFIRMED,
 }
 """LOSS_TOO_LARGE ends when the old primary restarts.
 
 It is tested in unit/cli/test_unblocking.py.
 """
-EACH_TIME = {nobody_is_there}
+IN_DEFAULT_RUN = {standby_is_down}
 
 
 def to_do(w: Watched) -> tuple[str, str]:
     """Return the suggested command and its trailing comment, or two empty strings."""
-    found = TO_DO.search(w.lab.monitor.failoverd("status").stdout)
-    return (found[1], found[2] or "") if found else ("", "")
+    match = TO_DO.search(w.lab.monitor.failoverd("status").stdout)
+    return (match[1], match[2] or "") if match else ("", "")
 
 
-def types(w: Watched, line: str, note: str) -> None:
+def paste(w: Watched, line: str, note: str) -> None:
     """Run the command on the host that its comment names, or else in a terminal on the monitor."""
-    there = re.match(r"on (\w+), as the owner", note)
-    if there:
-        of(w, there[1]).run(["sh", "-ec", line], user="postgres")
+    remote = re.match(r"on (\w+), as the owner", note)
+    if remote:
+        of(w, remote[1]).run(["sh", "-ec", line], user="postgres")
         return
     answer = line.split()[2] if "confirm-fenced" in line else "y\ny"
     path = f"{python_tree.FAILOVERD.parent}:{PATH}"
     environment = {**python_tree.ENVIRONMENT, "FAILOVERD_CONFIG": CONFIG, "PATH": path}
     w.lab.monitor.run(
         ["script", "-qefc", line, "/dev/null"], input=f"{answer}\n", user=UNPRIVILEGED,
-        env=environment, timeout_s=90, check=False,  # where more is to be done
+        env=environment, timeout_s=90, check=False,  # it fails if another step is needed
     )  # fmt: skip
 
 
 @pytest.mark.parametrize(
     "scene",
-    [one if one in EACH_TIME else pytest.param(one, marks=pytest.mark.campaign) for one in BLOCKED],
+    [
+        setup if setup in IN_DEFAULT_RUN else pytest.param(setup, marks=pytest.mark.campaign)
+        for setup in BLOCKED
+    ],
 )
-def test_what_status_says_is_typed_and_the_cluster_writes_again(lab, scene):
+def test_suggested_command_unblocks_cluster(lab, scene):
     w = scene(lab)
     assert lab.monitor.wait_for_state("blocked", 60)["blocked"]["reason"] == BLOCKED[scene]
     typed = [""]
 
-    def goes_on():
+    def has_progressed():
         return w.status()["state"] == "watching" or to_do(w)[0] not in typed
 
     while w.status()["state"] != "watching":
-        w.wait(goes_on, 90, f"something comes of {typed[-1]}")
+        w.wait(has_progressed, 90, f"something comes of {typed[-1]}")
         line, note = to_do(w)
         if line:
             typed.append(line)
             assert len(typed) < 5, typed
-            types(w, line, note)
+            paste(w, line, note)
     w.ledger.wait_for(50, 60)
