@@ -1,0 +1,72 @@
+"""A host is powered off only if a standby can then be promoted (rule 22)."""
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import Evidence, ProofKind, RungTried
+from failoverd.core.state.effects import Fence, Restart
+from failoverd.core.state.events import OperatorPause, OperatorResume
+from failoverd.core.state.results import EffectFailed, Fenced
+from failoverd.core.state.states import Blocked, Salvaging
+from tests.support.builders import HERE, PAIR, PG1, PG2, hung, proof
+from tests.support.unattended import (
+    detached_standby,
+    down_primary,
+    down_standby,
+    healthy_cluster,
+    on_host,
+    primary,
+    standby,
+)
+
+MB = 1 << 20
+WITH_AGENT = replace(PAIR, fences_without_host=True, power_off_s=20.0)
+
+
+def writing(rate, policy=WITH_AGENT):
+    return healthy_cluster(policy).sees(primary(lsn=HERE + rate), standby(lag=-rate))
+
+
+def test_failover_is_refused_before_the_fence_if_the_agents_timeout_would_lose_too_much():
+    cluster = writing(MB).loses_primary_host()
+    assert isinstance(cluster.state, Blocked)
+    assert cluster.state.returns_to is None
+
+
+def test_reachable_host_is_stopped_but_not_powered_off_if_its_disk_is_needed():
+    cluster = writing(MB)
+    for _ in range(5):
+        cluster.sees(on_host(hung()), detached_standby(lag=-MB))
+    (fence,) = cluster.asked(Fence)
+    assert "max_data_loss" in fence.keep_power_on
+
+
+def test_promotion_follows_a_power_off_however_long_it_took():
+    cluster = writing(MB // 4).loses_primary_host()
+    assert cluster.asked(Fence)[0].keep_power_on == ""
+    cluster.at += 120
+    powered_off = proof(cluster.at, epoch=cluster.machine.epoch, kind=ProofKind.POWERED_OFF)
+    evidence = Evidence("off", rungs=(RungTried("agent", "fenced"),))
+    cluster.answered(Fence, Fenced(replace(powered_off, evidence=evidence)))
+    cluster.froze({PG2: HERE + MB // 4})
+    assert isinstance(cluster.state, Salvaging)
+    assert cluster.state.loss.lost_bytes > WITH_AGENT.max_data_loss_bytes
+    assert cluster.machine.powering_off == {}
+
+
+def test_host_whose_gate_may_be_open_is_not_powered_off():
+    cluster = healthy_cluster(WITH_AGENT).told(OperatorPause("dba")).set_gates()
+    cluster.loses_primary_host(1).told(OperatorResume("dba")).loses_primary_host()
+    assert "start gate" in cluster.asked(Fence)[0].keep_power_on
+
+
+def test_unconfirmed_power_off_delays_the_restart_by_the_agents_timeout():
+    cluster = healthy_cluster(WITH_AGENT).loses_primary_host()
+    unconfirmed = Evidence("timed out", rungs=(RungTried("agent", "failed"),))
+    cluster.answered(Fence, EffectFailed("no_proof", unconfirmed))
+    cluster.machine = replace(cluster.machine, state=replace(cluster.state, returns_to=None))
+
+    def restarts_primary(after):
+        cluster.sees(down_primary(), down_standby(), after=after)
+        return PG1 in [effect.node for effect in cluster.asked(Restart)]
+
+    assert [restarts_primary(after) for after in (1, 10, 10)] == [False, False, True]

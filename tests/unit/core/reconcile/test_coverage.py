@@ -1,0 +1,44 @@
+"""The predicted responses to a crash and to a lost host."""
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.policy import OnCrash
+from failoverd.core.reconcile.coverage import coverage
+from failoverd.core.state.events import OperatorPause
+from tests.support.builders import PAIR, gone
+from tests.support.unattended import UNATTENDED, healthy_cluster, primary
+
+
+def actions(cluster):
+    predicted = coverage(cluster.machine, cluster.now, cluster.policy)
+    return predicted.crash.action, predicted.host_loss.action
+
+
+@pytest.mark.parametrize(
+    ("policy", "expected"),
+    [
+        (UNATTENDED, ("failover", "failover")),
+        (PAIR, ("failover", "wait")),
+        (replace(PAIR, fences_without_host=True, power_off_s=20.0), ("failover", "failover")),
+        (replace(UNATTENDED, on_crash=OnCrash.RESTART), ("restart", "failover")),
+        (replace(UNATTENDED, max_unseen_writes_s=2.0), ("failover", "wait")),
+    ],
+)
+def test_healthy_cluster(policy, expected):
+    assert actions(healthy_cluster(policy)) == expected
+
+
+def test_during_the_cooldown_a_crash_is_restarted_and_a_lost_host_is_replaced():
+    cluster = healthy_cluster()
+    cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
+    assert actions(cluster) == ("restart", "failover")
+
+
+def test_without_a_standby_only_a_crash_is_covered():
+    assert actions(healthy_cluster().sees(primary(), gone())) == ("restart", "wait")
+
+
+def test_nothing_is_covered_during_a_pause():
+    assert actions(healthy_cluster().told(OperatorPause("dba"))) == ("wait", "wait")

@@ -1,0 +1,70 @@
+"""Which start gates are closed (rule 19)."""
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import Epoch, GateState
+from failoverd.core.policy import Mode
+from failoverd.core.state.effects import ArmDeadMan, SetGate
+from failoverd.core.state.events import OperatorPause, OperatorResume
+from failoverd.core.state.jobs import Job, NodeJob
+from tests.support.builders import FAILED, PAIR, PG1, PG2, healthy
+from tests.support.unattended import UNATTENDED, Cluster, healthy_cluster, on_host, primary, standby
+
+
+def requests(cluster):
+    return {effect.node: effect.closed for effect in cluster.asked(SetGate)}
+
+
+def with_open_gates(policy):
+    cluster = Cluster(policy)
+    for _ in range(3):
+        cluster.sees(primary(GateState.OPEN), standby(GateState.OPEN))
+    return cluster
+
+
+@pytest.mark.parametrize("mode", [Mode.AUTOMATIC, Mode.MANUAL])
+def test_installed_gates_are_closed_on_every_node(mode):
+    assert requests(with_open_gates(replace(PAIR, mode=mode))) == {PG1: True, PG2: True}
+
+
+@pytest.mark.parametrize("gate", [GateState.NONE, GateState.UNSUPPORTED])
+def test_host_without_a_gate_is_never_asked(gate):
+    cluster = Cluster(PAIR).sees(primary(gate), standby(gate)).sees(primary(gate), standby(gate))
+    assert (requests(cluster), cluster.machine.gates) == ({}, {})
+
+
+def test_dead_man_switch_is_armed_only_after_the_gate_is_closed():
+    cluster = with_open_gates(UNATTENDED)
+    assert cluster.asked(ArmDeadMan) == []
+    assert cluster.set_gates().sees(primary(), standby()).asked(ArmDeadMan)
+
+
+def test_pause_opens_only_the_primarys_gate_and_resume_closes_it():
+    cluster = healthy_cluster().told(OperatorPause("dba"))
+    assert (requests(cluster), cluster.machine.dead_man.marker) == ({PG1: False}, "")
+    assert requests(cluster.set_gates().told(OperatorResume("dba"))) == {PG1: True}
+
+
+def test_pause_does_not_open_the_gate_beside_another_primary():
+    cluster = healthy_cluster(PAIR).sees(primary(), on_host(healthy(timeline=2)))
+    assert requests(cluster.told(OperatorPause("dba"))) == {}
+
+
+def test_observe_mode_opens_every_gate_except_a_replaced_nodes():
+    cluster = healthy_cluster(PAIR)
+    cluster.machine = cluster.machine.with_job(PG2, NodeJob(Job.OWED_GUARD, Epoch(1)))
+    cluster.policy = replace(PAIR, mode=Mode.OBSERVE)
+    assert requests(cluster.wakes(0.1)) == {PG1: False}
+
+
+def test_gate_that_someone_opened_is_closed_again():
+    cluster = healthy_cluster(PAIR).sees(primary(GateState.OPEN), standby())
+    assert requests(cluster) == {PG1: True}
+
+
+def test_failed_change_is_retried_after_a_delay():
+    cluster = with_open_gates(PAIR).answered(SetGate, FAILED)
+    assert PG1 not in requests(cluster)
+    assert requests(cluster.wakes(1.0))[PG1]

@@ -1,0 +1,219 @@
+"""Restarting crashed servers in their old role (rules 14 and 20)."""
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import ControlState, Evidence, GateState, Guard, Lsn, WallTime
+from failoverd.core.policy import CooldownMode, Mode, OnCrash
+from failoverd.core.state.effects import Fence, Restart
+from failoverd.core.state.events import OperatorAcknowledges, OperatorMaintains, OperatorPause
+from failoverd.core.state.recovery import RestartPhase
+from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
+from failoverd.core.state.states import Blocked, BlockReason, Fencing, Suspect, Watching
+from tests.support.builders import HERE, PAIR, PG1, PG2, WORDS, gone, healthy
+from tests.support.unattended import (
+    UNATTENDED,
+    detached_standby,
+    down_primary,
+    down_standby,
+    healthy_cluster,
+    on_host,
+    primary,
+    standby,
+)
+
+DID_NOT_START = EffectFailed(NOT_STARTED, Evidence("FATAL: could not access the lock file"))
+WITHOUT_SWITCH = replace(UNATTENDED, dead_man=None)
+
+
+def restarted_nodes(cluster):
+    return [(effect.node, effect.as_primary) for effect in cluster.asked(Restart)]
+
+
+def crash(cluster, other=None, down=None):
+    for _ in range(2):
+        cluster.sees(down or down_primary(), other or detached_standby(), after=0.25)
+    return cluster
+
+
+def in_cooldown(policy):
+    cluster = healthy_cluster(policy)
+    cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
+    return cluster
+
+
+def test_crashed_standby_is_restarted_as_a_standby():
+    cluster = healthy_cluster(PAIR).sees(primary(), down_standby())
+    assert restarted_nodes(cluster) == [(PG2, False)]
+
+
+@pytest.mark.parametrize(
+    "stopped",
+    [
+        down_standby(control=ControlState.SHUT_DOWN_IN_RECOVERY, postmaster_pid=None),
+        down_standby(postmaster_pid=None),
+        down_standby(guard=Guard.NONE),
+        down_standby(GateState.UNSUPPORTED),
+    ],
+    ids=["fast shutdown", "immediate shutdown", "no standby.signal", "old host program"],
+)
+def test_standby_is_left_down(stopped):
+    assert restarted_nodes(healthy_cluster(PAIR).sees(primary(), stopped)) == []
+
+
+def test_clean_shutdown_followed_by_a_boot_is_not_a_deliberate_stop():
+    booted = down_standby(control=ControlState.SHUT_DOWN_IN_RECOVERY, boot_id="second")
+    assert restarted_nodes(healthy_cluster(PAIR).sees(primary(), booted)) == [(PG2, False)]
+
+
+@pytest.mark.parametrize(
+    "change", [{"restart": False}, {"mode": Mode.MANUAL}, {"mode": Mode.OBSERVE}], ids=str
+)
+def test_configuration_turns_restarts_off(change):
+    cluster = healthy_cluster(replace(PAIR, **change)).sees(primary(), down_standby())
+    assert restarted_nodes(cluster) == []
+
+
+@pytest.mark.parametrize(
+    "command", [OperatorPause("dba"), OperatorMaintains("dba", PG2, WallTime(2e9))]
+)
+def test_pause_and_maintenance_prevent_a_restart(command):
+    cluster = healthy_cluster(PAIR).told(command).sees(primary(), down_standby())
+    assert restarted_nodes(cluster) == []
+
+
+def test_crashed_primary_with_a_candidate_is_replaced_by_default():
+    cluster = crash(healthy_cluster())
+    assert isinstance(cluster.state, Fencing)
+    assert restarted_nodes(cluster) == []
+
+
+def test_on_crash_restart_holds_the_failover_while_the_primary_starts():
+    cluster = crash(healthy_cluster(replace(PAIR, on_crash=OnCrash.RESTART)))
+    assert restarted_nodes(cluster) == [(PG1, True)]
+    assert isinstance(crash(cluster).state, Suspect)
+
+
+def test_both_servers_are_restarted_when_both_were_killed():
+    cluster = crash(healthy_cluster(PAIR), down_standby())
+    assert restarted_nodes(cluster) == [(PG1, True), (PG2, False)]
+    assert cluster.asked(Restart)[0].required_position == Lsn(HERE)
+
+
+def test_dead_man_switch_is_forgotten_before_the_primary_starts():
+    cluster = crash(healthy_cluster(), down_standby())
+    assert (restarted_nodes(cluster), cluster.machine.dead_man.marker) == ([(PG2, False)], "")
+    assert (PG1, True) in restarted_nodes(cluster.disarmed())
+
+
+@pytest.mark.parametrize(
+    "other",
+    [down_standby(guard=Guard.NONE), on_host(healthy(timeline=2)), detached_standby(timeline=2)],
+    ids=["no standby.signal", "writable", "later timeline"],
+)
+def test_primary_is_not_restarted_if_another_node_may_have_been_promoted(other):
+    cluster = crash(healthy_cluster(replace(WITHOUT_SWITCH, on_crash=OnCrash.RESTART)), other)
+    assert (PG1, True) not in restarted_nodes(cluster)
+
+
+@pytest.mark.parametrize(("allowed", "expected"), [(True, [(PG1, True)]), (False, [])])
+def test_restart_while_the_standby_is_unreachable_needs_its_key(allowed, expected):
+    cluster = healthy_cluster(replace(PAIR, restart_without_standbys=allowed))
+    assert restarted_nodes(crash(cluster.sees(primary(), gone()), gone())) == expected
+
+
+def test_primary_waits_for_a_standby_that_vanished_together_with_it():
+    assert restarted_nodes(crash(healthy_cluster(WITHOUT_SWITCH), gone())) == []
+
+
+def test_after_a_power_cut_the_primary_waits_until_the_standby_is_seen():
+    booted = down_primary(boot_id="second", start_requested=True)
+    cluster = crash(healthy_cluster(WITHOUT_SWITCH).restarted(30), gone(), booted)
+    assert restarted_nodes(cluster) == []
+    cluster.sees(booted, down_standby(boot_id="second"))
+    assert restarted_nodes(cluster) == [(PG1, True), (PG2, False)]
+
+
+def test_rebooted_primary_without_a_gate_is_restarted_and_not_fenced():
+    cluster = healthy_cluster(PAIR, GateState.NONE)
+    crash(cluster, detached_standby(GateState.NONE), down_primary(GateState.NONE, boot_id="second"))
+    assert (restarted_nodes(cluster), cluster.asked(Fence)) == ([(PG1, True)], [])
+
+
+@pytest.mark.parametrize("change", [{"restart": False}, {"mode": Mode.MANUAL}], ids=str)
+def test_start_held_by_the_gate_gets_a_permit_even_if_restarts_are_off(change):
+    held = down_primary(control=ControlState.SHUT_DOWN, start_requested=True)
+    cluster = crash(healthy_cluster(replace(PAIR, **change)), down=held)
+    assert restarted_nodes(cluster) == [(PG1, True)]
+
+
+def fail_three_starts(cluster, nodes):
+    for _ in range(3):
+        cluster.sees(*nodes, after=1.5).answered(Restart, DID_NOT_START)
+    return cluster
+
+
+def test_three_failed_starts_end_the_attempts_until_acknowledged():
+    nodes = primary(), down_standby()
+    cluster = fail_three_starts(healthy_cluster(PAIR), nodes).sees(*nodes, after=3600)
+    restart = cluster.machine.restarts[PG2]
+    assert (restart.phase, restarted_nodes(cluster)) == (RestartPhase.GAVE_UP, [])
+    assert "could not access the lock file" in restart.why
+    cluster.told(OperatorAcknowledges("dba")).sees(*nodes)
+    assert restarted_nodes(cluster) == [(PG2, False)]
+
+
+def test_start_that_does_not_last_counts_as_failed():
+    cluster = healthy_cluster(PAIR)
+    for _ in range(3):
+        cluster.sees(primary(), down_standby(), after=1.5)
+        cluster.answered(Restart, Restarted(WORDS, "PANIC: bad page"))
+        cluster.sees(primary(), down_standby(postmaster_pid=None))
+    assert cluster.machine.restarts[PG2].phase is RestartPhase.GAVE_UP
+    assert "PANIC: bad page" in cluster.machine.restarts[PG2].why
+
+
+def test_starts_that_last_are_not_limited_and_leave_no_record():
+    cluster = healthy_cluster(PAIR)
+    for _ in range(5):
+        cluster.sees(primary(), down_standby()).answered(Restart, Restarted(WORDS))
+        cluster.sees(primary(), standby(), after=6).sees(primary(), standby())
+    assert cluster.machine.restarts == {}
+
+
+def test_refused_restart_lets_the_failover_proceed():
+    cluster = crash(healthy_cluster(replace(PAIR, on_crash=OnCrash.RESTART)))
+    cluster.answered(Restart, EffectFailed("unsafe", Evidence("its WAL ends too early")))
+    assert isinstance(crash(cluster).state, Fencing)
+
+
+def test_restart_that_a_killed_daemon_had_requested_is_decided_again():
+    cluster = crash(healthy_cluster(PAIR), down_standby()).restarted()
+    assert restarted_nodes(cluster) == []
+    crash(crash(cluster, down_standby(guard=Guard.NONE)), down_standby(guard=Guard.NONE))
+    assert restarted_nodes(cluster) == []
+    assert (PG1, True) in restarted_nodes(crash(cluster, down_standby()))
+
+
+@pytest.mark.parametrize("mode", CooldownMode)
+def test_crash_during_the_cooldown_is_restarted_in_place(mode):
+    cluster = crash(in_cooldown(replace(PAIR, cooldown_mode=mode)))
+    assert restarted_nodes(cluster) == [(PG1, True)]
+    cluster.answered(Restart, Restarted(WORDS)).sees(primary(), standby())
+    assert isinstance(cluster.state, Watching)
+
+
+def test_lost_host_during_the_cooldown_is_replaced_only_with_prefer_restart():
+    assert isinstance(in_cooldown(UNATTENDED).loses_primary_host().state, Fencing)
+    strict = in_cooldown(replace(UNATTENDED, cooldown_mode=CooldownMode.STRICT))
+    assert strict.loses_primary_host().state.reason is BlockReason.COOLDOWN
+
+
+@pytest.mark.parametrize(("failovers", "state"), [(4, Fencing), (5, Blocked)])
+def test_primary_that_cannot_start_is_replaced_once_more_per_node(failovers, state):
+    cluster = in_cooldown(WITHOUT_SWITCH)
+    cluster.machine = replace(cluster.machine, failovers=(cluster.now.wall,) * failovers)
+    nodes = down_primary(), detached_standby()
+    fail_three_starts(cluster.sees(*nodes), nodes)
+    assert isinstance(crash(cluster).state, state)
