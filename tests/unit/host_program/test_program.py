@@ -82,7 +82,7 @@ def test_value_with_nul_is_rejected():
 
 def test_program_includes_every_shell_file():
     text = source()
-    files = set(FOLDER.glob("*.sh")) - {FOLDER / "installed.sh"}
+    files = set(FOLDER.glob("*.sh")) - {FOLDER / "installed.sh", FOLDER / "standalone_gate.sh"}
     assert all(file.read_text() in text for file in files)
     assert text.isascii()
 
