@@ -64,7 +64,7 @@ def finish(process):
         said, _ = process.communicate()
         raise in_vain(LIMIT_S, "the end of the demo", said) from None
     sys.stdout.write(said)
-    if "could not go on: not within" in said:
+    if "The demo failed: timed out after" in said:
         raise in_vain(LIMIT_S, "the demo goes on", said)
     return said
 
