@@ -51,8 +51,8 @@ def explanation(settings: Settings) -> str:
     if "max_unseen_writes" in failover:
         lines += [
             "    With asynchronous replication, an isolated primary can lose the commits of its",
-            f"    last {failover['max_unseen_writes']}, plus the standby's lag at that time (at most"
-            f" {failover.get('max_data_loss', 'max_data_loss')}).",
+            f"    last {failover['max_unseen_writes']}, plus the standby's lag at that time"
+            f" (at most {failover.get('max_data_loss', 'max_data_loss')}).",
         ]
     elif "fencing" in settings:
         lines.append("    Your limits on data loss stay as they are.")

@@ -23,6 +23,8 @@ def with_additions(text: str, additions: Mapping[str, Any]) -> str | None:
     try:
         expected = _merged(yaml.safe_load(repaired), additions)
         root = yaml.compose(repaired, Loader=yaml.SafeLoader)
+        if root is None:
+            return None
         # Insert from the end, so that earlier positions stay valid. At the same position, inner
         # additions must end up before outer ones.
         insertions = sorted(_insertions(root, additions, repaired), key=lambda entry: entry[0])

@@ -1,0 +1,31 @@
+"""The host program applies logind's rules for killing a user's processes at logout."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from failoverd import host_program
+
+FUNCTIONS = (Path(host_program.__file__).parent / "readiness.sh").read_text()
+
+
+@pytest.mark.parametrize(
+    ("user", "properties", "is_killed"),
+    [
+        ("postgres", "", False),
+        ("postgres", "KillUserProcesses=no\n", False),
+        ("postgres", "KillUserProcesses=yes\n", True),
+        ("root", "KillUserProcesses=yes\n", False),
+        ("postgres", "KillUserProcesses=yes\nKillExcludeUsers=root postgres\n", False),
+        ("postgres", "KillUserProcesses=yes\nKillExcludeUsers=postgres2\n", True),
+        ("postgres", "KillUserProcesses=yes\nKillOnlyUsers=alice\n", False),
+        ("postgres", "KillUserProcesses=no\nKillOnlyUsers=alice postgres\n", True),
+    ],
+)
+def test_logind_kills_according_to_its_three_settings(user, properties, is_killed):
+    command = ["sh", "-uc", f"{FUNCTIONS}\nlogind_kills {user}"]
+    result = subprocess.run(command, input=properties, text=True, check=False)
+    assert result.returncode == (0 if is_killed else 1)
