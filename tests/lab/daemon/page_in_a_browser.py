@@ -1,6 +1,6 @@
-"""The status page in a real browser, while a primary is killed: `make page`.
+"""Tests of the status page in a real browser, run by `make lab-long`.
 
-Not collected by itself: the browser is 100 MB, and not what every run of the tests needs.
+pytest does not collect this file by default, because the browser is a 100 MB download.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def test_a_failover_can_be_watched_on_the_page(lab):
         photograph(browser, "status-page", 850)
         browser.run("document.querySelector('#log').open = true")
         assert browser.run("return window.neverLoadedAgain") is True
-        # What was opened stays open while the page goes on.
+        # An expanded section stays expanded while the page updates.
         w.pg1.start()
         w.wait(lambda: browser.run(CROSSED_OUT) == [], 30, "pg1 is back on the page")
         assert browser.run("return document.querySelector('#log').open") is True
@@ -112,7 +112,7 @@ def test_without_javascript_it_is_whole_comes_anew_by_itself_and_is_used_by_keyb
         w.pg1.kill9_postmaster()
         w.wait_until_failed_over()
         w.wait(lambda: "pg2 accepts writes" in browser.words, 30, "it has come anew")
-        # From its top, by keys alone: past what is above, to the incident, and into it.
+        # Use only the keyboard: skip the header, move to the incident and open it.
         browser.open(URL)
         browser.press(TAB)
         assert browser.run(FOCUSED) == "Skip to the clusters"

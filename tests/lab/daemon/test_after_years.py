@@ -1,4 +1,4 @@
-"""Years later: ten thousand incidents, a full disk, and a program that prints a gigabyte."""
+"""A failover stays fast with 10,000 incidents, a full disk and a command that prints 1 GB."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ LOUD = f"""#!/bin/sh
 
 
 def grow(state):
-    """Aside, since SQLite finds no file by the root of another process."""
+    """Add incidents to the journal. Use a copy: SQLite cannot open files in /proc/PID/root."""
     files = [file.name for file in state.glob("journal.sqlite3*")]
     with TemporaryDirectory() as directory:
         aside = Path(directory)
@@ -73,7 +73,7 @@ def test_a_failover_takes_as_long_as_on_the_first_day(lab):
     w.wait(lambda: w.status()["primary"] == "pg1", 30, "pg1 is the primary")
     wait_until_all_stream(w)
 
-    # Read to its end, or killed at its limit: a pipe may be slow.
+    # The command either finished or was killed at its timeout, since a pipe can be slow.
     assert "/etc/failoverd/redirect " in w.daemon.log_text
     assert most_memory_mb(lab, w.daemon) < before_mb + 50
     account = w.ledger.check(w.pg1, enough=100)

@@ -1,4 +1,4 @@
-"""What an interrupted failover leaves behind is taken back or kept down; each says by what rule."""
+"""Cleanup after an interrupted failover. Each test names the rule in docs/design.md it checks."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ exec /opt/own/sync "$@"
 
 
 def own_sync(lab):
-    """On the host of pg1: a guard is laid, and `sync` does not say that it is durable."""
+    """Wrap `sync` on pg1's host, so that a test can make it fail after the guard is written."""
     pg1 = lab.servers[0]
     pg1.run(["install", "-d", "-m", "777", "/opt/own"])
     pg1.run(["cp", "/usr/bin/sync", "/opt/own/sync"])
@@ -40,7 +40,7 @@ def own_sync(lab):
 
 
 def half_fenced(lab):
-    """pg1 hangs; its guard is laid, and the fence cannot be proved: blocked."""
+    """Hang pg1 and let the fence write its guard but fail, so that the failover is blocked."""
     w = watched(lab, rate=50, prepare=own_sync)
     w.pg1.run(["touch", "/opt/own/guard_fails"])
     w.pg1.sigstop_all()
@@ -60,7 +60,7 @@ def unguarded(host):
 
 
 def reboot(host):
-    """Every process ends, the boot id is another one, and sshd runs again; no server yet."""
+    """Simulate a reboot: end all processes, change the boot id, and start sshd but no server."""
     host.kill9_all()
     signal_all(host, "sshd", signal.SIGKILL)
     wait_until(lambda: not host.processes("sshd"), 20, f"{host.name} is down")
@@ -83,7 +83,7 @@ def nothing_was_lost_on(w, host):
 
 
 def test_the_guard_of_a_cancelled_fence_is_taken_back(lab):
-    """Rule 13: a guard laid is a guard owed."""
+    """Rule 13: every guard that a cancelled fence wrote must be removed."""
     w = half_fenced(lab)
     w.pg1.sigcont_all()
     watched_as_before(w)
@@ -96,7 +96,7 @@ def test_the_guard_of_a_cancelled_fence_is_taken_back(lab):
 
 @pytest.mark.campaign
 def test_an_unguard_whose_answer_was_lost_is_asked_again(lab):
-    """Rules 12 and 13: no answer means unknown, and unknown is asked again."""
+    """Rules 12 and 13: without a reply the outcome is unknown, so the action is retried."""
     w = half_fenced(lab)
     w.pg1.run(["touch", "/opt/own/answer_is_lost"])
     w.pg1.sigcont_all()
@@ -111,7 +111,7 @@ def test_an_unguard_whose_answer_was_lost_is_asked_again(lab):
 
 @pytest.mark.campaign
 def test_an_unguard_whose_host_was_lost_is_owed_over_a_restart_of_the_daemon(lab):
-    """Rule 13: journaled, and retried until done."""
+    """Rule 13: the removal is journaled and retried until it succeeds."""
     w = half_fenced(lab)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigcont_all()
@@ -131,7 +131,7 @@ def test_an_unguard_whose_host_was_lost_is_owed_over_a_restart_of_the_daemon(lab
 
 @pytest.mark.campaign
 def test_a_guard_that_outlived_a_reboot_keeps_it_read_only_and_proves_it(lab):
-    """Rule 8: whoever starts it gets a standby, and its start is a proof in the new boot, too."""
+    """Rule 8: a guarded server starts as a standby, which proves the fence after a reboot too."""
     w = half_fenced(lab)
     reboot(w.pg1)
     w.pg1.start()
@@ -150,7 +150,7 @@ def test_a_guard_that_outlived_a_reboot_keeps_it_read_only_and_proves_it(lab):
 
 
 def slow_election(lab):
-    """pg1 is killed and proved fenced; pg3 keeps the election waiting for about ten seconds."""
+    """Kill pg1 and wait for the election, which a hung pg3 delays by about ten seconds."""
 
     w = watched(lab, rate=50, prepare=with_pg3)
     lab.servers[2].sigstop_all()
@@ -183,7 +183,7 @@ def assert_proved_again_before_the_promotion(lab):
 
 @pytest.mark.campaign
 def test_a_proof_older_than_thirty_seconds_is_proved_again(lab):
-    """Rule 1: a proof belongs to 30 s."""
+    """Rule 1: a fence proof is valid for 30 s."""
     w = slow_election(lab)
     w.daemon.signal(signal.SIGSTOP)
     over = time.monotonic() + PROOF_LIFETIME_S + 1
@@ -196,11 +196,11 @@ def test_a_proof_older_than_thirty_seconds_is_proved_again(lab):
 
 
 def test_a_proof_of_another_process_is_proved_again(lab):
-    """Rule 1: a proof belongs to one process; whoever resumes looks at all nodes first."""
+    """Rule 1: a proof is valid only in the process that made it. A new one probes all nodes."""
     w = slow_election(lab)
     w.daemon.kill()
     assert w.pg2.in_recovery
-    # Somebody else's word in between: what was proved is not true any more.
+    # Remove the guard while the daemon is down, so that the earlier proof no longer holds.
     (w.pg1.data / "standby.signal").unlink()
     (w.pg1.data / "failoverd.guard").unlink()
     lab.servers[2].sigcont_all()
@@ -215,7 +215,7 @@ HOLD = "while [ ! -e /opt/go ]; do sleep 0.1; done"
 
 
 def test_a_standby_that_was_asked_to_promote_is_stopped_and_guarded_before_another_takes_over(lab):
-    """Rules 8 and 10: it comes up as a primary in the end, and finds that it must not be one."""
+    """Rules 8 and 10: pg2 eventually starts as a primary, and must then be stopped and guarded."""
 
     def third(lab):
         pg2 = lab.servers[1]
@@ -234,7 +234,7 @@ def test_a_standby_that_was_asked_to_promote_is_stopped_and_guarded_before_anoth
     assert status["blocked"]["reason"] == "promotion_pending"
     assert w.pg2.in_recovery
     assert pg3.in_recovery
-    # Cut off, it is promoted after all: whoever reaches it can write there.
+    # The promotion completes while pg2 is isolated, so local clients can write there.
     lab.link_down(w.pg2)
     w.pg2.run(["touch", "/opt/go"])
     w.pg2.wait_for_sql("select pg_is_in_recovery()", "f", 20)
@@ -243,7 +243,7 @@ def test_a_standby_that_was_asked_to_promote_is_stopped_and_guarded_before_anoth
     assert pg3.in_recovery
     w.pg2.kill9_all()
     w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 20, "pg2 is out of sight")
-    # Refused while it is just being asked once more: whoever types it types it again.
+    # The command is refused while the promotion is being retried, so repeat it.
     word = ("confirm-fenced", "pg2", "--reason", "its plug is pulled", "--yes", "--no-wait")
     lab.monitor.wait_until(
         lambda: lab.monitor.failoverd(*word, check=False).returncode == 0, 60, "the word is taken"

@@ -1,7 +1,7 @@
-"""The daemon dies at each point where it calls out, is started again, and all is well.
+"""Kill the daemon at each external call, restart it, and verify that the procedure finishes.
 
-The table of a few points that matter most is tried always; every point, as a procedure without
-a fault has shown them, by `make every-step`.
+One test covers the most important points. `make every-step` covers every call that a run without
+faults makes.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ MATTER_MOST = (
     (SWITCHOVER, Point(Way.OLD_SSH, "stop", Fate.AFTER)),
     (SWITCHOVER, Point(Way.NEW_SQL, PROMOTE, Fate.BEFORE)),
 )
-"""The fence goes on alone; a freeze and a promotion that nobody heard of; decided, not written."""
+"""The fence runs without the daemon, a reply is lost, or a decision is not journaled."""
 
 SLEPT_THROUGH = (
     (FAILOVER, Point(Way.OLD_SSH, "stop", Fate.SLEEPS)),
@@ -57,14 +57,14 @@ ONCE_LEFT_A_FILE = (
     (SWITCHOVER, Point(Way.NEW_SQL, CONFIRM, Fate.ALONE)),
     (SWITCHOVER, Point(Way.OLD_SQL, WRITE_CHECK, Fate.ALONE)),
 )
-"""After which a file of ours lay in a data directory, in one of the first campaigns."""
+"""The points at which a file of failoverd's is most likely to be left in a data directory."""
 KILLED = (Fate.BEFORE, Fate.ALONE, Fate.AFTER)
 BROUGHT_OVER = tuple(
     (SALVAGE, Point(way, "stream", fate)) for way in (Way.OLD_SSH, Way.NEW_SSH) for fate in Fate
 )
-"""WAL that the standby lacks, as it leaves the old primary and as it reaches the new one."""
+"""The points at which salvaged WAL leaves the old primary or reaches the new one."""
 WRITES = 40
-"""More than any procedure has; the first that is not reached ends the series."""
+"""More journal writes than any procedure makes. The series ends at the first one not reached."""
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(7200)]
 
@@ -120,7 +120,7 @@ def test_killed_or_stopped_while_wal_is_brought_over_it_finishes_and_nothing_is_
 
 
 def _every_one(directory: Path, left: list[tuple[Procedure, Point]]) -> None:
-    """A lab goes on from point to point; one in which something went wrong is not used again."""
+    """Try each point, reusing one lab until a point fails."""
     results = [one for one in kept() if not one.wrong]
     done = {(one.procedure, one.point) for one in results}
     left = left[int(os.environ.get("EVERY_STEP_FROM", "0")) :]
@@ -156,7 +156,7 @@ def _every_one(directory: Path, left: list[tuple[Procedure, Point]]) -> None:
 
 
 def _still_to_try(left: list[tuple[Procedure, Point]], over: set[Fate]) -> str:
-    """Of the journal nobody knows how many, before one was not reached."""
+    """Describe the untried points. The number of journal writes is not known in advance."""
     if left and left[0][1].way is Way.JOURNAL:
         number = int(left[0][1].what)
         return "" if over >= {Fate.BEFORE, Fate.AFTER} else f"writes from number {number} on"

@@ -1,4 +1,4 @@
-"""Alerts and dashboard against what the daemon serves, by Prometheus' own programs."""
+"""The alert rules and the dashboard, checked with promtool and a real Prometheus."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ def wrong_queries(exposition):
 
 
 def as_grafana_asks(query):
-    """With all clusters chosen, and a rate over the last seconds."""
+    """Expand Grafana's variables to all clusters and a 10 s rate interval."""
     return query.replace("$__rate_interval", "10s").replace("$cluster", ".*")
 
 
 def undrawn(prometheus):
-    """Queries of the dashboard that draw nothing, and labels of legends that nothing has."""
+    """Return the dashboard queries that yield no series or lack a label used in their legend."""
     wrong = []
     for query, legend in monitored.drawn():
         series = prometheus.drawn(as_grafana_asks(query))
@@ -46,7 +46,7 @@ def test_alerts_fire_and_resolve_and_every_panel_is_drawn_through_a_failover(lab
     w = watched(lab, failover={"mode": "manual", "cooldown": "0s"})
     with Prometheus(lab.monitor) as prometheus:
         fires_and_resolves(w, prometheus.firing)
-        # Through all of that: a failover, a standby that is lost and one that comes back.
+        # The data now covers a failover, a lost standby and its return.
         assert undrawn(prometheus) == []
 
 
@@ -55,7 +55,7 @@ def fires_and_resolves(w, fires):
         words = f"{alert} {'fires' if firing else 'is resolved'}"
         w.wait(lambda: (alert in fires()) == firing, 60, words)
 
-    # In mode manual it is not ready by itself; nothing else is wrong.
+    # In manual mode the cluster is reported as not ready. No other alert may fire.
     w.wait(lambda: fires() <= {"FailoverdNotReady"}, 60, "nothing else is wrong")
     before = w.lab.monitor.metrics()
     w.pg1.sigstop_all()
@@ -65,7 +65,7 @@ def fires_and_resolves(w, fires):
     w.wait_until_failed_over()
     wait_for("FailoverdFailoverHappened")
     wait_for("FailoverdPrimarySuspect", firing=False)
-    # Nobody is left to take over from pg2.
+    # No standby is left to take over from pg2.
     wait_for("FailoverdNoStandby")
     after = w.lab.monitor.metrics()
     run(["promtool", "check", "metrics"], input=after)

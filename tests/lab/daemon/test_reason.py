@@ -1,4 +1,4 @@
-"""Whatever an operator gives as the reason is told as text, and hides nothing else."""
+"""Any text that an operator gives as a reason is treated as data and breaks no output."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SAID = 'said=$("$@" 2>&1); status=$?; printf "%s\\n" "$said" | cat -v; exit $sta
 
 
 def typed(lab, *words):
-    """On a terminal of any encoding: the exit status, and what was said as `cat -v` has it."""
+    """Run failoverd and pass its output through `cat -v`, so that any encoding can be read."""
     command = ["sh", "-c", SAID, "sh", *python_tree.failoverd_command(), *words]
     env = {**python_tree.ENVIRONMENT, "FAILOVERD_CONFIG": CONFIG}
     return lab.monitor.run(command, user=UNPRIVILEGED, check=False, env=env)

@@ -1,4 +1,4 @@
-"""No secret of the lab is in anything that failoverd says, writes for people, or runs."""
+"""No secret appears in failoverd's output, its report files or any command line."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ COMMANDS = (
 
 
 def secrets(lab):
-    """Every one, and the forms in which it might slip out."""
+    """Return every secret of the lab, in each encoding in which it could leak."""
     key = (lab.monitor.etc / "id_ed25519").read_text().splitlines()[1:-1]
     words = (MONITOR_PASSWORD, REPLICATION_PASSWORD, APPLICATION_PASSWORD, HOOK_SECRET, HOOK_TOKEN)
     forms = [
@@ -46,12 +46,12 @@ def secrets(lab):
 
 
 def found_in(wanted, said):
-    """Where, and how it begins: never the secret itself."""
+    """Return the place and first four characters of each leak, but never the whole secret."""
     return [(where, word[:4]) for where, text in said.items() for word in wanted if word in text]
 
 
 def arguments(lab):
-    """What anybody on these hosts could read of running programs."""
+    """Return the command lines that any user on these hosts could read."""
     return {
         f"argv of {host.name}": "\n".join(process.command for process in host.processes())
         for host in (lab.monitor, *lab.servers)
@@ -59,7 +59,7 @@ def arguments(lab):
 
 
 def files_for_people(lab):
-    """All below the state directory but the journal, which is for its owner alone."""
+    """Return all files in the state directory except the journal, which only its owner can read."""
     return {
         str(file.relative_to(lab.monitor.state)): file.read_text(errors="replace")
         for file in lab.monitor.state.rglob("*")
@@ -96,7 +96,7 @@ def test_no_secret_is_in_any_output(lab):
     for path in PATHS:
         said[path] = lab.monitor.fetch(path)[1]
     w.wait((lab.monitor.state / "told").exists, 15, "the command was told")
-    # A wrong password makes the server say what it thinks of it.
+    # A wrong password makes the server return an authentication error.
     lab.monitor.private_file("password", "wrong\n")
     lab.monitor.failoverd("reload")
     w.wait(lambda: w.status().get("diagnosis") == "misconfigured", 30, "it is misconfigured")

@@ -1,4 +1,4 @@
-"""What docs/operation.md says of signals, on the real daemon."""
+"""The signals documented in docs/operation.md, sent to the real daemon."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_sigterm_stops_at_once_while_watching(lab):
 
 
 def held_in_a_failover(lab):
-    """It goes on for as long as pg2 does not get to its promotion."""
+    """Start a failover that cannot finish until pg2's startup process is resumed."""
     w = watched(lab)
     w.pg2.sigstop_replay()
     w.pg1.kill9_postmaster()

@@ -1,4 +1,4 @@
-"""The unit that is shipped, in its sandbox, on real servers."""
+"""The shipped systemd unit, with its sandbox, managing real servers."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_signal_to_the_hardened_service_fails_over_and_its_journal_can_be_sear
 
 
 def test_a_daemon_that_stalls_is_restarted_by_its_watchdog_and_finishes_the_work(lab):
-    """The primary dies while nobody watches it."""
+    """The primary crashes while the daemon is stalled."""
     monitor = lab.watched_from(ServiceMonitor)
     w = watched(lab)
     stalled = monitor.stall()

@@ -1,4 +1,4 @@
-"""A daemon that slept through the end of its own failover does no harm when it wakes."""
+"""A daemon that is suspended during a failover does no harm if others finish it meanwhile."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.lab.harness.several import another
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 WATCHES_ALONE = {"failures": 1000, "fast_path": False}
-"""It fails over only when it is told to."""
+"""Detection settings under which the daemon fails over only on request."""
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ WATCHES_ALONE = {"failures": 1000, "fast_path": False}
     ],
 )
 def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab, step):
-    """The sleeper would promote pg2, the other was told to promote pg3: never both of them."""
+    """The suspended daemon would promote pg2 and the other one pg3. Only one may succeed."""
 
     nodes = {"pg2": {"priority": 200}}
     w = watched(lab, prepare=with_pg3, synchronous=False, rate=50, nodes=nodes)
@@ -46,7 +46,8 @@ def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab
 
     order = ("failover", "--to", "pg3", "--yes", "--accept-loss", "1GB")
     elsewhere.failoverd(*order, check=False)
-    # It knows of the freeze before it begins, or learns of it when nobody can be frozen by it.
+    # The other daemon notices the frozen standbys either before it starts or when it fails to
+    # freeze them.
     told = ("detached by another failoverd", "another server accepts writes or may be taking over")
     lab.monitor.wait_until(
         lambda: len(writable()) == 1 or any(word in other.log_text for word in told),
@@ -64,7 +65,8 @@ def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab
 
     w.wait(lambda: follows() or waits_for_a_word(), 90, "the sleeper has seen what was done")
     if not follows():
-        # Each knows of the other's hand on the standbys: nobody promotes without a word.
+        # Each daemon sees that the other has changed the standbys, so neither promotes without an
+        # operator's confirmation.
         assert writable() == []
         lab.monitor.failoverd(
             "confirm-fenced", "pg1", "--reason", "killed and guarded", "--yes", "--no-wait"
@@ -76,7 +78,7 @@ def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab
 
 
 def test_woken_after_an_operator_has_finished_it_by_hand_it_follows_what_was_done(lab):
-    """The sleeper would promote pg2; somebody has guarded pg1 and promoted pg3 meanwhile."""
+    """The suspended daemon would promote pg2, but an operator guards pg1 and promotes pg3."""
 
     nodes = {"pg2": {"priority": 200}}
     w = watched(lab, prepare=with_pg3, synchronous=False, rate=50, nodes=nodes)

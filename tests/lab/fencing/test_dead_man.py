@@ -1,4 +1,4 @@
-"""The dead-man on a primary's host: what makes it fire, and what does not."""
+"""The conditions under which the dead-man switch on a primary's host fires, or does not fire."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.lab
 
 RENEWED_IN_TIME_S = 6.0
-"""A TTL within which it is renewed also on a machine that is busy."""
+"""A TTL long enough for renewals to arrive in time even on a loaded machine."""
 PROVED_AFTER_S = 3.0
-"""After the TTL, or the freeze: from then on the daemon counts on it that nothing commits."""
+"""The delay after TTL expiry, or after a freeze, by which the daemon assumes that commits stop."""
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""The dead-man as the daemon uses it: armed, renewed, let go, and counted on."""
+"""How the daemon arms, renews and disarms the dead-man switch, and uses it as a fence proof."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
 LADDER = {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]}
 TTL_S = 5.0
 AND_THEN_SOME_S = TTL_S + 4.0
-"""By then a dead-man that nobody renews and nobody answers has fired."""
+"""The time by which a switch has fired if it gets no renewal and no reply from a standby."""
 
 
 def armed(lab, **more):
@@ -37,7 +37,7 @@ def is_armed(w, node="pg1"):
 
 
 def own_writer(host):
-    """An application on the primary's own host, whose commits wait for no standby."""
+    """Start a client on the primary's own host whose commits do not wait for a standby."""
     host.sql("create table of_its_own (id bigserial, at timestamptz default clock_timestamp())")
     host.sql("alter role postgres set synchronous_commit = local")
     return host.spawn(["sh", "-c", LOCAL_WRITER], user="postgres")

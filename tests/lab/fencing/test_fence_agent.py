@@ -1,4 +1,4 @@
-"""A primary whose host is lost: turned off by a real fence agent, or nothing is promoted."""
+"""If the primary's host is lost, a standby is promoted only after a fence agent powers it off."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def test_an_agent_that_does_not_do_what_it_should_promotes_nobody(lab, kind):
 
 
 def test_a_host_that_was_turned_on_again_before_the_promotion_is_fenced_anew(lab):
-    """The second `status`, right before the promotion, says on: the proof is void."""
+    """The second `status` call, just before the promotion, reports on, which voids the proof."""
     text = f"""{READ_ACTION}
 [ $action != off ] || : >/var/lib/failoverd/turned_off
 [ $action = status ] && [ -e /var/lib/failoverd/turned_off ] || exit 0
@@ -167,6 +167,6 @@ exit 2
 
 
 def revoke_key(host):
-    """sshd no longer lets us in; connections that are open are ended."""
+    """Remove the daemon's SSH key from the host and end its open connections."""
     (host.home / ".ssh" / "authorized_keys").write_text("")
     host.run(["pkill", "-f", "sshd: postgres"], check=False)

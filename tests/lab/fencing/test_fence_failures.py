@@ -1,4 +1,4 @@
-"""A fence that fails, in whatever way: blocked, with the reason and what a human can do."""
+"""A failed fence blocks the failover, and the status gives the reason and the next step."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def revoke_key(w: Watched) -> None:
 
 
 def change_host_key(w: Watched) -> None:
-    """As after a new installation, or with another machine in its place."""
+    """Replace the SSH host key, as after a reinstallation or a change of machine."""
     key = w.pg1.ssh / "ssh_host_ed25519_key"
     key.unlink()
     run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key])
@@ -63,7 +63,7 @@ def remove_programs(w: Watched) -> None:
 
 @contextlib.contextmanager
 def at_one_stroke(w: Watched) -> Iterator[None]:
-    """For the daemon, which acts on a crash sooner than the next command is typed."""
+    """Suspend the daemon, which would otherwise react to the crash before the setup is complete."""
     w.daemon.signal(signal.SIGSTOP)
     yield
     w.daemon.signal(signal.SIGCONT)
@@ -149,7 +149,7 @@ def test_it_is_blocked_with_the_reason_and_what_to_type(lab, name):
     failure.happens(w)
     w.pg1.kill9_all()
     lab.monitor.wait_for_state("blocked", 90)
-    # A look that is cut off says so first; it is made again.
+    # An interrupted probe reports a different reason first, and is then repeated.
     w.wait(
         lambda: failure.why in (w.status()["blocked"] or {}).get("why", ""),
         60,
@@ -168,7 +168,7 @@ def test_it_is_blocked_with_the_reason_and_what_to_type(lab, name):
 
 
 def test_on_a_full_disk_it_is_guarded_and_fenced_all_the_same(lab):
-    """A full disk is what ends many a primary; the fence needs no block of it."""
+    """A full disk is a common cause of crashes, so the fence must not need a free block."""
     w = watched(lab, rate=50, prepare=data_on_a_small_disk)
     fill_disk(w)
     w.pg1.kill9_all()

@@ -1,4 +1,4 @@
-"""A primary that something else starts: a systemd unit, and each boot of its host."""
+"""Fencing a primary that systemd restarts automatically and starts at every boot."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ SLOW_TO_RESTART = POSTGRES.replace("RestartSec=100ms", "RestartSec=5s")
 
 
 class OfAPackage(SystemdHost):
-    """Its unit lies in /lib, as packages have it: it can be masked."""
+    """A host whose unit is in /lib, as packages install it, so it can be masked."""
 
 
 class OfAnAdministrator(SystemdHost):
-    """Its unit lies in /etc/systemd/system: systemd refuses to mask it."""
+    """A host whose unit is in /etc/systemd/system, so systemd refuses to mask it."""
 
     units: ClassVar[Mapping[str, str]] = {f"etc/systemd/system/{UNIT}.service": POSTGRES}
 
 
 class SlowToRestart(SystemdHost):
-    """Its server is down for 5 s before systemd starts it again."""
+    """A host where systemd waits 5 s before it restarts the server."""
 
     units: ClassVar[Mapping[str, str]] = {f"lib/systemd/system/{UNIT}.service": SLOW_TO_RESTART}
 
 
 class WithoutMask(SystemdHost):
-    """Its owner may have the unit started and stopped, and nothing else."""
+    """A host where the server's owner may only start and stop the unit."""
 
     may = ("start", "stop")
 
@@ -43,7 +43,7 @@ def kept_down(w, how):
     w.wait(lambda: "pg1 is kept down (" in w.daemon.log_text, 30, "pg1 was told to stay down")
     said = w.daemon.log_text
     assert f"pg1 is kept down ({how})" in said
-    # None of it delays a promotion.
+    # Keeping the service down must not delay the promotion.
     assert said.index("pg2 was promoted in") < said.index("pg1 is kept down (")
     assert w.pg1.postmaster is None
     assert w.pg1.show("ActiveState") in ("inactive", "failed")
@@ -77,7 +77,7 @@ def test_a_unit_that_always_restarts_comes_up_read_only_and_is_then_kept_down_ov
     w.wait(lambda: w.status()["nodes"]["pg1"]["host"] == "ok", 20, "its host answers again")
     assert w.pg1.postmaster is None
     assert w.pg1.show("ActiveState") == "inactive"
-    # By whoever's hand it is started all the same, it takes no writes.
+    # If an operator starts it anyway, it is read-only.
     w.pg1.run(["systemctl", "unmask", UNIT])
     w.pg1.start()
     assert w.pg1.in_recovery
@@ -93,7 +93,7 @@ def test_a_crash_that_systemd_is_slow_to_mend_is_over_before_it_and_stays_down(l
 
 
 def test_without_the_right_to_mask_the_guard_holds_over_a_boot(lab):
-    """The host boots with PostgreSQL in its boot, and gets a standby of nobody."""
+    """PostgreSQL starts at boot, but only as a standby without an upstream."""
     w = watched(lab, rate=50, kind=WithoutMask, nodes=BY_UNIT, rejoin="manual")
     w.pg1.sigstop_all()
     w.wait_until_failed_over(40)
@@ -123,7 +123,7 @@ def test_where_nobody_can_take_over_any_more_its_unit_starts_the_old_primary_aga
 
 @pytest.mark.campaign
 def test_what_is_printed_for_a_human_fences_a_unit_that_always_restarts(lab):
-    """Typed as it stands: the guard first, or systemd has it writable again at once."""
+    """The commands must write the guard first, or systemd restarts the server as a primary."""
     w = watched(lab, rate=50, kind=OfAPackage, nodes=BY_UNIT, rejoin="manual")
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()

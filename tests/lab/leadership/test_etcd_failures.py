@@ -1,4 +1,4 @@
-"""Members of etcd die, or stand still: with a majority all goes on, and without one nobody acts."""
+"""Failovers work while etcd has a quorum. Without one, no daemon acts."""
 
 from __future__ import annotations
 

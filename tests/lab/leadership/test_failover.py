@@ -1,4 +1,4 @@
-"""Three daemons over one pair of servers, with an etcd of three members: one acts, one finishes."""
+"""Three daemons share a three-member etcd. Only the leader acts, and its successor resumes."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_a_leader_that_is_killed_in_the_middle_of_a_failover_is_followed_by_one_
     assert "`watching -> suspect`" in report, "it begins where the incident was taken up"
     assert "`suspect -> fencing`" in report
     assert "succeeded" in report.splitlines()[0]
-    # Whoever only watched sees the same.
+    # A daemon that never led reports the same result.
     (third,) = [one for one in w.others(leader) if one is not next_leader]
     w.wait(lambda: third.status()["primary"] == "pg2", 10, "the third one sees it")
     assert third.metric("failoverd_primary", node="pg2") == 1
@@ -73,7 +73,7 @@ def test_daemons_that_are_restarted_one_after_the_other_hand_over_at_once_and_fe
 
 @pytest.mark.campaign
 def test_from_one_daemon_to_two_and_back_what_was_owed_is_still_done(lab):
-    """Its last failover is over, and the old primary is down: its duties are owed to hosts."""
+    """The journal's record of the fenced node must survive both changes of leadership kind."""
     pg1, _ = lab.pair()
     first = lab.monitor
     more = {"failover": {"cooldown": "0s"}, "fencing": {"ladder": ["stop"]}}
@@ -99,7 +99,7 @@ def test_from_one_daemon_to_two_and_back_what_was_owed_is_still_done(lab):
     second.wait_until(lambda: second.metric("failoverd_leader") == 1, 20, "the second leads")
 
     def quarantined(monitor):
-        """Somebody starts the old primary, without its guard: it is fenced again."""
+        """Start the old primary without its guard and wait until it is fenced again."""
         pg1.run(["rm", "-f", f"{DATA_DIR}/standby.signal"], user="postgres")
         pg1.pg_ctl("start", "-w")
         monitor.wait_until(lambda: pg1.postmaster is None, 30, "it is fenced again")

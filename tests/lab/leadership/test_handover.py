@@ -1,4 +1,4 @@
-"""What a leader owes beside a failover, when it dies: the next one sees to it."""
+"""The next leader takes over a dead leader's dead-man switch, rejoin, switchover and pause."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The leader is cut off: from etcd, the primary, every database host; or its disk is full."""
+"""The leader loses etcd, the primary or all database hosts, or its disk fills up."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_a_leader_that_is_cut_from_every_database_host_hands_over_and_nothing_is
 
 
 def test_where_nobody_but_another_daemon_reaches_the_primary_nothing_is_done(lab):
-    """The leader and both hosts of standbys are cut from it; one daemon is not."""
+    """The leader, one follower and the standby lose the primary. The other follower does not."""
     w = several(lab, fencing={"ladder": ["stop"]})
     leader = w.leader()
     first, second = w.others(leader)
@@ -74,7 +74,7 @@ def test_where_nobody_but_another_daemon_reaches_the_primary_nothing_is_done(lab
     seen = " ".join(str(leader.status()) for _ in range(50))
     assert "'diagnosis': 'unreachable'" not in seen
     assert w.fenced_by() == []
-    # Now nobody reaches it: the diagnosis is another one, and without a proof nothing is promoted.
+    # Now no daemon reaches it. The diagnosis changes, but promotion still needs a fence proof.
     lab.part(first, w.pg1)
     w.wait(lambda: leader.status().get("diagnosis") == "unreachable", 60, "it is unreachable")
     lab.heal()

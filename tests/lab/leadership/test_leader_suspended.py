@@ -1,7 +1,7 @@
-"""The leader is stopped (SIGSTOP) for longer than its lease, and woken: it finishes nothing.
+"""A leader that is suspended (SIGSTOP) beyond its lease takes no action when it resumes.
 
-Where a call of it is held on its way meanwhile, and arrives when another daemon has finished, the
-host that it is for refuses it: it has expired, and is of an earlier term.
+If one of its calls is delayed until another daemon has finished the failover, the host refuses the
+call, because it has expired and belongs to an earlier term.
 """
 
 from __future__ import annotations
@@ -53,12 +53,12 @@ def wakes_and_finishes_nothing(w, leader, next_leader, sleeper):
     w.nothing_is_lost()
 
 
-# With a call on its way.
+# Tests with a call in flight.
 
 
 @dataclass(slots=True)
 class Gates:
-    """On every database host, and on what each daemon sends to a server."""
+    """Gates on every database host's SSH and on every daemon's SQL connections."""
 
     lab: Lab
     ssh: dict[str, Gate] = field(default_factory=dict)
@@ -71,7 +71,7 @@ class Gates:
         self.sql[monitor.name] = self.lab.keep(SqlGate(monitor))
 
     def arm(self, monitor: Monitor, server: DatabaseHost, what: str) -> Gate:
-        """For the next call of that verb, or that daemon's next statement with these words."""
+        """Hold the next call of the host verb `what`, or the next statement containing it."""
         if " " in what:
             gate: Gate = self.sql[monitor.name]
             gate.arm("request", server.address, what)

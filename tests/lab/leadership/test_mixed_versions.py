@@ -1,4 +1,4 @@
-"""Two neighbouring releases over one etcd, as they are during an upgrade."""
+"""Daemons of two consecutive releases share one etcd, as during a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ def test_what_a_daemon_of_this_release_began_one_of_the_release_before_finishes(
         one.wait_ready()
         assert one.metric("failoverd_build_info", version="0.1.0") == 1
     w.crash_and_wait_until(leader, "fencing").kill()
-    # Whichever leads in the end: on a busy machine that may change meanwhile.
+    # Accept either older daemon, since the leader can change on a loaded machine.
     older = w.others(leader)
     w.wait(lambda: any(is_over(w.status(one), "pg2") for one in older), 90, "pg2 is the primary")
     w.nothing_is_lost()
-    # And back: this release takes over what that one has left, as in an upgrade.
+    # In the other direction, this release takes over the older release's state.
     leader.start_daemon()
     leader.wait_ready()
     for one in older:

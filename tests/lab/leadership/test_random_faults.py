@@ -1,4 +1,4 @@
-"""Daemons and members of etcd meet three troubles at random moments of a failover."""
+"""Random faults hit the daemons and etcd members during a failover."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TROUBLES = ("kill", "pause", "cut", "blind", "member killed", "member paused", "
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("seed", range(1, 11))
 def test_whatever_befalls_daemons_and_store_in_a_failover_one_finishes_it(lab, seed):
-    """Three troubles at random moments from the crash on; then all is healed."""
+    """Inject three faults at random times after the crash, then repair everything."""
     chance = random.Random(seed)
     w = several(lab, standbys=2)
     troubles = [(chance.choice(TROUBLES), chance.uniform(0.0, 1.5)) for _ in range(3)]

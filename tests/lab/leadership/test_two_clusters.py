@@ -1,4 +1,4 @@
-"""Three daemons over two clusters: each has its leader, and what befalls one spares the other."""
+"""Three daemons manage two clusters. A fault in one cluster does not affect the other."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 @pytest.fixture
 def both(lab):
-    """`main` (pg1, pg2) and `shop` (db1, db2), each with an application that writes."""
+    """Return the clusters `main` (pg1, pg2) and `shop` (db1, db2), each with a writing client."""
     shop = lab.database_host("db1", "192.0.2.21"), lab.database_host("db2", "192.0.2.22")
     shop[0].initdb_primary()
     shop[1].clone_from(shop[0], slot="db2")
@@ -29,7 +29,7 @@ def both(lab):
 
 
 def is_watched(w, monitors):
-    """By whoever leads there, and shown by the others."""
+    """Wait until the cluster is healthy and all `monitors` show its primary. Return the leader."""
     leader = w.leader(monitors)
     w.wait(lambda: w.status(leader)["state"] == "watching", 20, "it is watched")
     assert w.status(leader)["diagnosis"] == "healthy"
@@ -56,7 +56,7 @@ def test_a_leader_killed_during_the_failover_of_one_cluster_leaves_both_to_other
     assert shop.status(of_shop)["epoch"] == 0
     assert shop.writable() == [shop.pg1]
     main.nothing_is_lost()
-    # And the other one is as well off as before.
+    # The other cluster can still fail over.
     shop.crash()
     shop.wait_until_failed_over(of_shop)
     shop.nothing_is_lost()

@@ -1,4 +1,4 @@
-"""`failoverd maintenance` on real hosts: one is worked on, and the other one dies."""
+"""`failoverd maintenance`: the primary crashes while its standby is in maintenance."""
 
 from __future__ import annotations
 

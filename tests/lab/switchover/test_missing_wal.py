@@ -1,4 +1,4 @@
-"""The new primary has no WAL any more for a standby: it comes back, `restore_command` or not."""
+"""A standby is brought back even if the new primary has recycled the WAL that it needs."""
 
 import pytest
 

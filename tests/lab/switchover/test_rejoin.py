@@ -1,4 +1,4 @@
-"""An old primary comes back as a standby, by itself or when it is told to; over SSH, for real."""
+"""An old primary rejoins as a standby over SSH, automatically or on request."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.lab
 
 
 def cut_off_with_commits_of_its_own(w):
-    """pg1 has committed what no standby has, and is dead."""
+    """Commit a transaction that no standby receives, then crash pg1."""
     w.lab.part(w.pg1, w.pg2)
     w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
     w.pg1.kill9_postmaster()
@@ -43,7 +43,7 @@ def test_one_that_had_commits_of_its_own_is_rewound_when_it_is_told_to(lab):
 
 
 def ahead_of_the_new_primary(w):
-    """pg3 alone has what pg1 committed last, and is away while pg2 takes over."""
+    """Fail over to pg2 while pg3, which alone has the last commit, is unreachable. Return pg3."""
     pg3 = w.lab.servers[2]
     hold_back(w.pg1, w.pg2)
     w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")

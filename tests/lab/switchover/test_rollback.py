@@ -1,4 +1,4 @@
-"""A switchover that fails before the promotion goes back to the old primary, at whatever point."""
+"""A switchover that fails at any point before the promotion reverts to the old primary."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def backend(server: DatabaseHost, kind: str) -> int:
 
 
 def hold_its_stop(pg1: DatabaseHost) -> None:
-    """A session that ends when it is let: until then the clean stop of its server waits for it."""
+    """Open a session that delays pg1's clean shutdown until the file HELD is removed."""
     pg1.run(["touch", HELD], user="postgres")
     words = [f"{BIN_DIR}/psql", "-X", "-h", SOCKET_DIR, "-c", ENDLESS, DATABASE]
     pg1.run(["sh", "-c", '"$@" </dev/null >/dev/null 2>&1 &', "sh", *words], user="postgres")
@@ -41,14 +41,14 @@ def is_stopping(pg1: DatabaseHost) -> bool:
 
 
 def stops(w: Watched) -> bool:
-    """Asked for again where it was given up before, on a machine that was too slow for it."""
+    """Return whether pg1 is stopping. Request the switchover again if load made it abort."""
     if not is_stopping(w.pg1) and is_over(w.status()):
         is_begun(w)
     return is_stopping(w.pg1)
 
 
 def in_the_stop(fault: Callable[[Watched], None]) -> Callable[[Watched], None]:
-    """While the old primary is being stopped: what is over only after that is not seen before."""
+    """Return a function that injects `fault` while the old primary shuts down."""
 
     def happens(w: Watched) -> None:
         w.wait(lambda: stops(w), 60, "pg1 is being stopped")
@@ -72,7 +72,7 @@ def stop_the_checkpointer(w: Watched) -> None:
 
 @dataclass(frozen=True)
 class Point:
-    """Where it fails, and what is told of it."""
+    """A point at which the switchover fails, and the text that the log must then contain."""
 
     prepare: Callable[[Watched], None]
     fault: Callable[[Watched], None]
@@ -99,13 +99,13 @@ LIMITS = {"promote": "2s", "stop_fast": "40s", "fence": "60s"}
 
 
 def is_begun(w: Watched) -> bool:
-    """Asked for, and not refused: what was mended a moment ago may not be ready for it yet."""
+    """Request a switchover and return whether it was accepted. A repaired node may not be ready."""
     words = ("switchover", "--to", "pg2", "--yes", "--timeout", "0")
     return w.lab.monitor.failoverd(*words, check=False).returncode != 1
 
 
 def taken_back(w: Watched) -> list[str]:
-    """How each switchover of this run has ended, the latest first."""
+    """Return the outcome of each switchover so far, latest first."""
     incidents = w.lab.monitor.get("/api/v1/clusters/main/incidents")["incidents"]
     return [one["outcome"] for one in incidents if one["trigger"] == "switchover"]
 

@@ -1,4 +1,4 @@
-"""A switchover on real hosts: nothing is lost, it goes back wherever it fails, and comes home."""
+"""Switchovers and drills on real hosts lose no commits, and revert if they fail."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.lab
 
 
 def is_checked_and_well(lab):
-    """Meanwhile nothing is told of the check before, which was of other roles."""
+    """Return whether the status is healthy and shows a new check, never the previous primary's."""
     said = lab.monitor.failoverd("status").stdout
     assert "All is well" not in said or "fail: " not in said, said
     return "All is well" in said and "failoverd check: warn: " in said
@@ -62,7 +62,7 @@ def test_what_is_not_ready_is_refused_with_its_reasons_and_nothing_is_touched(la
 
 
 def test_with_nobody_to_promote_after_the_fence_the_old_primary_writes_again(lab):
-    """A walsender waits for a receiver that is stopped: no clean stop, nobody to freeze."""
+    """A suspended WAL receiver prevents both a clean shutdown and freezing the standby."""
     w = planned(lab, rate=20)
     (receiver,) = [p for p in w.pg2.processes("postgres") if "walreceiver" in p.command]
     os.kill(receiver.outer_pid, signal.SIGSTOP)
@@ -91,7 +91,7 @@ def test_a_scheduled_one_survives_a_restart_and_is_cancelled_or_done(lab):
     lab.monitor.failoverd("switchover", "--cancel")
     assert w.status()["scheduled"] is None
     w.wait(lambda: not w.status()["switchover_obstacles"], 20, "a switchover could begin")
-    # Later than it takes to say so on a machine that has much else to do.
+    # Leave enough time for the command to be accepted on a loaded machine.
     soon = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() + 10))
     lab.monitor.failoverd("switchover", "--at", soon, "--yes")
     w.wait(lambda: w.status()["primary"] == "pg2", 60, "it was done at its time")
