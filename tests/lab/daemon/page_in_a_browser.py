@@ -56,7 +56,7 @@ def photograph(browser, name, height):
         browser.picture(PICTURES / f"{name}.png", height)
 
 
-def test_a_failover_can_be_watched_on_the_page(lab):
+def test_page_shows_failover_live(lab):
     w = watched(lab)
     with browsing(lab.monitor) as browser:
         browser.open(URL)
@@ -84,7 +84,7 @@ def test_a_failover_can_be_watched_on_the_page(lab):
 
 
 @pytest.mark.parametrize("dark", [False, True])
-def test_it_can_be_read_on_a_telephone_by_keyboard_and_by_a_screen_reader(lab, dark):
+def test_page_is_accessible_on_phone_with_keyboard_and_screen_reader(lab, dark):
     w = watched(lab)
     with browsing(lab.monitor, dark=dark) as browser:
         browser.as_a_telephone()
@@ -99,10 +99,10 @@ def test_it_can_be_read_on_a_telephone_by_keyboard_and_by_a_screen_reader(lab, d
         assert browser.run("return matchMedia('(prefers-color-scheme: dark)').matches") is dark
         browser.press(TAB)
         assert browser.run(FOCUSED) == "Skip to the clusters"
-        assert all(URL.rstrip("/") in one for one in browser.run(REQUESTED))
+        assert all(URL.rstrip("/") in url for url in browser.run(REQUESTED))
 
 
-def test_without_javascript_it_is_whole_comes_anew_by_itself_and_is_used_by_keyboard(lab):
+def test_page_refreshes_and_works_by_keyboard_without_javascript(lab):
     w = watched(lab)
     with browsing(lab.monitor, dark=True) as browser:
         browser.without_javascript()

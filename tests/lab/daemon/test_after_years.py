@@ -29,23 +29,23 @@ def grow(state):
     """Add incidents to the journal. Use a copy: SQLite cannot open files in /proc/PID/root."""
     files = [file.name for file in state.glob("journal.sqlite3*")]
     with TemporaryDirectory() as directory:
-        aside = Path(directory)
+        copy = Path(directory)
         for name in files:
-            shutil.copyfile(state / name, aside / name)
-        fill(aside / "journal.sqlite3", epoch=-INCIDENTS, each=1, machine=EACH, many=INCIDENTS)
-        shutil.copyfile(aside / "journal.sqlite3", state / "journal.sqlite3")
+            shutil.copyfile(state / name, copy / name)
+        fill(copy / "journal.sqlite3", epoch=-INCIDENTS, each=1, machine=EACH, many=INCIDENTS)
+        shutil.copyfile(copy / "journal.sqlite3", state / "journal.sqlite3")
     for name in files:
         if name != "journal.sqlite3":
             (state / name).unlink()
 
 
-def most_memory_mb(lab, daemon):
-    (found,) = (one for one in lab.monitor.processes() if one.pid == daemon.pid)
-    lines = Path(f"/proc/{found.outer_pid}/status").read_text().splitlines()
+def peak_memory_mb(lab, daemon):
+    (process,) = (entry for entry in lab.monitor.processes() if entry.pid == daemon.pid)
+    lines = Path(f"/proc/{process.outer_pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) / 1024
 
 
-def test_a_failover_takes_as_long_as_on_the_first_day(lab):
+def test_failover_is_not_slowed_by_large_journal_or_full_disk(lab):
     disk = f"size=400m,mode=750,uid={UNPRIVILEGED_ID},gid={UNPRIVILEGED_ID}"
     lab.monitor.run(["mount", "-t", "tmpfs", "-o", disk, "state", STATE_DIR])
     lab.monitor.private_file("redirect", LOUD, mode=0o755)
@@ -68,14 +68,14 @@ def test_a_failover_takes_as_long_as_on_the_first_day(lab):
     w.daemon.stop()
     w.restart()
     wait_until_it_would_work(lab)
-    before_mb = most_memory_mb(lab, w.daemon)
+    before_mb = peak_memory_mb(lab, w.daemon)
     w.pg2.kill9_all()
     w.wait(lambda: w.status()["primary"] == "pg1", 30, "pg1 is the primary")
     wait_until_all_stream(w)
 
     # The command either finished or was killed at its timeout, since a pipe can be slow.
     assert "/etc/failoverd/redirect " in w.daemon.log_text
-    assert most_memory_mb(lab, w.daemon) < before_mb + 50
+    assert peak_memory_mb(lab, w.daemon) < before_mb + 50
     account = w.ledger.check(w.pg1, enough=100)
     assert account.lost == ()
     first, last = account.outages_ms

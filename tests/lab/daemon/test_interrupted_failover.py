@@ -30,7 +30,7 @@ exec /opt/own/sync "$@"
 """
 
 
-def own_sync(lab):
+def wrap_sync(lab):
     """Wrap `sync` on pg1's host, so that a test can make it fail after the guard is written."""
     pg1 = lab.servers[0]
     pg1.run(["install", "-d", "-m", "777", "/opt/own"])
@@ -41,7 +41,7 @@ def own_sync(lab):
 
 def half_fenced(lab):
     """Hang pg1 and let the fence write its guard but fail, so that the failover is blocked."""
-    w = watched(lab, rate=50, prepare=own_sync)
+    w = watched(lab, rate=50, prepare=wrap_sync)
     w.pg1.run(["touch", "/opt/own/guard_fails"])
     w.pg1.sigstop_all()
     status = lab.monitor.wait_for_state("blocked", 40)
@@ -69,7 +69,7 @@ def reboot(host):
     host.run_sshd()
 
 
-def watched_as_before(w):
+def wait_until_pg1_is_primary(w):
     w.wait(
         lambda: (s := w.status()).get("state") == "watching" and s["primary"] == "pg1",
         60,
@@ -77,60 +77,60 @@ def watched_as_before(w):
     )
 
 
-def nothing_was_lost_on(w, host):
+def assert_nothing_lost_on(w, host):
     w.ledger.wait_for(100)
     assert w.ledger.check(host, enough=100).lost == ()
 
 
-def test_the_guard_of_a_cancelled_fence_is_taken_back(lab):
+def test_cancelled_fence_removes_its_guard(lab):
     """Rule 13: every guard that a cancelled fence wrote must be removed."""
     w = half_fenced(lab)
     w.pg1.sigcont_all()
-    watched_as_before(w)
+    wait_until_pg1_is_primary(w)
     w.wait(lambda: unguarded(w.pg1), 20, "its guard is gone")
     assert w.pg2.in_recovery
-    nothing_was_lost_on(w, w.pg1)
+    assert_nothing_lost_on(w, w.pg1)
     w.pg1.pg_ctl("restart", "-w", "-m", "fast")
     assert not w.pg1.in_recovery
 
 
 @pytest.mark.campaign
-def test_an_unguard_whose_answer_was_lost_is_asked_again(lab):
+def test_guard_removal_is_retried_after_lost_reply(lab):
     """Rules 12 and 13: without a reply the outcome is unknown, so the action is retried."""
     w = half_fenced(lab)
     w.pg1.run(["touch", "/opt/own/answer_is_lost"])
     w.pg1.sigcont_all()
-    watched_as_before(w)
+    wait_until_pg1_is_primary(w)
     w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "ok", 30, "nothing is owed any more")
     assert unguarded(w.pg1)
-    said = "Could not allow pg1 to start as a primary again: its host did not respond (lost)"
-    assert said in w.daemon.log_text
+    message = "Could not allow pg1 to start as a primary again: its host did not respond (lost)"
+    assert message in w.daemon.log_text
     assert not w.pg1.run(["ls", "/opt/own"]).stdout.count("answer_is_lost")
-    nothing_was_lost_on(w, w.pg1)
+    assert_nothing_lost_on(w, w.pg1)
 
 
 @pytest.mark.campaign
-def test_an_unguard_whose_host_was_lost_is_owed_over_a_restart_of_the_daemon(lab):
+def test_pending_guard_removal_survives_daemon_restart(lab):
     """Rule 13: the removal is journaled and retried until it succeeds."""
     w = half_fenced(lab)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigcont_all()
-    watched_as_before(w)
+    wait_until_pg1_is_primary(w)
     assert w.status()["nodes"]["pg1"]["job"] == "owed_unguard"
     assert guarded(w.pg1)
     w.daemon.kill()
     w.restart()
-    watched_as_before(w)
+    wait_until_pg1_is_primary(w)
     assert w.status()["nodes"]["pg1"]["job"] == "owed_unguard"
     assert guarded(w.pg1)
     lab.heal()
     w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "ok", 40, "nothing is owed any more")
     assert unguarded(w.pg1)
-    nothing_was_lost_on(w, w.pg1)
+    assert_nothing_lost_on(w, w.pg1)
 
 
 @pytest.mark.campaign
-def test_a_guard_that_outlived_a_reboot_keeps_it_read_only_and_proves_it(lab):
+def test_guard_keeps_old_primary_read_only_after_reboot(lab):
     """Rule 8: a guarded server starts as a standby, which proves the fence after a reboot too."""
     w = half_fenced(lab)
     reboot(w.pg1)
@@ -139,7 +139,7 @@ def test_a_guard_that_outlived_a_reboot_keeps_it_read_only_and_proves_it(lab):
     w.pg1.run(["rm", "/opt/own/guard_fails"])
     w.wait_until_failed_over(60)
     assert guarded(w.pg1)
-    nothing_was_lost_on(w, w.pg2)
+    assert_nothing_lost_on(w, w.pg2)
     reboot(w.pg1)
     w.pg1.start()
     assert w.pg1.in_recovery
@@ -163,26 +163,26 @@ def entries(lab):
     return json.loads(lab.monitor.failoverd("report", "--json").stdout)["entries"]
 
 
-def position_of(told, answer):
-    return [number for number, entry in enumerate(told) if entry["answer"] == answer]
+def position_of(records, answer):
+    return [number for number, entry in enumerate(records) if entry["answer"] == answer]
 
 
 def assert_proved_again_before_the_promotion(lab):
-    told = entries(lab)
-    first, *_, last = position_of(told, "Fenced")
-    (promoted,) = position_of(told, "Promoted")
+    records = entries(lab)
+    first, *_, last = position_of(records, "Fenced")
+    (promoted,) = position_of(records, "Promoted")
     assert first < last < promoted
     entered = [
         entry["sentence"]
-        for entry in told[first:last]
+        for entry in records[first:last]
         if "Failing over: fencing pg1." in entry["sentence"]
     ]
-    (again,) = entered
-    return again
+    (sentence,) = entered
+    return sentence
 
 
 @pytest.mark.campaign
-def test_a_proof_older_than_thirty_seconds_is_proved_again(lab):
+def test_fence_proof_older_than_30_s_is_renewed(lab):
     """Rule 1: a fence proof is valid for 30 s."""
     w = slow_election(lab)
     w.daemon.signal(signal.SIGSTOP)
@@ -192,10 +192,10 @@ def test_a_proof_older_than_thirty_seconds_is_proved_again(lab):
     w.daemon.signal(signal.SIGCONT)
     w.wait_until_failed_over(60)
     assert "more than 30 s ago" in assert_proved_again_before_the_promotion(lab)
-    nothing_was_lost_on(w, w.pg2)
+    assert_nothing_lost_on(w, w.pg2)
 
 
-def test_a_proof_of_another_process_is_proved_again(lab):
+def test_fence_proof_is_renewed_after_daemon_restart(lab):
     """Rule 1: a proof is valid only in the process that made it. A new one probes all nodes."""
     w = slow_election(lab)
     w.daemon.kill()
@@ -208,23 +208,23 @@ def test_a_proof_of_another_process_is_proved_again(lab):
     w.wait_until_failed_over(60)
     assert "failoverd was restarted" in assert_proved_again_before_the_promotion(lab)
     assert guarded(w.pg1)
-    nothing_was_lost_on(w, w.pg2)
+    assert_nothing_lost_on(w, w.pg2)
 
 
 HOLD = "while [ ! -e /opt/go ]; do sleep 0.1; done"
 
 
-def test_a_standby_that_was_asked_to_promote_is_stopped_and_guarded_before_another_takes_over(lab):
+def test_candidate_with_pending_promotion_is_fenced_before_next_is_promoted(lab):
     """Rules 8 and 10: pg2 eventually starts as a primary, and must then be stopped and guarded."""
 
-    def third(lab):
+    def prepare_standbys(lab):
         pg2 = lab.servers[1]
         pg2.configure({"recovery_end_command": HOLD})
         pg2.reload()
         with_pg3(lab)
 
     w = watched(
-        lab, rate=50, synchronous=False, prepare=third,
+        lab, rate=50, synchronous=False, prepare=prepare_standbys,
         nodes={"pg2": {"priority": 200}}, limits={"promote": "3s"},
     )  # fmt: skip
     pg3 = lab.servers[2]
@@ -244,9 +244,18 @@ def test_a_standby_that_was_asked_to_promote_is_stopped_and_guarded_before_anoth
     w.pg2.kill9_all()
     w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 20, "pg2 is out of sight")
     # The command is refused while the promotion is being retried, so repeat it.
-    word = ("confirm-fenced", "pg2", "--reason", "its plug is pulled", "--yes", "--no-wait")
+    confirm_fenced = (
+        "confirm-fenced",
+        "pg2",
+        "--reason",
+        "its plug is pulled",
+        "--yes",
+        "--no-wait",
+    )
     lab.monitor.wait_until(
-        lambda: lab.monitor.failoverd(*word, check=False).returncode == 0, 60, "the word is taken"
+        lambda: lab.monitor.failoverd(*confirm_fenced, check=False).returncode == 0,
+        60,
+        "the word is taken",
     )
     w.wait(
         lambda: (s := w.status())["primary"] == "pg3" and s["state"] == "watching",

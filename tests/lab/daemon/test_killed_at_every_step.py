@@ -52,14 +52,14 @@ SLEPT_THROUGH = (
     (SWITCHOVER, Point(Way.OLD_SSH, "stop", Fate.SLEEPS)),
     (SWITCHOVER, Point(Way.NEW_SQL, PROMOTE, Fate.SLEEPS)),
 )
-ONCE_LEFT_A_FILE = (
+MAY_LEAVE_A_FILE = (
     (SWITCHOVER, Point(Way.JOURNAL, "15", Fate.BEFORE)),
     (SWITCHOVER, Point(Way.NEW_SQL, CONFIRM, Fate.ALONE)),
     (SWITCHOVER, Point(Way.OLD_SQL, WRITE_CHECK, Fate.ALONE)),
 )
 """The points at which a file of failoverd's is most likely to be left in a data directory."""
 KILLED = (Fate.BEFORE, Fate.ALONE, Fate.AFTER)
-BROUGHT_OVER = tuple(
+DURING_SALVAGE = tuple(
     (SALVAGE, Point(way, "stream", fate)) for way in (Way.OLD_SSH, Way.NEW_SSH) for fate in Fate
 )
 """The points at which salvaged WAL leaves the old primary or reaches the new one."""
@@ -70,7 +70,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(7200)]
 
 
 @pytest.mark.campaign
-def test_killed_where_it_matters_most_it_finishes_after_a_restart(lab):
+def test_daemon_killed_at_critical_points_finishes_after_restart(lab):
     s = stage(lab)
     for procedure, point in MATTER_MOST:
         assert tried(s, procedure, point), f"{procedure} never came by: {point.name}"
@@ -83,7 +83,7 @@ def test_killed_where_it_matters_most_it_finishes_after_a_restart(lab):
 @pytest.mark.campaign
 @pytest.mark.parametrize("kind", Kind)
 @pytest.mark.parametrize("procedure", [FAILOVER, SWITCHOVER])
-def test_killed_at_every_step_it_finishes_after_a_restart(procedure, kind, tmp_path):
+def test_daemon_killed_at_every_step_finishes_after_restart(procedure, kind, tmp_path):
     if kind is Kind.JOURNAL:
         points = [
             Point(Way.JOURNAL, str(number), fate)
@@ -95,69 +95,69 @@ def test_killed_at_every_step_it_finishes_after_a_restart(procedure, kind, tmp_p
             calls = recorded(stage(lab), procedure)
         fates = KILLED if kind is Kind.ACTS else (Fate.AFTER,)
         points = [Point(*call, fate) for call in calls for fate in fates if kind is kind_of(*call)]
-    _every_one(tmp_path, [(procedure, point) for point in points])
+    _try_points(tmp_path, [(procedure, point) for point in points])
 
 
 @pytest.mark.campaign
-def test_killed_again_and_again_where_a_file_was_once_left_it_leaves_none(tmp_path):
+def test_repeatedly_killed_daemon_leaves_no_file_in_data_directory(tmp_path):
     with Lab.start(tmp_path / "again") as lab:
         s = stage(lab)
         for _ in range(int(os.environ.get("EVERY_STEP_TIMES", "5"))):
-            for procedure, point in ONCE_LEFT_A_FILE:
+            for procedure, point in MAY_LEAVE_A_FILE:
                 reached = tried(s, procedure, point)
                 keep(Tried(procedure, point, reached=reached))
     every_decision_comes_out_the_same(tmp_path)
 
 
 @pytest.mark.campaign
-def test_stopped_for_longer_than_a_proof_lasts_it_finishes_when_it_wakes(tmp_path):
-    _every_one(tmp_path, list(SLEPT_THROUGH))
+def test_daemon_suspended_beyond_proof_lifetime_finishes_on_resume(tmp_path):
+    _try_points(tmp_path, list(SLEPT_THROUGH))
 
 
 @pytest.mark.campaign
-def test_killed_or_stopped_while_wal_is_brought_over_it_finishes_and_nothing_is_lost(tmp_path):
-    _every_one(tmp_path, list(BROUGHT_OVER))
+def test_daemon_killed_or_suspended_during_salvage_loses_nothing(tmp_path):
+    _try_points(tmp_path, list(DURING_SALVAGE))
 
 
-def _every_one(directory: Path, left: list[tuple[Procedure, Point]]) -> None:
+def _try_points(directory: Path, remaining: list[tuple[Procedure, Point]]) -> None:
     """Try each point, reusing one lab until a point fails."""
-    results = [one for one in kept() if not one.wrong]
-    done = {(one.procedure, one.point) for one in results}
-    left = left[int(os.environ.get("EVERY_STEP_FROM", "0")) :]
-    left = [one for one in left if one not in done]
-    over: set[Fate] = set()
+    results = [item for item in kept() if not item.wrong]
+    done = {(item.procedure, item.point) for item in results}
+    remaining = remaining[int(os.environ.get("EVERY_STEP_FROM", "0")) :]
+    remaining = [item for item in remaining if item not in done]
+    exhausted: set[Fate] = set()
     until = time.monotonic() + float(os.environ.get("EVERY_STEP_SECONDS", "inf"))
-    for number in range(len(left)):
-        if not left or time.monotonic() > until:
+    for number in range(len(remaining)):
+        if not remaining or time.monotonic() > until:
             break
         with Lab.start(directory / f"lab-{number}") as lab:
             s = stage(lab)
-            while left and time.monotonic() < until:
-                procedure, point = left.pop(0)
-                if point.way is Way.JOURNAL and point.fate in over:
+            while remaining and time.monotonic() < until:
+                procedure, point = remaining.pop(0)
+                if point.way is Way.JOURNAL and point.fate in exhausted:
                     continue
                 try:
                     reached = tried(s, procedure, point)
-                except Exception as error:  # noqa: BLE001 - told, and the others are tried, too
+                except Exception as error:  # noqa: BLE001  # record it and try the other points
                     results.append(Tried(procedure, point, reached=True, wrong=str(error)))
                     keep(results[-1])
                     (directory / f"wrong-{number}.txt").write_text(f"{point.name}\n{error}")
                     break
                 if point.way is Way.JOURNAL and not reached:
-                    over.add(point.fate)
+                    exhausted.add(point.fate)
                 else:
                     results.append(Tried(procedure, point, reached=reached))
                     keep(results[-1])
-    sys.stdout.write(f"\n{figures(results, _still_to_try(left, over))}\n")
+    sys.stdout.write(f"\n{figures(results, _still_to_try(remaining, exhausted))}\n")
     every_decision_comes_out_the_same(directory)
-    now_wrong = [one for one in results[len(done) :] if one.wrong]
-    wrong = [f"{one.point.name}: {one.wrong.partition(chr(10))[0]}" for one in now_wrong]
+    now_wrong = [item for item in results[len(done) :] if item.wrong]
+    wrong = [f"{item.point.name}: {item.wrong.partition(chr(10))[0]}" for item in now_wrong]
     assert wrong == []
 
 
-def _still_to_try(left: list[tuple[Procedure, Point]], over: set[Fate]) -> str:
+def _still_to_try(remaining: list[tuple[Procedure, Point]], exhausted: set[Fate]) -> str:
     """Describe the untried points. The number of journal writes is not known in advance."""
-    if left and left[0][1].way is Way.JOURNAL:
-        number = int(left[0][1].what)
-        return "" if over >= {Fate.BEFORE, Fate.AFTER} else f"writes from number {number} on"
-    return f"{len(left)} points" if left else ""
+    if remaining and remaining[0][1].way is Way.JOURNAL:
+        number = int(remaining[0][1].what)
+        return "" if exhausted >= {Fate.BEFORE, Fate.AFTER} else f"writes from number {number} on"
+    return f"{len(remaining)} points" if remaining else ""

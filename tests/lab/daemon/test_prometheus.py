@@ -12,48 +12,54 @@ from tests.support import monitored
 pytestmark = pytest.mark.lab
 
 
-def test_the_rules_are_well_formed_and_each_fires_when_it_should_and_not_when_not():
+def test_alert_rules_pass_promtool():
     run(["promtool", "check", "rules", monitored.RULES])
-    done = run(["promtool", "test", "rules", monitored.RULES.with_suffix(".test.yml")], check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    result = run(
+        ["promtool", "test", "rules", monitored.RULES.with_suffix(".test.yml")], check=False
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def wrong_queries(exposition):
-    asked = [*monitored.queries(), *(rule["expr"] for rule in monitored.alerts())]
-    return [wrong for query in asked for wrong in monitored.unserved(query, exposition)]
+    queries = [*monitored.queries(), *(rule["expr"] for rule in monitored.alerts())]
+    return [wrong for query in queries for wrong in monitored.unserved(query, exposition)]
 
 
-def as_grafana_asks(query):
+def expand_grafana_variables(query):
     """Expand Grafana's variables to all clusters and a 10 s rate interval."""
     return query.replace("$__rate_interval", "10s").replace("$cluster", ".*")
 
 
-def undrawn(prometheus):
+def broken_panels(prometheus):
     """Return the dashboard queries that yield no series or lack a label used in their legend."""
     wrong = []
     for query, legend in monitored.drawn():
-        series = prometheus.drawn(as_grafana_asks(query))
+        series = prometheus.drawn(expand_grafana_variables(query))
         if not series:
             wrong.append(f"nothing: {query}")
         named = set(monitored.LEGEND.findall(legend))
-        wrong += [f"{sorted(named - one.keys())}: {query}" for one in series if named - one.keys()]
+        wrong += [
+            f"{sorted(named - labels.keys())}: {query}"
+            for labels in series
+            if named - labels.keys()
+        ]
     return wrong
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(300)
-def test_alerts_fire_and_resolve_and_every_panel_is_drawn_through_a_failover(lab):
+def test_alerts_fire_and_resolve_and_panels_have_data_during_failover(lab):
     w = watched(lab, failover={"mode": "manual", "cooldown": "0s"})
     with Prometheus(lab.monitor) as prometheus:
         fires_and_resolves(w, prometheus.firing)
         # The data now covers a failover, a lost standby and its return.
-        assert undrawn(prometheus) == []
+        assert broken_panels(prometheus) == []
 
 
 def fires_and_resolves(w, fires):
     def wait_for(alert: str, *, firing: bool = True) -> None:
-        words = f"{alert} {'fires' if firing else 'is resolved'}"
-        w.wait(lambda: (alert in fires()) == firing, 60, words)
+        description = f"{alert} {'fires' if firing else 'is resolved'}"
+        w.wait(lambda: (alert in fires()) == firing, 60, description)
 
     # In manual mode the cluster is reported as not ready. No other alert may fire.
     w.wait(lambda: fires() <= {"FailoverdNotReady"}, 60, "nothing else is wrong")
@@ -70,9 +76,9 @@ def fires_and_resolves(w, fires):
     after = w.lab.monitor.metrics()
     run(["promtool", "check", "metrics"], input=after)
     w.lab.monitor.failoverd("maintenance", "on")
-    worked_on = w.lab.monitor.metrics()
+    in_maintenance = w.lab.monitor.metrics()
     w.lab.monitor.failoverd("maintenance", "off")
-    assert wrong_queries(before + after + worked_on) == []
+    assert wrong_queries(before + after + in_maintenance) == []
     w.pg1.start()
     wait_for("FailoverdNoStandby", firing=False)
     wait_for("FailoverdFailoverHappened", firing=False)

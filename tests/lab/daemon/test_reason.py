@@ -22,29 +22,31 @@ REASONS = {
 }
 
 
-SAID = 'said=$("$@" 2>&1); status=$?; printf "%s\\n" "$said" | cat -v; exit $status'
+ESCAPE_OUTPUT = 'said=$("$@" 2>&1); status=$?; printf "%s\\n" "$said" | cat -v; exit $status'
 
 
-def typed(lab, *words):
+def run_escaped(lab, *words):
     """Run failoverd and pass its output through `cat -v`, so that any encoding can be read."""
-    command = ["sh", "-c", SAID, "sh", *python_tree.failoverd_command(), *words]
+    command = ["sh", "-c", ESCAPE_OUTPUT, "sh", *python_tree.failoverd_command(), *words]
     env = {**python_tree.ENVIRONMENT, "FAILOVERD_CONFIG": CONFIG}
     return lab.monitor.run(command, user=UNPRIVILEGED, check=False, env=env)
 
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("what", REASONS)
-def test_a_reason_is_text(lab, what):
+def test_unusual_reason_breaks_no_output(lab, what):
     w = watched(lab, rate=50)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()
     lab.monitor.wait_for_state("blocked", 40)
     w.pg1.kill9_all()
-    vouched = typed(lab, "confirm-fenced", "pg1", "--yes", "--no-wait", "--reason", REASONS[what])
-    assert vouched.returncode == 0, vouched.stdout
+    confirmed = run_escaped(
+        lab, "confirm-fenced", "pg1", "--yes", "--no-wait", "--reason", REASONS[what]
+    )
+    assert confirmed.returncode == 0, confirmed.stdout
     w.wait_until_failed_over(40)
-    wrong = {}
-    for where in (
+    failures = {}
+    for path in (
         "/",
         "/api/v1/clusters",
         "/api/v1/clusters/main/incidents",
@@ -54,16 +56,16 @@ def test_a_reason_is_text(lab, what):
         "/api/v1/clusters/main/incidents/1?format=svg",
         "/api/v1/clusters/main/incidents/1/explanation?format=text",
     ):
-        status, body = lab.monitor.fetch(where)
+        status, body = lab.monitor.fetch(path)
         if status != 200:
-            wrong[where] = status
-        elif where.endswith("svg"):
+            failures[path] = status
+        elif path.endswith("svg"):
             try:
                 ET.fromstring(body)
             except ET.ParseError as error:
-                wrong[where] = str(error)
+                failures[path] = str(error)
     for words in (["status"], ["report", "--full"], ["history"], ["explain"], ["check"]):
-        done = typed(lab, *words)
-        if done.returncode and words != ["check"]:
-            wrong[words[0]] = (done.returncode, done.stdout[-200:])
-    assert wrong == {}
+        result = run_escaped(lab, *words)
+        if result.returncode and words != ["check"]:
+            failures[words[0]] = (result.returncode, result.stdout[-200:])
+    assert failures == {}

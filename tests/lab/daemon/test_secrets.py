@@ -45,9 +45,9 @@ def secrets(lab):
     return {*forms, *key}
 
 
-def found_in(wanted, said):
+def found_in(wanted, outputs):
     """Return the place and first four characters of each leak, but never the whole secret."""
-    return [(where, word[:4]) for where, text in said.items() for word in wanted if word in text]
+    return [(where, word[:4]) for where, text in outputs.items() for word in wanted if word in text]
 
 
 def arguments(lab):
@@ -73,7 +73,7 @@ def test_no_secret_is_in_any_output(lab):
     lab.monitor.private_file("hook-secret", HOOK_SECRET + "\n")
     lab.monitor.private_file("hook", f"http://127.0.0.1:9/{HOOK_TOKEN}\n")
     lab.monitor.private_file("tell", TELL, mode=0o700)
-    told = [
+    notify = [
         {
             "webhook": {
                 "url_secret": {"file": "/etc/failoverd/hook"},
@@ -82,31 +82,31 @@ def test_no_secret_is_in_any_output(lab):
         },
         {"command": {"argv": ["/etc/failoverd/tell"]}},
     ]
-    w = planned(lab, daemon={"notify": told, "log": {"format": "json", "level": "debug"}})
+    w = planned(lab, daemon={"notify": notify, "log": {"format": "json", "level": "debug"}})
     wanted = secrets(lab)
-    said = arguments(lab)
+    outputs = arguments(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
-    said = {f"{where} in the failover": text for where, text in arguments(lab).items()} | said
+    outputs = {f"{where} in the failover": text for where, text in arguments(lab).items()} | outputs
     wait_until_all_stream(w)
     lab.monitor.failoverd("ack")
     for words in COMMANDS:
-        done = lab.monitor.failoverd(*words, check=False)
-        said[" ".join(words)] = done.stdout + done.stderr
+        result = lab.monitor.failoverd(*words, check=False)
+        outputs[" ".join(words)] = result.stdout + result.stderr
     for path in PATHS:
-        said[path] = lab.monitor.fetch(path)[1]
+        outputs[path] = lab.monitor.fetch(path)[1]
     w.wait((lab.monitor.state / "told").exists, 15, "the command was told")
     # A wrong password makes the server return an authentication error.
     lab.monitor.private_file("password", "wrong\n")
     lab.monitor.failoverd("reload")
     w.wait(lambda: w.status().get("diagnosis") == "misconfigured", 30, "it is misconfigured")
-    said["status at last"] = lab.monitor.failoverd("status", "--json").stdout
-    said |= files_for_people(lab)
-    said["log"] = "\n".join(daemon.log_text for daemon in lab.monitor.daemons)
-    assert "could not notify webhook" in said["log"]
-    kinds = [json.loads(line)["kind"] for line in said["told"].splitlines() if line]
+    outputs["status at last"] = lab.monitor.failoverd("status", "--json").stdout
+    outputs |= files_for_people(lab)
+    outputs["log"] = "\n".join(daemon.log_text for daemon in lab.monitor.daemons)
+    assert "could not notify webhook" in outputs["log"]
+    kinds = [json.loads(line)["kind"] for line in outputs["told"].splitlines() if line]
     assert kinds[:2] == ["begun", "succeeded"]
-    assert len(said["/"]) > 1000
-    assert "main-1.md" in "".join(said)
-    assert found_in(wanted, said) == []
+    assert len(outputs["/"]) > 1000
+    assert "main-1.md" in "".join(outputs)
+    assert found_in(wanted, outputs) == []
     assert found_in(wanted, {"a leak": f"password={MONITOR_PASSWORD}"}) != []

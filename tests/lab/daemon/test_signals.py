@@ -11,7 +11,7 @@ from tests.lab.harness.cluster import watched
 pytestmark = pytest.mark.lab
 
 
-def test_sigusr1_fails_a_healthy_primary_over_without_loss(lab):
+def test_sigusr1_fails_over_healthy_primary_without_loss(lab):
     w = watched(lab)
     w.daemon.signal(signal.SIGUSR1)
     w.wait_until_failed_over()
@@ -24,21 +24,21 @@ def test_sigusr1_fails_a_healthy_primary_over_without_loss(lab):
     assert w.pg1.processes("postgres") == []
 
 
-def test_the_command_does_the_same_and_names_who_asked(lab):
+def test_failover_command_needs_confirmation_and_loses_nothing(lab):
     w = watched(lab, synchronous=False)
-    shown = lab.monitor.failoverd("failover", "--dry-run").stdout
-    assert "pg2 is promoted" in shown
+    dry_run = lab.monitor.failoverd("failover", "--dry-run").stdout
+    assert "pg2 is promoted" in dry_run
     assert w.failovers_begun() == 0
-    unasked = lab.monitor.failoverd("failover", check=False)
-    assert unasked.returncode == 1
-    done = lab.monitor.failoverd("failover", "--to", "pg2", "--yes", timeout_s=60)
-    assert "pg2 is the primary." in done.stdout
+    unconfirmed = lab.monitor.failoverd("failover", check=False)
+    assert unconfirmed.returncode == 1
+    result = lab.monitor.failoverd("failover", "--to", "pg2", "--yes", timeout_s=60)
+    assert "pg2 is the primary." in result.stdout
     w.wait_until_failed_over()
     w.ledger.wait_for(600)
     assert w.ledger.check(w.pg2).lost == ()
 
 
-def test_sigusr2_pauses_over_a_restart_and_resumes(lab):
+def test_sigusr2_pause_survives_restart_and_second_signal_resumes(lab):
     w = watched(lab)
     w.daemon.signal(signal.SIGUSR2)
     lab.monitor.wait_for_state("paused", 15)
@@ -53,7 +53,7 @@ def test_sigusr2_pauses_over_a_restart_and_resumes(lab):
     w.wait_until_failed_over()
 
 
-def test_sighup_takes_all_of_a_configuration_or_none_of_it(lab):
+def test_sighup_rejects_invalid_configuration_and_applies_valid_one(lab):
     w = watched(lab)
     lab.monitor.write_config([w.pg1, w.pg2], detection={"failures": 1, "intervall": "1s"})
     w.daemon.signal(signal.SIGHUP)
@@ -70,7 +70,7 @@ def test_sighup_takes_all_of_a_configuration_or_none_of_it(lab):
     assert w.status()["state"] == "suspect"
 
 
-def test_sigterm_stops_at_once_while_watching(lab):
+def test_sigterm_stops_idle_daemon_immediately(lab):
     w = watched(lab)
     assert w.daemon.stop(timeout_s=15) == 0
     assert not w.pg1.in_recovery
@@ -86,22 +86,22 @@ def held_in_a_failover(lab):
     return w
 
 
-def told_to_stop(w):
+def send_first_sigterm(w):
     w.daemon.signal(signal.SIGTERM)
     w.wait(lambda: "waiting for the failover" in w.daemon.log_text, 15, "the first SIGTERM waits")
     assert w.daemon.exit_status is None
 
 
-def test_sigterm_in_a_failover_waits_for_its_end(lab):
+def test_sigterm_waits_for_failover_in_progress(lab):
     w = held_in_a_failover(lab)
-    told_to_stop(w)
+    send_first_sigterm(w)
     w.pg2.sigcont_all()
     assert w.daemon.wait(40) == 0
     assert not w.pg2.in_recovery
     w.ledger.wait_for_node("pg2", 30)
 
 
-def test_a_second_daemon_on_the_same_state_directory_is_refused(lab):
+def test_second_daemon_on_same_state_directory_is_refused(lab):
     w = watched(lab)
     second = lab.monitor.start_daemon()
     assert second.wait(15) == 1
@@ -109,9 +109,9 @@ def test_a_second_daemon_on_the_same_state_directory_is_refused(lab):
     assert w.daemon.exit_status is None
 
 
-def test_a_second_sigterm_stops_at_once_and_the_next_start_resumes(lab):
+def test_second_sigterm_stops_immediately_and_next_start_resumes_failover(lab):
     w = held_in_a_failover(lab)
-    told_to_stop(w)
+    send_first_sigterm(w)
     w.daemon.signal(signal.SIGTERM)
     assert w.daemon.wait(15) == 0
     assert "the next start resumes" in w.daemon.log_text
@@ -122,7 +122,7 @@ def test_a_second_sigterm_stops_at_once_and_the_next_start_resumes(lab):
     assert w.ledger.check(w.pg2).lost == ()
 
 
-def test_sighup_in_a_failover_is_taken_up_after_it(lab):
+def test_sighup_during_failover_applies_after_it(lab):
     w = held_in_a_failover(lab)
     lab.monitor.write_config([w.pg1, w.pg2], failover={"mode": "observe"})
     w.daemon.signal(signal.SIGHUP)

@@ -12,7 +12,7 @@ from tests.lab.harness.service_monitor import ServiceMonitor
 pytestmark = [pytest.mark.lab, pytest.mark.systemd]
 
 
-def test_a_signal_to_the_hardened_service_fails_over_and_its_journal_can_be_searched(lab):
+def test_sandboxed_service_fails_over_and_logs_searchable_fields(lab):
     monitor = lab.watched_from(ServiceMonitor)
     w = watched(lab)
     w.daemon.signal(signal.SIGUSR1)
@@ -25,11 +25,11 @@ def test_a_signal_to_the_hardened_service_fails_over_and_its_journal_can_be_sear
     assert promoted["FAILOVERD_TRIGGER"] == "signal"
     assert promoted["SYSLOG_IDENTIFIER"] == "failoverd"
     assert monitor.journaled(f"MESSAGE_ID={promoted['MESSAGE_ID']}")
-    kept = monitor.run(["stat", "-c", "%a %U", "/var/lib/failoverd/journal.sqlite3"]).stdout
-    assert kept == "600 failoverd\n"
+    permissions = monitor.run(["stat", "-c", "%a %U", "/var/lib/failoverd/journal.sqlite3"]).stdout
+    assert permissions == "600 failoverd\n"
 
 
-def test_a_daemon_that_stalls_is_restarted_by_its_watchdog_and_finishes_the_work(lab):
+def test_watchdog_restarts_stalled_daemon_which_then_fails_over(lab):
     """The primary crashes while the daemon is stalled."""
     monitor = lab.watched_from(ServiceMonitor)
     w = watched(lab)

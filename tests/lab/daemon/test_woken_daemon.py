@@ -13,25 +13,25 @@ from tests.lab.harness.several import another
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
-WATCHES_ALONE = {"failures": 1000, "fast_path": False}
+ONLY_ON_REQUEST = {"failures": 1000, "fast_path": False}
 """Detection settings under which the daemon fails over only on request."""
 
 
 @pytest.mark.parametrize(
     "step",
     [
-        *(pytest.param(one, marks=pytest.mark.campaign) for one in ("fencing", "electing")),
+        *(pytest.param(name, marks=pytest.mark.campaign) for name in ("fencing", "electing")),
         "promoting",
     ],
 )
-def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab, step):
+def test_resumed_daemon_follows_failover_finished_by_another_daemon(lab, step):
     """The suspended daemon would promote pg2 and the other one pg3. Only one may succeed."""
 
     nodes = {"pg2": {"priority": 200}}
     w = watched(lab, prepare=with_pg3, synchronous=False, rate=50, nodes=nodes)
     pg3 = lab.servers[2]
-    elsewhere = another(lab, 2)  # on one machine the second daemon of a cluster ends
-    elsewhere.write_config(lab.servers, detection=WATCHES_ALONE, nodes=nodes)
+    elsewhere = another(lab, 2)  # a second daemon on the same host would exit
+    elsewhere.write_config(lab.servers, detection=ONLY_ON_REQUEST, nodes=nodes)
     other = elsewhere.start_daemon()
     elsewhere.wait_until(
         lambda: elsewhere.status()["outlook"]["obstacles"] == [], 60, "the other is ready"
@@ -44,13 +44,16 @@ def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab
     def writable() -> list[str]:
         return [host.name for host in hosts if host.postmaster and not host.in_recovery]
 
-    order = ("failover", "--to", "pg3", "--yes", "--accept-loss", "1GB")
-    elsewhere.failoverd(*order, check=False)
+    command = ("failover", "--to", "pg3", "--yes", "--accept-loss", "1GB")
+    elsewhere.failoverd(*command, check=False)
     # The other daemon notices the frozen standbys either before it starts or when it fails to
     # freeze them.
-    told = ("detached by another failoverd", "another server accepts writes or may be taking over")
+    refusals = (
+        "detached by another failoverd",
+        "another server accepts writes or may be taking over",
+    )
     lab.monitor.wait_until(
-        lambda: len(writable()) == 1 or any(word in other.log_text for word in told),
+        lambda: len(writable()) == 1 or any(text in other.log_text for text in refusals),
         60,
         "the other has ended it, or not",
     )
@@ -60,10 +63,10 @@ def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab
         status = w.status()
         return status["state"] == "watching" and [status["primary"]] == writable()
 
-    def waits_for_a_word() -> bool:
+    def awaits_confirmation() -> bool:
         return re.search("another failoverd has .* acted on", w.status()["sentence"]) is not None
 
-    w.wait(lambda: follows() or waits_for_a_word(), 90, "the sleeper has seen what was done")
+    w.wait(lambda: follows() or awaits_confirmation(), 90, "the sleeper has seen what was done")
     if not follows():
         # Each daemon sees that the other has changed the standbys, so neither promotes without an
         # operator's confirmation.
@@ -73,11 +76,11 @@ def test_woken_after_another_daemon_has_finished_it_it_follows_what_was_done(lab
         )
         w.wait(follows, 90, "the sleeper watches the only primary")
     assert other.exit_status is None
-    if writable() != ["pg3"]:  # which the application does not know
+    if writable() != ["pg3"]:  # the application does not connect to pg3
         w.ledger.wait_for_node(writable()[0], 20)
 
 
-def test_woken_after_an_operator_has_finished_it_by_hand_it_follows_what_was_done(lab):
+def test_resumed_daemon_follows_failover_finished_by_operator(lab):
     """The suspended daemon would promote pg2, but an operator guards pg1 and promotes pg3."""
 
     nodes = {"pg2": {"priority": 200}}

@@ -51,7 +51,7 @@ def application(lab, pair):
     process.communicate()
 
 
-def test_cut_off_from_everybody_it_fires_and_nothing_is_committed_after_it(
+def test_isolated_primary_is_stopped_and_commits_nothing_afterwards(
     lab, pair, dead_man, application
 ):
     host, _ = pair
@@ -74,14 +74,14 @@ def test_cut_off_from_everybody_it_fires_and_nothing_is_committed_after_it(
     wait_until(lambda: application.refused > refused + 20, 30, "it has tried again")
     assert dead_man.renewed_s + TTL_S < application.answered_s[-1] < deadline_s
     assert set(application.since_it_was_gone) == {"gone"}
-    seen = dead_man.call("status")
-    assert seen.fields["dead_man"] == "fired"
-    assert seen.fields["fired_at_uptime"] == fired.fields["fired_at_uptime"]
+    status = dead_man.call("status")
+    assert status.fields["dead_man"] == "fired"
+    assert status.fields["fired_at_uptime"] == fired.fields["fired_at_uptime"]
     assert (dead_man.renew().verdict, dead_man.disarm().verdict) == ("fired", "fired")
     dead_man.wait_until_over()
 
 
-def test_whoever_starts_it_after_that_gets_a_standby(lab, pair, dead_man):
+def test_server_started_after_firing_is_a_standby(lab, pair, dead_man):
     host, _ = pair
     dead_man.arm()
     lab.link_down(host)
@@ -92,7 +92,7 @@ def test_whoever_starts_it_after_that_gets_a_standby(lab, pair, dead_man):
     assert dead_man.arm().exit_status == 11
 
 
-def test_while_a_standby_answers_it_does_not_fire_and_disarms_itself(pair, dead_man):
+def test_switch_disarms_itself_while_standby_responds(pair, dead_man):
     host, _ = pair
     dead_man.arm(ttl_s=1, hold_s=3)
     dead_man.wait_until_over()
@@ -104,7 +104,7 @@ def test_while_a_standby_answers_it_does_not_fire_and_disarms_itself(pair, dead_
     assert dead_man.renew().verdict == "disarmed"
 
 
-def test_as_long_as_it_is_renewed_it_asks_nobody(lab, pair, dead_man):
+def test_renewed_switch_neither_probes_standby_nor_fires(lab, pair, dead_man):
     host, standby = pair
     dead_man.arm(ttl_s=RENEWED_IN_TIME_S)
     lab.part(host, standby)
@@ -117,9 +117,7 @@ def test_as_long_as_it_is_renewed_it_asks_nobody(lab, pair, dead_man):
     dead_man.wait_until_fired()
 
 
-def test_a_standby_that_is_frozen_keeps_it_from_firing_no_longer_than_the_proof_allows(
-    pair, dead_man
-):
+def test_switch_fires_within_proof_delay_after_standby_is_frozen(pair, dead_man):
     host, standby = pair
     dead_man.arm(ttl_s=1)
     wait_until(lambda: dead_man.asked() > 5, 30, "it asks, and is answered")
@@ -132,7 +130,7 @@ def test_a_standby_that_is_frozen_keeps_it_from_firing_no_longer_than_the_proof_
     assert is_fenced(host)
 
 
-def test_disarmed_it_never_fires(lab, pair, dead_man):
+def test_disarmed_switch_does_not_fire(lab, pair, dead_man):
     host, _ = pair
     dead_man.arm(ttl_s=30)
     lab.link_down(host)
@@ -144,7 +142,7 @@ def test_disarmed_it_never_fires(lab, pair, dead_man):
     assert is_up(host)
 
 
-def test_disarmed_while_it_is_stopped_it_does_not_fire_when_it_goes_on(lab, pair, dead_man):
+def test_switch_disarmed_while_suspended_does_not_fire_on_resume(lab, pair, dead_man):
     host, _ = pair
     dead_man.arm(ttl_s=1)
     lab.link_down(host)
@@ -156,7 +154,7 @@ def test_disarmed_while_it_is_stopped_it_does_not_fire_when_it_goes_on(lab, pair
     assert is_up(host)
 
 
-def test_a_disarming_at_the_very_moment_is_answered_as_it_came_out(lab, pair, dead_man):
+def test_disarm_that_races_with_firing_reports_actual_outcome(lab, pair, dead_man):
     host, _ = pair
     lab.link_down(host)
     for lateness_s in (0.8, 0.95, 1.05, 1.1, 1.15, 1.2, 1.3):
@@ -172,7 +170,7 @@ def test_a_disarming_at_the_very_moment_is_answered_as_it_came_out(lab, pair, de
     dead_man.wait_until_fired()
 
 
-def test_it_outlives_its_session_and_sshd_and_is_renewed_through_a_new_one(lab, pair):
+def test_switch_survives_signals_and_loss_of_sshd(lab, pair):
     host, standby = pair
     over_ssh = DeadMan(lab, host, ssh=True)
     assert over_ssh.arm(ttl_s=RENEWED_IN_TIME_S).verdict == "armed"
@@ -190,7 +188,7 @@ def test_it_outlives_its_session_and_sshd_and_is_renewed_through_a_new_one(lab, 
     assert is_fenced(host)
 
 
-def test_stopped_for_longer_than_the_ttl_it_asks_before_it_fires(pair, dead_man):
+def test_switch_suspended_beyond_ttl_probes_standby_before_firing(pair, dead_man):
     host, _ = pair
     dead_man.arm(ttl_s=1, hold_s=6)
     dead_man.signal(signal.SIGSTOP)
@@ -207,7 +205,7 @@ def test_stopped_for_longer_than_the_ttl_it_asks_before_it_fires(pair, dead_man)
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("hold_s", [60, 2])
-def test_stopped_and_cut_off_it_fires_when_it_goes_on_however_late(lab, pair, dead_man, hold_s):
+def test_suspended_and_isolated_switch_fires_on_resume(lab, pair, dead_man, hold_s):
     host, _ = pair
     dead_man.arm(ttl_s=1, hold_s=hold_s)
     lab.link_down(host)
@@ -220,7 +218,7 @@ def test_stopped_and_cut_off_it_fires_when_it_goes_on_however_late(lab, pair, de
     assert is_fenced(host)
 
 
-def test_stopped_in_the_middle_of_asking_what_it_asked_before_does_not_count(lab, pair, dead_man):
+def test_switch_suspended_during_probe_probes_again_on_resume(lab, pair, dead_man):
     host, standby = pair
     dead_man.arm(ttl_s=1, hold_s=8)
     lab.part(host, standby)
@@ -234,7 +232,7 @@ def test_stopped_in_the_middle_of_asking_what_it_asked_before_does_not_count(lab
     assert is_up(host)
 
 
-def test_renewals_that_were_held_up_on_their_way_keep_nothing_alive(lab, pair, dead_man):
+def test_delayed_renewals_do_not_postpone_firing(lab, pair, dead_man):
     host, _ = pair
     dead_man.arm()
     lab.link_down(host)
@@ -249,7 +247,7 @@ def test_renewals_that_were_held_up_on_their_way_keep_nothing_alive(lab, pair, d
     assert elsewhere.verdict == "expired"
 
 
-def test_after_a_restart_it_is_armed_anew_and_the_older_arming_is_over(pair, dead_man):
+def test_arming_after_server_restart_replaces_previous_arming(pair, dead_man):
     host, _ = pair
     first = dead_man.arm(ttl_s=30)
     host.pg_ctl("restart", "-w", "-s")
@@ -266,7 +264,7 @@ def test_after_a_restart_it_is_armed_anew_and_the_older_arming_is_over(pair, dea
     assert dead_man.disarm().verdict == "disarmed"
 
 
-def test_an_older_epoch_neither_takes_over_nor_renews_nor_disarms(pair, dead_man):
+def test_stale_epoch_cannot_arm_renew_or_disarm(pair, dead_man):
     dead_man.arm(ttl_s=30, epoch="8")
     for answer in (dead_man.arm(epoch="7"), dead_man.renew(), dead_man.disarm()):
         assert (answer.exit_status, answer.verdict) == (14, "stale_epoch")
@@ -277,7 +275,7 @@ def test_an_older_epoch_neither_takes_over_nor_renews_nor_disarms(pair, dead_man
     assert dead_man.renew(epoch="8").verdict == "stale_epoch"
 
 
-def test_its_session_is_opened_again(pair, dead_man):
+def test_switch_reopens_terminated_session(pair, dead_man):
     host, _ = pair
     dead_man.arm(hold_s=5)
     find = "from pg_stat_activity where application_name = 'failoverd_dead_man'"
@@ -291,7 +289,7 @@ def test_its_session_is_opened_again(pair, dead_man):
     assert is_up(host)
 
 
-def test_a_server_that_does_not_answer_it_is_killed(pair, dead_man):
+def test_switch_kills_hung_server(pair, dead_man):
     host, _ = pair
     dead_man.arm()
     host.sigstop_all()
@@ -299,7 +297,7 @@ def test_a_server_that_does_not_answer_it_is_killed(pair, dead_man):
     assert is_fenced(host)
 
 
-def test_where_the_guard_cannot_be_laid_it_kills_nevertheless_and_again(lab, pair, dead_man):
+def test_switch_kills_server_and_retries_guard_if_directory_is_read_only(lab, pair, dead_man):
     host, _ = pair
     dead_man.arm(hold_s=12)
     lab.link_down(host)
@@ -314,14 +312,14 @@ def test_where_the_guard_cannot_be_laid_it_kills_nevertheless_and_again(lab, pai
     assert host.in_recovery
 
 
-def test_a_standby_is_never_armed(lab, pair):
+def test_standby_cannot_be_armed(lab, pair):
     _, standby = pair
     answer = DeadMan(lab, standby).arm()
     assert (answer.exit_status, answer.verdict) == (11, "not_armed")
     assert DeadMan(lab, standby).status().verdict == "not_armed"
 
 
-def test_a_watcher_that_was_killed_is_no_arming(lab, pair, dead_man):
+def test_killed_watcher_is_reported_and_can_be_armed_again(lab, pair, dead_man):
     host, _ = pair
     dead_man.arm()
     dead_man.signal(signal.SIGKILL)
@@ -334,7 +332,7 @@ def test_a_watcher_that_was_killed_is_no_arming(lab, pair, dead_man):
 
 
 @pytest.mark.parametrize("answered", [True, False])
-def test_a_folder_that_vanishes_disarms_nothing(lab, pair, dead_man, answered):
+def test_deleted_state_directory_does_not_disarm_switch(lab, pair, dead_man, answered):
     host, standby = pair
     dead_man.arm(ttl_s=1, hold_s=4)
     if not answered:

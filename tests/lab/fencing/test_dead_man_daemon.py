@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
 
 LADDER = {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]}
 TTL_S = 5.0
-AND_THEN_SOME_S = TTL_S + 4.0
+FIRED_BY_S = TTL_S + 4.0
 """The time by which a switch has fired if it gets no renewal and no reply from a standby."""
 
 
@@ -32,11 +32,11 @@ def until_armed(w, node="pg1"):
 
 
 def is_armed(w, node="pg1"):
-    told = w.status().get("dead_man") or {}
-    return bool(told.get("armed")) and told["node"] == node
+    switch = w.status().get("dead_man") or {}
+    return bool(switch.get("armed")) and switch["node"] == node
 
 
-def own_writer(host):
+def start_local_writer(host):
     """Start a client on the primary's own host whose commits do not wait for a standby."""
     host.sql("create table of_its_own (id bigserial, at timestamptz default clock_timestamp())")
     host.sql("alter role postgres set synchronous_commit = local")
@@ -52,10 +52,10 @@ def promoted_at(host):
     return float(host.sql(statement.format("pg_wal/00000002.history")))
 
 
-def test_an_isolated_primary_ends_itself_and_nothing_is_acknowledged_there_after_the_promotion(lab):
+def test_isolated_primary_stops_itself_before_standby_is_promoted(lab):
     w, dead_man = armed(lab)
     assert lab.monitor.metric("failoverd_dead_man_armed") == 1
-    writer = own_writer(w.pg1)
+    writer = start_local_writer(w.pg1)
     lab.link_down(w.pg1)
     w.wait_until_failed_over(40)
     writer.communicate(timeout=10)
@@ -68,15 +68,15 @@ def test_an_isolated_primary_ends_itself_and_nothing_is_acknowledged_there_after
     assert account.outage_ms < 15_000
     report = lab.monitor.failoverd("report", "--full").stdout
     assert "its dead-man switch has stopped it" in report
-    tried = {"node": "pg1", "rung": "dead_man", "outcome": "fenced"}
-    assert lab.monitor.metric("failoverd_fence_attempts_total", **tried) == 1
+    labels = {"node": "pg1", "rung": "dead_man", "outcome": "fenced"}
+    assert lab.monitor.metric("failoverd_fence_attempts_total", **labels) == 1
     assert w.status()["nodes"]["pg1"]["job"] == "owed_guard"
     lab.heal()
     w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "quarantined", 30, "pg1 is quarantined")
 
 
 @pytest.mark.campaign
-def test_a_daemon_that_stops_in_good_order_leaves_nothing_armed_behind(lab):
+def test_orderly_daemon_stop_disarms_switch(lab):
     w, dead_man = armed(lab)
     assert w.daemon.stop() == 0
     assert dead_man.status().verdict == "disarmed"
@@ -87,7 +87,7 @@ def test_a_daemon_that_stops_in_good_order_leaves_nothing_armed_behind(lab):
 
 
 @pytest.mark.campaign
-def test_a_daemon_that_was_killed_arms_it_anew_and_can_count_on_it(lab):
+def test_restarted_daemon_rearms_switch_and_fails_over_with_it(lab):
     w, dead_man = armed(lab)
     first = dead_man.status().fields["arming"]
     w.daemon.kill()
@@ -107,7 +107,7 @@ def test_a_daemon_that_was_killed_arms_it_anew_and_can_count_on_it(lab):
 
 
 @pytest.mark.campaign
-def test_a_daemon_that_merely_dies_takes_nothing_down(lab):
+def test_killed_daemon_does_not_take_primary_down(lab):
     w, dead_man = armed(lab)
     w.daemon.kill()
     wait_until(lambda: dead_man.status().verdict == "disarmed", 90, "it disarms itself")
@@ -118,7 +118,7 @@ def test_a_daemon_that_merely_dies_takes_nothing_down(lab):
 
 
 @pytest.mark.campaign
-def test_it_is_armed_on_the_new_primary_once_somebody_could_take_over_from_it(lab):
+def test_new_primary_is_armed_once_it_has_a_candidate(lab):
     at_any_loss = {"cooldown": "1s", "max_data_loss": "64GB"}
     w, _ = armed(lab, failover=at_any_loss)
     w.pg1.kill9_postmaster()
@@ -137,16 +137,16 @@ def test_it_is_armed_on_the_new_primary_once_somebody_could_take_over_from_it(la
     assert w.pg2.processes("postgres") == []
 
 
-def test_without_an_arming_that_was_acknowledged_its_silence_proves_nothing(lab):
+def test_unarmed_switch_is_no_fence_proof(lab):
     w = watched(lab, rate=100, fencing=LADDER, postgres={"superuser": "nobody_of_that_name"})
     w.wait(
         lambda: "Could not arm the dead-man switch on pg1" in w.daemon.log_text,
         15,
         "it cannot be armed",
     )
-    told = w.status()["dead_man"]
-    assert not told["armed"]
-    assert "nobody_of_that_name" in told["why"]
+    switch = w.status()["dead_man"]
+    assert not switch["armed"]
+    assert "nobody_of_that_name" in switch["why"]
     lab.link_down(w.pg1)
     status = lab.monitor.wait_for_state("blocked", 40)
     assert status["blocked"]["reason"] == "no_fence_proof"
@@ -156,7 +156,7 @@ def test_without_an_arming_that_was_acknowledged_its_silence_proves_nothing(lab)
 
 
 @pytest.mark.campaign
-def test_a_restart_by_hand_does_no_harm_paused_or_not(lab):
+def test_manual_server_restart_does_not_fire_switch(lab):
     w, dead_man = armed(lab)
     w.pg1.pg_ctl("restart", "-w", "-s")
     started = str(w.pg1.postmaster.pid)
@@ -170,7 +170,7 @@ def test_a_restart_by_hand_does_no_harm_paused_or_not(lab):
     assert "failoverd is paused by" in w.status()["dead_man"]["why"]
     w.pg1.pg_ctl_stop("fast")
     stopped_s = uptime_s()
-    dead_man.wait_until_past(stopped_s + AND_THEN_SOME_S)
+    dead_man.wait_until_past(stopped_s + FIRED_BY_S)
     assert not (w.pg1.data / "standby.signal").exists()
     w.pg1.start()
     assert not w.pg1.in_recovery
@@ -179,7 +179,7 @@ def test_a_restart_by_hand_does_no_harm_paused_or_not(lab):
     assert w.failovers_begun() == 0
 
 
-def test_a_living_primary_is_stopped_in_good_order_and_not_by_its_dead_man(lab):
+def test_requested_failover_disarms_switch_and_stops_primary_cleanly(lab):
     w, dead_man = armed(lab)
     lab.monitor.failoverd("failover", "--to", "pg2", "--yes", timeout_s=60)
     w.wait_until_failed_over()
@@ -189,10 +189,10 @@ def test_a_living_primary_is_stopped_in_good_order_and_not_by_its_dead_man(lab):
     assert w.ledger.check(w.pg2, enough=100).lost == ()
 
 
-def test_a_primary_that_only_the_daemon_cannot_reach_goes_on(lab):
+def test_primary_unreachable_only_from_daemon_keeps_running(lab):
     w, dead_man = armed(lab)
     lab.part(lab.monitor, w.pg1)
-    dead_man.wait_until_past(uptime_s() + AND_THEN_SOME_S)
+    dead_man.wait_until_past(uptime_s() + FIRED_BY_S)
     assert dead_man.asked() > 5
     assert w.status()["diagnosis"] == "partitioned"
     assert is_up(w.pg1)

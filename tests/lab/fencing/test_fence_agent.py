@@ -18,23 +18,23 @@ def with_controller(lab, *, password=PASSWORD, rung=None, **more):
     def prepare(lab):
         controller = lab.keep(Controller(lab, lab.servers[0], ADDRESS))
         lab.monitor.private_file("bmc", password + "\n")
-        made.append(controller)
+        controllers.append(controller)
 
-    made: list[Controller] = []
-    lab.monitor  # noqa: B018 - its key opens the hosts: it comes first
+    controllers: list[Controller] = []
+    lab.monitor  # noqa: B018 - create the monitor first, because the hosts authorize its key
     fencing = {**FENCING, **({"ladder": ["stop", rung]} if rung else {})}
     w = watched(lab, prepare=prepare, rate=100, fencing=fencing, **more)
-    return w, made[0]
+    return w, controllers[0]
 
 
 FENCING = ladder(ADDRESS)
 
 
-def test_a_host_that_is_cut_off_is_turned_off_and_nothing_is_acknowledged_there_any_more(lab):
+def test_isolated_host_is_powered_off_before_promotion(lab):
     w, controller = with_controller(lab)
-    words = {"192.0.2.111": ADDRESS, "password=...": f"password={PASSWORD}"}
-    tried = block("fencing.md", "fence_ipmilan", __file__, **words)
-    assert lab.monitor.run(["sh", "-ec", tried]).returncode == 0
+    replacements = {"192.0.2.111": ADDRESS, "password=...": f"password={PASSWORD}"}
+    documented_command = block("fencing.md", "fence_ipmilan", __file__, **replacements)
+    assert lab.monitor.run(["sh", "-ec", documented_command]).returncode == 0
     w.pg1.sql("create table of_its_own (id bigserial, at timestamptz default clock_timestamp())")
     w.pg1.sql("alter role postgres set synchronous_commit = local")
     writer = w.pg1.spawn(["sh", "-c", LOCAL_WRITER], user="postgres")
@@ -55,13 +55,13 @@ def test_a_host_that_is_cut_off_is_turned_off_and_nothing_is_acknowledged_there_
     assert "its fence agent powered off its host" in report
     assert "fence_ipmilan action=off" in report
     assert PASSWORD not in report + w.daemon.log_text
-    tried = lab.monitor.metric(
+    attempts = lab.monitor.metric(
         "failoverd_fence_attempts_total", node="pg1", rung="agent", outcome="fenced"
     )
-    assert tried == 1
+    assert attempts == 1
 
 
-def test_a_host_that_can_be_reached_is_not_turned_off(lab):
+def test_reachable_host_is_not_powered_off(lab):
     w, controller = with_controller(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
@@ -75,7 +75,7 @@ def test_a_host_that_can_be_reached_is_not_turned_off(lab):
 
 
 @pytest.mark.campaign
-def test_what_was_turned_off_is_guarded_and_stopped_as_soon_as_it_is_reached_again(lab):
+def test_powered_off_host_is_guarded_when_it_returns(lab):
     w, controller = with_controller(lab)
     lab.link_down(w.pg1)
     w.wait_until_failed_over(40)
@@ -97,7 +97,7 @@ def test_what_was_turned_off_is_guarded_and_stopped_as_soon_as_it_is_reached_aga
         pytest.param("its password is wrong", marks=pytest.mark.campaign),
     ],
 )
-def test_without_an_agent_that_says_off_nothing_is_promoted(lab, fault):
+def test_unconfirmed_power_off_blocks_promotion(lab, fault):
     wrong = fault == "its password is wrong"
     w, controller = with_controller(lab, password="another word" if wrong else PASSWORD)
     if not wrong:
@@ -131,9 +131,9 @@ LIES, *FAILS = AGENTS
     "kind",
     [LIES, *(pytest.param(kind, marks=pytest.mark.campaign) for kind in FAILS)],
 )
-def test_an_agent_that_does_not_do_what_it_should_promotes_nobody(lab, kind):
-    does, why = AGENTS[kind]
-    text = f"{READ_ACTION}{does}\n"
+def test_faulty_fence_agent_blocks_promotion(lab, kind):
+    script, why = AGENTS[kind]
+    text = f"{READ_ACTION}{script}\n"
     lab.monitor.private_file("agent", text, mode=0o700)
     rung = {"agent": {"path": "/etc/failoverd/agent", "timeout": "2s"}}
     w, _ = with_controller(lab, rung=rung)
@@ -144,7 +144,7 @@ def test_an_agent_that_does_not_do_what_it_should_promotes_nobody(lab, kind):
     assert w.pg2.in_recovery
 
 
-def test_a_host_that_was_turned_on_again_before_the_promotion_is_fenced_anew(lab):
+def test_host_powered_on_before_promotion_is_fenced_again(lab):
     """The second `status` call, just before the promotion, reports on, which voids the proof."""
     text = f"""{READ_ACTION}
 [ $action != off ] || : >/var/lib/failoverd/turned_off

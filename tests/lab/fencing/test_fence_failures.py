@@ -62,22 +62,22 @@ def remove_programs(w: Watched) -> None:
 
 
 @contextlib.contextmanager
-def at_one_stroke(w: Watched) -> Iterator[None]:
+def daemon_suspended(w: Watched) -> Iterator[None]:
     """Suspend the daemon, which would otherwise react to the crash before the setup is complete."""
     w.daemon.signal(signal.SIGSTOP)
     yield
     w.daemon.signal(signal.SIGCONT)
 
 
-def another_cluster_in_its_place(w: Watched) -> None:
-    with at_one_stroke(w):
+def replace_with_another_cluster(w: Watched) -> None:
+    with daemon_suspended(w):
         w.pg1.kill9_all()
         w.pg1.run(["mv", DATA_DIR, f"{DATA_DIR}.old"])
         w.pg1.run([f"{BIN_DIR}/initdb", "--no-sync", "-D", DATA_DIR], user="postgres")
 
 
-def its_directory_is_gone(w: Watched) -> None:
-    with at_one_stroke(w):
+def remove_data_directory(w: Watched) -> None:
+    with daemon_suspended(w):
         w.pg1.kill9_all()
         w.pg1.run(["mv", DATA_DIR, f"{DATA_DIR}.old"])
 
@@ -126,7 +126,7 @@ FAILURES = {
         links_to_programs,
     ),
     "its data directory is gone": Failure(
-        its_directory_is_gone, f"no data directory at {DATA_DIR}"
+        remove_data_directory, f"no data directory at {DATA_DIR}"
     ),
     "its disk is full, to the last inode": Failure(
         use_up_inodes,
@@ -143,7 +143,7 @@ FAILURES = {
 
 
 @pytest.mark.parametrize("name", FAILURES)
-def test_it_is_blocked_with_the_reason_and_what_to_type(lab, name):
+def test_failed_fence_blocks_with_reason_and_manual_commands(lab, name):
     failure = FAILURES[name]
     w = watched(lab, rate=50, prepare=failure.prepare, **failure.sections)
     failure.happens(w)
@@ -160,14 +160,14 @@ def test_it_is_blocked_with_the_reason_and_what_to_type(lab, name):
     assert f"touch {DATA_DIR}/standby.signal" in status["blocked"]["advice"]
     become = failure.sections.get("postgres", {}).get("become", "")
     bin_dir = failure.sections.get("postgres", {}).get("bin_dir", BIN_DIR)
-    typed = f"{become} {bin_dir}/pg_ctl -D {DATA_DIR} stop -m immediate".strip()
-    assert f"; {typed})" in status["blocked"]["advice"]
+    stop_command = f"{become} {bin_dir}/pg_ctl -D {DATA_DIR} stop -m immediate".strip()
+    assert f"; {stop_command})" in status["blocked"]["advice"]
     assert "failoverd confirm-fenced pg1" in status["blocked"]["advice"]
     assert w.pg2.in_recovery
     assert lab.monitor.metric("failoverd_blocked", reason="no_fence_proof") == 1
 
 
-def test_on_a_full_disk_it_is_guarded_and_fenced_all_the_same(lab):
+def test_primary_with_full_disk_is_fenced(lab):
     """A full disk is a common cause of crashes, so the fence must not need a free block."""
     w = watched(lab, rate=50, prepare=data_on_a_small_disk)
     fill_disk(w)
@@ -180,7 +180,7 @@ def test_on_a_full_disk_it_is_guarded_and_fenced_all_the_same(lab):
     assert w.pg1.in_recovery
 
 
-def test_another_user_becomes_the_owner_and_fences(lab):
+def test_fence_works_through_become_command(lab):
     become = {"postgres": {"become": BECOME}, "ssh": {"user": UNPRIVILEGED}}
     w = watched(lab, rate=50, prepare=another_user_who_may_sudo, **become)
     assert w.status()["nodes"]["pg1"]["calibrated"]
@@ -190,20 +190,20 @@ def test_another_user_becomes_the_owner_and_fences(lab):
     assert owner == "postgres\n"
 
 
-def test_another_cluster_in_its_place_is_not_touched(lab):
+def test_different_cluster_in_data_directory_is_not_fenced(lab):
     w = watched(lab, rate=50)
-    another_cluster_in_its_place(w)
+    replace_with_another_cluster(w)
     w.wait(lambda: w.status()["diagnosis"] == "unclear", 30, "it is unclear")
-    seen = w.status()["consecutive_failures"]
-    w.wait(lambda: w.status()["consecutive_failures"] >= seen + 5, 30, "it was looked at again")
+    before = w.status()["consecutive_failures"]
+    w.wait(lambda: w.status()["consecutive_failures"] >= before + 5, 30, "it was looked at again")
     assert w.failovers_begun() == 0
     assert w.pg2.in_recovery
     assert not (w.pg1.data / "standby.signal").exists()
 
 
-def test_a_command_of_ones_own_vouches_and_what_it_is_told_is_documented(lab):
-    told = "/var/lib/failoverd/told"
-    text = f"#!/bin/sh\nenv | grep ^FAILOVERD_ | sort >{told}\necho its socket is off\n"
+def test_fence_command_gets_documented_environment_and_proves_fence(lab):
+    environment_file = "/var/lib/failoverd/told"
+    text = f"#!/bin/sh\nenv | grep ^FAILOVERD_ | sort >{environment_file}\necho its socket is off\n"
     lab.monitor.private_file("off", text, mode=0o700)
     rung = {"command": {"argv": ["/etc/failoverd/off", "pdu7"], "timeout": "5s"}}
     w = watched(lab, rate=50, fencing={"ladder": ["stop", rung]})
@@ -224,7 +224,7 @@ def test_a_command_of_ones_own_vouches_and_what_it_is_told_is_documented(lab):
     assert (w.pg1.data / "standby.signal").exists()
 
 
-def test_a_command_that_fails_promotes_nobody_and_its_words_are_told(lab):
+def test_failing_fence_command_blocks_and_its_output_is_reported(lab):
     lab.monitor.private_file("off", "#!/bin/sh\necho no route to pdu7 >&2\nexit 3\n", mode=0o700)
     rung = {"command": {"argv": ["/etc/failoverd/off"]}}
     w = watched(lab, rate=50, fencing={"ladder": ["stop", rung]})
@@ -237,14 +237,14 @@ def test_a_command_that_fails_promotes_nobody_and_its_words_are_told(lab):
     assert w.pg2.in_recovery
 
 
-def test_where_nobody_can_take_over_any_more_the_old_primary_is_started_again(lab):
+def test_old_primary_is_restarted_if_no_candidate_remains(lab):
     w = watched(lab, rate=50)
     old_primary_takes_writes_again(lab, w, w.pg1.kill9_all)
     assert "was restarted as the primary" in w.daemon.log_text
 
 
 @pytest.mark.campaign
-def test_a_failover_that_cannot_be_proved_may_be_given_up_by_hand(lab):
+def test_unfence_abandons_failover_without_fence_proof(lab):
     w = watched(lab, rate=50)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.kill9_all()
@@ -265,7 +265,7 @@ def test_a_failover_that_cannot_be_proved_may_be_given_up_by_hand(lab):
     assert w.ledger.check(w.pg1, enough=50).lost == ()
 
 
-def test_of_two_primaries_an_operator_adopts_one_and_fences_the_other(lab):
+def test_operator_resolves_split_brain_with_adopt_and_fence(lab):
     w = watched(lab, synchronous=False, rate=50)
     w.pg2.pg_ctl("promote", "-w")
     status = lab.monitor.wait_for_state("blocked", 20)
@@ -290,7 +290,7 @@ def test_of_two_primaries_an_operator_adopts_one_and_fences_the_other(lab):
 
 
 @pytest.mark.parametrize("program", ["patroni", "repmgrd", "pacemakerd"])
-def test_beside_another_manager_nothing_is_done(lab, program):
+def test_other_failover_manager_forces_observe_mode(lab, program):
     def prepare(lab):
         lab.servers[1].run(["cp", shutil.which("sleep") or "/bin/sleep", f"/opt/{program}"])
         running.append(lab.servers[1].spawn([f"/opt/{program}", "600"]))
@@ -300,15 +300,15 @@ def test_beside_another_manager_nothing_is_done(lab, program):
     prepare(lab)
     lab.monitor.write_config(lab.servers)
     lab.monitor.start_daemon()
-    said = f"{program} also manages pg2, so failoverd only monitors"
+    obstacle = f"{program} also manages pg2, so failoverd only monitors"
     lab.monitor.wait_until(
-        lambda: said in lab.monitor.status().get("outlook", {}).get("obstacles", []),
+        lambda: obstacle in lab.monitor.status().get("outlook", {}).get("obstacles", []),
         20,
         "it has found the other manager",
     )
     assert lab.monitor.status()["mode"] == "observe"
     refused = lab.monitor.failoverd("failover", "--yes", check=False)
-    assert said in refused.stderr
+    assert obstacle in refused.stderr
     pg1.kill9_all()
     lab.monitor.wait_until(lambda: lab.monitor.status()["would"] != "", 30, "it would have acted")
     assert pg2.in_recovery

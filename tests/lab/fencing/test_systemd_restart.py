@@ -17,11 +17,11 @@ BY_UNIT = {"pg1": {"postgres": {"service": UNIT}}}
 SLOW_TO_RESTART = POSTGRES.replace("RestartSec=100ms", "RestartSec=5s")
 
 
-class OfAPackage(SystemdHost):
+class PackagedUnitHost(SystemdHost):
     """A host whose unit is in /lib, as packages install it, so it can be masked."""
 
 
-class OfAnAdministrator(SystemdHost):
+class LocalUnitHost(SystemdHost):
     """A host whose unit is in /etc/systemd/system, so systemd refuses to mask it."""
 
     units: ClassVar[Mapping[str, str]] = {f"etc/systemd/system/{UNIT}.service": POSTGRES}
@@ -39,18 +39,18 @@ class WithoutMask(SystemdHost):
     may = ("start", "stop")
 
 
-def kept_down(w, how):
+def assert_kept_down(w, how):
     w.wait(lambda: "pg1 is kept down (" in w.daemon.log_text, 30, "pg1 was told to stay down")
-    said = w.daemon.log_text
-    assert f"pg1 is kept down ({how})" in said
+    log = w.daemon.log_text
+    assert f"pg1 is kept down ({how})" in log
     # Keeping the service down must not delay the promotion.
-    assert said.index("pg2 was promoted in") < said.index("pg1 is kept down (")
+    assert log.index("pg2 was promoted in") < log.index("pg1 is kept down (")
     assert w.pg1.postmaster is None
     assert w.pg1.show("ActiveState") in ("inactive", "failed")
     assert w.status()["nodes"]["pg1"]["job"] == "quarantined"
 
 
-def nothing_is_lost_and_one_writes(w):
+def assert_pg2_has_all_commits(w):
     w.ledger.wait_for(20)
     assert w.ledger.check(w.pg2, enough=20).lost == ()
     assert not w.pg2.in_recovery
@@ -59,19 +59,15 @@ def nothing_is_lost_and_one_writes(w):
 @pytest.mark.parametrize(
     ("kind", "how", "enabled"),
     [
-        (OfAPackage, f"{UNIT} is masked", "masked"),
-        pytest.param(
-            OfAnAdministrator, f"{UNIT} is disabled", "disabled", marks=pytest.mark.campaign
-        ),
+        (PackagedUnitHost, f"{UNIT} is masked", "masked"),
+        pytest.param(LocalUnitHost, f"{UNIT} is disabled", "disabled", marks=pytest.mark.campaign),
     ],
 )
-def test_a_unit_that_always_restarts_comes_up_read_only_and_is_then_kept_down_over_a_boot(
-    lab, kind, how, enabled
-):
+def test_always_restarting_unit_is_kept_down_across_reboot(lab, kind, how, enabled):
     w = watched(lab, rate=50, kind=kind, nodes=BY_UNIT, rejoin="manual")
     w.pg1.sigstop_all()
     w.wait_until_failed_over(40)
-    kept_down(w, how)
+    assert_kept_down(w, how)
     assert w.pg1.run(["systemctl", "is-enabled", UNIT], check=False).stdout.strip() == enabled
     w.pg1.reboot(lab.network)
     w.wait(lambda: w.status()["nodes"]["pg1"]["host"] == "ok", 20, "its host answers again")
@@ -81,23 +77,23 @@ def test_a_unit_that_always_restarts_comes_up_read_only_and_is_then_kept_down_ov
     w.pg1.run(["systemctl", "unmask", UNIT])
     w.pg1.start()
     assert w.pg1.in_recovery
-    nothing_is_lost_and_one_writes(w)
+    assert_pg2_has_all_commits(w)
 
 
-def test_a_crash_that_systemd_is_slow_to_mend_is_over_before_it_and_stays_down(lab):
+def test_failover_completes_before_slow_systemd_restart(lab):
     w = watched(lab, rate=50, kind=SlowToRestart, nodes=BY_UNIT, rejoin="manual")
     w.pg1.kill9_all()
     w.wait_until_failed_over()
-    kept_down(w, f"{UNIT} is masked")
-    nothing_is_lost_and_one_writes(w)
+    assert_kept_down(w, f"{UNIT} is masked")
+    assert_pg2_has_all_commits(w)
 
 
-def test_without_the_right_to_mask_the_guard_holds_over_a_boot(lab):
+def test_guard_survives_reboot_if_unit_cannot_be_masked(lab):
     """PostgreSQL starts at boot, but only as a standby without an upstream."""
     w = watched(lab, rate=50, kind=WithoutMask, nodes=BY_UNIT, rejoin="manual")
     w.pg1.sigstop_all()
     w.wait_until_failed_over(40)
-    kept_down(
+    assert_kept_down(
         w,
         "by standby.signal only, because systemctl mask postgresql-lab: sudo: a"
         " password is required",
@@ -109,11 +105,11 @@ def test_without_the_right_to_mask_the_guard_holds_over_a_boot(lab):
     assert w.pg1.in_recovery
     assert w.status()["nodes"]["pg1"]["guard"] == "ours"
     assert w.status()["state"] == "watching"
-    nothing_is_lost_and_one_writes(w)
+    assert_pg2_has_all_commits(w)
 
 
 @pytest.mark.campaign
-def test_where_nobody_can_take_over_any_more_its_unit_starts_the_old_primary_again(lab):
+def test_old_primary_is_restarted_through_its_unit_if_no_candidate_remains(lab):
     w = watched(lab, rate=50, kind=SlowToRestart, nodes=BY_UNIT, rejoin="manual")
     old_primary_takes_writes_again(lab, w, lambda: w.pg1.systemctl("stop", UNIT))
     assert "was restarted as the primary" in w.daemon.log_text
@@ -122,19 +118,19 @@ def test_where_nobody_can_take_over_any_more_its_unit_starts_the_old_primary_aga
 
 
 @pytest.mark.campaign
-def test_what_is_printed_for_a_human_fences_a_unit_that_always_restarts(lab):
+def test_suggested_commands_fence_always_restarting_unit(lab):
     """The commands must write the guard first, or systemd restarts the server as a primary."""
-    w = watched(lab, rate=50, kind=OfAPackage, nodes=BY_UNIT, rejoin="manual")
+    w = watched(lab, rate=50, kind=PackagedUnitHost, nodes=BY_UNIT, rejoin="manual")
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()
     advice = lab.monitor.wait_for_state("blocked", 60)["blocked"]["advice"]
-    typed = advice.partition("data directory: ")[2].partition("),")[0]
-    assert typed.endswith(f"; sudo systemctl stop {UNIT}")
-    w.pg1.run(["sh", "-c", typed], user="postgres")
+    commands = advice.partition("data directory: ")[2].partition("),")[0]
+    assert commands.endswith(f"; sudo systemctl stop {UNIT}")
+    w.pg1.run(["sh", "-c", commands], user="postgres")
     assert w.pg1.postmaster is None
-    vouched = ("confirm-fenced", "pg1", "--reason", "I have typed it", "--yes", "--no-wait")
+    confirm_fenced = ("confirm-fenced", "pg1", "--reason", "I have typed it", "--yes", "--no-wait")
     w.wait(
-        lambda: lab.monitor.failoverd(*vouched, check=False).returncode == 0,
+        lambda: lab.monitor.failoverd(*confirm_fenced, check=False).returncode == 0,
         40,
         "it is seen that pg1 does not answer any more",
     )

@@ -9,7 +9,7 @@ from tests.lab.harness.several import LEASE_S, several
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 
-def test_with_one_member_of_etcd_killed_everything_goes_on(lab):
+def test_failover_works_with_one_etcd_member_killed(lab):
     w = several(lab)
     leader = w.leader()
     w.members[0].kill()
@@ -19,7 +19,7 @@ def test_with_one_member_of_etcd_killed_everything_goes_on(lab):
     w.nothing_is_lost()
 
 
-def test_with_one_member_of_etcd_stopped_everything_goes_on(lab):
+def test_failover_works_with_one_etcd_member_suspended(lab):
     w = several(lab)
     w.members[0].pause()
     w.wait(lambda: sum(map(w.leads, w.monitors)) == 1, 30, "one leads, the same or another")
@@ -29,25 +29,25 @@ def test_with_one_member_of_etcd_stopped_everything_goes_on(lab):
     w.nothing_is_lost()
 
 
-def test_without_etcd_the_cluster_goes_on_nobody_acts_and_when_it_is_back_it_is_failed_over(lab):
+def test_etcd_outage_keeps_postgresql_running_and_defers_failover(lab):
     w = several(lab)
     for member in w.members:
         member.kill()
     w.wait(lambda: not any(map(w.leads, w.monitors)), LEASE_S + 10, "all hold back")
-    for one in w.monitors:
-        sentence = one.status()["leadership"]["sentence"]
+    for monitor in w.monitors:
+        sentence = monitor.status()["leadership"]["sentence"]
         assert "etcd is unavailable" in sentence
         assert "PostgreSQL keeps running" in sentence
-        assert one.metric("failoverd_leader") == 0
-        assert one.fetch("/readyz")[0] == 200
-        refused = one.failoverd("failover", "--yes", check=False)
+        assert monitor.metric("failoverd_leader") == 0
+        assert monitor.fetch("/readyz")[0] == 200
+        refused = monitor.failoverd("failover", "--yes", check=False)
         assert refused.returncode == 1
         assert "etcd is unavailable" in refused.stdout + refused.stderr
     before = len(w.ledger.acknowledgements())
     w.wait(lambda: len(w.ledger.acknowledgements()) > before + 100, 30, "the application writes")
     w.crash()
     w.wait(
-        lambda: all(one.status().get("diagnosis") == "crashed" for one in w.monitors),
+        lambda: all(monitor.status().get("diagnosis") == "crashed" for monitor in w.monitors),
         30, "all see it",
     )  # fmt: skip
     for _ in range(100):

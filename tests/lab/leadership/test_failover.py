@@ -19,19 +19,19 @@ from tests.lab.harness.several import (
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 
-def test_a_leader_that_is_killed_in_the_middle_of_a_failover_is_followed_by_one_that_finishes_it(
+def test_next_leader_finishes_failover_of_killed_leader(
     lab,
 ):
     w = several(lab)
     leader = w.leader()
     follower = w.others(leader)[0]
-    told = follower.failoverd("switchover", "--yes", check=False)
-    assert told.returncode == 1
+    refused = follower.failoverd("switchover", "--yes", check=False)
+    assert refused.returncode == 1
     assert (
         f"{leader.name} (http://{leader.name}.example:9187) is the leader"
-        in told.stdout + told.stderr
+        in refused.stdout + refused.stderr
     )
-    assert [one.metric("failoverd_leader") for one in w.others(leader)] == [0, 0]
+    assert [monitor.metric("failoverd_leader") for monitor in w.others(leader)] == [0, 0]
     assert leader.metric("failoverd_leader") == 1
 
     daemon = w.crash_and_wait_until(leader, "fencing")
@@ -48,31 +48,31 @@ def test_a_leader_that_is_killed_in_the_middle_of_a_failover_is_followed_by_one_
     assert "`suspect -> fencing`" in report
     assert "succeeded" in report.splitlines()[0]
     # A daemon that never led reports the same result.
-    (third,) = [one for one in w.others(leader) if one is not next_leader]
+    (third,) = [monitor for monitor in w.others(leader) if monitor is not next_leader]
     w.wait(lambda: third.status()["primary"] == "pg2", 10, "the third one sees it")
     assert third.metric("failoverd_primary", node="pg2") == 1
     assert [third.fetch(f"/primary/{node}")[0] for node in ("pg1", "pg2")] == [503, 200]
 
 
 @pytest.mark.campaign
-def test_daemons_that_are_restarted_one_after_the_other_hand_over_at_once_and_fence_nobody(lab):
+def test_rolling_daemon_restart_hands_over_immediately_without_fencing(lab):
     w = several(lab)
-    for one in w.monitors:
+    for monitor in w.monitors:
         leader = w.leader()
         began = time.monotonic()
-        assert w.daemon_of(one).stop() == 0
-        next_leader = w.leader(w.others(one))
-        if one is leader:
+        assert w.daemon_of(monitor).stop() == 0
+        next_leader = w.leader(w.others(monitor))
+        if monitor is leader:
             assert next_leader is not leader
             assert time.monotonic() - began < LEASE_S, "it waited for the lease to end"
-        one.start_daemon()
-        one.wait_ready()
+        monitor.start_daemon()
+        monitor.wait_ready()
     assert w.fenced_by() == []
     assert w.writable() == [w.pg1]
 
 
 @pytest.mark.campaign
-def test_from_one_daemon_to_two_and_back_what_was_owed_is_still_done(lab):
+def test_old_primary_stays_fenced_when_etcd_is_added_and_removed(lab):
     """The journal's record of the fenced node must survive both changes of leadership kind."""
     pg1, _ = lab.pair()
     first = lab.monitor
@@ -87,30 +87,30 @@ def test_from_one_daemon_to_two_and_back_what_was_owed_is_still_done(lab):
 
     members = store_of(lab)
     second = another(lab, 2)
-    for one in (first, second):
-        shared = {"leadership": leadership_of(one, members)}
-        one.write_config(lab.servers, daemon=shared, **more)
-        one.start_daemon()
-        one.wait_ready()
-        if one is first:
+    for monitor in (first, second):
+        shared = {"leadership": leadership_of(monitor, members)}
+        monitor.write_config(lab.servers, daemon=shared, **more)
+        monitor.start_daemon()
+        monitor.wait_ready()
+        if monitor is first:
             first.wait_until(lambda: first.metric("failoverd_leader") == 1, 20, "it leads")
     second.wait_until(lambda: second.status()["primary"] == "pg2", 20, "it knows the primary")
     first.daemons[-1].kill()
     second.wait_until(lambda: second.metric("failoverd_leader") == 1, 20, "the second leads")
 
-    def quarantined(monitor):
+    def assert_fenced_again(monitor):
         """Start the old primary without its guard and wait until it is fenced again."""
         pg1.run(["rm", "-f", f"{DATA_DIR}/standby.signal"], user="postgres")
         pg1.pg_ctl("start", "-w")
         monitor.wait_until(lambda: pg1.postmaster is None, 30, "it is fenced again")
 
-    quarantined(second)
+    assert_fenced_again(second)
     assert second.daemons[-1].stop() == 0
     second.write_config(lab.servers, **more)
     second.start_daemon()
     second.wait_ready()
     assert second.status()["leadership"]["kind"] == "none"
-    quarantined(second)
+    assert_fenced_again(second)
     assert second.status()["primary"] == "pg2"
-    refused = [one for one in second.daemons if "acted on this host" in one.log_text]
+    refused = [daemon for daemon in second.daemons if "acted on this host" in daemon.log_text]
     assert refused == []

@@ -21,15 +21,15 @@ def planned(lab):
 
 
 def armed(monitor):
-    told = monitor.status().get("dead_man") or {}
-    return bool(told.get("armed")) and told["node"] == "pg1"
+    switch = monitor.status().get("dead_man") or {}
+    return bool(switch.get("armed")) and switch["node"] == "pg1"
 
 
-def test_a_dead_man_is_armed_anew_by_the_next_leader_and_ends_an_isolated_primary(lab):
+def test_next_leader_rearms_dead_man_switch_and_fails_over_with_it(lab):
     w = several(lab, fencing=LADDER)
     leader = w.leader()
     w.wait(lambda: armed(leader), 30, "a dead-man is armed")
-    assert not any(armed(one) for one in w.others(leader))
+    assert not any(armed(monitor) for monitor in w.others(leader))
     w.daemon_of(leader).kill()
     next_leader = w.leader(w.others(leader))
     w.wait(lambda: armed(next_leader), 40, "the next leader has armed it anew")
@@ -42,7 +42,7 @@ def test_a_dead_man_is_armed_anew_by_the_next_leader_and_ends_an_isolated_primar
     w.nothing_is_lost()
 
 
-def test_an_old_primary_that_is_on_its_way_back_is_brought_back_by_the_next_leader(lab):
+def test_next_leader_finishes_rejoin(lab):
     w = planned(lab)
     leader = w.leader()
     daemon = w.daemon_of(leader)
@@ -63,12 +63,12 @@ def test_an_old_primary_that_is_on_its_way_back_is_brought_back_by_the_next_lead
 
 
 @pytest.mark.parametrize("step", ["fencing", "promoting"])
-def test_a_switchover_whose_leader_is_killed_ends_with_one_primary_and_nothing_lost(lab, step):
+def test_leader_killed_during_switchover_leaves_one_primary_and_loses_nothing(lab, step):
     w = planned(lab)
     leader = w.leader()
     daemon = w.daemon_of(leader)
-    asked = leader.failoverd("switchover", "--yes", "--timeout", "1", check=False)
-    assert "refused" not in asked.stdout + asked.stderr, asked.stderr
+    result = leader.failoverd("switchover", "--yes", "--timeout", "1", check=False)
+    assert "refused" not in result.stdout + result.stderr, result.stderr
     w.until(daemon, step)
     daemon.kill()
     next_leader = w.leader(w.others(leader))
@@ -78,11 +78,15 @@ def test_a_switchover_whose_leader_is_killed_ends_with_one_primary_and_nothing_l
     assert w.ledger.check(primary, enough=100).lost == ()
 
 
-def test_a_pause_that_one_leader_was_told_holds_for_the_next(lab):
+def test_pause_survives_leader_change(lab):
     w = several(lab)
     leader = w.leader()
     leader.failoverd("pause")
-    w.wait(lambda: all(one.status()["state"] == "paused" for one in w.monitors), 15, "all show it")
+    w.wait(
+        lambda: all(monitor.status()["state"] == "paused" for monitor in w.monitors),
+        15,
+        "all show it",
+    )
     w.daemon_of(leader).kill()
     next_leader = w.leader(w.others(leader))
     w.wait(lambda: next_leader.status()["state"] == "paused", 20, "it is paused still")

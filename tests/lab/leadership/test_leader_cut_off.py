@@ -11,7 +11,7 @@ from tests.lab.harness.several import several
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 
-def test_a_leader_that_is_cut_from_etcd_hands_over_and_the_next_one_fails_over(lab):
+def test_leader_cut_off_from_etcd_hands_over_and_next_leader_fails_over(lab):
     w = several(lab)
     leader = w.leader()
     w.cut_from_etcd(leader)
@@ -26,7 +26,7 @@ def test_a_leader_that_is_cut_from_etcd_hands_over_and_the_next_one_fails_over(l
 
 
 @pytest.mark.parametrize("step", ["fencing", "promoting"])
-def test_a_leader_that_is_cut_from_etcd_in_the_middle_goes_no_step_further(lab, step):
+def test_leader_cut_off_from_etcd_during_failover_is_replaced(lab, step):
     w = several(lab)
     leader = w.leader()
     w.crash_and_wait_until(leader, step)
@@ -35,7 +35,7 @@ def test_a_leader_that_is_cut_from_etcd_in_the_middle_goes_no_step_further(lab, 
     w.nothing_is_lost()
 
 
-def test_a_primary_that_only_the_leader_cannot_reach_is_partitioned_and_stays(lab):
+def test_primary_unreachable_only_from_leader_is_not_fenced(lab):
     w = several(lab)
     leader = w.leader()
     lab.part(leader, w.pg1)
@@ -47,7 +47,7 @@ def test_a_primary_that_only_the_leader_cannot_reach_is_partitioned_and_stays(la
     assert w.pg2.in_recovery
 
 
-def test_a_leader_that_is_cut_from_every_database_host_hands_over_and_nothing_is_failed_over(lab):
+def test_leader_cut_off_from_all_nodes_hands_over_without_failover(lab):
     w = several(lab)
     leader = w.leader()
     for server in w.servers:
@@ -62,7 +62,7 @@ def test_a_leader_that_is_cut_from_every_database_host_hands_over_and_nothing_is
     w.nothing_is_lost()
 
 
-def test_where_nobody_but_another_daemon_reaches_the_primary_nothing_is_done(lab):
+def test_primary_reachable_only_from_follower_is_not_fenced(lab):
     """The leader, one follower and the standby lose the primary. The other follower does not."""
     w = several(lab, fencing={"ladder": ["stop"]})
     leader = w.leader()
@@ -71,8 +71,8 @@ def test_where_nobody_but_another_daemon_reaches_the_primary_nothing_is_done(lab
     lab.part(w.pg2, w.pg1)
     lab.part(second, w.pg1)
     w.wait(lambda: leader.status().get("diagnosis") == "partitioned", 30, "it is partitioned")
-    seen = " ".join(str(leader.status()) for _ in range(50))
-    assert "'diagnosis': 'unreachable'" not in seen
+    statuses = " ".join(str(leader.status()) for _ in range(50))
+    assert "'diagnosis': 'unreachable'" not in statuses
     assert w.fenced_by() == []
     # Now no daemon reaches it. The diagnosis changes, but promotion still needs a fence proof.
     lab.part(first, w.pg1)
@@ -82,12 +82,12 @@ def test_where_nobody_but_another_daemon_reaches_the_primary_nothing_is_done(lab
     assert w.pg2.in_recovery
 
 
-def test_a_leader_whose_disk_is_full_hands_over_in_the_middle_of_a_crash(lab):
-    def small(monitor):
+def test_leader_with_full_disk_hands_over_when_primary_crashes(lab):
+    def mount_small_disk(monitor):
         options = f"size=8m,mode=750,uid={UNPRIVILEGED_ID},gid={UNPRIVILEGED_ID}"
         monitor.run(["mount", "-t", "tmpfs", "-o", options, "state", STATE_DIR])
 
-    w = several(lab, prepare=small)
+    w = several(lab, prepare=mount_small_disk)
     leader = w.leader()
     leader.run(["dd", "if=/dev/zero", f"of={STATE_DIR}/fill", "bs=4k"], check=False)
     w.crash()

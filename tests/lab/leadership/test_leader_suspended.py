@@ -22,16 +22,16 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 
 @pytest.mark.parametrize("step", ["fencing", "electing", "promoting"])
-def test_a_leader_that_sleeps_beyond_its_lease_finishes_nothing_when_it_wakes(lab, step):
+def test_leader_suspended_beyond_lease_does_nothing_on_resume(lab, step):
     w = several(lab)
     leader = w.leader()
     sleeper = w.crash_and_stop_at(leader, step)
     next_leader = w.next_leader_fails_over(leader)
-    wakes_and_finishes_nothing(w, leader, next_leader, sleeper)
+    resume_and_assert_no_action(w, leader, next_leader, sleeper)
 
 
 @pytest.mark.parametrize("step", ["fencing", "promoting"])
-def test_a_leader_that_wakes_while_another_one_finishes_does_not_act_beside_it(lab, step):
+def test_old_leader_resumed_during_takeover_does_not_interfere(lab, step):
     w = several(lab)
     leader = w.leader()
     sleeper = w.crash_and_stop_at(leader, step)
@@ -42,7 +42,7 @@ def test_a_leader_that_wakes_while_another_one_finishes_does_not_act_beside_it(l
     w.nothing_is_lost()
 
 
-def wakes_and_finishes_nothing(w, leader, next_leader, sleeper):
+def resume_and_assert_no_action(w, leader, next_leader, sleeper):
     before = len(sleeper.log_text)
     sleeper.signal(signal.SIGCONT)
     w.follows(leader, next_leader)
@@ -91,7 +91,7 @@ HELD = {
 
 @pytest.mark.parametrize("arrives", ["while it sleeps", "when another one has finished"])
 @pytest.mark.parametrize("call", HELD)
-def test_a_call_of_a_leader_that_sleeps_beyond_its_lease_does_no_harm(lab, call, arrives):
+def test_delayed_call_of_suspended_leader_does_no_harm(lab, call, arrives):
     gates = Gates(lab)
     w = several(lab, prepare=gates.put)
     leader = w.leader()
@@ -105,7 +105,7 @@ def test_a_call_of_a_leader_that_sleeps_beyond_its_lease_does_no_harm(lab, call,
         gate.let_go("deliver")
     next_leader = w.next_leader_fails_over(leader)
     gate.let_go("deliver")
-    wakes_and_finishes_nothing(w, leader, next_leader, sleeper)
+    resume_and_assert_no_action(w, leader, next_leader, sleeper)
     assert w.pg2.timeline == 2, "promoted more than once"
     assert not w.pg2.in_recovery
     assert w.pg1.postmaster is None or w.pg1.in_recovery

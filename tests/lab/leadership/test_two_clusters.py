@@ -28,42 +28,42 @@ def both(lab):
     return main, second
 
 
-def is_watched(w, monitors):
+def wait_until_healthy(w, monitors):
     """Wait until the cluster is healthy and all `monitors` show its primary. Return the leader."""
     leader = w.leader(monitors)
     w.wait(lambda: w.status(leader)["state"] == "watching", 20, "it is watched")
     assert w.status(leader)["diagnosis"] == "healthy"
     name = w.status(leader)["primary"]
-    for one in monitors:
+    for monitor in monitors:
         w.wait(
-            lambda one=one: w.status(one)["primary"] == name and one.metric(
+            lambda monitor=monitor: w.status(monitor)["primary"] == name and monitor.metric(
                 "failoverd_primary", cluster=w.cluster, node=name
-            ) == 1, 20, f"{one.name} shows it",
+            ) == 1, 20, f"{monitor.name} shows it",
         )  # fmt: skip
     return leader
 
 
-def test_a_leader_killed_during_the_failover_of_one_cluster_leaves_both_to_others(both):
+def test_leader_killed_during_one_failover_hands_over_both_clusters(both):
     main, shop = both
     leader = main.leader()
     main.crash_and_wait_until(leader, "fencing").kill()
-    left = main.others(leader)
+    survivors = main.others(leader)
     next_leader = main.next_leader_fails_over(leader)
     assert main.status(next_leader)["epoch"] == 1
-    is_watched(main, left)
-    of_shop = is_watched(shop, left)
+    wait_until_healthy(main, survivors)
+    shop_leader = wait_until_healthy(shop, survivors)
     assert shop.fenced_by() == []
-    assert shop.status(of_shop)["epoch"] == 0
+    assert shop.status(shop_leader)["epoch"] == 0
     assert shop.writable() == [shop.pg1]
     main.nothing_is_lost()
     # The other cluster can still fail over.
     shop.crash()
-    shop.wait_until_failed_over(of_shop)
+    shop.wait_until_failed_over(shop_leader)
     shop.nothing_is_lost()
     assert len(main.fenced_by()) <= 2
 
 
-def test_where_both_primaries_crash_and_the_leader_dies_both_are_failed_over_once(both):
+def test_both_clusters_fail_over_once_if_primaries_and_leader_die(both):
     main, shop = both
     leader = main.leader()
     daemon = main.daemon_of(leader)
@@ -71,25 +71,25 @@ def test_where_both_primaries_crash_and_the_leader_dies_both_are_failed_over_onc
     main.crash()
     main.until(daemon, "fencing")
     daemon.kill()
-    left = main.others(leader)
+    survivors = main.others(leader)
     for w in both:
-        finished = w.leader(left)
+        finished = w.leader(survivors)
         w.wait_until_failed_over(finished)
         assert w.status(finished)["epoch"] == 1
         account = w.nothing_is_lost()
         assert account.outage_ms < (2 * LEASE_S + 20) * 1000
 
 
-def test_a_leader_stopped_for_longer_than_its_lease_acts_on_neither_cluster_when_it_wakes(both):
+def test_resumed_old_leader_acts_on_neither_cluster(both):
     main, shop = both
     leader = main.leader()
     sleeper = main.crash_and_stop_at(leader, "fencing")
     next_leader = main.next_leader_fails_over(leader)
-    is_watched(shop, main.others(leader))
+    wait_until_healthy(shop, main.others(leader))
     sleeper.signal(signal.SIGCONT)
     main.follows(leader, next_leader)
     for w in both:
-        is_watched(w, w.monitors)
+        wait_until_healthy(w, w.monitors)
     assert shop.fenced_by() == []
     main.nothing_is_lost()
     assert shop.ledger.check(shop.pg1, enough=100).lost == ()

@@ -9,35 +9,35 @@ from tests.lab.harness.planned import planned, wait_until_all_stream
 pytestmark = pytest.mark.lab
 
 
-def dies_and_is_replaced_once_somebody_says_so(w, primary, worked_on):
+def crash_and_end_maintenance(w, primary, standby):
     primary.kill9_postmaster()
     w.wait(lambda: w.status()["state"] == "blocked", 20, "it says that nobody may take over")
-    command = f"failoverd maintenance off {worked_on}"
+    command = f"failoverd maintenance off {standby}"
     assert w.status()["blocked"]["command"] == command
-    w.lab.monitor.failoverd("maintenance", "off", worked_on)
-    w.wait(lambda: w.status()["primary"] == worked_on, 30, f"{worked_on} took over")
+    w.lab.monitor.failoverd("maintenance", "off", standby)
+    w.wait(lambda: w.status()["primary"] == standby, 30, f"{standby} took over")
 
 
 @pytest.mark.campaign
-def test_a_standby_that_is_worked_on_takes_over_only_once_somebody_says_so(lab):
+def test_standby_in_maintenance_is_promoted_only_after_maintenance_off(lab):
     w = planned(lab)
-    said = lab.monitor.failoverd("maintenance", "on", "pg2", "--reason", "a new kernel").stdout
-    assert "pg2 may be stopped or rebooted now" in said
-    assert "If pg1 failed now, no standby would take over" in said
+    output = lab.monitor.failoverd("maintenance", "on", "pg2", "--reason", "a new kernel").stdout
+    assert "pg2 may be stopped or rebooted now" in output
+    assert "If pg1 failed now, no standby would take over" in output
     assert "maintenance until" in lab.monitor.failoverd("status").stdout
-    dies_and_is_replaced_once_somebody_says_so(w, w.pg1, "pg2")
+    crash_and_end_maintenance(w, w.pg1, "pg2")
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(240)
-def test_a_primary_is_moved_first_and_a_restart_of_the_daemon_changes_nothing(lab):
+def test_maintenance_of_primary_switches_over_and_survives_daemon_restart(lab):
     w = planned(lab)
-    said = lab.monitor.failoverd("maintenance", "on", "pg1", "--switchover", timeout_s=120).stdout
-    assert "pg1 may be stopped or rebooted now" in said
+    output = lab.monitor.failoverd("maintenance", "on", "pg1", "--switchover", timeout_s=120).stdout
+    assert "pg1 may be stopped or rebooted now" in output
     w.pg1.pg_ctl_stop("fast")
     w.daemon.stop()
     w.restart()
     w.pg1.start()
     wait_until_all_stream(w)
     assert lab.monitor.metric("failoverd_maintenance_end_timestamp_seconds", node="pg1")
-    dies_and_is_replaced_once_somebody_says_so(w, w.pg2, "pg1")
+    crash_and_end_maintenance(w, w.pg2, "pg1")

@@ -9,7 +9,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(500)]
 
 
 @pytest.mark.parametrize("command", ["", "cp /archive/%f %p"], ids=["none", "empty-archive"])
-def test_a_standby_whose_wal_is_gone_comes_back(lab, command):
+def test_standby_streams_again_after_its_wal_was_recycled(lab, command):
     servers = pg1, pg2, pg3 = lab.trio()
     pg3.sql(f"alter system set restore_command = '{command}'")
     pg3.sql("select pg_reload_conf()")

@@ -10,7 +10,7 @@ from tests.lab.harness.planned import planned, wait_until_all_stream
 pytestmark = pytest.mark.lab
 
 
-def cut_off_with_commits_of_its_own(w):
+def crash_with_unreplicated_commit(w):
     """Commit a transaction that no standby receives, then crash pg1."""
     w.lab.part(w.pg1, w.pg2)
     w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
@@ -18,7 +18,7 @@ def cut_off_with_commits_of_its_own(w):
     w.lab.heal()
 
 
-def test_a_crashed_primary_comes_back_by_itself_and_streams(lab):
+def test_crashed_primary_rejoins_automatically(lab):
     w = planned(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
@@ -31,9 +31,9 @@ def test_a_crashed_primary_comes_back_by_itself_and_streams(lab):
     assert lab.monitor.metric("failoverd_node_job", node="pg1", job="ok") == 1
 
 
-def test_one_that_had_commits_of_its_own_is_rewound_when_it_is_told_to(lab):
+def test_diverged_primary_is_rewound_on_request(lab):
     w = planned(lab, rejoin="manual", failover={"salvage": False})
-    cut_off_with_commits_of_its_own(w)
+    crash_with_unreplicated_commit(w)
     w.wait_until_failed_over()
     assert w.status()["nodes"]["pg1"]["job"] == "quarantined"
     lab.monitor.failoverd("rejoin", "pg1", "--yes", "--timeout", "90", timeout_s=120)
@@ -59,13 +59,13 @@ def ahead_of_the_new_primary(w):
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("policy", ["manual", "auto"])
-def test_a_standby_that_is_ahead_of_the_new_primary_is_reported_and_rewound(lab, policy):
+def test_standby_ahead_of_new_primary_is_reported_and_rewound(lab, policy):
     w = planned(lab, trio=True, rejoin=policy, failover={"salvage": False})
     pg3 = ahead_of_the_new_primary(w)
     if policy == "manual":
         w.wait(lambda: w.status()["nodes"]["pg3"]["job"] == "diverged", 60, "it is reported")
-        said = w.status()["nodes"]["pg3"]["job_detail"]
-        assert said == (
+        detail = w.status()["nodes"]["pg3"]["job_detail"]
+        assert detail == (
             "pg3 has WAL that the new primary lacks, so it cannot replicate from it."
             " To bring it back: failoverd rejoin pg3"
         )
@@ -81,9 +81,9 @@ def test_a_standby_that_is_ahead_of_the_new_primary_is_reported_and_rewound(lab,
 
 
 @pytest.mark.campaign
-def test_the_daemon_killed_while_it_rejoins_finds_it_again(lab):
+def test_rejoin_finishes_after_daemon_is_killed(lab):
     w = planned(lab, failover={"salvage": False})
-    cut_off_with_commits_of_its_own(w)
+    crash_with_unreplicated_commit(w)
     w.wait_until_failed_over()
     w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "rejoining", 30, "it is rejoining")
     w.daemon.kill()
@@ -92,7 +92,7 @@ def test_the_daemon_killed_while_it_rejoins_finds_it_again(lab):
     assert w.pg1.in_recovery
 
 
-def test_a_way_back_that_fails_leaves_it_fenced_and_says_why(lab):
+def test_failed_rejoin_leaves_node_fenced_and_reports_why(lab):
     w = planned(lab, rejoin="manual")
     w.pg2.sql("select pg_reload_conf()")
     w.pg1.kill9_postmaster()
@@ -109,7 +109,7 @@ def test_a_way_back_that_fails_leaves_it_fenced_and_says_why(lab):
     assert w.pg1.processes("postgres") == []
 
 
-def test_a_password_for_replication_is_in_no_log_report_or_argument_list(lab):
+def test_replication_password_is_not_in_log_report_or_command_lines(lab):
     w = planned(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
@@ -120,7 +120,7 @@ def test_a_password_for_replication_is_in_no_log_report_or_argument_list(lab):
     assert all(secret not in text for text in texts)
 
 
-def test_a_promotion_made_by_hand_is_adopted_and_its_old_primary_comes_back(lab):
+def test_manual_promotion_is_adopted_and_old_primary_rejoins(lab):
     w = planned(lab)
     w.pg1.pg_ctl_stop("fast")
     w.pg2.sql("select pg_promote()")

@@ -14,19 +14,19 @@ from tests.lab.harness.planned import is_over, planned, wait_until_all_stream
 pytestmark = pytest.mark.lab
 
 
-def is_checked_and_well(lab):
+def status_shows_fresh_check(lab):
     """Return whether the status is healthy and shows a new check, never the previous primary's."""
-    said = lab.monitor.failoverd("status").stdout
-    assert "All is well" not in said or "fail: " not in said, said
-    return "All is well" in said and "failoverd check: warn: " in said
+    output = lab.monitor.failoverd("status").stdout
+    assert "All is well" not in output or "fail: " not in output, output
+    return "All is well" in output and "failoverd check: warn: " in output
 
 
-def test_a_switchover_loses_nothing_and_the_old_primary_is_a_standby_after_it(lab):
+def test_switchover_loses_nothing_and_old_primary_rejoins(lab):
     w = planned(lab, trio=True)
     lab.monitor.failoverd("switchover", "--to", "pg3", "--yes", timeout_s=120)
     pg3 = w.lab.servers[2]
     wait_until_all_stream(w)
-    w.wait(lambda: is_checked_and_well(lab), 40, "it has been checked anew")
+    w.wait(lambda: status_shows_fresh_check(lab), 40, "it has been checked anew")
     assert w.status()["primary"] == "pg3"
     assert w.pg1.in_recovery and w.pg2.in_recovery and not pg3.in_recovery
     w.ledger.wait_for(100)
@@ -35,19 +35,19 @@ def test_a_switchover_loses_nothing_and_the_old_primary_is_a_standby_after_it(la
     assert account.timelines == (1, 2)
     assert w.status()["cooldown_remaining_s"] == 0
     report = lab.monitor.failoverd("report", "--full").stdout
-    for words in (
+    for expected in (
         "requested a switchover to pg3",
         "control file state: 'shut down'",
         "No data is lost",
         "Writes were unavailable for",
     ):
-        assert words in report, words
+        assert expected in report, expected
     history = json.loads(lab.monitor.failoverd("history", "--json").stdout)
     assert history[0]["trigger"] == "switchover"
     assert history[0]["outcome"] == "succeeded"
 
 
-def test_what_is_not_ready_is_refused_with_its_reasons_and_nothing_is_touched(lab):
+def test_switchover_to_stopped_standby_is_refused_without_changes(lab):
     w = planned(lab)
     w.pg2.pg_ctl_stop("fast")
     w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 10, "pg2 is down")
@@ -61,13 +61,13 @@ def test_what_is_not_ready_is_refused_with_its_reasons_and_nothing_is_touched(la
     assert not (w.pg1.data / "standby.signal").exists()
 
 
-def test_with_nobody_to_promote_after_the_fence_the_old_primary_writes_again(lab):
+def test_switchover_reverts_if_no_standby_can_be_promoted_after_fence(lab):
     """A suspended WAL receiver prevents both a clean shutdown and freezing the standby."""
     w = planned(lab, rate=20)
     (receiver,) = [p for p in w.pg2.processes("postgres") if "walreceiver" in p.command]
     os.kill(receiver.outer_pid, signal.SIGSTOP)
-    said = lab.monitor.failoverd("switchover", "--yes", check=False, timeout_s=120)
-    assert said.returncode == 1, said.stdout
+    result = lab.monitor.failoverd("switchover", "--yes", check=False, timeout_s=120)
+    assert result.returncode == 1, result.stdout
     os.kill(receiver.outer_pid, signal.SIGCONT)
     w.wait(lambda: is_over(w.status()), 60, "over")
     assert "Switching over: stopping pg1." in w.daemon.log_text
@@ -80,7 +80,7 @@ def test_with_nobody_to_promote_after_the_fence_the_old_primary_writes_again(lab
 
 
 @pytest.mark.campaign
-def test_a_scheduled_one_survives_a_restart_and_is_cancelled_or_done(lab):
+def test_scheduled_switchover_survives_restart_and_can_be_cancelled_or_run(lab):
     w = planned(lab)
     later = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() + 3600))
     lab.monitor.failoverd("switchover", "--at", later, "--yes")
@@ -98,17 +98,17 @@ def test_a_scheduled_one_survives_a_restart_and_is_cancelled_or_done(lab):
     wait_until_all_stream(w)
 
 
-def test_a_drill_goes_there_and_back_and_says_what_it_cost(lab):
+def test_drill_switches_over_and_back_and_reports_outages(lab):
     w = planned(lab)
-    said = lab.monitor.failoverd("drill", "--yes", timeout_s=240).stdout
-    assert said.count("Writes were unavailable for") >= 2
-    assert "The drill is over: pg1 is the primary again" in said
+    output = lab.monitor.failoverd("drill", "--yes", timeout_s=240).stdout
+    assert output.count("Writes were unavailable for") >= 2
+    assert "The drill is over: pg1 is the primary again" in output
     wait_until_all_stream(w)
     w.ledger.wait_for(50)
     assert w.ledger.check(w.pg1, enough=50).lost == ()
 
 
-def test_a_daemon_killed_in_a_switchover_goes_on_or_back_and_nothing_is_lost(lab):
+def test_daemon_killed_during_switchover_loses_nothing(lab):
     w = planned(lab)
     lab.monitor.failoverd("switchover", "--yes", "--timeout", "0", check=False)
     w.daemon.kill()
