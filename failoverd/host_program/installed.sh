@@ -4,7 +4,14 @@
 # arguments with valid characters. The server's paths and start and stop commands were fixed when
 # this file was generated, so the holder of the key cannot override them.
 
+# refuse REASON: log to syslog, then report to the daemon (standard output) and to a person. The
+# log comes first, because a client that closes its output would end the program with SIGPIPE.
+# REASON must not quote the request, which may contain passwords.
 refuse() {
+	client=${SSH_CONNECTION-}
+	timeout -k 1 2 logger -t failoverd-host -p auth.warning \
+		"refused a request${client:+ from ${client%% *}}: $1" </dev/null >/dev/null 2>&1
+	printf 'reason=refused: %s\n' "$1"
 	printf 'failoverd: refused: %s\n' "$1" >&2
 	exit 126
 }

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import (
+    HOST_PROGRAM,
     NOT_TRIED,
     Cause,
     HostFacts,
@@ -115,7 +116,8 @@ def _failed(answer: HostAnswer, began: Instant, ended: Instant) -> Look:
     if answer.outcome is Outcome.OK:
         reason = answer.field("reason") or f"exit status {answer.exit_status}"
         return Look(Outcome.REJECTED, began, ended, reason)
-    return Look(answer.outcome, began, ended, answer.run.output[:200], answer.code)
+    detail = answer.field("reason") if answer.code == HOST_PROGRAM else ""
+    return Look(answer.outcome, began, ended, detail or answer.run.output[:200], answer.code)
 
 
 HESITATION_S = 0.2

@@ -9,7 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, Literal
 
-from failoverd.config.models import NAME
+from failoverd.config.models import NODE_NAME
+from failoverd.core.facts.cluster import slot_name
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.text import visible
 
@@ -201,7 +202,8 @@ def _names(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
             _short_host_name(host.target.rpartition("@")[2]),
             _short_host_name(host.host_name),
         ]
-        usable = [name for name in choices if is_name(name) and name not in names]
+        taken = set(map(slot_name, names))
+        usable = [name for name in choices if is_name(name) and slot_name(name) not in taken]
         names.append(usable[0] if usable else f"node{len(names) + 1}")
     return names
 
@@ -213,7 +215,7 @@ def _short_host_name(host: str) -> str:
 
 
 def is_name(text: str) -> bool:
-    return re.fullmatch(NAME, text) is not None
+    return re.fullmatch(NODE_NAME, text) is not None
 
 
 def not_named(cluster: Sequence[Member]) -> tuple[str, ...]:

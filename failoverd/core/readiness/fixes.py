@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -58,6 +59,55 @@ def start_server(node: str, arguments: Mapping[str, str], unit: str, note: str =
         argv = [f"{arguments['bin_dir']}/pg_ctl", "-D", arguments["data_dir"], "-l", log, "start"]
         return as_postgres(node, shlex.join(argv), note)
     return as_root(node, "systemctl start postgresql", note)
+
+
+_PROGRAM_PATHS = "/usr/local/libexec/failoverd-host /opt/failoverd/failoverd-host ~/failoverd-host"
+"""The paths where `failoverd setup` may have installed the host program."""
+
+
+def authorize_key(node: str, user: str, public_key: str) -> Fix:
+    """Return a fix that authorizes our SSH key, only for the host program if that is installed."""
+    script = (
+        f"options=restrict; for program in {_PROGRAM_PATHS}; do"
+        r' [ ! -e "$program" ] || options="restrict,command=\"$program\""; done;'
+        f' umask 077; mkdir -p ~/.ssh; echo "$options" {shell_word(public_key)}'
+        " >> ~/.ssh/authorized_keys"
+    )
+    command = f"su {shell_word(user)} -s /bin/sh -c {shell_word(script)}"
+    return as_root(node, command, "or run failoverd setup, which also restricts the key by address")
+
+
+SYSTEMCTL_VERBS = ("start", "stop", "mask", "unmask", "disable", "enable")
+"""The systemctl commands that the host program runs through sudo."""
+
+
+def allow_systemctl(node: str, user: str, unit: str) -> Fix:
+    """Return a fix that lets a user control one systemd unit through sudo.
+
+    Each verb gets its own rule, because a wildcard in sudoers also matches further arguments.
+    """
+    prefix = shell_word(f"{_sudoers_user(user)} ALL=(root) NOPASSWD: /usr/bin/systemctl")
+    # A backslash is unescaped twice: by the parser of sudoers, and then by fnmatch.
+    escaped = shell_word(unit.replace("\\", "\\" * 4).replace(":", "\\:"))
+    verbs = " ".join(SYSTEMCTL_VERBS)
+    rules = f"for verb in {verbs}; do printf '%s %s %s\\n' {prefix} $verb {escaped}; done"
+    return _write_sudoers(node, rules, f"unit_{unit}")
+
+
+def allow_become(node: str, user: str) -> Fix:
+    """Return a fix that lets the SSH user run commands as postgres."""
+    rule = shell_word(f"{_sudoers_user(user)} ALL=(postgres) NOPASSWD: ALL")
+    return _write_sudoers(node, f"printf '%s\\n' {rule}", f"become_{user}")
+
+
+def _sudoers_user(user: str) -> str:
+    return re.sub(r"[\\ ,:=!()#]", r"\\\g<0>", user)
+
+
+def _write_sudoers(node: str, print_rules: str, name: str) -> Fix:
+    """Return a fix that writes rules to their own file. sudo skips file names with a dot."""
+    file = f"/etc/sudoers.d/failoverd_{re.sub('[^A-Za-z0-9_@-]', '_', name)}"
+    return as_root(node, f"{print_rules} > {file} && chmod 440 {file}")
 
 
 def psql(*statements: str) -> str:

@@ -9,8 +9,11 @@ from failoverd.core.policy import Mode, Policy, RejoinChoice
 from failoverd.core.readiness.fixes import (
     RELOAD,
     Fix,
+    allow_become,
+    allow_systemctl,
     as_postgres,
     as_root,
+    authorize_key,
     here,
     psql,
     start_server,
@@ -400,8 +403,10 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
         )
     if look.code == HOST_PROGRAM:
         name = shell_word(node)
+        reason = f" ({look.detail})" if look.detail else ""
         return fails(
-            "the installed host program was generated for another server or other settings",
+            f"the installed host program did not accept the request{reason}: it may have been"
+            " generated for another server or other settings",
             here("failoverd setup", f"regenerates it, as does failoverd host-program {name}"),
         )
     message = _describe_failure("SSH", look)
@@ -418,11 +423,8 @@ def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     if look.outcome is not Outcome.MISCONFIGURED:
         return as_root(node, "systemctl start ssh", f"failoverd must be able to reach it on {host}")
     if login is None or not login.public_key:
-        target = shell_word(f"postgres@{host}")
-        return here(f"ssh-copy-id -i /etc/failoverd/id_ed25519.pub {target}", "ssh.key_file")
-    key = shell_word(login.public_key)
-    install = f"umask 077; mkdir -p ~/.ssh; echo {key} >> ~/.ssh/authorized_keys"
-    return as_root(node, f"su {shell_word(login.user)} -s /bin/sh -c {shell_word(install)}")
+        return here("failoverd setup", "creates the key in ssh.key_file and authorizes it")
+    return authorize_key(node, login.user, login.public_key)
 
 
 def sudo(survey: Survey, node: NodeName) -> Check | None:
@@ -432,7 +434,7 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
         user = survey.found.logins[node].user if node in survey.found.logins else "SSH_USER"
         return fails(
             f"the postgres.become command was refused: {look.detail}",
-            as_root(node, _allow_by_sudo(f"{user} ALL=(postgres) NOPASSWD: ALL")),
+            allow_become(node, user),
         )
     if host is None:
         return _NO_LOGIN
@@ -443,17 +445,12 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
             here("postgres: {become: [sudo, -n, -u, postgres]}", "or set ssh.user to the owner"),
         )
     if host.sudo is False:
-        rule = f"{host.user} ALL=(root) NOPASSWD: /usr/bin/systemctl * {host.unit}"
         return warns(
             f"{host.user} cannot stop {host.unit} with systemctl, so failoverd would have to kill"
             " its processes",
-            as_root(node, _allow_by_sudo(rule)),
+            allow_systemctl(node, host.user, host.unit),
         )
     return passes("failoverd's SSH user can stop PostgreSQL")
-
-
-def _allow_by_sudo(rule: str) -> str:
-    return f"echo {shell_word(rule)} > /etc/sudoers.d/failoverd"
 
 
 def identity(survey: Survey, node: NodeName) -> Check | None:

@@ -48,7 +48,8 @@ def test_a_failover_and_the_way_back_need_no_more_than_that_program(lab):
     w = planned(lab, servers=servers)
     for words in (["id"], ["sh"], ["cat", "/etc/passwd"]):
         refused = lab.monitor.ssh(w.pg1, *words)
-        assert (refused.returncode, refused.stdout) == (126, "")
+        assert refused.returncode == 126
+        assert refused.stdout == "reason=refused: not a failoverd request\n"
         assert "failoverd: refused: " in refused.stderr
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()

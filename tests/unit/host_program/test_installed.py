@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import subprocess
 
@@ -10,6 +11,7 @@ import pytest
 
 from failoverd.host_program import program as program_module
 from failoverd.host_program.program import NEWER_ARGUMENTS, installed, names, program, verbs
+from tests.support.installed_program import install
 from tests.support.releases import host_program_before
 
 REQUEST = "timeout -k 2 5 sh -s"
@@ -23,10 +25,7 @@ REFUSED, CANNOT = 126, 16
 
 @pytest.fixture
 def file(tmp_path):
-    made = tmp_path / "failoverd-host"
-    made.write_text(installed({**PINS, "state_dir": str(tmp_path / "state")}))
-    made.chmod(0o755)
-    return made
+    return install(tmp_path, PINS)
 
 
 def ask(file, request, text, **environment):
@@ -102,7 +101,7 @@ OTHER_COMMANDS = {
 def test_other_ssh_commands_are_refused(file, what):
     answer = ask(file, OTHER_COMMANDS[what], program(PLAIN))
     assert answer.returncode == REFUSED
-    assert answer.stdout == b""
+    assert re.fullmatch(rb"reason=refused: .*\n", answer.stdout)
     assert b"failoverd: refused: " in answer.stderr
     assert not (file.parent / "owned").exists()
 
@@ -150,7 +149,7 @@ TEXTS = {
 def test_malformed_or_unpinned_arguments_are_refused(file, what):
     answer = ask(file, REQUEST, TEXTS[what])
     assert answer.returncode == REFUSED, answer
-    assert answer.stdout == b""
+    assert re.fullmatch(rb"reason=refused: .*\n", answer.stdout)
     assert not (file.parent / "owned").exists()
 
 

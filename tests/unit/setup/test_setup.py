@@ -92,6 +92,14 @@ def test_configuration_lists_shared_settings_once(tmp_path):
     assert "key_file: /home/me/id_ed25519" in elsewhere
 
 
+@pytest.mark.parametrize(("own_name", "expected"), [("DB2.Example", "DB2.Example"), ("PG1", "pg2")])
+def test_standby_keeps_its_application_name_unless_it_collides(own_name, expected):
+    primary, standby = pair()
+    standby.server.sql["own_name"] = own_name
+    renamed = members([(member.host, member.server) for member in (primary, standby)])
+    assert [member.name for member in renamed] == ["pg1", expected]
+
+
 def test_node_with_another_port_gets_its_own_setting(tmp_path):
     _, cluster = written(pair(port=5433, data_dir="/srv/pg"), tmp_path, observe=True)
     assert cluster.nodes["pg2"].postgres.port == 5433

@@ -1,0 +1,63 @@
+"""The installed program reports each refusal to syslog and to `failoverd check`."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import socket
+import subprocess
+
+import pytest
+
+from failoverd.clock import monotonic, wall
+from failoverd.probe.readiness import look_at_host_readiness
+from failoverd.transport.local import LocalHost
+from tests.support import readiness
+from tests.support.installed_program import install
+from tests.support.scripted_failover import PG1
+
+AUTH_WARNING = b"<36>"
+
+
+@pytest.fixture
+def program(tmp_path):
+    return install(tmp_path, {"data_dir": "/nowhere/data"})
+
+
+def environment(program, request):
+    return {
+        "PATH": os.environ["PATH"],
+        "SSH_CONNECTION": "192.0.2.1 40000 192.0.2.11 22",
+        "SSH_ORIGINAL_COMMAND": request,
+    }
+
+
+def test_refusal_is_logged_with_the_client_address_and_without_the_request(program):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as syslog:
+        syslog.bind(str(program.parent / "log"))
+        syslog.settimeout(10)
+        result = subprocess.run(
+            [program], env=environment(program, "echo secret"), capture_output=True, check=False
+        )
+        message = syslog.recv(4096)
+    assert result.returncode == 126
+    assert message.startswith(AUTH_WARNING)
+    assert message.endswith(
+        b" failoverd-host: refused a request from 192.0.2.1: not a failoverd request"
+    )
+
+
+async def test_check_shows_the_reason_even_if_syslog_is_not_running(program):
+    class ForcedCommandHost(LocalHost):
+        """Runs the installed program in place of each command, as sshd does."""
+
+        def _words(self, timeout_s, *shell):
+            request = shlex.join(super()._words(timeout_s, *shell))
+            variables = [f"{name}={value}" for name, value in environment(program, request).items()]
+            return ("env", *variables, str(program))
+
+    host = ForcedCommandHost(PG1, monotonic)
+    look, _ = await look_at_host_readiness(host, {"data_dir": "/elsewhere"}, monotonic, wall, 10)
+    survey = readiness.no_host(PG1, look.outcome, look.detail, look.code)(readiness.healthy())
+    (check,) = (check for check in readiness.checks_of(survey, "ssh_login") if check.node == PG1)
+    assert "(refused: data_dir differs from the value installed on this host)" in check.sentence
