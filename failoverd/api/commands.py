@@ -26,6 +26,7 @@ from failoverd.core.facts.cluster import Instant, NodeName, WallTime
 from failoverd.core.state import events
 from failoverd.core.state.events import Command, Order, Trigger
 from failoverd.observability import log
+from failoverd.observability.documents import Readiness
 from failoverd.text import on_one_line
 
 ASKED_BY = web.RequestKey("asked_by", str)
@@ -75,7 +76,7 @@ class DaemonControl(Source, Protocol):
     """The operations that the command routes need from the daemon."""
 
     async def submit(self, cluster: str, command: Command) -> str | None: ...
-    async def check(self, cluster: str) -> Mapping[str, Any]: ...
+    async def check(self, cluster: str) -> Readiness: ...
     async def reload(self, by: str) -> str | None: ...
     def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]: ...
 

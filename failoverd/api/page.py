@@ -277,14 +277,9 @@ POLICY = (
 class ClusterOnPage:
     """One cluster's status, its incidents (newest first) and its recent series."""
 
-    served: Document
-    """The status document as the API serves it."""
+    status: Status
     incidents: Sequence[IncidentWithTimeline] = ()
-    recent: Document | None = None
-
-    @property
-    def status(self) -> Status:
-        return cast("Status", self.served)
+    recent: RecentSeries | None = None
 
 
 def page(clusters: Sequence[ClusterOnPage], events: Sequence[Document]) -> str:
@@ -433,8 +428,8 @@ def _last_hours(cluster: ClusterOnPage) -> str:
         if cluster.recent["whole"]
         else "<figcaption>The graphs are reset when failoverd restarts.</figcaption>"
     )
-    recent = cast("RecentSeries", cluster.recent)
-    return f"<figure>{last_hours(recent, cluster.status, cluster.incidents)}{since}</figure>"
+    charts = last_hours(cluster.recent, cluster.status, cluster.incidents)
+    return f"<figure>{charts}{since}</figure>"
 
 
 def _course(incident: IncidentWithTimeline) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import cast
 
 from failoverd import clock
 from failoverd.config.models import Cluster, Configuration
@@ -73,7 +72,7 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
     machine = replace(machine, targets_seen=seen)
     survey = survey_of(findings, machine, clock.now(), policy, timing)
     survey = replace(survey, dead_man=None, shared=shared.result())
-    return cast("Readiness", readiness_document(run_checks(survey), survey.objectives, 0.0))
+    return readiness_document(run_checks(survey), survey.objectives, 0.0)
 
 
 def with_found_servers(name: str, cluster: Cluster) -> Cluster:

@@ -57,7 +57,8 @@ from failoverd.daemon.supervisor import LET_GO_WITHIN_S, ClusterSetup, Superviso
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import log
-from failoverd.observability.headline import node_state
+from failoverd.observability.documents import Readiness, RecentSeries, Status
+from failoverd.observability.headline import job_state
 from failoverd.observability.incidents import Incidents
 from failoverd.observability.metrics import Metrics, exposition
 from failoverd.observability.recent import RecentHours
@@ -344,7 +345,7 @@ class Clusters:
     def clusters(self) -> tuple[str, ...]:
         return tuple(sorted(self.supervisors))
 
-    def status(self, cluster: str) -> Mapping[str, Any]:
+    def status(self, cluster: str) -> Status:
         supervisor = self.supervisors[cluster]
         now, standing = clock.now(), supervisor.leadership.standing
         last, monitor = self.incidents.latest_known(cluster), self.readiness[cluster]
@@ -365,7 +366,7 @@ class Clusters:
         ]
         return lines if few else [f"{len(self.supervisors)} clusters", *lines[:MANY_CLUSTERS]]
 
-    async def check(self, cluster: str) -> Mapping[str, Any]:
+    async def check(self, cluster: str) -> Readiness:
         """Run the readiness checks now and return their results. Changes nothing."""
         monitor = self.readiness[cluster]
         await monitor.look_now()
@@ -389,7 +390,7 @@ class Clusters:
             self._metrics.clusters[name].leads = supervisor.leadership.standing.leads
         return exposition(self._metrics, wanted)
 
-    def recent(self, cluster: str) -> dict[str, Any]:
+    def recent(self, cluster: str) -> RecentSeries:
         """Return the last hours of the cluster's history, for the status page's charts."""
         return self._recent[cluster].document(clock.now())
 
@@ -472,7 +473,7 @@ class Clusters:
             log.logger().warning(f"a dead-man switch renewal was {outcome}: {why}", cluster=cluster)
 
 
-def _readiness(monitor: ReadinessMonitor) -> dict[str, Any]:
+def _readiness(monitor: ReadinessMonitor) -> Readiness:
     """Return the most recent readiness results as a JSON document."""
     ago = None if monitor.judged_at is None else round(clock.monotonic() - monitor.judged_at, 1)
     return readiness_document(monitor.checks, monitor.objectives, ago)
@@ -560,7 +561,7 @@ def unfinished_jobs(machine: Machine) -> Iterator[str]:
     """Yield the pending actions that are abandoned if monitoring stops."""
     for node, job in sorted(machine.jobs.items()):
         if job.job is not Job.SUPERSEDED:
-            yield f"{node} ({node_state({'job': job.job})})"
+            yield f"{node} ({job_state(job.job)})"
     for node in sorted(pending_thaws(machine)):
         if node not in machine.jobs:
             yield f"{node} (detached from its primary)"

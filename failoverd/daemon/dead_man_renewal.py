@@ -29,17 +29,15 @@ from failoverd.daemon.poll_schedule import sleep_until_beat
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import (
     ACT_LIFETIME_S,
-    EXIT_STALE_EPOCH,
     Node,
     failure_text,
     host_clock_reading,
 )
 from failoverd.effects.dead_man import centiseconds, server_run
-from failoverd.transport.host import HostAnswer
+from failoverd.transport.host import HostAnswer, HostExit
 
 RENEW_EVERY_S = 1.0
 RENEW_LIMIT_S = 2.0
-EXIT_NOT_DONE = 11
 
 
 class RenewalResult(enum.StrEnum):
@@ -134,5 +132,5 @@ class DeadManRenewal:
             self._on_result(RenewalResult.UNANSWERED, failure_text(answer))
 
 
-_ENDED = (EXIT_NOT_DONE, EXIT_STALE_EPOCH)
+_ENDED = (HostExit.NOT_DONE, HostExit.STALE_EPOCH)
 """Exit statuses meaning that the switch is no longer running or belongs to another daemon."""

@@ -17,7 +17,6 @@ import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 from failoverd import clock
 from failoverd.config.models import Daemon
@@ -51,6 +50,7 @@ from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
 from failoverd.journal.store import Journal
 from failoverd.observability import log
+from failoverd.observability.documents import LeadershipSummary
 from failoverd.transport.etcd import (
     EtcdClient,
     EtcdFailed,
@@ -116,7 +116,7 @@ class LeadershipLost:
 LeadershipChange = LeadershipGained | LeadershipLost
 
 
-def leadership_document(standing: LeadershipStatus) -> dict[str, Any]:
+def leadership_document(standing: LeadershipStatus) -> LeadershipSummary:
     """Return the leadership status as the API's JSON document."""
     return {
         "kind": standing.kind,

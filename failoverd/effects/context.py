@@ -100,7 +100,6 @@ JUST_NOW_S = 0.5
 
 LOOK_LIMIT_S = 5.0
 NOT_LEADING = "another failoverd instance has taken over, so this one took no action"
-EXIT_STALE_EPOCH = HostExit.STALE_EPOCH
 
 
 @dataclass(frozen=True, slots=True)

@@ -206,8 +206,15 @@ class TargetStatus(TypedDict):
 
 
 class LeadershipSummary(TypedDict):
-    """The part of the daemon's leadership document that the CLI and the page show."""
+    """Which daemon leads the cluster."""
 
+    kind: str
+    leads: bool
+    leader: str
+    address: str
+    term: int
+    failing: str
+    others: Sequence[str]
     sentence: str
 
 

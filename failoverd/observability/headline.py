@@ -5,9 +5,7 @@ They are built from the API's documents for a cluster and its incidents.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, cast
 
 from failoverd.core.facts.cluster import WallTime
 from failoverd.observability.documents import IncidentSummary, NodeStatus, Status
@@ -145,12 +143,13 @@ def clock_time(at: float) -> str:
     return f"{then:%H:%M %Z}" if then.date() == now.date() else f"{then:%Y-%m-%d %H:%M %Z}"
 
 
-def node_state(fields: Mapping[str, Any]) -> str:
-    """Describe what a node is doing, or what is wrong with it.
+def job_state(job: str) -> str:
+    """Describe a node's pending job in the words of the status table."""
+    return _JOBS.get(job, str(job))
 
-    `fields` is a `NodeStatus`. For a node with a pending job, the key `job` alone is enough.
-    """
-    node = cast("NodeStatus", fields)
+
+def node_state(node: NodeStatus) -> str:
+    """Describe what a node is doing, or what is wrong with it."""
     window = node.get("maintenance")
     if window:
         return f"maintenance until {clock_time(window['until'])}"
@@ -162,7 +161,7 @@ def node_state(fields: Mapping[str, Any]) -> str:
         return f"rejoins in {span(rejoin_in_s)}"
     silent = node.get("fresh") not in ("ok", None) or node.get("being_replaced")
     if node["job"] != "ok" and not (silent and node["job"] in _WAITING_JOBS):
-        return _JOBS.get(node["job"], str(node["job"]))
+        return job_state(node["job"])
     if node.get("fresh") not in ("ok", None):
         return f"no answer ({_words(node['fresh'])})"
     if node["host"] not in ("ok", "not_tried"):

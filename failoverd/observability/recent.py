@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 from array import array
-from typing import Any
 
 from failoverd.core.facts.cluster import Instant, NodeReport, Now, Outcome
 from failoverd.core.state.machine import Machine
@@ -54,8 +53,8 @@ class RecentHours:
                 series[passed % MINUTES] = math.nan
         self._last = max(self._last, minute)
 
-    def document(self, now: Now) -> dict[str, Any]:
-        """Return the series as `RecentSeries`, with None for minutes without a value.
+    def document(self, now: Now) -> RecentSeries:
+        """Return the series, with None for minutes without a value.
 
         `whole` is true once the buffer covers its full length.
         """
@@ -63,7 +62,7 @@ class RecentHours:
         self._forget(last)
         shown = min(MINUTES, max(LEAST_SHOWN, last - self._first + 1))
         minutes = [minute % MINUTES for minute in range(last - shown + 1, last + 1)]
-        document: RecentSeries = {
+        return {
             "until": now.wall,
             "minutes": shown,
             "whole": last - self._first >= MINUTES,
@@ -72,4 +71,3 @@ class RecentHours:
                 for name, series in self._series.items()
             },
         }
-        return dict(document)

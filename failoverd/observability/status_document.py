@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from collections.abc import Sequence
 
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, diagnose, fault_text
 from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
@@ -47,9 +46,9 @@ from failoverd.observability.headline import headline
 
 def readiness_document(
     checks: tuple[Check, ...], objectives: Sequence[Objective], seen_s_ago: float | None
-) -> dict[str, Any]:
-    """Return the results of the readiness checks in the shape of `Readiness`."""
-    readiness: Readiness = {
+) -> Readiness:
+    """Return the results of the readiness checks as a JSON document."""
+    return {
         "ready": None if not checks else not failing(checks),
         "seen_s_ago": seen_s_ago,
         "checks": [
@@ -67,7 +66,6 @@ def readiness_document(
             for item in objectives
         ],
     }
-    return dict(readiness)
 
 
 def changes(before: tuple[Check, ...], after: tuple[Check, ...]) -> list[tuple[Verdict, str]]:
@@ -97,7 +95,7 @@ def status_document(
     last_incident: IncidentSummary | None = None,
     *,
     leads: bool = True,
-    readiness: Mapping[str, Any] | None = None,
+    readiness: Readiness | None = None,
 ) -> Status:
     """Return the status of a cluster. Durations are seconds, and LSNs are in PostgreSQL's format.
 
@@ -145,7 +143,7 @@ def status_document(
         "last_incident": last_incident,
     }
     if readiness is not None:
-        document["readiness"] = cast("Readiness", readiness)
+        document["readiness"] = readiness
     document["headline"] = headline(document, now.wall)
     return document
 

@@ -1,4 +1,4 @@
-"""What the pages say is there: commands, links, sections, conditions that were tried."""
+"""The documentation matches the code: commands, keys, links and tested conditions."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.states import BlockReason
 from failoverd.daemon.notifications import NoticeKind
-from failoverd.observability.headline import node_state
+from failoverd.observability.headline import job_state
 from tests.docs import configuration_page
 from tests.docs.pages import PAGES
 from tests.lab.detection.catalog import CONDITIONS
@@ -24,26 +24,26 @@ SOURCES = sorted((ROOT / "failoverd").rglob("*.py"))
 
 
 @pytest.mark.parametrize("page", sorted(PAGES))
-def test_a_page_that_is_made_from_the_source_is_up_to_date(page):
+def test_generated_page_is_up_to_date(page):
     assert (ROOT / "docs" / page).read_text() == PAGES[page](), "run: make docs"
 
 
 def conditions_tried():
-    """What the page says was tried, its diagnosis, and whether it failed over."""
+    """Yield each documented condition, its diagnosis, and whether it caused a failover."""
     text = (ROOT / "tests" / "lab" / "detection" / "tried.md").read_text()
     tables = text.partition("failed over, and")
     for table, fails_over in ((tables[0], False), (tables[2], True)):
-        for diagnosis, told in re.findall(r"^\| `(\w+)` \| (.+) \|$", table, re.MULTILINE):
-            for one in told.split("<br>"):
-                yield re.split(r" \(|: \d", one)[0], diagnosis, fails_over
+        for diagnosis, conditions in re.findall(r"^\| `(\w+)` \| (.+) \|$", table, re.MULTILINE):
+            for item in conditions.split("<br>"):
+                yield re.split(r" \(|: \d", item)[0], diagnosis, fails_over
 
 
-def test_the_table_of_conditions_holds_only_what_is_tried_and_holds_enough():
-    tried = {(one.name, one.diagnosis, one.fails_over) for one in CONDITIONS}
-    told = list(conditions_tried())
-    assert [one for one in told if one not in tried] == []
-    assert len(told) >= 30
-    assert sum(not fails_over for *_, fails_over in told) >= 20
+def test_documented_conditions_are_all_tested():
+    tried = {(item.name, item.diagnosis, item.fails_over) for item in CONDITIONS}
+    documented = list(conditions_tried())
+    assert [item for item in documented if item not in tried] == []
+    assert len(documented) >= 30
+    assert sum(not fails_over for *_, fails_over in documented) >= 20
 
 
 DOCUMENTATION = (ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")))
@@ -51,93 +51,93 @@ LINK = re.compile(r"\]\(([^)#]*)(?:#([^)]*))?\)")
 
 
 def anchors(page):
-    """As GitHub makes them of headings."""
+    """Yield the anchors that GitHub generates from the page's headings."""
     text = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
     for heading in re.findall(r"^#+ (.+)$", text, re.MULTILINE):
         yield re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
 
 
-def leads_nowhere(page, target, anchor):
+def is_broken(page, target, anchor):
     if "://" in target:
         return False
-    there = page.parent / target if target else page
-    return not there.exists() or bool(anchor and anchor not in anchors(there))
+    linked = page.parent / target if target else page
+    return not linked.exists() or bool(anchor and anchor not in anchors(linked))
 
 
-def test_links_lead_to_pages_and_sections_that_exist():
-    lost = [
+def test_links_point_at_existing_pages_and_sections():
+    broken = [
         f"{page.name} -> {target}#{anchor}"
         for page in DOCUMENTATION
         for target, anchor in LINK.findall(page.read_text())
-        if leads_nowhere(page, target, anchor)
+        if is_broken(page, target, anchor)
     ]
-    assert lost == []
+    assert broken == []
 
 
-def test_modules_that_the_pages_name_exist():
+def test_documented_modules_exist():
     named = {
         module
         for page in DOCUMENTATION
         for module in re.findall(r"`([\w/]+\.(?:py|sh))`", page.read_text())
     }
     assert "core/transitions.py" in named
-    assert [one for one in named if not (ROOT / "failoverd" / one).exists()] == []
+    assert [item for item in named if not (ROOT / "failoverd" / item).exists()] == []
 
 
-def test_every_alert_and_every_message_leads_to_a_section_that_exists():
-    """Those of earlier versions, too: the old pages stay, and lead on."""
+def test_alerts_and_messages_point_at_existing_sections():
+    """The runbook pages that earlier releases link to must also remain."""
     rules = (ROOT / "deploy/prometheus/failoverd.rules.yml").read_text()
     alerts = re.findall(r"alert: (\w+)", rules)
     assert [a for a in alerts if f"runbook_url: docs/recovery.md#{a.lower()}\n" not in rules] == []
     assert [a for a in alerts if not (ROOT / f"docs/runbooks/{a}.md").exists()] == []
     shown = [*SOURCES, *(ROOT / "failoverd").rglob("*.sh"), ROOT / "config.yaml"]
     shown += [file for file in (ROOT / "deploy").rglob("*") if file.is_file()]
-    lost = [
+    broken = [
         f"{file.relative_to(ROOT)}: {target}#{anchor}"
         for file in shown
         for target, anchor in re.findall(r"(docs/[\w/-]+\.md)#?([\w-]*)", file.read_text())
-        if leads_nowhere(ROOT / "README.md", target, anchor)
+        if is_broken(ROOT / "README.md", target, anchor)
     ]
-    assert lost == []
+    assert broken == []
 
 
-def test_what_to_do_about_each_diagnosis_and_what_it_was_tried_on_is_written():
-    """A diagnosis without a row of the table was never reached on a real server."""
+def test_every_diagnosis_has_advice_and_a_tested_condition():
+    """A diagnosis that is missing from the table was never produced on a real server."""
     advice = (ROOT / "docs" / "recovery.md").read_text().partition("### FailoverdPrimarySuspect")[2]
     first_column = re.findall(r"^\| (`[^|]*) \|", advice.partition("\n### ")[0], re.MULTILINE)
-    told = set(re.findall(r"`(\w+)`", " ".join(first_column)))
-    assert {str(d) for d in Diagnosis} - told == {"healthy"}
+    documented = set(re.findall(r"`(\w+)`", " ".join(first_column)))
+    assert {str(d) for d in Diagnosis} - documented == {"healthy"}
     assert {str(d) for d in Diagnosis} - {
         diagnosis for _, diagnosis, _ in conditions_tried()
     } == set()
 
 
-def test_what_to_do_is_written_for_each_reason_to_be_blocked_and_each_job_of_a_node():
+def test_every_block_reason_and_node_job_has_advice():
     text = (ROOT / "docs" / "recovery.md").read_text()
     rows = " ".join(re.findall(r"^\| `.*", text, re.MULTILINE))
-    shown = {node_state({"job": job}) for job in Job}
-    assert [one for one in (*BlockReason, *Job, *shown) if f"`{one}`" not in rows] == []
+    shown = {job_state(job) for job in Job}
+    assert [item for item in (*BlockReason, *Job, *shown) if f"`{item}`" not in rows] == []
 
 
-def test_every_section_of_the_configuration_is_on_its_page():
-    sections = {name for name, one in schema()["$defs"].items() if one.get("properties")}
+def test_every_configuration_section_is_documented():
+    sections = {name for name, item in schema()["$defs"].items() if item.get("properties")}
     assert sections == set(configuration_page.ORDER)
 
 
 def commands_named(text):
-    """In blocks of commands and within sentences, each as its words."""
+    """Return the words of each failoverd command in code blocks and inline code."""
     blocks = "\n".join(re.findall(r"^```sh[^\n]*\n(.*?)^```", text, re.MULTILINE | re.DOTALL))
-    said = re.findall(r"^failoverd ([^#|\n]+)", blocks, re.MULTILINE)
-    said += re.findall(r"`failoverd ([a-z][^`]+)`", text)
-    return [re.sub(r"^-c \S+ ", "", one).split() for one in said]
+    commands = re.findall(r"^failoverd ([^#|\n]+)", blocks, re.MULTILINE)
+    commands += re.findall(r"`failoverd ([a-z][^`]+)`", text)
+    return [re.sub(r"^-c \S+ ", "", item).split() for item in commands]
 
 
-def test_the_documentation_names_only_commands_and_options_that_exist():
+def test_documented_commands_and_options_exist():
     for page in (*DOCUMENTATION, ROOT / "CHANGELOG.md"):
         for name, *words in commands_named(page.read_text()):
             assert name in cli.commands, f"{page.name}: failoverd {name}"
-            known = {option for one in cli.commands[name].params for option in one.opts}
-            assert {word for word in words if word.startswith("--")} <= known, (
+            options = {option for item in cli.commands[name].params for option in item.opts}
+            assert {word for word in words if word.startswith("--")} <= options, (
                 f"{page.name}: {name}"
             )
 
@@ -145,18 +145,18 @@ def test_the_documentation_names_only_commands_and_options_that_exist():
 @pytest.mark.parametrize(
     ("page", "words"), [("http-api.md", COMMANDS), ("monitoring.md", NoticeKind)]
 )
-def test_what_a_program_may_send_or_get_is_on_its_page(page, words):
+def test_api_commands_and_notification_kinds_are_documented(page, words):
     text = (ROOT / "docs" / page).read_text()
     assert [word for word in words if f"`{word}`" not in text] == []
 
 
-def test_the_documentation_names_only_keys_of_the_configuration_that_exist():
+def test_documented_configuration_keys_exist():
     whole = schema()["$defs"]
     sections = {**whole["Cluster"]["properties"], "daemon": {"$ref": "#/$defs/Daemon"}}
     keys = {
-        name: whole[one["$ref"].rpartition("/")[2]]["properties"]
-        for name, one in sections.items()
-        if "$ref" in one and "properties" in whole[one["$ref"].rpartition("/")[2]]
+        name: whole[item["$ref"].rpartition("/")[2]]["properties"]
+        for name, item in sections.items()
+        if "$ref" in item and "properties" in whole[item["$ref"].rpartition("/")[2]]
     }
     named = {
         (section, key)
@@ -165,4 +165,4 @@ def test_the_documentation_names_only_keys_of_the_configuration_that_exist():
         if section in keys
     }
     assert ("failover", "max_data_loss") in named
-    assert [one for one in named if one[1] not in keys[one[0]]] == []
+    assert [item for item in named if item[1] not in keys[item[0]]] == []
