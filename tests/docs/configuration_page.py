@@ -1,4 +1,4 @@
-"""docs/configuration.md, made from the models: their docstrings are the documentation."""
+"""Generates docs/configuration.md from the docstrings of the configuration models."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from failoverd.config.load import schema
 
 HEAD = """# Configuration
 
-Every key of `/etc/failoverd/config.yaml`. Only `nodes` must be written, and what differs from its
-default; [config.yaml](../config.yaml) is an example with all of them. `failoverd check` names each
-mistake, and `failoverd reload` takes the file up.
+This page lists every key of `/etc/failoverd/config.yaml`. Only `nodes` is required;
+[config.yaml](../config.yaml) is an example with all keys. `failoverd check` reports mistakes, and
+`failoverd reload` applies the file.
 
-Times are written like `10s`, `5min` or `12h`, sizes like `16MB`. Passwords and private keys stand
-in files that only their owner may read. What an external program or step doesn't do within its
-`timeout` has failed. `failoverd schema` prints a JSON Schema for editors.
+Write durations like `10s`, `5min` or `12h`, and sizes like `16MB`. Passwords and private keys go in
+files that only their owner can read. An external program or a step fails if it exceeds its
+`timeout`. `failoverd schema` prints a JSON Schema for editors.
 """
 
 
@@ -31,25 +31,25 @@ ORDER = (
 
 
 def page() -> str:
-    """The whole page, one table a section."""
+    """Return the page, with one table per section."""
     sections = schema()["$defs"]
     return HEAD + "".join(line for name in ORDER for line in _section(name, sections[name]))
 
 
 def _section(name: str, section: Any) -> Iterator[str]:
-    """Its keys; one that is only a section of its own has a heading of its own."""
+    """Yield a section's heading and table. Keys without a description are omitted."""
     yield f"\n## {_KEY[name]}\n\n{linked(section.get('description', ''))}\n\n"
     yield "| key | default | meaning |\n|---|---|---|\n"
     required = set(section.get("required", ()))
     for key, field in section["properties"].items():
         meaning = " ".join(field.get("description", "").split()).replace("|", "\\|")
         if meaning:
-            default = "must be written" if key in required else _default(field)
+            default = "required" if key in required else _default(field)
             yield f"| `{key}` | {default} | {linked(meaning)} |\n"
 
 
 def linked(text: str) -> str:
-    """Where a message names a page, the pages themselves have a link."""
+    """Replace each reference to a page in docs/ with a link."""
     return re.sub(r"docs/([\w-]+)\.md(#[\w-]+)?", r"[\1](\1.md\2)", text)
 
 

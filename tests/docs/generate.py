@@ -1,4 +1,4 @@
-"""`make docs`: write the pages that are made from the source."""
+"""Writes the generated pages. Run by `make docs`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The manual page and the completions of shells, made from the commands themselves."""
+"""Generates the manual page and the shell completions from the CLI's commands."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from click.shell_completion import get_completion_class
 from failoverd.cli.main import cli
 
 SIGNALS = {
-    "SIGUSR1": "Fail over now. With several clusters: refused, with what to type.",
-    "SIGUSR2": "Pause, and again: resume. It survives restarts.",
-    "SIGHUP": "Reload the configuration: all of it or none; during a failover, after it.",
-    "SIGTERM": "Stop. From the guard to the confirmation it finishes the failover first.",
+    "SIGUSR1": "Fail over now. With several clusters this is refused; use failoverd failover.",
+    "SIGUSR2": "Pause failovers, or resume them if paused. A pause survives restarts.",
+    "SIGHUP": "Reload the whole configuration or none of it. Deferred during a failover.",
+    "SIGTERM": "Stop. A failover in progress, from fencing to confirmation, is finished first.",
 }
 EXIT_STATUSES = {
-    "0": "Done.",
-    "1": "Refused, or failed.",
-    "2": "Usage.",
+    "0": "Success.",
+    "1": "The command was refused or failed.",
+    "2": "Usage error.",
     "3": "The daemon is not reachable.",
     "4": "Timed out.",
-    "78": "The configuration is at fault.",
+    "78": "The configuration is invalid.",
 }
 FILES = {
-    "/etc/failoverd/config.yaml": "The configuration; $FAILOVERD_CONFIG or -c names another.",
-    "/run/failoverd/control.sock": "The daemon's socket; $FAILOVERD_SOCKET names another.",
-    "/var/lib/failoverd": "The journal, and the reports.",
+    "/etc/failoverd/config.yaml": "The configuration. Override with $FAILOVERD_CONFIG or -c.",
+    "/run/failoverd/control.sock": "The control socket. Override with $FAILOVERD_SOCKET.",
+    "/var/lib/failoverd": "The journal and the incident reports.",
 }
 
 
 def manual() -> str:
-    """failoverd(8), in the man macros that every system has."""
-    # With the same settings as in use: click keeps the first option for help that it has made.
+    """Return failoverd(8), using only the portable man macros."""
+    # Use the CLI's own settings, because click caches the first help option that it creates.
     context = click.Context(cli, info_name="failoverd", **cli.context_settings)
     lines = [
         '.\\" This page is made from the source: make docs',
@@ -59,27 +59,29 @@ def manual() -> str:
 
 
 def completion(shell: str) -> str:
-    """What click gives that shell; it asks the command itself for the words."""
-    made = get_completion_class(shell)
-    assert made is not None, shell
-    return made(cli, {}, "failoverd", "_FAILOVERD_COMPLETE").source().strip() + "\n"
+    """Return click's completion script for the shell, which calls failoverd for candidates."""
+    completer = get_completion_class(shell)
+    assert completer is not None, shell
+    return completer(cli, {}, "failoverd", "_FAILOVERD_COMPLETE").source().strip() + "\n"
 
 
 def _options(command: click.Command, context: click.Context) -> list[str]:
-    found: list[str] = []
+    lines: list[str] = []
     for parameter in command.get_params(context):
         record = parameter.get_help_record(context)
         if record is not None and isinstance(parameter, click.Option) and parameter.name != "help":
-            found += [".TP", f"\\fB{_text(record[0])}\\fR", _text(record[1])]
-    return found
+            lines += [".TP", f"\\fB{_text(record[0])}\\fR", _text(record[1])]
+    return lines
 
 
-def _terms(told: dict[str, str]) -> list[str]:
-    return [line for name, said in told.items() for line in (".TP", f"\\fB{name}\\fR", _text(said))]
+def _terms(meanings: dict[str, str]) -> list[str]:
+    return [
+        line for name, text in meanings.items() for line in (".TP", f"\\fB{name}\\fR", _text(text))
+    ]
 
 
-def _text(said: str) -> str:
-    """As one line that no macro is taken out of."""
-    one = re.sub(r"\s+", " ", said).strip()
-    escaped = one.replace("\\", "\\e").replace("-", "\\-")
+def _text(text: str) -> str:
+    """Return the text as one line, escaped so that roff does not interpret it."""
+    line = re.sub(r"\s+", " ", text).strip()
+    escaped = line.replace("\\", "\\e").replace("-", "\\-")
     return f"\\&{escaped}" if escaped.startswith((".", "'")) else escaped

@@ -1,4 +1,4 @@
-"""docs/metrics.md, from what is served and from its definitions."""
+"""Generates docs/metrics.md from the metric definitions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ HEAD = """\
 # Metrics
 
 Served to Prometheus at `GET /metrics`; [monitoring](monitoring.md) has alerts and a dashboard.
-Counters begin anew with each start, if nothing else is said. To get some of them alone, name each:
+Counters reset at each start unless noted otherwise. To fetch only some metrics, name each one:
 `/metrics?name[]=failoverd_ready`.
 
 | name | type | labels | meaning |
@@ -17,7 +17,10 @@ Counters begin anew with each start, if nothing else is said. To get some of the
 
 
 def page() -> str:
-    rows = [(one.name, one.kind, ("cluster", *one.labels), one.meaning) for one in METRICS]
+    rows = [
+        (metric.name, metric.kind, ("cluster", *metric.labels), metric.meaning)
+        for metric in METRICS
+    ]
     daemon = Metrics()
     daemon.notifying("")
     for family in daemon.registry.collect():
@@ -27,6 +30,6 @@ def page() -> str:
             rows.append((name, family.type, labels, family.documentation))
     lines = [HEAD]
     for name, kind, labels, meaning in sorted(rows):
-        shown = ", ".join(f"`{one}`" for one in labels) or "none"
+        shown = ", ".join(f"`{label}`" for label in labels) or "none"
         lines.append(f"| `{name}` | {kind} | {shown} | {linked(meaning)} |")
     return "\n".join([*lines, ""])

@@ -1,4 +1,4 @@
-"""The pages of docs/ that are made from the source, so that they cannot drift from it."""
+"""The pages that are generated from the source, so that they cannot drift from it."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ DOCS = Path(__file__).parents[2] / "docs"
 
 WHEN = {
     "never": "never",
-    "after_two_looks": "after two looks; if one of them was less clear, after the threshold",
+    "after_two_looks": "after two probes, or after the threshold if one was inconclusive",
     "after_threshold": "after the threshold",
-    "after_recovery_limit": "when `detection.recovery_limit` is spent",
+    "after_recovery_limit": "after `detection.recovery_limit`",
     "by_clean_stop_policy": "after the threshold, if `failover.on_clean_stop: failover`",
     "by_half_hung_policy": (
         "after `detection.half_hung_after`, if `failover.on_half_hung: failover`"
     ),
     "when_shutting_down_for_ever": (
-        "never; but one that is shutting down for longer than `detection.recovery_limit` counts as"
+        "never, but a shutdown that takes longer than `detection.recovery_limit` counts as"
         " `stopped`"
     ),
     "by_unwritable_policy": "after the threshold, if `failover.on_unwritable: failover`",
@@ -36,20 +36,20 @@ WHEN = {
 
 
 def states() -> str:
-    """Every state, with what decides in it."""
+    """Return a table of the states and the rule of each."""
     lines = ["| state | what holds |", "|---|---|"]
     return "\n".join([*lines, *(f"| `{state}` | {RULES[state]} |" for state in StateName)])
 
 
 def diagnoses() -> str:
-    """Every row of evidence, in the order in which they are tried."""
+    """Return a table of the diagnoses, in the order in which they are tested."""
     lines = ["| diagnosis | what is seen | calls for a failover |", "|---|---|---|"]
     lines += [f"| `{row.diagnosis}` | {row.sentence} | {WHEN[row.fails_over]} |" for row in ROWS]
     return "\n".join(lines)
 
 
 def with_part(page: str, name: str, part: Callable[[], str]) -> str:
-    """A page written by hand, with what stands between its two marks of that name made anew."""
+    """Return a written page with the part between the markers called `name` regenerated."""
     begin, end = f"<!-- {name}: begin -->", f"<!-- {name}: end -->"
     before, _, rest = (DOCS / page).read_text().partition(begin)
     _, found, after = rest.partition(end)
@@ -58,19 +58,21 @@ def with_part(page: str, name: str, part: Callable[[], str]) -> str:
 
 
 def readiness() -> str:
-    """Every check, with its meaning and its fix; and the kinds of fault with an objective."""
+    """Return the page that lists the readiness checks, the fault kinds and harmful settings."""
     means = (" ".join((row.judge.__doc__ or "").split()) for row in CHECKS)
-    checks = "\n".join(f"| `{name}` | {one} |" for name, one in zip(NAMES, means, strict=True))
+    checks = "\n".join(
+        f"| `{name}` | {meaning} |" for name, meaning in zip(NAMES, means, strict=True)
+    )
     faults = "\n".join(f"| `{fault}` | {meaning} |" for fault, meaning in MEANING.items())
     settings = "\n".join(f"| `{name}` | {where} | {harm} |" for name, harm, where, _ in SETTINGS)
     return f"""\
 # Would a failover work now?
 
-`failoverd check` says so, with a fix to paste for what is missing. It changes nothing, works with
-or without a daemon, and ends with 1 if something fails. The daemon asks the same of each node every
-two minutes (every 45 s while something fails), at once after a change of roles, and never during a
-failover (`failoverd_ready`). What fails on a standby is a warning if another one could take over;
-`?` means unknown, since something else failed first.
+`failoverd check` answers this and prints a fix for each problem. It changes nothing, works with or
+without a daemon, and exits with 1 if a check fails. The daemon runs the same checks every five
+minutes (every 45 s while one fails) and right after a role change, but never during a failover; the
+result is `failoverd_ready`. A failure on a standby is only a warning if another standby could take
+over. `?` means that the result is unknown because something else failed first.
 
 | check | passes if |
 |---|---|
@@ -78,9 +80,9 @@ failover (`failoverd_ready`). What fails on a standby is a warning if another on
 
 ## The longest outage
 
-`failoverd check --all` tells how long an outage can be for each kind of fault. It adds up the time
-limits of the configuration, and what the WAL takes that there is now to bring over (at 10 MB a
-second) and to replay (at 30 MB). The check `rto` fails if that is longer than `failover.rto`.
+`failoverd check --all` shows the worst-case outage for each kind of fault. It adds up the
+configured timeouts and the time to copy (at 10 MB/s) and replay (at 30 MB/s) the WAL that is
+outstanding now. The check `rto` fails if the total exceeds `failover.rto`.
 [Measured](performance.md) outages are shorter.
 
 | fault | what happens |
@@ -89,7 +91,7 @@ second) and to replay (at 30 MB). The check `rto` fails if that is longer than `
 
 ## Settings that harm a failover
 
-| setting of PostgreSQL | warned of if it is | because |
+| PostgreSQL setting | warning if it is | reason |
 |---|---|---|
 {settings}
 """

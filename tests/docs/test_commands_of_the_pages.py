@@ -1,4 +1,4 @@
-"""Every block of commands in the documentation is run: here, or by whom its mark names."""
+"""Every command block in the documentation is run, here or by the test that its marker names."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from tests.support.written import BY, FENCED, PAGES, ROOT, UNMARKED, blocks
 
 BLOCKS = {block.where: block.text for block in blocks("run")}
 NOT_RUN = {
+    "dnf install": "there is no dnf on Debian; the RPM is installed with rpm in tests/lab/install",
     "make demo": "tests/cluster/test_demo.py runs what it runs",
     "make test": "it is what runs the tests",
     "make package": "packaging/build, which tests/lab/install/test_package.py runs",
     "scp failoverd-host": "tests/lab/install/test_installed_program.py puts it there without scp",
 }
-"""What is in a block that nobody runs, and why not."""
+"""Text that identifies each block that no test runs, and the reason."""
 CONFIG = """\
 clusters:
   main:
@@ -34,12 +35,12 @@ daemon: {state_dir: PLACE/state, control_socket: PLACE/control.sock}
 """
 
 
-def test_some_blocks_are_marked():
+def test_some_blocks_are_marked_to_run():
     assert len(BLOCKS) >= 2
 
 
 @pytest.mark.parametrize("where", BLOCKS)
-def test_a_block_that_is_marked_does_what_it_says(where, tmp_path):
+def test_marked_block_runs_without_error(where, tmp_path):
     for name in ("password", "key", "known_hosts"):
         (tmp_path / name).touch(mode=0o600)
         (tmp_path / name).write_text("x\n")
@@ -54,26 +55,26 @@ def test_a_block_that_is_marked_does_what_it_says(where, tmp_path):
         "PYTHONPATH": str(ROOT),
         "FAILOVERD_CONFIG": str(tmp_path / "config.yaml"),
     }
-    done = subprocess.run(
+    result = subprocess.run(
         ["sh", "-e", "-c", BLOCKS[where]],
         cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=110, check=False,
     )  # fmt: skip
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_the_shortest_configuration_is_one(tmp_path):
+def test_minimal_configuration_is_valid(tmp_path):
     page = (ROOT / "docs" / "install.md").read_text()
     (shown,) = re.findall(r"^```yaml\n(clusters:.*?)^```", page, re.MULTILINE | re.DOTALL)
     (tmp_path / "config.yaml").write_text(shown)
     assert list(load(tmp_path / "config.yaml", check_files=False).clusters) == ["main"]
 
 
-def test_every_mark_is_one_that_somebody_runs():
-    marks = {found[1] for page in PAGES for found in FENCED.finditer(page.read_text())}
+def test_only_known_markers_are_used():
+    marks = {match[1] for page in PAGES for match in FENCED.finditer(page.read_text())}
     assert marks == {"run", "lab"}
 
 
-def test_the_path_of_a_newcomer_is_one_path_and_names_commands_that_are_there():
+def test_quick_start_is_in_readme_and_uses_existing_commands():
     path = list(blocks("lab"))
     assert {block.where.partition(":")[0] for block in path} == {"README.md"}
     assert [block.how for block in path if block.how] == ["answers", "pg1"]
@@ -82,24 +83,26 @@ def test_the_path_of_a_newcomer_is_one_path_and_names_commands_that_are_there():
     assert named <= set(cli.commands)
 
 
-def test_every_block_of_commands_is_run_or_has_its_reason():
+def test_every_unmarked_block_has_a_reason_not_to_run():
     for page in PAGES:
-        for found in UNMARKED.finditer(page.read_text()):
-            assert any(words in found[1] for words in NOT_RUN), f"{page.name}: {found[1]}"
+        for match in UNMARKED.finditer(page.read_text()):
+            assert any(words in match[1] for words in NOT_RUN), f"{page.name}: {match[1]}"
 
 
-def test_whoever_a_block_names_runs_blocks_of_that_page():
+def test_file_named_by_marker_runs_blocks_of_that_page():
     for page in PAGES:
-        for found in BY.finditer(page.read_text()):
-            told = (ROOT / found[1]).read_text()
-            assert re.search(rf'block\(\s*"{page.name}"', told), f"{found[1]}: none of {page.name}"
+        for match in BY.finditer(page.read_text()):
+            source = (ROOT / match[1]).read_text()
+            assert re.search(rf'block\(\s*"{page.name}"', source), (
+                f"{match[1]}: none of {page.name}"
+            )
 
 
-def test_whatever_make_is_told_in_the_pages_it_knows():
-    known = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+def test_documented_make_targets_exist():
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     for page in PAGES:
         text = page.read_text()
         commands = re.findall(r"^make ([a-z][a-z -]*)", text, re.MULTILINE)
         commands += re.findall(r"`make ([a-z][a-z -]*)", text)
         for command in commands:
-            assert set(command.split()) <= known, f"{page.name}: make {command}"
+            assert set(command.split()) <= targets, f"{page.name}: make {command}"

@@ -246,7 +246,7 @@ QUESTIONS = [
     (standby_is_rebooted, "may I reboot pg1?", "status", "If pg1 failed now, no standby"),
     (only_we_are_cut_off, "is the database down?", "status", "pg1 is alive: others can reach it"),
     (only_we_are_cut_off, "what must I do?", "check", "ping 192.0.2.11"),
-    (a_burst_of_wal, "why is it off?", "status", "is not armed: at the recent peak WAL rate of pg1"),
+    (a_burst_of_wal, "why is it off?", "status", "not armed: at the recent peak WAL rate of pg1"),
     (a_burst_of_wal, "and when is it on?", "status", "armed again after 4 min"),
     (a_burst_of_wal, "how does it stay on?", "check", "failover: {max_data_loss: 256MB}"),
 ]  # fmt: skip

@@ -152,7 +152,7 @@ def test_oversized_command_output_is_omitted_from_shared_entry():
 
 
 @pytest.mark.parametrize(
-    "spoilt",
+    "malformed",
     ["", "[]", "{}", "[" * 100_000, '{"version": 1, "at": 1e999, "epoch": 1, "entry": {}}',
      '{"version": 99, "at": 1, "epoch": 1, "entry": {}}'],
 )  # fmt: skip

@@ -82,7 +82,7 @@ def test_brief_probe_failure_sends_no_notification():
 # Delivery.
 
 
-@pytest.mark.parametrize("said", ["\x00\x00login: ", "\udce4", "\ud83d"])
+@pytest.mark.parametrize("output", ["\x00\x00login: ", "\udce4", "\ud83d"])
 async def test_invalid_characters_in_quoted_output_do_not_stop_delivery(tmp_path, output):
     program, received = tmp_path / "tell", tmp_path / "got"
     program.write_text(f'#!/bin/sh\necho "$FAILOVERD_KIND" >>{received}\n')
@@ -116,7 +116,7 @@ async def test_webhook_receives_signed_document(tmp_path, quick):
 
 
 @pytest.mark.parametrize(
-    ("believed", "said"), [("authority", ""), ("another", "certificate verify failed")]
+    ("trusted", "error"), [("authority", ""), ("another", "certificate verify failed")]
 )
 async def test_webhook_certificate_is_verified_against_system_authorities(
     tmp_path, monkeypatch, authority, trusted, error
@@ -199,7 +199,7 @@ async def test_webhook_uses_proxy_from_environment(tmp_path, quick, monkeypatch)
         assert (await next_of(received))[1]["Host"] == "192.0.2.9"
 
 
-@pytest.mark.parametrize("said", ["\x00\x00login: ", "\udce4", "\ud83d"])
+@pytest.mark.parametrize("output", ["\x00\x00login: ", "\udce4", "\ud83d"])
 async def test_sentence_of_invalid_characters_is_delivered(tmp_path, quick, output):
     """Some power switches print NUL, and a Latin-1 terminal produces invalid UTF-8."""
     program, received = tmp_path / "tell", tmp_path / "got"

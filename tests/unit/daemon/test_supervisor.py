@@ -97,7 +97,7 @@ async def test_changed_configuration_file_is_reported_with_command_to_apply_it(t
     for text, problem, command in (
         (f"{short}    failover: {{cooldown: 7m}}\n", "not in effect yet", "failoverd reload"),
         (f"{short}daemon: {{listen: '127.0.0.1:9'}}\n", "not in effect yet", "systemctl restart"),
-        (f"{short}nonsense: 1\n", "has a mistake now", "check"),
+        (f"{short}nonsense: 1\n", "is now invalid", "check"),
     ):
         path.write_text(text)
         readiness = await file.compare("main", ours)

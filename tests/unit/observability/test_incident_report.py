@@ -97,7 +97,7 @@ def test_report_lists_observations_with_source_and_age(succeeded):
 
 
 def test_estimated_loss_is_labelled_as_estimated(succeeded):
-    assert "Estimated" in report.markdown("main", 1, succeeded)
+    assert "Estimated (in bytes of WAL" in report.markdown("main", 1, succeeded)
 
 
 def test_report_quotes_the_new_primarys_log(succeeded):
@@ -210,7 +210,7 @@ def test_primary_that_recovers_by_itself_is_reported_as_false_alarm():
     assert text.startswith("# False alarm s7 of cluster main: false alarm")
     assert "pg1: new connection: timed out (no answer), 0.01 s earlier" in text
     assert "Failover checklist" not in text
-    assert "Nothing was done." in text
+    assert "failoverd took no action." in text
 
 
 def test_ongoing_suspicion_is_reported_as_under_way():
@@ -245,7 +245,7 @@ def test_next_steps_omit_what_is_already_done():
     text = "\n".join(report.document("main", 1, rows)["next"])
     assert "reconnected to pg2. No `redirect` is configured" in text
     assert "Do not start pg1 by hand" in text
-    assert "needs rejoin" not in text
+    assert "has diverged" not in text
     back = replace(rows[-1][1], answer="Rejoined", sentence="pg1 streams from pg2", outcome=None)
     text = "\n".join(report.document("main", 1, [*rows, (rows[-1][0], back)])["next"])
     assert "Do not start pg1 by hand" not in text
