@@ -248,7 +248,7 @@ QUESTIONS = [
     (only_we_are_cut_off, "what must I do?", "check", "ping 192.0.2.11"),
     (a_burst_of_wal, "why is it off?", "status", "not armed: at the recent peak WAL rate of pg1"),
     (a_burst_of_wal, "and when is it on?", "status", "armed again after 4 min"),
-    (a_burst_of_wal, "how does it stay on?", "check", "failover: {max_data_loss: 256MB}"),
+    (a_burst_of_wal, "how does it stay on?", "check", "failover: {max_unseen_writes: 10s"),
 ]  # fmt: skip
 FORECAST = r"If pg\d failed now|If this|To do: |There will be no automatic failover|This alone"
 SITUATIONS = dict.fromkeys(case[0] for case in QUESTIONS)
