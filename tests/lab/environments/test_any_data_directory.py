@@ -1,4 +1,4 @@
-"""An old primary comes back in a data directory of any name that a file system takes."""
+"""An old primary rejoins even if the name of its data directory has special characters."""
 
 from __future__ import annotations
 

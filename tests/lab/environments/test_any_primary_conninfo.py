@@ -1,4 +1,4 @@
-"""Another standby follows the new primary, however its primary_conninfo is written."""
+"""A standby is repointed to the new primary, however its primary_conninfo is written."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ROLE = server.REPLICATION_ROLE
 
 @pytest.fixture
 def latin1(monkeypatch):
-    """Its databases are LATIN1, as initdb makes them under de_DE.ISO-8859-1."""
+    """Create clusters in LATIN1, as initdb does under de_DE.ISO-8859-1."""
     text = inspect.getsource(server.template).replace(
         '"--locale=C.UTF-8", "-E", "UTF8"', '"--locale=C", "-E", "LATIN1"'
     )

@@ -1,4 +1,4 @@
-"""What salvage brings over lies in the archive already: archiving must go on all the same."""
+"""Archiving continues on the new primary even if the salvaged WAL was already archived."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.lab.harness.planned import planned
 from tests.lab.harness.server import DatabaseHost, give_to_postgres
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
-# As PostgreSQL's manual shows it.
+# The example from the PostgreSQL manual, which refuses to overwrite a file.
 ARCHIVE = {
     "archive_mode": "on",
     "archive_command": "test ! -f /archive/%f && cp %p /archive/%f",
@@ -16,7 +16,7 @@ LEFT = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'
 
 
 class Archives(DatabaseHost):
-    """All of them have one /archive."""
+    """A host that shares /archive with the other hosts."""
 
     def _boot(self, read_only, writable):
         shared = self.directory.parent / "archive"
@@ -26,7 +26,7 @@ class Archives(DatabaseHost):
 
 
 def first_segments_are_gone(pg1, pg2):
-    """As on a standby that was not made today: what its base backup brought is recycled."""
+    """Recycle the segments of the base backup, as on a standby that has run for a while."""
     fill(pg1, 20)
     pg1.sql("select pg_switch_wal(); checkpoint")
     end = pg1.sql("select pg_current_wal_flush_lsn()")

@@ -1,6 +1,6 @@
-"""The configuration lies in a folder of its own, which `-D` names: a crashed primary comes back.
+"""A crashed primary rejoins if its `-D` names a separate configuration directory.
 
-tests/cluster/host_program/test_configuration.py tries the other places, in seconds.
+tests/cluster/host_program/test_configuration.py covers other locations much faster.
 """
 
 import pytest

@@ -1,4 +1,4 @@
-"""Servers of Debian's postgresql-common: their configuration is in /etc, where pg_ctl looks not."""
+"""Servers run by Debian's postgresql-common, which keeps their configuration in /etc."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ DEBIAN = {"pg1": {"postgres": {"debian_cluster": CLUSTER}}}
 
 
 class HostOfSeveralClusters(DebianHost):
-    """Its owner may have systemctl stop the unit that all clusters are part of."""
+    """A host whose server owner may stop the umbrella unit of all clusters."""
 
     service = "postgresql"
     wants = f"{DebianHost.wants} dbus.service"
@@ -27,7 +27,7 @@ def word_of(host):
 
 
 def gives_up_after_no_candidate_is_left(lab, w):
-    """It is fenced when its host answers again, and then nobody is there to take over."""
+    """Fence pg1, lose the only candidate, and verify that pg1 restarts with its configuration."""
     old_primary_takes_writes_again(lab, w, w.pg1.kill9_all)
     assert w.pg1.sql("show config_file") == f"{ETC}/postgresql.conf"
 
@@ -91,6 +91,6 @@ def test_what_is_printed_for_a_human_stops_a_server_of_debians(lab):
     typed = advice.partition("data directory: ")[2].partition("),")[0]
     assert typed.endswith("; sudo pg_ctlcluster 15 main stop -m immediate")
     w.pg1.sigcont_all()
-    # Nobody may sudo on this host: root types it.
+    # This host has no sudo rules, so run the commands as root.
     w.pg1.run(["sh", "-c", typed.replace("sudo ", "")])
     assert w.pg1.postmaster is None

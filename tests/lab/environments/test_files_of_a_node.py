@@ -1,4 +1,4 @@
-"""Settings and certificates in folders of the data directory: a rewind leaves the node its own."""
+"""A rewind keeps the node's own settings and certificates in subdirectories of its data."""
 
 import pytest
 
@@ -21,7 +21,7 @@ printf "ssl_key_file = 'tls/server.key'\n" >>postgresql.conf
 
 
 def rewound(lab, own):
-    """pg1, which had commits of its own, where each node has `own` files in a folder."""
+    """Run the script on each node to create its own files, then rewind pg1 and return it."""
     servers = lab.pair(synchronous=False)
     for host in servers:
         host.run(["sh", "-ec", own, "sh", DATA_DIR, host.name, host.address], user="postgres")

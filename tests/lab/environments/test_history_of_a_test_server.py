@@ -1,4 +1,4 @@
-"""A restored test server has left a history file in the archive: failovers go on all the same."""
+"""Failovers work even if a restored test server has left a history file in the archive."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_candidate_that_hangs_is_not_taken_for_a_promoted_one(lab, left_there)
     with_an_archive(lab)
     if left_there == "a history":
         leave_history(pg2)
-        # It looks for newer timelines whenever its stream has ended.
+        # A standby searches for newer timelines whenever its stream ends.
         pg1.sql("select pg_terminate_backend(pid) from pg_stat_replication")
         lab.monitor.wait_until((pg2.data / "pg_wal/00000002.history").exists, 30, "it is found")
         streaming = "select count(*) from pg_stat_replication where state = 'streaming'"

@@ -1,4 +1,4 @@
-"""Installations unlike our lab: a few of those that `make installations` goes through."""
+"""A selection of the unusual installations that `make installations` tests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ONCE_BROKEN = (
     "synchronous=any-1 slots=none archive=its-own start=slow",
     "fault=cut-off layout=roots-file sshd=variables",
 )
-"""Each was a user's, and broke a promise."""
+"""Combinations that occur in practice and are the most likely to break a guarantee."""
 
 
 @pytest.mark.campaign

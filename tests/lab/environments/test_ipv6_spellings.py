@@ -1,4 +1,4 @@
-"""An IPv6 address is one address however it is written: a healthy cluster is left alone."""
+"""Different spellings of an IPv6 address compare equal, so a correct target is not changed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""failoverd logs out of a host where systemd then removes the owner's shared memory."""
+"""When failoverd logs out, logind must not remove the server's shared memory."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ AT_ONCE = "[Login]\nUserStopDelaySec=0\n"
 
 
 class HostWithLogind(SystemdHost):
-    """`postgres` is a person there, as somebody made by `useradd` is."""
+    """A host where `postgres` is a regular user rather than a system user."""
 
     wants = f"{SystemdHost.wants} dbus.service systemd-logind.service"
 

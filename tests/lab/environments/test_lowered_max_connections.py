@@ -1,4 +1,4 @@
-"""max_connections was lowered on the old primary only: it comes back and replays, or it is said."""
+"""An old primary with a lower max_connections replays after a rejoin, or this is reported."""
 
 import pytest
 
@@ -8,7 +8,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 
 def lowered_on_the_primary_first(lab, **sections):
-    """Both have had 200; pg1 has 100 now, and pg2 was not restarted yet when pg1 fails."""
+    """Lower max_connections from 200 to 100 on pg1 only."""
     pg1, pg2 = servers = lab.pair(synchronous=False)
     for host, value in ((pg1, 200), (pg2, 200), (pg1, 100)):
         host.configure({"max_connections": str(value)})

@@ -1,4 +1,4 @@
-"""A failover from its beginning to its end on other majors of PostgreSQL than the lab's own."""
+"""End-to-end failovers on each supported major version of PostgreSQL."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def watched_trio(lab: Lab, servers: list[DatabaseHost]) -> Watched:
 
 
 def fails_over_without_loss(w: Watched, major: str) -> tuple[DatabaseHost, Account]:
-    """Held back by so much, and killed: salvaged, promoted, repointed, and the old one is back."""
+    """Crash the primary while its standbys lag, and verify salvage, repointing and rejoin."""
     hold_back(w.pg1, *w.lab.servers[1:])
     fill(w.pg1, LAG_MB)
     w.ledger.wait_for(100, 30)
@@ -97,7 +97,8 @@ DELIVERED = (
     "select count(*) from pg_logical_slot_peek_changes('kept', null, null)"
     " where data like 'table public.ledger: INSERT%'"
 )
-# Where its consumer gets on: a standby takes over no slot that is behind its own WAL.
+# Advance the slot as a consumer would. A standby does not synchronize a slot that is behind its own
+# WAL.
 ADVANCED = "select pg_replication_slot_advance('kept', pg_current_wal_lsn())"
 SYNCED = (
     "select count(*) from pg_replication_slots"

@@ -1,4 +1,4 @@
-"""Roles, passwords and standbys of any names: failed over, redirected, and whole."""
+"""Failover, redirect and rejoin work with special characters in names and passwords."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is written oddly is refused, or told as a failure; it does not end the daemon."""
+"""Unusual input is rejected or reported as a failure, and never crashes the daemon."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 
 
 def test_a_byte_in_latin_1_in_a_standbys_primary_conninfo_does_not_end_it(lab):
-    """PostgreSQL takes it: of its own path, or of a name, libpq says nothing of an encoding."""
+    """PostgreSQL accepts this, because libpq assumes no encoding for paths and names."""
 
     def prepare(lab):
         pg2 = lab.servers[1]
@@ -33,7 +33,7 @@ def test_a_byte_in_latin_1_in_a_standbys_primary_conninfo_does_not_end_it(lab):
 
 @pytest.mark.parametrize("record", ["primary.", "primary.example.com."])
 def test_a_dot_behind_a_name_of_dns_does_not_end_it(lab, record):
-    """As people write names in a zone: `primary.example.com.`"""
+    """Zone files write absolute names with a trailing dot: `primary.example.com.`"""
     servers = lab.pair(synchronous=False)
     lab.monitor.private_file("tsig", "aGFsbG8=\n")
     way = {

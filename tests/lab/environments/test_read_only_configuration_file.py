@@ -1,4 +1,4 @@
-"""An old primary whose configuration file postgres may only read comes back by a rewind."""
+"""An old primary is rewound even if `postgres` cannot write its configuration file."""
 
 from __future__ import annotations
 

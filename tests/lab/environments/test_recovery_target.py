@@ -1,6 +1,6 @@
-"""A recovery target that a restore has left: what is fenced does not promote itself.
+"""A recovery target left over from a restore must not make a fenced server promote itself.
 
-tests/cluster/host_program/test_configuration.py tries where it may stand, in seconds.
+tests/cluster/host_program/test_configuration.py covers other locations of the setting much faster.
 """
 
 import time

@@ -1,4 +1,4 @@
-"""Standbys replicate by client certificate, without a password: an old primary comes back."""
+"""An old primary rejoins if replication uses a client certificate instead of a password."""
 
 import shutil
 

@@ -1,7 +1,6 @@
-"""Replication has a network of its own, and pg_hba.conf lets it in from there alone.
+"""`failoverd check` detects a dedicated replication network and suggests the configuration.
 
-`check` says so, with what to write. Where that is written, an installation holds as any other:
-`network=one-for-replication` in installations.py.
+Failovers with that configuration are tested by `network=one-for-replication` in installations.py.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A primary that shuts down in another language is busy, as it is in English: its clients stay."""
+"""A primary in smart shutdown is diagnosed as busy, whatever the language of its messages."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from tests.lab.harness.cluster import watched
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 
 LIMIT_S = 20
-"""Of a crash recovery, which this is none."""
+"""The limit on crash recovery, which must not apply to a shutdown."""
 
 
 def speaks(language):
-    """The server's own translation, and a locale of that name on pg1."""
+    """Return a function that installs the locale on pg1 and sets lc_messages to it."""
 
     def prepare(lab):
         pg1 = lab.servers[0]

@@ -1,6 +1,6 @@
-"""WAL that the old primary had not archived yet is not missing from the archive without a word.
+"""WAL that the old primary had not archived yet is either archived later or reported.
 
-Each host has a folder of the archive; together they are what a restore could use.
+Each host archives to its own directory. A restore could use the contents of both.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def pair_with_a_slow_archive(lab):
 
 
 def numbers(*hosts):
-    """Of the segments that the archive has, whatever their timeline."""
+    """Return the numbers of all archived segments, regardless of their timeline."""
     names = [file.name for host in hosts for file in (host.home / "archive").iterdir()]
     return {int(name[8:16], 16) * 256 + int(name[16:], 16) for name in names if len(name) == 24}
 

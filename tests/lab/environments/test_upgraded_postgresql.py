@@ -1,6 +1,6 @@
-"""The package of PostgreSQL is upgraded on one node after the other, as unattended-upgrades does.
+"""The PostgreSQL package is upgraded on both nodes, as unattended-upgrades does it.
 
-One failover may be shorter than the restart; but in the end both serve, and nothing is lost.
+The restart may trigger a failover, but both nodes must run afterwards and no commit may be lost.
 """
 
 import subprocess

@@ -1,6 +1,6 @@
-"""What users have made in their database, or set for it, is in no failover's way.
+"""User-defined objects and settings in the database do not disturb a failover.
 
-The same is tried verb by verb in tests/cluster/host_program/test_sql.py, in seconds.
+tests/cluster/host_program/test_sql.py covers each host verb much faster.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 def test_an_operator_of_the_applications_own_is_in_nobodys_way(lab):
     def prepare(lab):
-        """The grant is the default of PostgreSQL 13 and 14, and of what was upgraded from them."""
+        """Use the default grant of PostgreSQL 13 and 14, which upgraded clusters keep."""
         lab.servers[0].sql(
             f"grant create on schema public to public; set role {APPLICATION_ROLE};"
             "create function public.pasted(int, int) returns text language sql as"
@@ -33,7 +33,7 @@ def test_an_operator_of_the_applications_own_is_in_nobodys_way(lab):
 
 
 def test_a_warning_at_each_connection_changes_nothing(lab):
-    """As everybody gets it after an upgrade of glibc."""
+    """Every connection gets a collation version warning after a glibc upgrade."""
     servers = lab.trio()
     servers[0].sql("update pg_database set datcollversion = '2.31' where datname = 'postgres'")
     w = planned(lab, servers=servers)
