@@ -13,15 +13,15 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 @pytest.fixture(
     params=["a b", "o'brien", "100%s \u00fc", "-f", "back\\slash", "semi;colon&co", "*"]
 )
-def called(request, monkeypatch):
-    place = f"{server.HOME}/15/{request.param}"
+def odd_data_dir(request, monkeypatch):
+    path = f"{server.HOME}/15/{request.param}"
     for module in (server, monitor):
-        monkeypatch.setattr(module, "DATA_DIR", place)
-        monkeypatch.setattr(module, "SERVER_LOG", f"{place}/log/postgresql.log")
-    return place
+        monkeypatch.setattr(module, "DATA_DIR", path)
+        monkeypatch.setattr(module, "SERVER_LOG", f"{path}/log/postgresql.log")
+    return path
 
 
-def test_an_old_primary_with_commits_of_its_own_is_rewound_there(lab, called):
+def test_diverged_primary_is_rewound_in_oddly_named_directory(lab, odd_data_dir):
     w = planned(lab, failover={"salvage": False})
     w.lab.part(w.pg1, w.pg2)
     w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")

@@ -20,12 +20,12 @@ def latin1(monkeypatch):
         '"--locale=C.UTF-8", "-E", "UTF8"', '"--locale=C", "-E", "LATIN1"'
     )
     assert "LATIN1" in text
-    there = dict(vars(server))
-    exec(text, there)
-    monkeypatch.setattr(server, "template", there["template"])
+    namespace = dict(vars(server))
+    exec(text, namespace)
+    monkeypatch.setattr(server, "template", namespace["template"])
 
 
-def follows_as(lab, password, conninfo):
+def assert_repointed(lab, password, conninfo):
     def prepare(lab):
         with_pg3(lab)
         pg1, pg3 = lab.servers[0], lab.servers[2]
@@ -43,18 +43,18 @@ def follows_as(lab, password, conninfo):
 
 
 @pytest.mark.parametrize("password", ["pa#ss", "pa+ss"])
-def test_a_standby_whose_conninfo_is_a_uri_follows(lab, password):
+def test_standby_with_uri_conninfo_is_repointed(lab, password):
     where = "192.0.2.11:5432/?application_name=pg3"
     uri = (
         f"postgres://{ROLE}:{password}@{where}"
         if "#" in password
         else f"postgres://{ROLE}@{where}&password={password}"
     )
-    follows_as(lab, password, uri)
+    assert_repointed(lab, password, uri)
 
 
-def test_a_standby_with_an_umlaut_in_its_password_follows_where_databases_are_latin1(lab, latin1):
+def test_standby_with_non_ascii_password_is_repointed_in_latin1_cluster(lab, latin1):
     assert lab is not None
-    follows_as(
+    assert_repointed(
         lab, "pässwörd", f"host=192.0.2.11 user={ROLE} application_name=pg3 password=pässwörd"
     )

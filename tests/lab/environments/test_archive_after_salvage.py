@@ -12,7 +12,7 @@ ARCHIVE = {
     "archive_mode": "on",
     "archive_command": "test ! -f /archive/%f && cp %p /archive/%f",
 }
-LEFT = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'"
+UNARCHIVED = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'"
 
 
 class Archives(DatabaseHost):
@@ -25,7 +25,7 @@ class Archives(DatabaseHost):
         return super()._boot(read_only, {**writable, "/archive": shared})
 
 
-def first_segments_are_gone(pg1, pg2):
+def recycle_first_segments(pg1, pg2):
     """Recycle the segments of the base backup, as on a standby that has run for a while."""
     fill(pg1, 20)
     pg1.sql("select pg_switch_wal(); checkpoint")
@@ -36,19 +36,19 @@ def first_segments_are_gone(pg1, pg2):
 
 
 @pytest.mark.parametrize("salvaged", [True, False])
-def test_the_new_primary_goes_on_archiving(lab, salvaged):
+def test_new_primary_keeps_archiving(lab, salvaged):
     pg1 = lab.database_host("pg1", "192.0.2.11", Archives)
     pg2 = lab.database_host("pg2", "192.0.2.12", Archives)
     pg1.initdb_primary(ARCHIVE)
     pg2.clone_from(pg1, slot="pg2")
     w = planned(lab, servers=(pg1, pg2), rate=20)
-    first_segments_are_gone(pg1, pg2)
+    recycle_first_segments(pg1, pg2)
     if salvaged:
         hold_back(pg1, pg2)
     fill(pg1, 60)
-    pg1.wait_for_sql(LEFT, "0", 60)
+    pg1.wait_for_sql(UNARCHIVED, "0", 60)
     pg1.kill9_all()
     w.wait_until_failed_over(90)
     fill(pg2, 40)
     pg2.sql("checkpoint")
-    pg2.wait_for_sql(LEFT, "0", 60)
+    pg2.wait_for_sql(UNARCHIVED, "0", 60)

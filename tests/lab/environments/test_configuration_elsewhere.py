@@ -20,7 +20,7 @@ echo "data_directory = '{DATA_DIR}'" >>{ETC}/postgresql.conf
 START = [f"{BIN_DIR}/pg_ctl", "-D", ETC, "-w", "-s", "-l", START_LOG, "start"]
 
 
-def test_a_server_whose_configuration_d_names_comes_back(lab):
+def test_server_with_separate_configuration_directory_rejoins(lab):
     pg1, pg2 = servers = lab.pair(synchronous=False)
     pg1.pg_ctl_stop()
     pg1.run(["sh", "-c", MOVE], user="postgres")

@@ -21,24 +21,24 @@ class HostOfSeveralClusters(DebianHost):
     wants = f"{DebianHost.wants} dbus.service"
 
 
-def word_of(host):
+def start_conf(host):
     lines = host.run(["cat", f"{ETC}/start.conf"]).stdout.splitlines()
     return [line for line in lines if line and not line.startswith("#")]
 
 
-def gives_up_after_no_candidate_is_left(lab, w):
+def assert_reverts_to_pg1(lab, w):
     """Fence pg1, lose the only candidate, and verify that pg1 restarts with its configuration."""
     old_primary_takes_writes_again(lab, w, w.pg1.kill9_all)
     assert w.pg1.sql("show config_file") == f"{ETC}/postgresql.conf"
 
 
-def test_an_old_primary_of_debians_is_disabled_and_not_even_a_boot_starts_it(lab):
+def test_old_debian_primary_is_disabled_across_reboot(lab):
     w = watched(lab, rate=50, kind=DebianHost, nodes=DEBIAN, rejoin="manual")
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     w.wait(lambda: "pg1 is kept down (" in w.daemon.log_text, 30, "pg1 was told to stay down")
     assert f"pg1 is kept down (disabled in {ETC}/start.conf" in w.daemon.log_text
-    assert word_of(w.pg1) == ["disabled"]
+    assert start_conf(w.pg1) == ["disabled"]
     refused = w.pg1.run(["pg_ctlcluster", "15", "main", "start"], check=False)
     assert "Cluster is disabled" in refused.stderr
     w.pg1.reboot(lab.network)
@@ -52,15 +52,15 @@ def test_an_old_primary_of_debians_is_disabled_and_not_even_a_boot_starts_it(lab
 
 
 @pytest.mark.campaign
-def test_a_unit_that_runs_other_clusters_too_is_refused_and_never_stopped(lab):
+def test_unit_shared_with_other_clusters_fails_check_and_is_not_stopped(lab):
     servers = lab.pair(synchronous=False, kind=HostOfSeveralClusters)
     servers[0].run(["pg_createcluster", "15", "other", "-p", "5433", "--start"])
     named = {"pg1": {"postgres": {"service": "postgresql"}}}
     w = planned(lab, servers=servers, rate=50, nodes=named)
     rows = lab.monitor.failoverd("check", check=False).stdout.splitlines()
-    (told,) = [row for row in rows if "which a failover would stop too" in row]
-    assert told.startswith("FAIL")
-    assert "postgresql@15-main" in told
+    (finding,) = [row for row in rows if "which a failover would stop too" in row]
+    assert finding.startswith("FAIL")
+    assert "postgresql@15-main" in finding
     other = ["cat", "/var/lib/postgresql/15/other/postmaster.pid"]
     before = w.pg1.run(other).stdout
     lab.monitor.failoverd("switchover", "--yes", timeout_s=120)
@@ -70,27 +70,27 @@ def test_a_unit_that_runs_other_clusters_too_is_refused_and_never_stopped(lab):
 
 
 @pytest.mark.campaign
-def test_its_unit_starts_it_again_where_a_failover_is_taken_back(lab):
+def test_reverted_failover_restarts_primary_through_its_unit(lab):
     w = watched(lab, rate=50, kind=DebianHost, nodes=DEBIAN, rejoin="manual")
-    gives_up_after_no_candidate_is_left(lab, w)
+    assert_reverts_to_pg1(lab, w)
     w.wait(lambda: w.pg1.show("ActiveState") == "active", 20, "its unit is active")
 
 
 @pytest.mark.campaign
-def test_without_systemd_pg_ctlcluster_starts_it_again_with_its_configuration(lab):
+def test_reverted_failover_restarts_primary_with_pg_ctlcluster(lab):
     w = watched(lab, rate=50, kind=DebianWithoutSystemd, nodes=DEBIAN, rejoin="manual")
-    gives_up_after_no_candidate_is_left(lab, w)
+    assert_reverts_to_pg1(lab, w)
 
 
 @pytest.mark.campaign
-def test_what_is_printed_for_a_human_stops_a_server_of_debians(lab):
+def test_suggested_commands_stop_debian_server(lab):
     w = watched(lab, rate=50, kind=DebianWithoutSystemd, nodes=DEBIAN, rejoin="manual")
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()
     advice = lab.monitor.wait_for_state("blocked", 60)["blocked"]["advice"]
-    typed = advice.partition("data directory: ")[2].partition("),")[0]
-    assert typed.endswith("; sudo pg_ctlcluster 15 main stop -m immediate")
+    commands = advice.partition("data directory: ")[2].partition("),")[0]
+    assert commands.endswith("; sudo pg_ctlcluster 15 main stop -m immediate")
     w.pg1.sigcont_all()
     # This host has no sudo rules, so run the commands as root.
-    w.pg1.run(["sh", "-c", typed.replace("sudo ", "")])
+    w.pg1.run(["sh", "-c", commands.replace("sudo ", "")])
     assert w.pg1.postmaster is None

@@ -20,11 +20,11 @@ printf "ssl_key_file = 'tls/server.key'\n" >>postgresql.conf
 """
 
 
-def rewound(lab, own):
+def rewound(lab, script):
     """Run the script on each node to create its own files, then rewind pg1 and return it."""
     servers = lab.pair(synchronous=False)
     for host in servers:
-        host.run(["sh", "-ec", own, "sh", DATA_DIR, host.name, host.address], user="postgres")
+        host.run(["sh", "-ec", script, "sh", DATA_DIR, host.name, host.address], user="postgres")
         host.pg_ctl_stop()
         host.start()
     servers[1].wait_until_streaming()
@@ -39,12 +39,12 @@ def rewound(lab, own):
     return w.pg1
 
 
-def test_a_rewound_node_listens_on_its_own_address(lab):
+def test_rewound_node_keeps_its_listen_address(lab):
     pg1 = rewound(lab, LISTENS)
     assert pg1.sql("show listen_addresses") == pg1.address
 
 
-def test_a_rewound_node_has_its_own_certificate(lab):
+def test_rewound_node_keeps_its_certificate(lab):
     pg1 = rewound(lab, CERTIFICATE)
-    shown = ["openssl", "x509", "-noout", "-subject", "-in", f"{DATA_DIR}/tls/server.crt"]
-    assert pg1.run(shown).stdout.strip().endswith("pg1")
+    command = ["openssl", "x509", "-noout", "-subject", "-in", f"{DATA_DIR}/tls/server.crt"]
+    assert pg1.run(command).stdout.strip().endswith("pg1")

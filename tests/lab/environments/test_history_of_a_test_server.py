@@ -26,7 +26,7 @@ def leave_history(pg2):
 
 
 @EACH
-def test_the_history_of_a_test_server_costs_no_commit_and_no_failover(lab, left_there):
+def test_foreign_history_file_does_not_affect_failover(lab, left_there):
     w = watched(lab, synchronous=False, rate=100, prepare=with_an_archive)
     if left_there == "a history":
         leave_history(w.pg2)
@@ -40,7 +40,7 @@ def test_the_history_of_a_test_server_costs_no_commit_and_no_failover(lab, left_
 
 
 @EACH
-def test_a_candidate_that_hangs_is_not_taken_for_a_promoted_one(lab, left_there):
+def test_foreign_history_file_does_not_make_hung_candidate_look_promoted(lab, left_there):
     names = "ANY 2 (pg2, pg3)"
     pg1, pg2, (pg3,), ledger = watched_with(lab, 2, synchronous=names, limits={"promote": "2s"})
     with_an_archive(lab)

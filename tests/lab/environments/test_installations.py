@@ -19,7 +19,7 @@ from tests.lab.harness.installations import (
     smallest,
 )
 
-ONCE_BROKEN = (
+DEMANDING = (
     "fault=all-killed language=german layout=roots-file start=slow",
     "others=another-on-its-port fault=clean-stop",
     "others=patroni-of-another",
@@ -38,21 +38,21 @@ ONCE_BROKEN = (
 @pytest.mark.campaign
 @pytest.mark.lab
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("only", ONCE_BROKEN)
-def test_what_is_promised_holds_in_an_installation_unlike_our_lab(lab, only):
+@pytest.mark.parametrize("only", DEMANDING)
+def test_guarantees_hold_in_unusual_installation(lab, only):
     holds(lab, exactly(only.split()))
 
 
-def test_few_seeds_draw_every_pair_of_values():
+def test_covering_seeds_draw_every_pair_of_values():
     of_two = itertools.combinations(DIMENSIONS, 2)
     every = {((a, x), (b, y)) for a, b in of_two for x in DIMENSIONS[a] for y in DIMENSIONS[b]}
     assert set().union(*(pairs(draw(seed)) for seed in covering_seeds())) == every
     assert len(covering_seeds()) < 100
 
 
-def test_what_is_told_is_the_smallest_that_still_fails():
-    def fails(one):
-        return (one["layout"], one["sshd"]) == ("roots-file", "one-session")
+def test_failing_installation_is_reduced_to_smallest():
+    def fails(installation):
+        return (installation["layout"], installation["sshd"]) == ("roots-file", "one-session")
 
     drawn = {dimension: list(values)[-1] for dimension, values in DIMENSIONS.items()}
     drawn |= {"layout": "roots-file", "sshd": "one-session"}
@@ -61,7 +61,7 @@ def test_what_is_told_is_the_smallest_that_still_fails():
     assert described(OURS) == "as in our lab"
 
 
-def test_a_major_that_cannot_be_fetched_is_named_with_the_reason(monkeypatch, tmp_path):
+def test_failed_download_names_major_version_and_reason(monkeypatch, tmp_path):
     async def fetch(*_):
         raise ModuleNotFoundError("No module named 'rattler'")
 

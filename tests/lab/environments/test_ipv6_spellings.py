@@ -13,20 +13,20 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 WRITTEN = {"pg1": "2001:DB8::11", "pg2": "2001:DB8::12"}
 
 
-def also_has(host, address):
+def add_ipv6_address(host, address):
     host.run_in_network(["ip", "-6", "addr", "add", f"{address}/64", "dev", "eth0", "nodad"])
 
 
-def test_a_session_through_haproxy_lives_on_where_ipv6_addresses_are_in_capitals(lab):
+def test_haproxy_session_survives_with_uppercase_ipv6_addresses(lab):
     for server in lab.pair(synchronous=False):
-        also_has(server, WRITTEN[server.name])
+        add_ipv6_address(server, WRITTEN[server.name])
         with (server.data / "pg_hba.conf").open("a") as rules:
             rules.write("host all all 2001:db8::/64 scram-sha-256\n")
         server.reload()
     proxy = Balancer(lab)
-    also_has(proxy, "2001:db8::51")
-    one = f"  server primary [2001:db8::11]:{PORT} disabled"
-    text = CONFIGURATION.format(api=API_PORT, port=PORT, servers=one)
+    add_ipv6_address(proxy, "2001:db8::51")
+    server_line = f"  server primary [2001:db8::11]:{PORT} disabled"
+    text = CONFIGURATION.format(api=API_PORT, port=PORT, servers=server_line)
     proxy.run(["sh", "-c", "cat >/etc/haproxy.cfg"], input=text)
     proxy.start()
     redirect = [target(server="primary", addresses=WRITTEN)]
@@ -42,7 +42,7 @@ def test_a_session_through_haproxy_lives_on_where_ipv6_addresses_are_in_capitals
         return lab.app.run(command, check=False, env=password, timeout_s=60)
 
     lab.monitor.wait_until(lambda: query("select 1").returncode == 0, 30, "it is led there")
-    done = query("select pg_sleep(40)")
-    assert done.returncode == 0, f"the session was cut: {done.stderr}\n{daemon.tail()}"
-    (one,) = lab.monitor.status()["targets"].values()
-    assert one["leads_to"] == ["pg1"]
+    result = query("select pg_sleep(40)")
+    assert result.returncode == 0, f"the session was cut: {result.stderr}\n{daemon.tail()}"
+    (haproxy,) = lab.monitor.status()["targets"].values()
+    assert haproxy["leads_to"] == ["pg1"]

@@ -42,10 +42,10 @@ def shared_memory(host):
     return host.run(["ls", "/dev/shm"]).stdout.split()
 
 
-def test_a_server_keeps_its_shared_memory_when_failoverd_logs_out(lab):
+def test_server_keeps_shared_memory_when_failoverd_logs_out(lab):
     w = watched(lab, synchronous=False, rate=20, kind=HostWithLogind)
-    told = lab.monitor.failoverd("check", check=False).stdout
-    assert "loginctl enable-linger postgres" in told
+    output = lab.monitor.failoverd("check", check=False).stdout
+    assert "loginctl enable-linger postgres" in output
     before = shared_memory(w.pg1)
     assert before
     w.daemon.stop()

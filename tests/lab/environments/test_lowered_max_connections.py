@@ -18,33 +18,33 @@ def lowered_on_the_primary_first(lab, **sections):
     return planned(lab, servers=servers, **sections)
 
 
-def replays_or_it_is_said(w):
+def wait_until_replaying_or_reported(w):
     w.pg2.sql("create table since as select 1 as one")
-    there = "select to_regclass('since') is not null"
+    table_exists = "select to_regclass('since') is not null"
     w.wait(
         lambda: (
             "max_connections" in w.status()["nodes"]["pg1"]["job_detail"]
             or "max_connections" in w.lab.monitor.failoverd("check", check=False).stdout
-            or w.pg1.sql(there) == "t"
+            or w.pg1.sql(table_exists) == "t"
         ),
         60,
         "pg1 replays what pg2 writes, or its status or `check` names max_connections",
     )
 
 
-def test_one_that_need_only_follow_replays(lab):
+def test_rejoin_without_rewind_replays_or_reports_max_connections(lab):
     w = lowered_on_the_primary_first(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     wait_until_all_stream(w)
-    replays_or_it_is_said(w)
+    wait_until_replaying_or_reported(w)
 
 
-def test_one_that_is_rewound_replays(lab):
+def test_rejoin_with_rewind_replays_or_reports_max_connections(lab):
     w = lowered_on_the_primary_first(lab, failover={"salvage": False})
     lab.part(w.pg1, w.pg2)
     w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
     w.pg1.kill9_postmaster()
     lab.heal()
     w.wait_until_failed_over()
-    replays_or_it_is_said(w)
+    wait_until_replaying_or_reported(w)

@@ -65,13 +65,13 @@ def fails_over_without_loss(w: Watched, major: str) -> tuple[DatabaseHost, Accou
 
 
 @pytest.mark.parametrize("major", MAJORS)
-def test_a_crash_with_standbys_far_behind_loses_nothing_and_all_stream_again(lab, major):
+def test_crash_with_lagging_standbys_loses_nothing(lab, major):
     w = watched_trio(lab, trio_of(lab, major))
     fails_over_without_loss(w, str(major))
 
 
 @pytest.mark.parametrize("major", MAJORS)
-def test_an_old_primary_with_commits_of_its_own_is_rewound(lab, major):
+def test_diverged_primary_is_rewound(lab, major):
     w = planned(lab, servers=trio_of(lab, major)[:2], failover={"salvage": False})
     hold_back(w.pg1, *lab.servers[1:])
     w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
@@ -107,19 +107,19 @@ SYNCED = (
 
 
 def until_synchronized(primary: DatabaseHost, standbys: list[DatabaseHost]) -> None:
-    def all_have_it() -> bool:
+    def is_synchronized() -> bool:
         primary.sql(ADVANCED)
         return all(standby.sql(SYNCED) == "1" for standby in standbys)
 
-    wait_until(all_have_it, 90, "the standbys have the failover slot", interval_s=0.5)
+    wait_until(is_synchronized, 90, "the standbys have the failover slot", interval_s=0.5)
 
 
 @pytest.mark.parametrize("major", [17, 18])
-def test_a_failover_slot_survives_and_a_logical_one_that_does_not_is_named(lab, major):
+def test_failover_slot_survives_and_lost_logical_slot_is_reported(lab, major):
     servers = trio_of(lab, major, **SYNCHRONIZED)
     for standby in servers[1:]:
-        own = standby.sql("show primary_conninfo").replace("'", "''")
-        standby.sql(f"alter system set primary_conninfo = '{own} dbname=postgres'")
+        conninfo = standby.sql("show primary_conninfo").replace("'", "''")
+        standby.sql(f"alter system set primary_conninfo = '{conninfo} dbname=postgres'")
         standby.sql("select pg_reload_conf()")
     servers[0].sql(MAKE_SLOTS)
     until_synchronized(servers[0], servers[1:])

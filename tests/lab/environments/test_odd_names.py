@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 WATCHER, WATCHER_PASSWORD = "Wät\"cher o'f %s $HOME;", 'it\'s "q" \\ %s:@/?# ä trailing '
 REPLICATOR, REPLICATOR_PASSWORD = 'repl "x" \\ ü=\'', "a:b\\c'd\"e ä%20+# "
 STANDBY = 'Stand "by" o\'f\\n %s, 2'
-SAID = (
+REDIRECT_SCRIPT = (
     "#!/bin/sh\ncat >/dev/null\n"
     'printf \'to <b onclick=x>&amp; "%s" \\344 `id` %%s {} '
     '\\n## two\\n\' "$FAILOVERD_PRIMARY"\n'
@@ -28,7 +28,7 @@ def conninfo(value):
     return "'" + value.replace("\\", "\\\\").replace("'", "\\'") + "'"
 
 
-def test_a_cluster_of_odd_names(lab):
+def test_failover_works_with_special_characters_in_names(lab):
     pg1, pg2 = lab.pair(synchronous=False)
     for host in (pg1, pg2):
         with (host.data / "pg_hba.conf").open("a") as hba:
@@ -39,18 +39,18 @@ def test_a_cluster_of_odd_names(lab):
     for role, password in ((WATCHER, WATCHER_PASSWORD), (REPLICATOR, REPLICATOR_PASSWORD)):
         pg1.sql(f"alter role {name_of(role)} password {quoted(password)}")
     pg1.sql("alter system set cluster_name = 'pg \"1\" o''f %s'")
-    told = (
+    primary_conninfo = (
         f"host=192.0.2.11 user={conninfo(REPLICATOR)} password={conninfo(REPLICATOR_PASSWORD)}"
         f" application_name={conninfo(STANDBY)}"
     )
-    pg2.sql(f"alter system set primary_conninfo = {quoted(told)}")
+    pg2.sql(f"alter system set primary_conninfo = {quoted(primary_conninfo)}")
     pg2.sql("select pg_reload_conf()")
     pg1.wait_for_sql(
         "select application_name from pg_stat_replication where state = 'streaming'", STANDBY
     )
     lab.monitor.private_file("odd", WATCHER_PASSWORD + "\n")
     lab.monitor.private_file("odd-replication", REPLICATOR_PASSWORD + "\n")
-    lab.monitor.private_file("redirect", SAID, mode=0o755)
+    lab.monitor.private_file("redirect", REDIRECT_SCRIPT, mode=0o755)
     w = planned(
         lab,
         servers=(pg1, pg2),
@@ -69,11 +69,13 @@ def test_a_cluster_of_odd_names(lab):
     for line in w.daemon.log_text.splitlines():
         json.loads(line)
     assert lab.monitor.metric("failoverd_node_job", node="pg1", job="ok") == 1
-    where = "/api/v1/clusters/main/incidents"
+    path = "/api/v1/clusters/main/incidents"
     latest = next(
-        one["id"] for one in lab.monitor.get(where)["incidents"] if isinstance(one["id"], int)
+        incident["id"]
+        for incident in lab.monitor.get(path)["incidents"]
+        if isinstance(incident["id"], int)
     )
-    _, drawn = lab.monitor.fetch(f"{where}/{latest}?format=svg")
-    ET.fromstring(drawn)
+    _, svg = lab.monitor.fetch(f"{path}/{latest}?format=svg")
+    ET.fromstring(svg)
     for secret in (WATCHER_PASSWORD.strip(), REPLICATOR_PASSWORD.strip()):
         assert secret not in w.daemon.log_text + lab.monitor.failoverd("report", "--full").stdout

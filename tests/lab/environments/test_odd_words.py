@@ -9,7 +9,7 @@ from tests.lab.harness.cluster import wait_until_it_would_work, watched
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 
 
-def test_a_byte_in_latin_1_in_a_standbys_primary_conninfo_does_not_end_it(lab):
+def test_latin1_byte_in_primary_conninfo_does_not_prevent_failover(lab):
     """PostgreSQL accepts this, because libpq assumes no encoding for paths and names."""
 
     def prepare(lab):
@@ -32,23 +32,23 @@ def test_a_byte_in_latin_1_in_a_standbys_primary_conninfo_does_not_end_it(lab):
 
 
 @pytest.mark.parametrize("record", ["primary.", "primary.example.com."])
-def test_a_dot_behind_a_name_of_dns_does_not_end_it(lab, record):
+def test_trailing_dot_in_dns_record_does_not_crash_daemon(lab, record):
     """Zone files write absolute names with a trailing dot: `primary.example.com.`"""
     servers = lab.pair(synchronous=False)
     lab.monitor.private_file("tsig", "aGFsbG8=\n")
-    way = {
+    target = {
         "server": "192.0.2.53",
         "zone": "example.com",
         "record": record,
         "key": {"name": "k", "secret": {"file": "/etc/failoverd/tsig"}},
     }
-    lab.monitor.write_config(servers, redirect=[{"dns": way}])
+    lab.monitor.write_config(servers, redirect=[{"dns": target}])
     daemon = lab.monitor.start_daemon()
     lab.monitor.wait_until(
         lambda: daemon.exit_status is not None or lab.monitor.fetch("/readyz")[0] == 200,
         90,
         "it is ready or ends",
     )
-    assert daemon.exit_status in (None, 78)  # 78: refused, with the line
+    assert daemon.exit_status in (None, 78)  # 78: configuration error
     if daemon.exit_status is None:
         wait_until_it_would_work(lab)

@@ -11,15 +11,15 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 
 @pytest.mark.parametrize("tablespace", [False, True])
-def test_a_configuration_file_of_root_keeps_no_old_primary_from_being_rewound(lab, tablespace):
+def test_root_owned_configuration_file_does_not_prevent_rewind(lab, tablespace):
     w = planned(lab, failover={"salvage": False}, rate=50)
     if tablespace:
         for host in (w.pg1, w.pg2):
             host.run(["mkdir", f"{HOME}/more"], user="postgres")
         w.pg1.sql(f"create tablespace more location '{HOME}/more'")
         w.pg1.sql("create table there (n int) tablespace more")
-    for words in (["chown", "root:postgres"], ["chmod", "640"]):
-        w.pg1.run([*words, f"{DATA_DIR}/postgresql.conf"])
+    for command in (["chown", "root:postgres"], ["chmod", "640"]):
+        w.pg1.run([*command, f"{DATA_DIR}/postgresql.conf"])
     w.pg1.pg_ctl("restart", "-w", "-s", "-l", f"{HOME}/start.log")
     w.pg2.wait_until_streaming()
     w.ledger.wait_for(50)

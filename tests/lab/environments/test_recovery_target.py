@@ -21,7 +21,7 @@ LEFT_BY_A_RESTORE = (
 )
 
 
-def test_what_is_fenced_and_started_again_does_not_promote_itself(lab):
+def test_fenced_server_with_recovery_target_does_not_promote_itself(lab):
     folder = "of_this_host"
     servers = lab.pair(synchronous=False)
     include = f"cd {DATA_DIR} && mkdir {folder} && cat >{folder}/restored.conf"

@@ -44,7 +44,7 @@ def by_certificate(lab):
     return pg1, pg2
 
 
-def test_an_old_primary_comes_back_by_certificate(lab):
+def test_old_primary_rejoins_with_client_certificate(lab):
     servers = by_certificate(lab)
     files = {"sslmode": "require", "sslcert": f"{TLS}/r.crt", "sslkey": f"{TLS}/r.key"}
     w = planned(lab, servers=servers, replication={"user": REPLICATION_ROLE, **files})

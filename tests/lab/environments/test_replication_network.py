@@ -16,19 +16,19 @@ from tests.lab.harness.planned import planned
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 
-def test_a_network_for_replication_is_told_with_its_addresses(lab):
+def test_check_suggests_replication_host_addresses(lab):
     servers = lab.pair(synchronous=False)
     for host in servers:
         replicate_by_own_network(host)
     servers[1].wait_until_streaming()
     planned(lab, servers=servers, rate=50)
 
-    def told():
-        done = lab.monitor.failoverd("check", "--json", check=False, timeout_s=100)
-        checks = json.loads(done.stdout)["clusters"][CLUSTER]["checks"]
-        return [one for one in checks if "replication_host" in str(one)]
+    def findings():
+        result = lab.monitor.failoverd("check", "--json", check=False, timeout_s=100)
+        checks = json.loads(result.stdout)["clusters"][CLUSTER]["checks"]
+        return [check for check in checks if "replication_host" in str(check)]
 
-    (one,) = lab.monitor.wait_until(told, 60, "check tells it")
+    (check,) = lab.monitor.wait_until(findings, 60, "check tells it")
     wanted = "{pg1: {replication_host: 198.51.100.11}, pg2: {replication_host: 198.51.100.12}}"
-    assert one["verdict"] == "warn"
-    assert wanted in str(one)
+    assert check["verdict"] == "warn"
+    assert wanted in str(check)

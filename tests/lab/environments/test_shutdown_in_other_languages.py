@@ -21,7 +21,7 @@ def speaks(language):
         pg1 = lab.servers[0]
         pg1.run(["cp", "-r", "/usr/lib/locale", "/opt/locale"])
         definition = ["localedef", "-i", language, "-f", "UTF-8", f"/opt/locale/{language}.UTF-8"]
-        pg1.run(definition, check=False)  # warnings are an exit status of 1
+        pg1.run(definition, check=False)  # warnings make it exit with status 1
         pg1.run(["mount", "--bind", "/opt/locale", "/usr/lib/locale"])
         pg1.sql(f"alter system set lc_messages = '{language}.UTF-8'")
         pg1.reload()
@@ -30,7 +30,7 @@ def speaks(language):
 
 
 @pytest.mark.parametrize("language", ["en_US", "de_DE"])
-def test_a_primary_that_waits_for_its_clients_to_leave_is_not_stopped_under_them(lab, language):
+def test_primary_in_smart_shutdown_is_not_fenced(lab, language):
     w = watched(
         lab,
         prepare=speaks(language),

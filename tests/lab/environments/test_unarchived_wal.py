@@ -31,7 +31,7 @@ def numbers(*hosts):
 
 
 @pytest.mark.parametrize("how", ["crash", "switchover"])
-def test_the_archive_has_no_gap_or_the_segments_are_named(lab, how):
+def test_archive_has_no_gap_or_missing_segments_are_reported(lab, how):
     w = planned(lab, servers=pair_with_a_slow_archive(lab), rate=20)
     for _ in range(10):
         w.pg1.sql("create table if not exists t (n int); insert into t values (1)")
@@ -45,9 +45,11 @@ def test_the_archive_has_no_gap_or_the_segments_are_named(lab, how):
     w.pg2.sql("select pg_switch_wal()")
     waiting = "select count(*) from pg_ls_archive_statusdir() where name like '%.ready'"
     w.pg2.wait_for_sql(waiting, "0", 60)
-    there = numbers(w.pg1, w.pg2)
+    archived = numbers(w.pg1, w.pg2)
     missing = [
-        f"{n // 256:08X}{n % 256:08X}" for n in range(min(there), max(there)) if n not in there
+        f"{n // 256:08X}{n % 256:08X}"
+        for n in range(min(archived), max(archived))
+        if n not in archived
     ]
-    said = w.daemon.log_text + lab.monitor.failoverd("report", "--full", check=False).stdout
-    assert all(f"00000001{name}" in said for name in missing), f"not archived: {missing}"
+    output = w.daemon.log_text + lab.monitor.failoverd("report", "--full", check=False).stdout
+    assert all(f"00000001{name}" in output for name in missing), f"not archived: {missing}"

@@ -22,7 +22,7 @@ def upgrade(host, package):
 
 
 @pytest.mark.parametrize("at_once", [False, True], ids=["one-after-the-other", "both-at-once"])
-def test_after_upgrades_of_the_package_both_serve(lab, tmp_path, at_once):
+def test_package_upgrade_leaves_both_nodes_running_without_loss(lab, tmp_path, at_once):
     subprocess.run(["apt-get", "download", "-q", "postgresql-15"], cwd=tmp_path, check=True)
     (package,) = tmp_path.glob("postgresql-15_*.deb")
     pg1 = lab.database_host("pg1", "192.0.2.11", DebianHost)
@@ -36,8 +36,8 @@ def test_after_upgrades_of_the_package_both_serve(lab, tmp_path, at_once):
         if not at_once:
             runs[-1].wait(120)
     for run in runs:
-        said = run.communicate(timeout=120)[0]
-        assert run.returncode == 0, said
+        output = run.communicate(timeout=120)[0]
+        assert run.returncode == 0, output
     wait_until_all_stream(w, 150)
     w.ledger.wait_for(100)
     primary = pg1 if w.status()["primary"] == "pg1" else pg2

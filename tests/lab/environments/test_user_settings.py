@@ -17,7 +17,7 @@ from tests.lab.harness.server import APPLICATION_ROLE, DATA_DIR
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 
-def test_an_operator_of_the_applications_own_is_in_nobodys_way(lab):
+def test_user_defined_operator_does_not_prevent_failover(lab):
     def prepare(lab):
         """Use the default grant of PostgreSQL 13 and 14, which upgraded clusters keep."""
         lab.servers[0].sql(
@@ -32,7 +32,7 @@ def test_an_operator_of_the_applications_own_is_in_nobodys_way(lab):
     w.wait_until_failed_over(40)
 
 
-def test_a_warning_at_each_connection_changes_nothing(lab):
+def test_warning_on_every_connection_does_not_prevent_failover(lab):
     """Every connection gets a collation version warning after a glibc upgrade."""
     servers = lab.trio()
     servers[0].sql("update pg_database set datcollversion = '2.31' where datname = 'postgres'")
@@ -42,14 +42,16 @@ def test_a_warning_at_each_connection_changes_nothing(lab):
     wait_until_all_stream(w)
 
 
-def test_a_standby_that_ignores_every_reload_is_told_of_and_takes_over(lab):
+def test_standby_that_cannot_reload_fails_check_but_is_promoted(lab):
     def prepare(lab):
         pg2 = lab.servers[1]
         pg2.run(["sh", "-c", f"echo 'wal_keep_segments = 5' >>{DATA_DIR}/postgresql.conf"])
 
     w = watched(lab, synchronous=False, prepare=prepare, rate=50)
-    said = json.loads(lab.monitor.failoverd("check", "--json", check=False).stdout)
-    (told,) = [one for one in said["clusters"][CLUSTER]["checks"] if one["verdict"] == "fail"]
-    assert (told["check"], told["node"]) == ("configuration", "pg2")
+    document = json.loads(lab.monitor.failoverd("check", "--json", check=False).stdout)
+    (failed,) = [
+        check for check in document["clusters"][CLUSTER]["checks"] if check["verdict"] == "fail"
+    ]
+    assert (failed["check"], failed["node"]) == ("configuration", "pg2")
     w.pg1.kill9_all()
     w.wait_until_failed_over(60)
