@@ -19,7 +19,7 @@ SHOWN = {
     "/opt/failoverd": CHECKOUT,
     "/opt/site-packages": SITE / "site-packages",
 }
-"""What the command below needs of this machine, by its place inside."""
+"""The host directories that the command below needs, keyed by their path in the container."""
 INTERPRETER = f"/opt/python/bin/python{sys.version_info[0]}.{sys.version_info[1]}"
 COMMAND = f"""#!/bin/sh
 export LD_LIBRARY_PATH=/opt/python/lib PYTHONPATH=/opt/failoverd:/opt/site-packages
@@ -28,7 +28,7 @@ exec {INTERPRETER} -m failoverd "$@"
 
 
 class Machine:
-    """Runs commands inside; `systemctl` above all."""
+    """Runs commands, mainly `systemctl`, inside the container."""
 
     def __init__(self, root: Path, init_pid: int) -> None:
         self.root = root
@@ -46,7 +46,7 @@ class Machine:
         return self.run("systemctl", "show", "failoverd", "-p", name, "--value").stdout.strip()
 
     def wait_for(self, name: str, accepted: Callable[[str], bool], within_s: float = 30.0) -> str:
-        """The property of the unit, once it is accepted."""
+        """Wait until the unit's property satisfies `accepted`, and return its value."""
         values = [""]
 
         def comes() -> bool:
@@ -60,7 +60,7 @@ class Machine:
         return values[-1]
 
     def wait_for_line(self, words: str, within_s: float = 30.0) -> None:
-        """The journal has it: what a unit says is there a moment later."""
+        """Wait until the journal contains `words`. A unit's output appears after a short delay."""
         wait_until(
             lambda: words in self.journal(), within_s, f"the journal says {words!r}",
             evidence=self.journal, interval_s=0.2,
@@ -76,14 +76,14 @@ class Machine:
 
 @contextlib.contextmanager
 def booted(place: Path) -> Iterator[Machine]:
-    """Up when entered, gone when left. Fails where it cannot run: it is never skipped."""
+    """Boot a container and shut it down on exit. Fail, rather than skip, if it cannot run."""
     assert os.geteuid() == 0, "the systemd tests must run as root"
     for program in ("systemd-nspawn", "nsenter"):
         assert shutil.which(program), f"{program} is missing: make system-packages"
     root, upper, work = (place / name for name in ("root", "upper", "work"))
     for made in (root, upper, work):
         made.mkdir()
-    # An overlay cannot lie on an overlay, and the place may: a tmpfs of its own cannot.
+    # An overlay cannot be stacked on another, and `place` may be on one, so mount a tmpfs.
     _run("mount", "-t", "tmpfs", "tmpfs", str(place))
     for made in (root, upper, work):
         made.mkdir()
@@ -107,7 +107,7 @@ def _run(*command: str) -> None:
 
 
 def install(root: Path) -> None:
-    """As docs/install.md says, with what runs these tests for an environment."""
+    """Install the service as docs/install.md describes, using the tests' Python environment."""
     command = root / "usr/local/bin/failoverd"
     command.write_text(COMMAND)
     command.chmod(0o755)

@@ -1,4 +1,4 @@
-"""The unit that is shipped, under a real systemd, with the sandbox that it asks for."""
+"""The shipped unit and its sandbox, under a real systemd."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_the_oldest_systemd_knows_every_setting_or_may_pass_it_over():
 
 @pytest.mark.systemd
 def test_it_starts_by_a_systemd_that_passes_secrets_over_which_are_its_own_then(machine):
-    """As `failoverd setup` gives them to it. What a systemd doesn't know it passes over."""
+    """Old systemd ignores unknown settings, so `failoverd setup` gives the user the secrets."""
     unit = Path(machine.root) / "etc/systemd/system/failoverd.service"
     text, secrets = unit.read_text(), ["/etc/failoverd/password", "/etc/failoverd/id_ed25519"]
     older = text.replace("%d", "%Z")
@@ -134,7 +134,7 @@ def test_it_starts_by_a_systemd_that_passes_secrets_over_which_are_its_own_then(
 
 
 def _details_of_nodes(machine):
-    """What each node's looks came to, once each has been looked at."""
+    """Wait until every node has been probed, and return the details of its SQL and host probes."""
     found = []
 
     def details():
@@ -183,7 +183,7 @@ def test_it_is_restarted_when_it_dies_and_not_when_its_configuration_is_wrong(st
 def test_it_is_restarted_when_it_reaches_its_memory_limit(started):
     before = started.show("MainPID")
     leave_no_memory(started, before)
-    # It ends of it, or hangs in the start of a thread, and then its watchdog ends it.
+    # The daemon either exits, or hangs while starting a thread until the watchdog kills it.
     started.wait_for("NRestarts", lambda count: int(count) >= 1, within_s=60)
     give_memory_back(started)
     started.wait_for("MainPID", lambda pid: pid not in ("0", before))
@@ -209,18 +209,18 @@ def has_memory_controller(machine):
 
 
 def leave_no_memory(machine, pid):
-    """The unit's own limit, or, in a container that has no memory controller, of its addresses.
+    """Lower the unit's memory limit, or its address space limit without a memory controller.
 
-    At the first the kernel kills it; at the second an allocation fails, and it ends by itself.
+    In the first case the kernel kills the daemon. In the second an allocation fails and it exits.
     """
     if has_memory_controller(machine):
         machine.run("systemctl", "set-property", "--runtime", "failoverd", "MemoryMax=8M")
         return
-    # As its own user, which needs no rights beyond.
+    # Run prlimit as the daemon's user, which needs no extra privileges.
     owner = machine.run("stat", "-c", "--reuid=%u --regid=%g", f"/proc/{pid}").stdout.split()
     limit = ["prlimit", "--pid", pid, "--as=4096:4096"]
     machine.run("setpriv", *owner, "--clear-groups", "--", *limit)
-    # What it has already may last it for long: somebody asks for more than that.
+    # The memory that it already has could last a long time, so force new allocations.
     machine.run(INTERPRETER, "-c", MANY_CONNECTIONS)
 
 

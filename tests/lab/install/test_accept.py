@@ -1,4 +1,4 @@
-"""A node that is another than before: nothing is done to it until one command accepts it."""
+"""failoverd does not act on a node whose identity has changed until an operator accepts it."""
 
 from __future__ import annotations
 

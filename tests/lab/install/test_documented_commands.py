@@ -1,4 +1,4 @@
-"""What the pages tell an operator to type is typed, on real servers."""
+"""The commands shown in the documentation work when pasted on real servers."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 
 def typed(host, commands, *, user="root", **environment):
-    """What it said. A server that it starts holds our pipe no longer than a terminal."""
+    """Run the commands and return their output, through a file that servers may keep open."""
     script = f"cd; (set -e\n{commands}) >typed.log 2>&1; status=$?; cat typed.log; exit $status"
     return host.run(["sh", "-c", script], user=user, timeout_s=120, env=environment).stdout
 
 
 class InstalledMonitor(ServiceMonitor):
-    """Where `systemctl edit` has given the daemon one secret more, and the page starts it."""
+    """A monitor with the documented credential drop-in, started by the documented commands."""
 
     def _install(self):
         super()._install()

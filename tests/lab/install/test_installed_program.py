@@ -1,4 +1,4 @@
-"""A key that may run failoverd's program on a database host, and nothing else."""
+"""Failovers work with an SSH key that is restricted to running the host program."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ FILE = f"{HOME}/failoverd-host"
 
 
 def hardened(lab, package=None):
-    """As docs/install.md says; below the home directory, since a lab host's /usr is read-only.
+    """Install the host program and restrict the key to it, as docs/install.md describes.
 
-    `package`: of another release, which has made the program.
+    The program goes in the home directory because /usr is read-only on lab hosts. If `package` is
+    given, that release of failoverd generates the program.
     """
     lab.monitor.write_config(lab.servers)
     for server in lab.servers:

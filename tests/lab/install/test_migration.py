@@ -1,4 +1,4 @@
-"""From a real Patroni or repmgr to failoverd: first beside it, then in its place."""
+"""Migration from a real Patroni or repmgr: failoverd first observes, then replaces it."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class PatroniHost(FreshHost):
 
 @pytest.fixture(scope="module")
 def patroni():
-    """The newest release, in an environment of its own."""
+    """Install the latest Patroni in its own virtual environment."""
     if not (PATRONI / "bin/patroni").exists():
         shutil.rmtree(PATRONI, ignore_errors=True)
         uv = Path(sys.prefix) / "bin/uv"
@@ -105,7 +105,7 @@ def test_patroni_acts_until_it_is_stopped_and_failoverd_from_then_on(lab):
 
 class RepmgrHost(FreshHost):
     def install(self, package):
-        """Its /usr is read-only, and stays so below."""
+        """Unpack the package into an overlay, because /usr is read-only on lab hosts."""
         (self.home / "repmgr.deb").write_bytes(package.read_bytes())
         places = "lowerdir=/usr,upperdir=/opt/usr/upper,workdir=/opt/usr/work"
         self.run(["mkdir", "-p", "/opt/usr/upper", "/opt/usr/work"])
@@ -169,7 +169,7 @@ def observes_beside(someone, tool, *files):
 
 
 def takes_the_place_of(someone, program, *, primary, standby):
-    """As `failoverd setup` has said."""
+    """Follow the steps that `failoverd setup` prints, then verify that a failover works."""
     lab = someone.lab
     for host in (standby, primary):
         host.run(["kill", *(str(one.pid) for one in host.processes(program))])

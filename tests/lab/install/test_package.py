@@ -63,7 +63,7 @@ class PackagedMonitor(ServiceMonitor):
 
 
 def newer(package, to):
-    """The same package under a higher version."""
+    """Return a copy of the package with a higher version."""
     subprocess.run(["dpkg-deb", "-R", package, to / "tree"], check=True)
     control = to / "tree/DEBIAN/control"
     control.write_text(
@@ -249,7 +249,7 @@ def test_what_the_page_says_for_other_systems_installs_the_service(tmp_path):
 
 
 def test_the_steps_of_the_containerfile_make_a_daemon_of_a_user_of_its_own(tmp_path):
-    """Without an engine, and over this machine's system in place of the image's."""
+    """Run the steps without a container engine, on this machine's system instead of the image."""
     text = (CHECKOUT / "packaging/Containerfile").read_text().replace("\\\n", " ")
     steps = [line.partition(" ")[::2] for line in text.splitlines() if line[:1].isupper()]
     said = dict(steps)

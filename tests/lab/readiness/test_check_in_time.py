@@ -1,4 +1,4 @@
-"""`failoverd check` ends soon, whatever the hosts do."""
+"""`failoverd check` finishes quickly even if hosts do not respond."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 @pytest.mark.campaign
 def test_hosts_that_say_nothing_cost_eight_seconds_at_most(lab):
-    """One whose packets are lost, and one whose sshd lets somebody in and then says nothing."""
+    """One host drops all packets. The other accepts SSH connections but never replies."""
     pg1, pg2 = lab.pair(synchronous=False)
     lab.monitor.write_config(lab.servers)
 

@@ -1,7 +1,7 @@
-"""A standby whose libraries sort text in another way is told, and what to do after its promotion.
+"""A standby with a different collation version is reported, with advice after its promotion.
 
-Both hosts have one PostgreSQL; pg2's ICU says that it is of another version, as on another release
-of the operating system.
+Both hosts run the same PostgreSQL. A preloaded library makes ICU on pg2 report another version, as
+on another release of the operating system.
 """
 
 from __future__ import annotations

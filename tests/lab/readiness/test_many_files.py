@@ -1,7 +1,7 @@
-"""Databases with millions of files, whose sizes take longer to add up than any time limit.
+"""Checks and rejoins work with databases whose size takes too long to compute.
 
-About 4 us a file: 700,000 are too many for the 3 s of a check, 2,300,000 for the 10 s of a way
-back.
+Computing a size takes about 4 us per file. 700,000 files exceed the 3 s timeout of a check, and
+2,300,000 exceed the 10 s timeout in a rejoin.
 """
 
 import json
@@ -14,7 +14,7 @@ from tests.lab.harness.server import DATA_DIR
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(600)]
 
-# Links to few files, since a million files take long to make and to remove.
+# Use hard links to a few files, because creating and removing a million files is slow.
 LINK = """
 import os, sys
 for one in range(int(sys.argv[1]) // 50000):

@@ -1,4 +1,4 @@
-"""An extension that the standby's host does not have is told before the standby takes over."""
+"""`failoverd check` reports an extension that is not installed on a standby's host."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FOLDERS = ("/usr/lib/postgresql/15/lib", "/usr/share/postgresql/15/extension")
 
 
 def only_on_pg1(lab):
-    """Its package was never installed on pg2."""
+    """Create the hstore extension, after hiding its files on pg2."""
     pg1, pg2 = lab.servers
     for number, folder in enumerate(FOLDERS):
         without = f"/opt/without-{number}"

@@ -1,4 +1,4 @@
-"""`failoverd check` is content with nodes that are named by a host name or by an IPv6 address."""
+"""`failoverd check` passes with nodes addressed by IPv4, by host name or by IPv6."""
 
 from __future__ import annotations
 

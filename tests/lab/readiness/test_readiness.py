@@ -1,4 +1,4 @@
-"""Readiness on real hosts: what is broken there is told before it is needed."""
+"""Readiness checks find faults on real hosts before a failover would run into them."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_what_is_broken_on_the_hosts_is_red_and_green_again_once_it_is_mended(la
         lambda: lab.monitor.metric("failoverd_ready") == 1, 15, "the daemon says ready"
     )
 
-    # A key that is not let in any more; the daemon's own connection still stands.
+    # The SSH key is no longer authorized. The daemon's existing connection stays open.
     keys = w.pg2.home / ".ssh" / "authorized_keys"
     keys.write_text("")
     told = checks.becomes("fail", "ssh_login", "pg2", "--direct")
@@ -56,7 +56,7 @@ def test_what_is_broken_on_the_hosts_is_red_and_green_again_once_it_is_mended(la
     w.pg2.run(["sh", "-ec", told["fix"]])
     checks.becomes("pass", "ssh_login", "pg2", "--direct")
 
-    # Another machine answers at that address, or a host was made anew.
+    # Another machine has taken the address, or the host was reinstalled.
     known = lab.monitor.etc / "known_hosts"
     hosts = known.read_text()
     another = w.pg1.known_hosts_line.replace(w.pg1.address, w.pg2.address)
@@ -66,7 +66,7 @@ def test_what_is_broken_on_the_hosts_is_red_and_green_again_once_it_is_mended(la
     known.write_text(hosts)
     checks.becomes("pass", "ssh_host_key", "pg2", "--direct")
 
-    # The epoch of a failover could not be kept.
+    # The host's state directory is not writable, so it cannot store a failover's epoch.
     state = f"{HOME}/.failoverd"
     w.pg1.run(["install", "-d", "-o", "root", "-m", "755", state])
     told = checks.becomes("fail", "epoch_kept", "pg1")
@@ -75,12 +75,12 @@ def test_what_is_broken_on_the_hosts_is_red_and_green_again_once_it_is_mended(la
 
 
 class WithFailoverd(DatabaseHost):
-    """Somebody has put failoverd on the database host, too."""
+    """A database host on which failoverd is installed too."""
 
     read_only = python_tree.trees()
 
     def run_failoverd(self, lab, mode: str) -> subprocess.Popen[str]:
-        """With the configuration, the key and the password of the monitor, as `postgres`."""
+        """Start failoverd as `postgres`, with the monitor's configuration, key and password."""
         there = f"{HOME}/failoverd"
         self.run(["install", "-d", "-m", "700", there], user="postgres")
         for file in lab.monitor.etc.iterdir():

@@ -1,4 +1,4 @@
-"""check tells of a restore_command that cannot run: PostgreSQL would end that standby."""
+"""`failoverd check` reports a restore_command that cannot run, which would stop the standby."""
 
 import json
 
@@ -9,7 +9,7 @@ from tests.lab.harness.cluster import watched
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 COMMANDS = {
     "gone": "/opt/gone/archive-get %f %p",
-    # The archive's host is unreachable: ssh ends with 255.
+    # The archive's host is unreachable, so ssh exits with status 255.
     "ssh": "ssh -o BatchMode=yes -o ConnectTimeout=2 192.0.2.99 cat /a/%f > %p",
 }
 

@@ -1,4 +1,4 @@
-"""A command of the operator's own leads applications over, in a real failover, and is told how."""
+"""A user-defined redirect command is called with the documented input during a real failover."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ ENVIRONMENT = {
     "FAILOVERD_HOST", "FAILOVERD_PORT", "FAILOVERD_TIMELINE", "FAILOVERD_SYSTEM_IDENTIFIER",
     "FAILOVERD_EPOCH", "FAILOVERD_ATTEMPT",
 }  # fmt: skip
-"""As docs/redirect.md has it."""
+"""The variables documented in docs/redirect.md."""
 
 
 def calls(lab):
-    """What it was told in each call: its words, its standard input, its environment."""
+    """Yield the argument, standard input and environment of each call of the command."""
     for file in sorted(lab.monitor.state.glob("told.*")):
         word, document, *lines = file.read_text().splitlines()
         yield word, json.loads(document), dict(line.split("=", 1) for line in lines)
@@ -81,7 +81,7 @@ def test_it_is_told_who_the_primary_is_by_both_ways_and_is_tried_until_it_has_do
         assert set(environment) == ENVIRONMENT
     assert {word for word, _, _ in calls(lab)} == {"word"}
     assert "check" in {document["action"] for _, document, _ in calls(lab)}
-    # It ran beside secrets of ours, and was given none.
+    # The daemon's secrets are not passed to the command.
     assert all("PASS" not in key for _, _, environment in calls(lab) for key in environment)
     w.wait(
         lambda: "leading to pg2" in lab.monitor.failoverd("report", "--full").stdout, 15,

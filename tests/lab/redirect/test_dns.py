@@ -1,4 +1,4 @@
-"""An application that asks a name server where the primary is, during a real failover."""
+"""An application that finds the primary through DNS follows a real failover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An application that comes through HAProxy, during real failovers."""
+"""An application that connects through HAProxy follows real failovers."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_haproxy_keeps_what_it_was_told_while_the_daemon_is_down(lab):
 
 @pytest.mark.campaign
 def test_a_hung_primary_that_comes_back_is_not_left_closed(lab):
-    """It is closed beside a fence that then finds it alive."""
+    """HAProxy may block the primary during a fence attempt that then finds it alive."""
     w, _ = through_haproxy(lab)
     w.pg1.sigstop_all()
     w.wait(lambda: w.status()["state"] == "suspect", 10, "it is suspected")

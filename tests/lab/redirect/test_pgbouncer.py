@@ -1,4 +1,4 @@
-"""An application that comes through PgBouncer, during real failovers. It is never left paused."""
+"""An application behind PgBouncer follows real failovers, and PgBouncer is never left paused."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_an_application_behind_pgbouncer_goes_on_with_the_new_primary(lab, fault
 
 @pytest.mark.campaign
 def test_pgbouncer_that_is_down_during_the_failover_starts_with_the_new_primary(lab):
-    """Its file was written all the same; and what the console cannot do is tried again."""
+    """The configuration file is written anyway, and the console commands are retried."""
     w, pooler = through_pgbouncer(lab, limits={"redirect": "3s"})
     pooler.kill()
     w.pg1.kill9_postmaster()
@@ -113,7 +113,7 @@ BUSY = "select count(*) from pg_stat_activity where state = 'idle in transaction
 
 
 def open_transaction(lab, w):
-    """A client of PgBouncer's that keeps its server connection until somebody ends it."""
+    """Open a transaction through PgBouncer, which holds a server connection until it ends."""
     words = ["psql", "-X", "-q", "-h", ADDRESS, "-p", "5432", "-U", APPLICATION_ROLE, DATABASE]
     variables = ["env", f"PGPASSWORD={APPLICATION_PASSWORD}"]
     session = lab.app.spawn([*variables, *words])
@@ -125,7 +125,7 @@ def open_transaction(lab, w):
 
 @pytest.mark.campaign
 def test_a_transaction_with_a_server_of_which_nothing_is_heard_is_killed_in_a_failover(lab):
-    """PgBouncer does not know that its old server is gone: its PAUSE has no end."""
+    """PgBouncer does not notice that the old server is gone, so its PAUSE never completes."""
     w, pooler = through_pgbouncer(lab)
     session = open_transaction(lab, w)
     lab.part(pooler, w.pg1)

@@ -1,4 +1,4 @@
-"""An application that comes to an address that moves, during real failovers."""
+"""An application that connects to a virtual IP address follows real failovers."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def has_it(host) -> bool:
 
 @pytest.mark.parametrize("fault", ["killed", pytest.param("hung", marks=pytest.mark.campaign)])
 def test_an_application_at_a_virtual_ip_goes_on_with_the_new_primary(lab, fault):
-    """Its neighbour table says the old host until the new one says otherwise."""
+    """The client's ARP cache points at the old host until the new one announces the address."""
     w = at_the_address(lab)
     assert has_it(w.pg1)
     FAULTS[fault](w.pg1)
@@ -79,7 +79,7 @@ def test_it_is_never_added_while_the_old_host_answers_and_keeps_it(lab):
 
 @pytest.mark.campaign
 def test_with_the_old_host_out_of_reach_it_is_added_only_where_nobody_on_the_wire_answers(lab):
-    """sshd of the old host is gone, its server stopped: it still answers to the address."""
+    """The old host's server is down and its SSH port is blocked, but it still has the address."""
     w = at_the_address(lab, limits={"redirect": "3s"})
     w.pg1.kill9_postmaster()
     w.wait(lambda: "pg2 is now the primary" in w.daemon.log_text, 20, "it is confirmed")
