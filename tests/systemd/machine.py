@@ -36,11 +36,11 @@ class Machine:
 
     def run(self, *command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         enter = ["nsenter", "-t", str(self._init_pid), "-m", "-p", "-u", "-i", "-n", "-C", "--"]
-        done = subprocess.run(
+        result = subprocess.run(
             [*enter, *command], capture_output=True, text=True, timeout=60, check=False
         )
-        assert not check or done.returncode == 0, f"{command}: {done}\n{self.journal()}"
-        return done
+        assert not check or result.returncode == 0, f"{command}: {result}\n{self.journal()}"
+        return result
 
     def show(self, name: str) -> str:
         return self.run("systemctl", "show", "failoverd", "-p", name, "--value").stdout.strip()
@@ -49,12 +49,12 @@ class Machine:
         """Wait until the unit's property satisfies `accepted`, and return its value."""
         values = [""]
 
-        def comes() -> bool:
+        def is_accepted() -> bool:
             values.append(self.show(name))
             return accepted(values[-1])
 
         wait_until(
-            comes, within_s, f"{name} is as it should be",
+            is_accepted, within_s, f"{name} is as it should be",
             evidence=lambda: f"but {values[-1]!r}\n{self.journal()}", interval_s=0.1,
         )  # fmt: skip
         return values[-1]
@@ -68,10 +68,10 @@ class Machine:
 
     def journal(self) -> str:
         enter = ["nsenter", "-t", str(self._init_pid), "-m", "-p", "--", "journalctl", "-n", "60"]
-        done = subprocess.run(
+        result = subprocess.run(
             [*enter, "--no-pager"], capture_output=True, text=True, timeout=60, check=False
         )
-        return done.stdout
+        return result.stdout
 
 
 @contextlib.contextmanager
@@ -81,12 +81,12 @@ def booted(place: Path) -> Iterator[Machine]:
     for program in ("systemd-nspawn", "nsenter"):
         assert shutil.which(program), f"{program} is missing: make system-packages"
     root, upper, work = (place / name for name in ("root", "upper", "work"))
-    for made in (root, upper, work):
-        made.mkdir()
+    for directory in (root, upper, work):
+        directory.mkdir()
     # An overlay cannot be stacked on another, and `place` may be on one, so mount a tmpfs.
     _run("mount", "-t", "tmpfs", "tmpfs", str(place))
-    for made in (root, upper, work):
-        made.mkdir()
+    for directory in (root, upper, work):
+        directory.mkdir()
     options = f"lowerdir=/,upperdir={upper},workdir={work}"
     try:
         _run("mount", "-t", "overlay", "overlay", "-o", options, str(root))
@@ -102,8 +102,8 @@ def booted(place: Path) -> Iterator[Machine]:
 
 
 def _run(*command: str) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, f"{command}: {done.stderr}"
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 0, f"{command}: {result.stderr}"
 
 
 def install(root: Path) -> None:
@@ -141,26 +141,26 @@ def _container(root: Path, log: Path) -> Iterator[int]:
 
 
 def _init_of(process: subprocess.Popen[bytes], log: Path) -> int:
-    def said() -> str:
+    def log_text() -> str:
         return log.read_text(errors="replace")
 
     def pids() -> list[str]:
-        assert process.poll() is None, said()
+        assert process.poll() is None, log_text()
         command = ["pgrep", "-P", str(process.pid), "-x", "systemd"]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()
 
-    return int(wait_until(pids, 60, "systemd is started", evidence=said, interval_s=0.1)[0])
+    return int(wait_until(pids, 60, "systemd is started", evidence=log_text, interval_s=0.1)[0])
 
 
 def _wait_until_running(machine: Machine) -> None:
     states = [""]
 
-    def runs() -> bool:
-        said = machine.run("systemctl", "is-system-running", check=False).stdout
-        states.append(said.strip())
+    def is_running() -> bool:
+        output = machine.run("systemctl", "is-system-running", check=False).stdout
+        states.append(output.strip())
         return states[-1] in ("running", "degraded")
 
     wait_until(
-        runs, 60, "the container is running",
+        is_running, 60, "the container is running",
         evidence=lambda: f"but {states[-1]}\n{machine.journal()}", interval_s=0.2,
     )  # fmt: skip

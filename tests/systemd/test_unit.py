@@ -59,7 +59,7 @@ def started(machine):
 
 
 @pytest.mark.systemd
-def test_start_returns_when_it_is_ready_and_says_what_it_does(started):
+def test_start_returns_when_ready_and_sets_status_text(started):
     assert started.show("ActiveState") == "active"
     assert "main: Probing every node" in started.wait_for(
         "StatusText", lambda text: "main:" in text
@@ -67,13 +67,13 @@ def test_start_returns_when_it_is_ready_and_says_what_it_does(started):
 
 
 @pytest.mark.systemd
-def test_it_waits_for_the_network_and_the_clock(started):
+def test_unit_starts_after_network_and_time_sync(started):
     assert {"network-online.target", "time-sync.target"} <= set(started.show("After").split())
     assert "network-online.target" in started.show("Wants").split()
 
 
 @pytest.mark.systemd
-def test_secrets_that_are_roots_alone_are_read_at_the_paths_that_are_documented(started):
+def test_root_only_secrets_are_readable_at_documented_paths(started):
     details = json.dumps(_details_of_nodes(started))
     assert "Permission" not in details
     assert "No such file" not in details
@@ -100,14 +100,14 @@ KNOWN_TO_239 = """
 """Source: `load-fragment-gperf.gperf.m4` of systemd 239, as Red Hat Enterprise Linux 8 has it."""
 
 
-def test_the_oldest_systemd_knows_every_setting_or_may_pass_it_over():
+def test_every_setting_is_known_to_systemd_239_or_can_be_ignored():
     text = (CHECKOUT / "systemd/failoverd.service").read_text()
     settings = set(re.findall(r"^([A-Z]\w+)=", text, re.MULTILINE))
     assert settings == {*KNOWN_TO_239.split(), *LATER_THAN_239}
 
 
 @pytest.mark.systemd
-def test_it_starts_by_a_systemd_that_passes_secrets_over_which_are_its_own_then(machine):
+def test_service_starts_on_systemd_without_load_credential(machine):
     """Old systemd ignores unknown settings, so `failoverd setup` gives the user the secrets."""
     unit = Path(machine.root) / "etc/systemd/system/failoverd.service"
     text, secrets = unit.read_text(), ["/etc/failoverd/password", "/etc/failoverd/id_ed25519"]
@@ -135,19 +135,19 @@ def test_it_starts_by_a_systemd_that_passes_secrets_over_which_are_its_own_then(
 
 def _details_of_nodes(machine):
     """Wait until every node has been probed, and return the details of its SQL and host probes."""
-    found = []
+    statuses = []
 
     def details():
-        found.append(json.loads(machine.run("failoverd", "status", "--json").stdout))
-        told = [(n["detail"], n["host_detail"]) for n in found[-1]["nodes"].values()]
-        return told if all(sql and host for sql, host in told) else []
+        statuses.append(json.loads(machine.run("failoverd", "status", "--json").stdout))
+        pairs = [(n["detail"], n["host_detail"]) for n in statuses[-1]["nodes"].values()]
+        return pairs if all(sql and host for sql, host in pairs) else []
 
     what = "each node was looked at"
-    return wait_until(details, 60, what, evidence=lambda: str(found[-1]), interval_s=0.2)
+    return wait_until(details, 60, what, evidence=lambda: str(statuses[-1]), interval_s=0.2)
 
 
 @pytest.mark.systemd
-def test_usr2_pauses_it_and_a_restart_keeps_that(started):
+def test_usr2_pause_survives_restart(started):
     started.run("systemctl", "kill", "--kill-whom=main", "-s", "USR2", "failoverd")
     started.wait_for("StatusText", lambda text: "paused" in text)
     started.run("systemctl", "restart", "failoverd")
@@ -157,7 +157,7 @@ def test_usr2_pauses_it_and_a_restart_keeps_that(started):
 
 
 @pytest.mark.systemd
-def test_reload_fails_with_the_mistake_and_goes_on_with_the_old_configuration(started):
+def test_reload_of_invalid_configuration_fails_and_service_keeps_running(started):
     started.run("systemctl", "reload", "failoverd")
     write_config(started, CONFIG + "    detection: {intervall: 1s}\n")
     assert started.run("systemctl", "reload", "failoverd", check=False).returncode != 0
@@ -166,7 +166,7 @@ def test_reload_fails_with_the_mistake_and_goes_on_with_the_old_configuration(st
 
 
 @pytest.mark.systemd
-def test_it_is_restarted_when_it_dies_and_not_when_its_configuration_is_wrong(started):
+def test_service_restarts_after_crash_but_not_after_configuration_error(started):
     started.run("systemctl", "kill", "--kill-whom=main", "-s", "KILL", "failoverd")
     started.wait_for("NRestarts", lambda count: count == "1")
     started.wait_for("ActiveState", lambda state: state == "active")
@@ -180,7 +180,7 @@ def test_it_is_restarted_when_it_dies_and_not_when_its_configuration_is_wrong(st
 
 @pytest.mark.campaign
 @pytest.mark.systemd
-def test_it_is_restarted_when_it_reaches_its_memory_limit(started):
+def test_service_restarts_after_reaching_memory_limit(started):
     before = started.show("MainPID")
     leave_no_memory(started, before)
     # The daemon either exits, or hangs while starting a thread until the watchdog kills it.
@@ -230,7 +230,7 @@ def give_memory_back(machine):
 
 
 @pytest.mark.systemd
-def test_members_of_the_group_may_use_the_socket_and_nobody_else(started):
+def test_only_group_members_can_use_control_socket(started):
     as_nobody = ["setpriv", "--reuid=65534", "--regid=65534"]
     member = started.run(*as_nobody, "--groups=failoverd", "--", "failoverd", "status")
     assert "main" in member.stdout
@@ -239,7 +239,7 @@ def test_members_of_the_group_may_use_the_socket_and_nobody_else(started):
 
 
 @pytest.mark.systemd
-def test_usr1_that_cannot_be_followed_is_refused_in_the_journal_and_ends_nothing(started):
+def test_refused_usr1_is_logged_and_service_keeps_running(started):
     before = started.show("MainPID")
     started.run("systemctl", "kill", "--kill-whom=main", "-s", "USR1", "failoverd")
     started.wait_for_line("SIGUSR1 was refused")
@@ -255,7 +255,7 @@ daemon:
 
 
 @pytest.mark.systemd
-def test_a_second_daemon_runs_beside_it_from_the_template(started):
+def test_template_unit_runs_second_daemon(started):
     etc = Path(started.root) / "etc/failoverd"
     text = CONFIG.replace("/etc/failoverd/password", "/etc/failoverd/second.password")
     (etc / "second.yaml").write_text(
@@ -274,7 +274,7 @@ def test_a_second_daemon_runs_beside_it_from_the_template(started):
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze here")
 @pytest.mark.parametrize("name", ["failoverd.service", "failoverd@.service"])
-def test_the_unit_is_well_formed_and_its_sandbox_tight(tmp_path, name):
+def test_unit_passes_verify_and_security_analysis(tmp_path, name):
     unit = tmp_path / name
     text = (CHECKOUT / "systemd" / name).read_text()
     unit.write_text(
@@ -292,7 +292,7 @@ def test_the_unit_is_well_formed_and_its_sandbox_tight(tmp_path, name):
 
 
 def test_both_units_have_the_same_sandbox():
-    one, template = (
+    plain, template = (
         {
             line.partition("=")[0]: line
             for line in (CHECKOUT / "systemd" / name).read_text().splitlines()
@@ -300,4 +300,4 @@ def test_both_units_have_the_same_sandbox():
         }
         for name in ("failoverd.service", "failoverd@.service")
     )
-    assert one == template
+    assert plain == template

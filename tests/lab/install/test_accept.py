@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(200)]
 ELSEWHERE = DATA_DIR + ".new"
 
 
-def leave_out_where_servers_lie(monitor):
+def remove_paths_from_config(monitor):
     file = monitor.etc / "config.yaml"
     written = yaml.safe_load(file.read_text())
     for key in ("bin_dir", "data_dir"):
@@ -31,8 +31,8 @@ def move_data(host):
     host.run(["sh", "-c", f"{start} >/dev/null 2>&1"], user="postgres")
 
 
-def show_another_key(host):
-    host.run(["kill", *(str(one.pid) for one in host.processes("sshd"))])
+def replace_host_key(host):
+    host.run(["kill", *(str(process.pid) for process in host.processes("sshd"))])
     for half in ("", ".pub"):
         (host.ssh / f"ssh_host_ed25519_key{half}").unlink()
     host.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "/etc/ssh/ssh_host_ed25519_key"])
@@ -40,15 +40,15 @@ def show_another_key(host):
 
 
 @pytest.mark.campaign
-def test_a_standby_that_was_installed_anew_is_left_alone_until_one_command_accepts_it(lab):
+def test_reinstalled_standby_is_unused_until_accepted(lab):
     _, pg2 = lab.pair(synchronous=False)
     monitor = lab.monitor
     monitor.write_config(lab.servers)
-    leave_out_where_servers_lie(monitor)
+    remove_paths_from_config(monitor)
     monitor.start_daemon()
     wait_until_it_would_work(lab)
     move_data(pg2)
-    show_another_key(pg2)
+    replace_host_key(pg2)
     monitor.wait_until(
         lambda: "host_key" in monitor.status()["nodes"]["pg2"]["changed"], 60, "it was seen"
     )
@@ -59,13 +59,13 @@ def test_a_standby_that_was_installed_anew_is_left_alone_until_one_command_accep
         1,
         "refused: the identity of pg1 has not changed\n",
     )
-    done = monitor.run(
+    output = monitor.run(
         [*python_tree.failoverd_command(), "accept", "pg2", "--yes"], env=python_tree.ENVIRONMENT
     ).stdout
-    assert "SHA256:" in done
-    assert f"its data directory has changed from {DATA_DIR} to {ELSEWHERE}" in done
+    assert "SHA256:" in output
+    assert f"its data directory has changed from {DATA_DIR} to {ELSEWHERE}" in output
     monitor.wait_until(
-        lambda: (now := monitor.status()["nodes"]["pg2"])["calibrated"] and now["host"] == "ok",
+        lambda: (node := monitor.status()["nodes"]["pg2"])["calibrated"] and node["host"] == "ok",
         60,
         "its host shows its server again",
     )
@@ -73,19 +73,21 @@ def test_a_standby_that_was_installed_anew_is_left_alone_until_one_command_accep
 
 
 @pytest.mark.campaign
-def test_where_setup_has_made_the_program_of_the_host_it_makes_it_anew(lab):
-    someone = Newcomer(lab, ServiceMonitor)
-    assert someone.types("failoverd setup pg1 pg2 --applications direct --yes").returncode == 0
-    someone.sees(lambda: would_work(lab), "a failover would work")
-    move_data(someone.host("pg2"))
-    someone.sees(lambda: lab.monitor.status()["nodes"]["pg2"]["changed"], "it was seen")
-    assert someone.types("failoverd accept pg2 --yes").returncode == 0
-    refused = someone.types("failoverd check").stdout
+def test_setup_regenerates_host_program_after_accept(lab):
+    operator = Newcomer(lab, ServiceMonitor)
+    assert operator.types("failoverd setup pg1 pg2 --applications direct --yes").returncode == 0
+    operator.sees(lambda: would_work(lab), "a failover would work")
+    move_data(operator.host("pg2"))
+    operator.sees(lambda: lab.monitor.status()["nodes"]["pg2"]["changed"], "it was seen")
+    assert operator.types("failoverd accept pg2 --yes").returncode == 0
+    refused = operator.types("failoverd check").stdout
     assert "fix: failoverd setup " in refused, refused
-    done = someone.types("failoverd setup --yes")
-    assert "done  pg2: /opt/failoverd/failoverd-host" in done.stdout, done
-    someone.sees(
-        lambda: (now := lab.monitor.status()["nodes"]["pg2"])["host"] == "ok" and now["calibrated"],
+    result = operator.types("failoverd setup --yes")
+    assert "done  pg2: /opt/failoverd/failoverd-host" in result.stdout, result
+    operator.sees(
+        lambda: (
+            (node := lab.monitor.status()["nodes"]["pg2"])["host"] == "ok" and node["calibrated"]
+        ),
         "its host shows its server again",
     )
-    assert someone.types("failoverd check").returncode == 0
+    assert operator.types("failoverd check").returncode == 0

@@ -14,7 +14,7 @@ from tests.support.written import block
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 
-def typed(host, commands, *, user="root", **environment):
+def paste(host, commands, *, user="root", **environment):
     """Run the commands and return their output, through a file that servers may keep open."""
     script = f"cd; (set -e\n{commands}) >typed.log 2>&1; status=$?; cat typed.log; exit $status"
     return host.run(["sh", "-c", script], user=user, timeout_s=120, env=environment).stdout
@@ -30,14 +30,14 @@ class InstalledMonitor(ServiceMonitor):
 
     def start_daemon(self, *_, **__):
         self.run(["install", "-d", "-o", "failoverd", "-g", "failoverd", "/var/lib/failoverd"])
-        said = typed(self, block("install.md", "systemctl enable --now failoverd", __file__))
-        assert "main" in said
+        output = paste(self, block("install.md", "systemctl enable --now failoverd", __file__))
+        assert "main" in output
         return super().start_daemon()
 
 
 @pytest.mark.systemd
 @pytest.mark.campaign
-def test_it_is_checked_started_and_drilled_by_what_the_pages_say(lab):
+def test_documented_start_drill_and_log_search_commands_work(lab):
     monitor = lab.watched_from(InstalledMonitor)
     pg1, pg2 = lab.pair(synchronous=False)
     monitor.private_file("replication", REPLICATION_PASSWORD + "\n")
@@ -47,39 +47,39 @@ def test_it_is_checked_started_and_drilled_by_what_the_pages_say(lab):
     w = Watched(lab, pg1, pg2, daemon, lab.app.start_ledger([pg1, pg2], rate=100))
     w.ledger.wait_for(50, 30)
 
-    yes = {"failoverd drill": "failoverd drill --yes"}  # there is no terminal to ask on
-    said = typed(monitor, block("switchover.md", "failoverd drill", __file__, **yes))
-    assert "pg1" in said.splitlines()[-1]
+    yes = {"failoverd drill": "failoverd drill --yes"}  # there is no terminal for the prompt
+    output = paste(monitor, block("switchover.md", "failoverd drill", __file__, **yes))
+    assert "pg1" in output.splitlines()[-1]
     wait_until_all_stream(w)
-    typed(pg1, block("switchover.md", "kill -9", __file__, **{"17/main": "15/main"}))
+    paste(pg1, block("switchover.md", "kill -9", __file__, **{"17/main": "15/main"}))
     w.wait_until_failed_over()
     wait_until_all_stream(w)
-    typed(monitor, block("switchover.md", "failoverd ack", __file__))
-    assert "promoting" in typed(monitor, "cat drill-*.md\n")
+    paste(monitor, block("switchover.md", "failoverd ack", __file__))
+    assert "promoting" in paste(monitor, "cat drill-*.md\n")
     number = str(monitor.status()["epoch"])
     searched = block(
         "monitoring.md", "journalctl", __file__, **{"INCIDENT=7": f"INCIDENT={number}"}
     )
     for line in searched.splitlines():
-        assert "-- No entries --" not in typed(monitor, f"{line}\n")
+        assert "-- No entries --" not in paste(monitor, f"{line}\n")
     assert w.ledger.check(pg2, enough=100).lost == ()
 
 
 @pytest.mark.campaign
-def test_an_old_primary_is_looked_at_and_rebuilt_by_hand_as_the_page_says(lab):
+def test_documented_commands_inspect_and_rewind_old_primary(lab):
     w = watched(lab, synchronous=False, rate=100, rejoin="manual")
     w.pg1.kill9_all()
     w.wait_until_failed_over()
     passwords = f"*:*:*:{REPLICATION_ROLE}:{REPLICATION_PASSWORD}\n"
     w.pg1.run(["sh", "-c", "umask 077; cat >~/.pgpass"], user="postgres", input=passwords)
 
-    def by_hand(host, words, **instead):
-        commands = block("recovery.md", words, __file__, **instead)
+    def by_hand(host, words, **replacements):
+        commands = block("recovery.md", words, __file__, **replacements)
         path = f"{BIN_DIR}:/usr/bin:/bin"
-        return typed(host, commands, user="postgres", PGDATA=DATA_DIR, PATH=path)
+        return paste(host, commands, user="postgres", PGDATA=DATA_DIR, PATH=path)
 
-    question = {"SELECT ... FROM ... WHERE ...": "SELECT 'rows', count(*) FROM ledger"}
-    assert "rows" in by_hand(w.pg1, "restore_command", **question)
+    query = {"SELECT ... FROM ... WHERE ...": "SELECT 'rows', count(*) FROM ledger"}
+    assert "rows" in by_hand(w.pg1, "restore_command", **query)
     by_hand(w.pg2, "psql -c CHECKPOINT")
     by_hand(w.pg1, "pg_rewind --no-ensure-shutdown", NEW=w.pg2.address, THIS="pg1")
     w.wait(

@@ -29,12 +29,12 @@ def hardened(lab, package=None):
 
 
 @pytest.mark.campaign
-def test_the_program_of_the_release_before_goes_on_working_and_check_names_it(lab):
+def test_host_program_of_previous_release_works_and_is_reported(lab):
     servers = lab.pair(synchronous=False)
     hardened(lab, package_before())
     w = planned(lab, servers=servers)
-    told = lab.monitor.failoverd("check", check=False).stdout
-    assert "failoverd host-program pg1 > failoverd-host.pg1" in told
+    output = lab.monitor.failoverd("check", check=False).stdout
+    assert "failoverd host-program pg1 > failoverd-host.pg1" in output
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     wait_until_all_stream(w)
@@ -43,12 +43,12 @@ def test_the_program_of_the_release_before_goes_on_working_and_check_names_it(la
 
 
 @pytest.mark.campaign
-def test_a_failover_and_the_way_back_need_no_more_than_that_program(lab):
+def test_restricted_key_suffices_for_failover_and_rejoin(lab):
     servers = lab.pair(synchronous=False)
     hardened(lab)
     w = planned(lab, servers=servers)
-    for words in (["id"], ["sh"], ["cat", "/etc/passwd"]):
-        refused = lab.monitor.ssh(w.pg1, *words)
+    for command in (["id"], ["sh"], ["cat", "/etc/passwd"]):
+        refused = lab.monitor.ssh(w.pg1, *command)
         assert refused.returncode == 126
         assert refused.stdout == "reason=refused: not a failoverd request\n"
         assert "failoverd: refused: " in refused.stderr

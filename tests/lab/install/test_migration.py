@@ -80,27 +80,27 @@ def patroni():
 
 
 @pytest.mark.usefixtures("patroni")
-def test_patroni_acts_until_it_is_stopped_and_failoverd_from_then_on(lab):
-    someone = Newcomer(lab, ServiceMonitor, hosts=PatroniHost)
-    pg1, pg2 = someone.host("pg1"), someone.host("pg2")
+def test_failoverd_observes_patroni_and_then_replaces_it(lab):
+    operator = Newcomer(lab, ServiceMonitor, hosts=PatroniHost)
+    pg1, pg2 = operator.host("pg1"), operator.host("pg2")
     store = lab.connected(Member("store", "192.0.2.31", lab.directory / "store"))
     store.begin([store])
     wait_for_store([store])
     for host in (pg1, pg2):
         text = host.configuration(store)
         (host.home / "patroni.yml").write_text(text)
-        someone.monitor.run(["sh", "-c", f"cat >/root/{host.name}.yml"], input=text)
+        operator.monitor.run(["sh", "-c", f"cat >/root/{host.name}.yml"], input=text)
         host.start_patroni()
-        someone.sees(lambda: "running" in pg1.patronictl("list"), "Patroni has taken it up")
-    someone.sees(lambda: "streaming" in pg1.patronictl("list"), "Patroni has both")
+        operator.sees(lambda: "running" in pg1.patronictl("list"), "Patroni has taken it up")
+    operator.sees(lambda: "streaming" in pg1.patronictl("list"), "Patroni has both")
 
-    observes_beside(someone, "patroni", "pg1.yml", "pg2.yml")
+    set_up_in_observe_mode(operator, "patroni", "pg1.yml", "pg2.yml")
     pg1.patronictl("switchover", "--leader", "pg1", "--candidate", "pg2", "--force")
-    someone.sees(lambda: lab.monitor.status()["primary"] == "pg2", "it has seen the switchover")
+    operator.sees(lambda: lab.monitor.status()["primary"] == "pg2", "it has seen the switchover")
     assert lab.monitor.status()["epoch"] == 0
 
     pg1.patronictl("pause", "--wait")
-    takes_the_place_of(someone, "patroni", primary=pg2, standby=pg1)
+    replace_manager(operator, "patroni", primary=pg2, standby=pg1)
 
 
 class RepmgrHost(FreshHost):
@@ -137,15 +137,15 @@ class RepmgrHost(FreshHost):
         self.repmgrd = self.spawn(["sh", "-c", start], user="postgres")
 
 
-def test_repmgr_acts_until_it_is_stopped_and_failoverd_from_then_on(lab, tmp_path):
+def test_failoverd_observes_repmgr_and_then_replaces_it(lab, tmp_path):
     subprocess.run(["apt-get", "download", "-q", "postgresql-15-repmgr"], cwd=tmp_path, check=True)
     (package,) = tmp_path.glob("postgresql-15-repmgr*.deb")
-    someone = Newcomer(lab, ServiceMonitor, hosts=RepmgrHost)
-    pg1, pg2 = someone.host("pg1"), someone.host("pg2")
+    operator = Newcomer(lab, ServiceMonitor, hosts=RepmgrHost)
+    pg1, pg2 = operator.host("pg1"), operator.host("pg2")
     for number, host in enumerate((pg1, pg2), 1):
         host.install(package)
         text = host.prepare(number)
-        someone.monitor.run(["sh", "-c", f"cat >/root/{host.name}.conf"], input=text)
+        operator.monitor.run(["sh", "-c", f"cat >/root/{host.name}.conf"], input=text)
     pg1.sql("create role repmgr superuser login replication")
     pg1.sql("create database repmgr owner repmgr")
     pg1.repmgr("primary", "register")
@@ -153,30 +153,30 @@ def test_repmgr_acts_until_it_is_stopped_and_failoverd_from_then_on(lab, tmp_pat
     pg2.repmgr("standby", "register", "--force", "--upstream-node-id=1")
     for host in (pg1, pg2):
         host.start_repmgrd()
-    observes_beside(someone, "repmgr", "pg1.conf", "pg2.conf")
+    set_up_in_observe_mode(operator, "repmgr", "pg1.conf", "pg2.conf")
     pg1.repmgr("service", "pause")
-    takes_the_place_of(someone, "repmgrd", primary=pg1, standby=pg2)
+    replace_manager(operator, "repmgrd", primary=pg1, standby=pg2)
 
 
-def observes_beside(someone, tool, *files):
+def set_up_in_observe_mode(operator, tool, *files):
     named = " ".join(f"--from {file}" for file in files)
-    told = someone.types(f"cd /root; failoverd setup {named} --yes")
-    written(someone.lab.directory, "setup.txt", told.stdout + told.stderr)
-    assert f"{tool} stays in control, and failoverd only observes" in told.stdout
-    status = someone.lab.monitor.status
-    someone.sees(lambda: status().get("primary") == "pg1", "it watches")
+    result = operator.types(f"cd /root; failoverd setup {named} --yes")
+    written(operator.lab.directory, "setup.txt", result.stdout + result.stderr)
+    assert f"{tool} stays in control, and failoverd only observes" in result.stdout
+    status = operator.lab.monitor.status
+    operator.sees(lambda: status().get("primary") == "pg1", "it watches")
     assert status()["mode"] == "observe"
 
 
-def takes_the_place_of(someone, program, *, primary, standby):
+def replace_manager(operator, program, *, primary, standby):
     """Follow the steps that `failoverd setup` prints, then verify that a failover works."""
-    lab = someone.lab
+    lab = operator.lab
     for host in (standby, primary):
-        host.run(["kill", *(str(one.pid) for one in host.processes(program))])
-        someone.sees(lambda host=host: not host.processes(program), f"{program} has ended")
+        host.run(["kill", *(str(process.pid) for process in host.processes(program))])
+        operator.sees(lambda host=host: not host.processes(program), f"{program} has ended")
     assert (standby.in_recovery, primary.in_recovery) == (True, False)
-    someone.types("sed -i '/^ *failover: {mode: observe}$/d' /etc/failoverd/config.yaml")
-    someone.types("failoverd reload")
-    someone.sees(lambda: would_work(lab), "a failover would work")
+    operator.types("sed -i '/^ *failover: {mode: observe}$/d' /etc/failoverd/config.yaml")
+    operator.types("failoverd reload")
+    operator.sees(lambda: would_work(lab), "a failover would work")
     primary.kill9_postmaster()
-    someone.sees(lambda: lab.monitor.status()["primary"] == standby.name, "it has failed over")
+    operator.sees(lambda: lab.monitor.status()["primary"] == standby.name, "it has failed over")

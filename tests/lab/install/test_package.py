@@ -25,11 +25,11 @@ pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest
 
 def build(to):
     environment = {**os.environ, "PYTHON": sys.executable}
-    done = subprocess.run(
+    result = subprocess.run(
         [CHECKOUT / "packaging/build", to],
         env=environment, capture_output=True, text=True, timeout=600, check=False,
     )  # fmt: skip
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
     return {path.name: path.read_bytes() for path in sorted(to.iterdir())}
 
 
@@ -41,7 +41,7 @@ def built(tmp_path_factory):
 
 
 class PackagedMonitor(ServiceMonitor):
-    shown = {}  # noqa: RUF012 - nothing of this machine
+    shown = {}  # noqa: RUF012 - mount nothing from this machine
 
     @property
     def lower(self):
@@ -76,9 +76,7 @@ def newer(package, to):
     return to / "newer.deb"
 
 
-def test_the_package_carries_a_failover_through_survives_its_watchdog_and_upgrades(
-    lab, built, tmp_path
-):
+def test_debian_package_installs_fails_over_upgrades_and_purges(lab, built, tmp_path):
     (package,) = built.glob("*.deb")
     monitor = lab.watched_from(PackagedMonitor)
     monitor.bring(package)
@@ -217,7 +215,7 @@ def test_build_without_rpmbuild_makes_the_debian_package_and_says_so(tmp_path):
     assert output_of("dpkg-deb", "--field", package, "Recommends") == "openssh-client\n"
 
 
-def test_two_builds_of_the_package_have_the_same_bytes(built, tmp_path):
+def test_package_build_is_reproducible(built, tmp_path):
     assert build(tmp_path) == {path.name: path.read_bytes() for path in sorted(built.iterdir())}
 
 
@@ -232,37 +230,37 @@ exec chroot root sh -ec "$1"
 
 
 def in_a_copy_of_this_machine(place, commands):
-    done = subprocess.run(
+    result = subprocess.run(
         ["unshare", "--mount", "sh", "-ec", IN_A_COPY_OF_THIS_MACHINE, place, commands],
         capture_output=True, text=True, timeout=600, check=False,
     )  # fmt: skip
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
-def test_what_the_page_says_for_other_systems_installs_the_service(tmp_path):
+def test_documented_virtualenv_install_works(tmp_path):
     commands = block("install.md", "python3 -m venv /opt/failoverd", __file__)
     after = "failoverd --version; getent group failoverd; systemd-analyze verify failoverd.service"
-    said = in_a_copy_of_this_machine(tmp_path, f"cd {CHECKOUT}\n{commands}{after}")
-    assert f"failoverd, version {__version__}\nfailoverd:x:" in said
+    output = in_a_copy_of_this_machine(tmp_path, f"cd {CHECKOUT}\n{commands}{after}")
+    assert f"failoverd, version {__version__}\nfailoverd:x:" in output
     assert not Path("/opt/failoverd/bin").exists()
 
 
-def test_the_steps_of_the_containerfile_make_a_daemon_of_a_user_of_its_own(tmp_path):
+def test_containerfile_steps_install_daemon_for_unprivileged_user(tmp_path):
     """Run the steps without a container engine, on this machine's system instead of the image."""
     text = (CHECKOUT / "packaging/Containerfile").read_text().replace("\\\n", " ")
     steps = [line.partition(" ")[::2] for line in text.splitlines() if line[:1].isupper()]
-    said = dict(steps)
-    assert set(said) == {
+    directives = dict(steps)
+    assert set(directives) == {
         "FROM", "COPY", "RUN", "ENV", "USER", "VOLUME", "EXPOSE", "STOPSIGNAL", "ENTRYPOINT", "CMD",
     }  # fmt: skip
-    (entry,), (command,) = json.loads(said["ENTRYPOINT"]), json.loads(said["CMD"])
-    as_it = f"setpriv --reuid={said['USER']} --regid={said['USER']} --clear-groups"
+    (entry,), (command,) = json.loads(directives["ENTRYPOINT"]), json.loads(directives["CMD"])
+    as_user = f"setpriv --reuid={directives['USER']} --regid={directives['USER']} --clear-groups"
     lines = [f"mkdir /source; cp -r {CHECKOUT}/[!.]* /source"]
     lines += [step for kind, step in steps if kind == "RUN"]
-    lines += [f"export {said['ENV']}", f"test -d {said['VOLUME']}"]
-    lines += [f"{as_it} test -w {said['VOLUME']}", f"{as_it} {entry} --version"]
-    lines += [f"{as_it} {entry} {command} 2>&1 || echo ended with $?"]
+    lines += [f"export {directives['ENV']}", f"test -d {directives['VOLUME']}"]
+    lines += [f"{as_user} test -w {directives['VOLUME']}", f"{as_user} {entry} --version"]
+    lines += [f"{as_user} {entry} {command} 2>&1 || echo ended with $?"]
     out = in_a_copy_of_this_machine(tmp_path, "\n".join(lines))
     assert f"failoverd, version {__version__}\n" in out
     assert "/etc/failoverd/config.yaml" in out
@@ -270,7 +268,7 @@ def test_the_steps_of_the_containerfile_make_a_daemon_of_a_user_of_its_own(tmp_p
 
 
 @pytest.mark.parametrize("installer", ["uv", "pipx"])
-def test_the_wheel_is_installed_into_an_environment_of_its_own(built, tmp_path, installer):
+def test_wheel_installs_with_uv_and_pipx(built, tmp_path, installer):
     (wheel,) = built.glob("*.whl")
     venv.create(tmp_path / "tools", with_pip=True)
     tools = tmp_path / "tools/bin"
@@ -283,16 +281,16 @@ def test_the_wheel_is_installed_into_an_environment_of_its_own(built, tmp_path, 
     }  # fmt: skip
 
     def run(*command):
-        done = subprocess.run(
+        result = subprocess.run(
             command, env=environment, capture_output=True, text=True, timeout=300, check=False
         )
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
     run(str(tools / "pip"), "install", "--quiet", installer)
     run(*(["uv", "tool", "install"] if installer == "uv" else ["pipx", "install"]), str(wheel))
-    said = run(str(tmp_path / "bin/failoverd"), "--version")
-    assert said == f"failoverd, version {__version__}\n"
+    output = run(str(tmp_path / "bin/failoverd"), "--version")
+    assert output == f"failoverd, version {__version__}\n"
     missing = subprocess.run(
         [tmp_path / "bin/failoverd", "-c", tmp_path / "none.yaml", "check"],
         env=environment, capture_output=True, text=True, timeout=60, check=False,

@@ -13,20 +13,20 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 
 @pytest.mark.campaign
-def test_hosts_that_say_nothing_cost_eight_seconds_at_most(lab):
+def test_unresponsive_hosts_delay_check_by_at_most_eight_seconds(lab):
     """One host drops all packets. The other accepts SSH connections but never replies."""
     pg1, pg2 = lab.pair(synchronous=False)
     lab.monitor.write_config(lab.servers)
 
     def check():
         began = time.monotonic()
-        said = lab.monitor.failoverd("check", "--direct", check=False, timeout_s=120).stdout
-        return time.monotonic() - began, said
+        output = lab.monitor.failoverd("check", "--direct", check=False, timeout_s=120).stdout
+        return time.monotonic() - began, output
 
-    well_s, _ = check()
+    healthy_s, _ = check()
     signal_all(pg1, "sshd", signal.SIGSTOP)
     lab.drop(lab.monitor, pg2)
-    silent_s, said = check()
-    assert silent_s < well_s + 8, said
-    assert said.count("FAIL  main/pg2:") == 1
-    assert "ping 192.0.2.12" in said
+    silent_s, output = check()
+    assert silent_s < healthy_s + 8, output
+    assert output.count("FAIL  main/pg2:") == 1
+    assert "ping 192.0.2.12" in output

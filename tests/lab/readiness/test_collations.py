@@ -14,7 +14,7 @@ from tests.lab.harness.server import DATA_DIR, HOME, START_LOG
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 
-SAYS_100 = (
+ICU_VERSION_100 = (
     "void ucol_getVersion_{}(void *c, unsigned char *v) {{ v[0] = 100; v[1] = v[2] = v[3] = 0; }}"
 )
 SAME = "select datcollversion = pg_database_collation_actual_version(oid) from pg_database"
@@ -25,7 +25,7 @@ def on_another_release(lab):
     pg1, pg2 = lab.servers[:2]
     pg1.sql(DATABASE)
     pg2.pg_ctl_stop()
-    source = "\n".join(SAYS_100.format(number) for number in range(60, 100))
+    source = "\n".join(ICU_VERSION_100.format(number) for number in range(60, 100))
     run(["gcc", "-shared", "-fPIC", "-o", pg2.home / "other.so", "-x", "c", "-"], input=source)
     start = [f"{pg2.bin_dir}/pg_ctl", "start", "-w", "-s", "-D", DATA_DIR, "-l", START_LOG]
     pg2.run(["env", f"LD_PRELOAD={HOME}/other.so", *start], user="postgres")
@@ -34,7 +34,7 @@ def on_another_release(lab):
     pg2.wait_for_sql(f"{SAME} where datname = 'app'", "f")
 
 
-def test_a_standby_that_sorts_text_otherwise_is_told_before_and_after_it_takes_over(lab):
+def test_collation_mismatch_is_reported_before_and_after_promotion(lab):
     w = watched(lab, synchronous=False, rate=50, prepare=on_another_release)
     check = lab.monitor.failoverd("check", check=False, timeout_s=100).stdout
     w.pg1.kill9_postmaster()
@@ -47,13 +47,13 @@ def test_a_standby_that_sorts_text_otherwise_is_told_before_and_after_it_takes_o
     )
 
 
-def test_of_two_standbys_the_one_that_sorts_text_as_the_primary_did_takes_over(lab):
+def test_standby_with_matching_collation_is_preferred(lab):
     def prepare(lab):
         on_another_release(lab)
         with_pg3(lab)
 
     w = watched(lab, synchronous=False, rate=50, prepare=prepare)
-    w.ledger.stop()  # both have received the same
+    w.ledger.stop()  # so that both standbys have the same WAL
     w.wait(lambda: w.status()["nodes"]["pg3"]["receiver"] == "streaming", 20, "pg3 is seen")
     w.pg1.kill9_postmaster()
     w.wait(lambda: w.status().get("primary") != "pg1", 60, "another one is the primary")

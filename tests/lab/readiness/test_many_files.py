@@ -30,17 +30,19 @@ def many_files(host, number):
     host.run(["sh", "-c", script, "sh", LINK, str(number)], user="postgres", timeout_s=400)
 
 
-def test_the_checks_of_the_primary_do_not_depend_on_sizes(lab):
+def test_checks_complete_on_primary_with_many_files(lab):
     servers = lab.pair(synchronous=False)
     many_files(servers[0], 1_500_000)
     planned(lab, servers=servers)
-    said = lab.monitor.failoverd("check", "--direct", "--json", check=False, timeout_s=100).stdout
-    checks = json.loads(said)["clusters"][CLUSTER]["checks"]
-    unknown = [one for one in checks if one["node"] == "pg1" and one["verdict"] == "unknown"]
+    output = lab.monitor.failoverd("check", "--direct", "--json", check=False, timeout_s=100).stdout
+    checks = json.loads(output)["clusters"][CLUSTER]["checks"]
+    unknown = [
+        check for check in checks if check["node"] == "pg1" and check["verdict"] == "unknown"
+    ]
     assert unknown == []
 
 
-def test_an_old_primary_comes_back(lab):
+def test_old_primary_rejoins_new_primary_with_many_files(lab):
     servers = lab.pair(synchronous=False)
     many_files(servers[1], 3_000_000)
     w = planned(lab, servers=servers)

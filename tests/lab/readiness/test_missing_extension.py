@@ -23,7 +23,7 @@ def only_on_pg1(lab):
     pg1.sql("create table things as select 1 as id, 'colour=>red'::hstore as features")
 
 
-def test_an_extension_that_the_standby_lacks_is_told_by_name(lab):
+def test_extension_missing_on_standby_is_reported_by_name(lab):
     w = watched(lab, rate=50, prepare=only_on_pg1)
     query = "select features -> 'colour' from things"
     assert w.pg1.sql(query) == "red"

@@ -15,23 +15,23 @@ WAYS = {
 }
 
 
-def six(host, address):
+def add_ipv6_address(host, address):
     host.run_in_network(["ip", "-6", "addr", "add", f"{address}/64", "dev", "eth0", "nodad"])
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_node_may_be_written_in_any_way_that_leads_to_it(lab, way):
+def test_check_passes_with_each_kind_of_node_address(lab, way):
     servers = lab.pair(synchronous=False)
-    known = lab.monitor.etc / "known_hosts"
-    six(lab.monitor, "2001:db8::1")
+    known_hosts = lab.monitor.etc / "known_hosts"
+    add_ipv6_address(lab.monitor, "2001:db8::1")
     for server, name, address in zip(servers, WAYS[way], WAYS["IPv6"], strict=True):
-        six(server, address)
+        add_ipv6_address(server, address)
         lab.monitor.run(["sh", "-c", f"echo {server.address} {name} >>/etc/hosts"])
         with (server.data / "pg_hba.conf").open("a") as rules:
             rules.write("host all all 2001:db8::/64 scram-sha-256\n")
         server.reload()
         line = server.known_hosts_line.replace(server.address, name)
-        known.write_text(known.read_text() + line)
+        known_hosts.write_text(known_hosts.read_text() + line)
     hosts = zip(servers, WAYS[way], strict=True)
     lab.monitor.write_config(servers, nodes={s.name: {"host": host} for s, host in hosts})
     lab.monitor.start_daemon()

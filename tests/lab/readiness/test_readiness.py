@@ -21,27 +21,27 @@ class Checks:
     def __init__(self, lab) -> None:
         self.lab = lab
 
-    def found(self, *words):
-        done = self.lab.monitor.failoverd("check", "--json", *words, check=False, timeout_s=100)
-        document = json.loads(done.stdout)["clusters"][CLUSTER]
-        assert (done.returncode == 0) is document["ready"], done.stdout
-        return {(one["check"], one["node"]): one for one in document["checks"]}
+    def results(self, *words):
+        process = self.lab.monitor.failoverd("check", "--json", *words, check=False, timeout_s=100)
+        document = json.loads(process.stdout)["clusters"][CLUSTER]
+        assert (process.returncode == 0) is document["ready"], process.stdout
+        return {(result["check"], result["node"]): result for result in document["checks"]}
 
     def verdict(self, check, node, *words):
-        return self.found(*words)[check, node]["verdict"]
+        return self.results(*words)[check, node]["verdict"]
 
     def becomes(self, verdict, check, node, *words):
         self.lab.monitor.wait_until(
             lambda: self.verdict(check, node, *words) == verdict, 60, f"{check} is {verdict}"
         )
-        return self.found(*words)[check, node]
+        return self.results(*words)[check, node]
 
 
 @pytest.mark.campaign
-def test_what_is_broken_on_the_hosts_is_red_and_green_again_once_it_is_mended(lab):
+def test_host_faults_fail_checks_until_fixed(lab):
     w = watched(lab, synchronous=False, rate=20)
     checks = Checks(lab)
-    failed = [one for one in checks.found().values() if one["verdict"] == "fail"]
+    failed = [result for result in checks.results().values() if result["verdict"] == "fail"]
     assert failed == []
     lab.monitor.wait_until(
         lambda: lab.monitor.metric("failoverd_ready") == 1, 15, "the daemon says ready"
@@ -50,27 +50,27 @@ def test_what_is_broken_on_the_hosts_is_red_and_green_again_once_it_is_mended(la
     # The SSH key is no longer authorized. The daemon's existing connection stays open.
     keys = w.pg2.home / ".ssh" / "authorized_keys"
     keys.write_text("")
-    told = checks.becomes("fail", "ssh_login", "pg2", "--direct")
-    assert lab.monitor.public_key.strip() in told["fix"]
+    result = checks.becomes("fail", "ssh_login", "pg2", "--direct")
+    assert lab.monitor.public_key.strip() in result["fix"]
     assert checks.verdict("fence_rungs", "pg2", "--direct") == "unknown"
-    w.pg2.run(["sh", "-ec", told["fix"]])
+    w.pg2.run(["sh", "-ec", result["fix"]])
     checks.becomes("pass", "ssh_login", "pg2", "--direct")
 
     # Another machine has taken the address, or the host was reinstalled.
-    known = lab.monitor.etc / "known_hosts"
-    hosts = known.read_text()
+    known_hosts = lab.monitor.etc / "known_hosts"
+    hosts = known_hosts.read_text()
     another = w.pg1.known_hosts_line.replace(w.pg1.address, w.pg2.address)
-    known.write_text(w.pg1.known_hosts_line + another)
-    told = checks.becomes("fail", "ssh_host_key", "pg2", "--direct")
-    assert told["fix"].startswith("failoverd accept pg2")
-    known.write_text(hosts)
+    known_hosts.write_text(w.pg1.known_hosts_line + another)
+    result = checks.becomes("fail", "ssh_host_key", "pg2", "--direct")
+    assert result["fix"].startswith("failoverd accept pg2")
+    known_hosts.write_text(hosts)
     checks.becomes("pass", "ssh_host_key", "pg2", "--direct")
 
     # The host's state directory is not writable, so it cannot store a failover's epoch.
     state = f"{HOME}/.failoverd"
     w.pg1.run(["install", "-d", "-o", "root", "-m", "755", state])
-    told = checks.becomes("fail", "epoch_kept", "pg1")
-    w.pg1.run(["sh", "-ec", told["fix"]])
+    result = checks.becomes("fail", "epoch_kept", "pg1")
+    w.pg1.run(["sh", "-ec", result["fix"]])
     checks.becomes("pass", "epoch_kept", "pg1")
 
 
@@ -81,20 +81,22 @@ class WithFailoverd(DatabaseHost):
 
     def run_failoverd(self, lab, mode: str) -> subprocess.Popen[str]:
         """Start failoverd as `postgres`, with the monitor's configuration, key and password."""
-        there = f"{HOME}/failoverd"
-        self.run(["install", "-d", "-m", "700", there], user="postgres")
+        directory = f"{HOME}/failoverd"
+        self.run(["install", "-d", "-m", "700", directory], user="postgres")
         for file in lab.monitor.etc.iterdir():
-            text = file.read_text().replace("/etc/failoverd", there)
-            text = text.replace("/var/lib/failoverd", there).replace("/run/failoverd", there)
+            text = file.read_text().replace("/etc/failoverd", directory)
+            text = text.replace("/var/lib/failoverd", directory).replace(
+                "/run/failoverd", directory
+            )
             if file.name == "config.yaml":
                 document = yaml.safe_load(text)
                 document["clusters"][CLUSTER]["failover"] = {"mode": mode}
                 text = yaml.safe_dump(document)
-            write = ["sh", "-ec", "umask 077; cat >$0", f"{there}/{file.name}"]
+            write = ["sh", "-ec", "umask 077; cat >$0", f"{directory}/{file.name}"]
             self.run(write, user="postgres", input=text)
-        command = [*python_tree.failoverd_command(), "run", "-c", f"{there}/config.yaml"]
-        told = [f"{key}={value}" for key, value in python_tree.ENVIRONMENT.items()]
-        quiet = ["env", *told, "sh", "-c", f'exec "$@" >{there}/log 2>&1', "sh"]
+        command = [*python_tree.failoverd_command(), "run", "-c", f"{directory}/config.yaml"]
+        variables = [f"{key}={value}" for key, value in python_tree.ENVIRONMENT.items()]
+        quiet = ["env", *variables, "sh", "-c", f'exec "$@" >{directory}/log 2>&1', "sh"]
         return self.spawn([*quiet, *command], user="postgres")
 
     def ends_failoverd(self, running: subprocess.Popen[str]) -> None:
@@ -103,15 +105,15 @@ class WithFailoverd(DatabaseHost):
 
 
 @pytest.mark.campaign
-def test_another_failoverd_and_another_manager_on_a_database_host_are_told(lab):
+def test_other_failoverd_and_other_manager_on_database_host_are_reported(lab):
     w = watched(lab, synchronous=False, rate=20, kind=WithFailoverd)
     checks = Checks(lab)
     assert checks.verdict("other_failoverd", "pg2") == "pass"
     other = w.pg1.run_failoverd(lab, "automatic")
     for node in ("pg1", "pg2"):
-        told = checks.becomes("fail", "other_failoverd", node)
-        assert f"another failoverd monitors it from {w.pg1.address}" in told["sentence"]
-        assert "failover.mode: observe" in told["fix"]
+        result = checks.becomes("fail", "other_failoverd", node)
+        assert f"another failoverd monitors it from {w.pg1.address}" in result["sentence"]
+        assert "failover.mode: observe" in result["fix"]
     assert lab.monitor.metric("failoverd_ready") == 0
     assert lab.monitor.metric("failoverd_ready_check", check="other_failoverd") == 0
     w.pg1.ends_failoverd(other)
@@ -126,9 +128,9 @@ def test_another_failoverd_and_another_manager_on_a_database_host_are_told(lab):
 
     w.pg2.run(["cp", shutil.which("sleep") or "/bin/sleep", "/opt/repmgrd"])
     manager = w.pg2.spawn(["/opt/repmgrd", "600"])
-    told = checks.becomes("fail", "other_manager", "pg2")
-    assert told["sentence"].startswith("repmgrd runs on it")
-    assert "systemctl disable --now repmgrd   # on pg2 as root" in told["fix"]
+    result = checks.becomes("fail", "other_manager", "pg2")
+    assert result["sentence"].startswith("repmgrd runs on it")
+    assert "systemctl disable --now repmgrd   # on pg2 as root" in result["fix"]
     w.pg2.run(["pkill", "-x", "repmgrd"])
     manager.communicate(timeout=10)
     checks.becomes("pass", "other_manager", "pg2")

@@ -26,12 +26,16 @@ def with_restore_command(command):
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_a_restore_command_that_cannot_run_is_told_before_it_is_needed(lab, command):
+def test_restore_command_that_cannot_run_is_reported(lab, command):
     watched(lab, synchronous=False, rate=50, prepare=with_restore_command(command))
 
-    def told():
-        done = lab.monitor.failoverd("check", "--json", check=False)
-        found = json.loads(done.stdout)["clusters"]["main"]["checks"]
-        return [one for one in found if one["verdict"] != "pass" and "restore_command" in str(one)]
+    def findings():
+        result = lab.monitor.failoverd("check", "--json", check=False)
+        checks = json.loads(result.stdout)["clusters"]["main"]["checks"]
+        return [
+            check
+            for check in checks
+            if check["verdict"] != "pass" and "restore_command" in str(check)
+        ]
 
-    lab.monitor.wait_until(told, 60, "check tells it")
+    lab.monitor.wait_until(findings, 60, "check tells it")

@@ -40,25 +40,29 @@ ENVIRONMENT = {
 def calls(lab):
     """Yield the argument, standard input and environment of each call of the command."""
     for file in sorted(lab.monitor.state.glob("told.*")):
-        word, document, *lines = file.read_text().splitlines()
-        yield word, json.loads(document), dict(line.split("=", 1) for line in lines)
+        argument, document, *lines = file.read_text().splitlines()
+        yield argument, json.loads(document), dict(line.split("=", 1) for line in lines)
 
 
-def led(lab):
+def redirected_to(lab):
     file = lab.monitor.state / "led"
     return file.read_text().strip() if file.exists() else ""
 
 
 @pytest.mark.campaign
-def test_it_is_told_who_the_primary_is_by_both_ways_and_is_tried_until_it_has_done_it(lab):
+def test_command_gets_primary_on_stdin_and_in_environment_and_is_retried(lab):
     def prepare(lab):
         lab.monitor.private_file("redirect", SCRIPT, mode=0o755)
 
     w = watched(lab, prepare=prepare, synchronous=False, rate=50, redirect=[TARGET])
-    w.wait(lambda: led(lab) == w.pg1.address, 15, "applications are led to pg1 at first sight")
+    w.wait(
+        lambda: redirected_to(lab) == w.pg1.address,
+        15,
+        "applications are led to pg1 at first sight",
+    )
     w.pg1.kill9_all()
     w.wait_until_failed_over()
-    w.wait(lambda: led(lab) == w.pg2.address, 15, "they are led to pg2")
+    w.wait(lambda: redirected_to(lab) == w.pg2.address, 15, "they are led to pg2")
     tries = [
         (document, environment)
         for _, document, environment in calls(lab)
@@ -74,12 +78,14 @@ def test_it_is_told_who_the_primary_is_by_both_ways_and_is_tried_until_it_has_do
         assert document["epoch"] == status["epoch"]
         assert document["system_identifier"] == status["system_identifier"]
         assert document["nodes"] == {
-            one.name: {"host": one.address, "port": 5432} for one in (w.pg1, w.pg2)
+            server.name: {"host": server.address, "port": 5432} for server in (w.pg1, w.pg2)
         }
-        told = {key.removeprefix("FAILOVERD_").lower(): text for key, text in environment.items()}
-        assert told == {k: str(v) for k, v in document.items() if not isinstance(v, dict)}
+        variables = {
+            key.removeprefix("FAILOVERD_").lower(): text for key, text in environment.items()
+        }
+        assert variables == {k: str(v) for k, v in document.items() if not isinstance(v, dict)}
         assert set(environment) == ENVIRONMENT
-    assert {word for word, _, _ in calls(lab)} == {"word"}
+    assert {argument for argument, _, _ in calls(lab)} == {"word"}
     assert "check" in {document["action"] for _, document, _ in calls(lab)}
     # The daemon's secrets are not passed to the command.
     assert all("PASS" not in key for _, _, environment in calls(lab) for key in environment)

@@ -57,7 +57,7 @@ def by_name(lab, *, secret=SECRET, **sections):
     return coming_by(lab, Way("name", "primary.db.test"), [TARGET], prepare=prepare, **sections)
 
 
-def test_an_application_that_goes_by_name_goes_on_with_the_new_primary(lab):
+def test_application_using_dns_name_follows_failover(lab):
     w = by_name(lab)
     w.pg1.kill9_postmaster()
     wait_for_timeline(w.ledger, 2, w)
@@ -66,5 +66,5 @@ def test_an_application_that_goes_by_name_goes_on_with_the_new_primary(lab):
     report = lab.monitor.failoverd("report", "--full").stdout
     assert "[x] Applications were sent over: dns: primary.db.test is 192.0.2.12" in report
     assert SECRET not in report + w.daemon.log_text
-    asked = lab.app.run(["getent", "ahostsv4", "primary.db.test"], user=UNPRIVILEGED).stdout
-    assert asked.startswith("192.0.2.12 ")
+    resolved = lab.app.run(["getent", "ahostsv4", "primary.db.test"], user=UNPRIVILEGED).stdout
+    assert resolved.startswith("192.0.2.12 ")

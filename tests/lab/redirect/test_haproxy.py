@@ -20,14 +20,14 @@ PROXY = Way("proxy", ADDRESS)
 
 
 def through_haproxy(lab, *, agent=False, **sections):
-    made = []
+    balancers = []
 
     def prepare(lab):
-        made.append(Balancer(lab, agent=agent))
-        made[0].start()
+        balancers.append(Balancer(lab, agent=agent))
+        balancers[0].start()
 
     ports = {"agent": {"listen": "192.0.2.1", "ports": AGENT_PORTS}} if agent else {}
-    return coming_by(lab, PROXY, [target(**ports)], prepare=prepare, **sections), made[0]
+    return coming_by(lab, PROXY, [target(**ports)], prepare=prepare, **sections), balancers[0]
 
 
 FAULTS = {
@@ -37,7 +37,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", ["killed", pytest.param("hung", marks=pytest.mark.campaign)])
-def test_an_application_behind_haproxy_goes_on_with_the_new_primary(lab, fault):
+def test_application_behind_haproxy_follows_failover(lab, fault):
     w, _ = through_haproxy(lab)
     FAULTS[fault](w.pg1)
     wait_for_timeline(w.ledger, 2, w)
@@ -51,7 +51,7 @@ def test_an_application_behind_haproxy_goes_on_with_the_new_primary(lab, fault):
 
 
 @pytest.mark.campaign
-def test_haproxy_that_is_down_during_the_failover_is_put_right_when_it_is_back(lab):
+def test_haproxy_down_during_failover_is_redirected_when_it_returns(lab):
     w, haproxy = through_haproxy(lab, limits={"redirect": "3s"})
     haproxy.kill()
     w.pg1.kill9_postmaster()
@@ -65,7 +65,7 @@ def test_haproxy_that_is_down_during_the_failover_is_put_right_when_it_is_back(l
 
 
 @pytest.mark.campaign
-def test_haproxy_that_forgot_what_it_was_told_is_told_again(lab):
+def test_restarted_haproxy_is_pointed_at_primary_again(lab):
     w, haproxy = through_haproxy(lab)
     haproxy.kill()
     haproxy.start()
@@ -77,7 +77,7 @@ def test_haproxy_that_forgot_what_it_was_told_is_told_again(lab):
 
 
 @pytest.mark.campaign
-def test_haproxy_keeps_what_it_was_told_while_the_daemon_is_down(lab):
+def test_haproxy_keeps_routing_while_daemon_is_down(lab):
     w, _ = through_haproxy(lab, agent=True)
     w.daemon.kill()
     w.ledger.wait_for(1000)
@@ -91,7 +91,7 @@ def test_haproxy_keeps_what_it_was_told_while_the_daemon_is_down(lab):
 
 
 @pytest.mark.campaign
-def test_a_hung_primary_that_comes_back_is_not_left_closed(lab):
+def test_briefly_hung_primary_is_not_left_in_maintenance(lab):
     """HAProxy may block the primary during a fence attempt that then finds it alive."""
     w, _ = through_haproxy(lab)
     w.pg1.sigstop_all()

@@ -31,15 +31,15 @@ FAULTS = {
 
 
 def through_pgbouncer(lab, *, mode="transaction", **sections):
-    made = []
+    poolers = []
 
     def prepare(lab):
-        made.append(Pooler(lab, mode=mode))
-        made[0].start()
+        poolers.append(Pooler(lab, mode=mode))
+        poolers[0].start()
 
-    lab.monitor  # noqa: B018 - its key opens the hosts: it comes first
+    lab.monitor  # noqa: B018 - create the monitor first, because the hosts authorize its key
     way = Way("pooler", ADDRESS)
-    return coming_by(lab, way, [target(lab)], prepare=prepare, **sections), made[0]
+    return coming_by(lab, way, [target(lab)], prepare=prepare, **sections), poolers[0]
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def through_pgbouncer(lab, *, mode="transaction", **sections):
         pytest.param("killed", "transaction", marks=pytest.mark.campaign),
     ],
 )
-def test_an_application_behind_pgbouncer_goes_on_with_the_new_primary(lab, fault, mode):
+def test_application_behind_pgbouncer_follows_failover(lab, fault, mode):
     w, pooler = through_pgbouncer(lab, mode=mode)
     FAULTS[fault](w.pg1)
     wait_for_timeline(w.ledger, 2, w)
@@ -64,7 +64,7 @@ def test_an_application_behind_pgbouncer_goes_on_with_the_new_primary(lab, fault
 
 
 @pytest.mark.campaign
-def test_pgbouncer_that_is_down_during_the_failover_starts_with_the_new_primary(lab):
+def test_pgbouncer_down_during_failover_starts_with_new_primary(lab):
     """The configuration file is written anyway, and the console commands are retried."""
     w, pooler = through_pgbouncer(lab, limits={"redirect": "3s"})
     pooler.kill()
@@ -80,7 +80,7 @@ def test_pgbouncer_that_is_down_during_the_failover_starts_with_the_new_primary(
 
 
 @pytest.mark.campaign
-def test_a_daemon_that_dies_while_pgbouncer_is_paused_resumes_it_at_its_next_start(lab):
+def test_restarted_daemon_resumes_paused_pgbouncer(lab):
     w, pooler = through_pgbouncer(lab)
     pooler.console("PAUSE postgres")
     w.pg1.kill9_postmaster()
@@ -95,7 +95,7 @@ def test_a_daemon_that_dies_while_pgbouncer_is_paused_resumes_it_at_its_next_sta
 
 
 @pytest.mark.campaign
-def test_a_pause_of_an_operator_is_left_alone_and_shown(lab):
+def test_pause_by_operator_is_shown_and_not_undone(lab):
     w, pooler = through_pgbouncer(lab)
     pooler.console("PAUSE postgres")
     w.wait(
@@ -114,9 +114,9 @@ BUSY = "select count(*) from pg_stat_activity where state = 'idle in transaction
 
 def open_transaction(lab, w):
     """Open a transaction through PgBouncer, which holds a server connection until it ends."""
-    words = ["psql", "-X", "-q", "-h", ADDRESS, "-p", "5432", "-U", APPLICATION_ROLE, DATABASE]
+    command = ["psql", "-X", "-q", "-h", ADDRESS, "-p", "5432", "-U", APPLICATION_ROLE, DATABASE]
     variables = ["env", f"PGPASSWORD={APPLICATION_PASSWORD}"]
-    session = lab.app.spawn([*variables, *words])
+    session = lab.app.spawn([*variables, *command])
     session.stdin.write("begin; select 1;\n")
     session.stdin.flush()
     w.pg1.wait_for_sql(BUSY, "1")
@@ -124,7 +124,7 @@ def open_transaction(lab, w):
 
 
 @pytest.mark.campaign
-def test_a_transaction_with_a_server_of_which_nothing_is_heard_is_killed_in_a_failover(lab):
+def test_failover_kills_transaction_on_unreachable_server(lab):
     """PgBouncer does not notice that the old server is gone, so its PAUSE never completes."""
     w, pooler = through_pgbouncer(lab)
     session = open_transaction(lab, w)
@@ -137,18 +137,18 @@ def test_a_transaction_with_a_server_of_which_nothing_is_heard_is_killed_in_a_fa
     assert 'KILL "postgres"' in report
     assert "[x] Applications were sent over: pgbouncer: postgres at 192.0.2.12:5432" in report
     went_on(w)
-    said, _ = session.communicate("select 2;\n", timeout=10)
-    assert "server closed the connection" in said or "terminating" in said, said
+    output, _ = session.communicate("select 2;\n", timeout=10)
+    assert "server closed the connection" in output or "terminating" in output, output
 
 
 def pause(lab, action):
     command = [python_tree.PYTHON, PAUSING, CONFIG, action]
-    done = lab.monitor.run(command, user=UNPRIVILEGED, env=python_tree.ENVIRONMENT)
-    return done.stdout.strip()
+    result = lab.monitor.run(command, user=UNPRIVILEGED, env=python_tree.ENVIRONMENT)
+    return result.stdout.strip()
 
 
 @pytest.mark.campaign
-def test_for_a_switchover_clients_wait_and_keep_their_sessions(lab):
+def test_switchover_pause_keeps_client_sessions(lab):
     w, pooler = through_pgbouncer(lab)
     sessions = pooler.console("SHOW CLIENTS")
     assert pause(lab, "close") == "TargetClosed pgbouncer: postgres: paused, so clients wait"
@@ -162,11 +162,11 @@ def test_for_a_switchover_clients_wait_and_keep_their_sessions(lab):
 
 
 @pytest.mark.campaign
-def test_a_transaction_that_does_not_end_is_not_cut_for_a_switchover_and_nothing_stays_paused(lab):
+def test_switchover_pause_times_out_without_killing_open_transaction(lab):
     w, pooler = through_pgbouncer(lab)
     session = open_transaction(lab, w)
-    said = pause(lab, "close")
-    assert said == "EffectFailed pgbouncer: timed out waiting for transactions in postgres"
+    output = pause(lab, "close")
+    assert output == "EffectFailed pgbouncer: timed out waiting for transactions in postgres"
     assert not pooler.paused
     assert w.pg1.sql(BUSY).strip() == "1"
     w.ledger.wait_for(100)

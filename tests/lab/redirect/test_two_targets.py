@@ -10,12 +10,12 @@ from tests.lab.harness.ways import Way, coming_by, wait_for_new_primary, wait_fo
 pytestmark = [pytest.mark.lab, pytest.mark.campaign]
 
 
-def test_applications_on_both_ways_go_on_and_lose_nothing(lab):
+def test_applications_behind_haproxy_and_pgbouncer_lose_nothing(lab):
     def prepare(lab):
-        for one in (balancer.Balancer(lab), pooler.Pooler(lab)):
-            one.start()
+        for proxy in (balancer.Balancer(lab), pooler.Pooler(lab)):
+            proxy.start()
 
-    lab.monitor  # noqa: B018 - its key opens the hosts: it comes first
+    lab.monitor  # noqa: B018 - create the monitor first, because the hosts authorize its key
     targets = [balancer.target(), pooler.target(lab)]
     w = coming_by(lab, Way("proxy", balancer.ADDRESS), targets, prepare=prepare)
     other = lab.app.start_ledger([Way("pooler", pooler.ADDRESS)])  # type: ignore[list-item]

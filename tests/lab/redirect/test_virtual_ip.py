@@ -31,7 +31,7 @@ FAULTS = {
 }
 
 
-def at_the_address(lab, *, there_already="", rights=RIGHTS, **sections):
+def through_virtual_ip(lab, *, there_already="", rights=RIGHTS, **sections):
     def prepare(lab):
         for host in lab.servers:
             host.run(["sh", "-c", "cat >/etc/sudoers.d/failoverd"], input=rights)
@@ -42,45 +42,45 @@ def at_the_address(lab, *, there_already="", rights=RIGHTS, **sections):
     return coming_by(lab, Way("address", ADDRESS), [TARGET], prepare=prepare, **sections)
 
 
-def has_it(host) -> bool:
+def has_address(host) -> bool:
     return f"inet {ADDRESS}/" in host.run_in_network(["ip", "-4", "addr", "show", "eth0"])
 
 
 @pytest.mark.parametrize("fault", ["killed", pytest.param("hung", marks=pytest.mark.campaign)])
-def test_an_application_at_a_virtual_ip_goes_on_with_the_new_primary(lab, fault):
+def test_application_using_virtual_ip_follows_failover(lab, fault):
     """The client's ARP cache points at the old host until the new one announces the address."""
-    w = at_the_address(lab)
-    assert has_it(w.pg1)
+    w = through_virtual_ip(lab)
+    assert has_address(w.pg1)
     FAULTS[fault](w.pg1)
     wait_for_timeline(w.ledger, 2, w)
     wait_for_new_primary(w)
-    assert has_it(w.pg2)
-    assert not has_it(w.pg1)
+    assert has_address(w.pg2)
+    assert not has_address(w.pg1)
     went_on(w)
     report = lab.monitor.failoverd("report", "--full").stdout
     assert "[x] Applications were sent over: virtual_ip: 192.0.2.100/24 is on pg2" in report
 
 
 @pytest.mark.campaign
-def test_it_is_never_added_while_the_old_host_answers_and_keeps_it(lab):
-    w = at_the_address(lab, limits={"redirect": "3s"})
+def test_address_is_not_added_while_old_host_keeps_it(lab):
+    w = through_virtual_ip(lab, limits={"redirect": "3s"})
     w.pg1.run(["sh", "-c", "cat >/etc/sudoers.d/failoverd"], input="")
     w.pg1.kill9_postmaster()
     wait_for_new_primary(w)
-    assert has_it(w.pg1)
-    assert not has_it(w.pg2)
+    assert has_address(w.pg1)
+    assert not has_address(w.pg2)
     assert "from pg1: 192.0.2.100/24 is still on the interface" in w.daemon.log_text
     w.pg1.run(["sh", "-c", "cat >/etc/sudoers.d/failoverd"], input=RIGHTS)
     wait_for_timeline(w.ledger, 2, w, 40)
-    assert has_it(w.pg2)
-    assert not has_it(w.pg1)
+    assert has_address(w.pg2)
+    assert not has_address(w.pg1)
     went_on(w)
 
 
 @pytest.mark.campaign
-def test_with_the_old_host_out_of_reach_it_is_added_only_where_nobody_on_the_wire_answers(lab):
+def test_address_is_added_only_when_unreachable_old_host_stops_answering_arp(lab):
     """The old host's server is down and its SSH port is blocked, but it still has the address."""
-    w = at_the_address(lab, limits={"redirect": "3s"})
+    w = through_virtual_ip(lab, limits={"redirect": "3s"})
     w.pg1.kill9_postmaster()
     w.wait(lambda: "pg2 is now the primary" in w.daemon.log_text, 20, "it is confirmed")
     lab.drop(lab.monitor, w.pg1, port=22)
@@ -91,35 +91,35 @@ def test_with_the_old_host_out_of_reach_it_is_added_only_where_nobody_on_the_wir
         60,
         "it is refused",
     )
-    assert not has_it(w.pg2)
+    assert not has_address(w.pg2)
     lab.link_down(w.pg1)
-    wait_until(lambda: has_it(w.pg2), 60, "nobody answers to it any more")
+    wait_until(lambda: has_address(w.pg2), 60, "nobody answers to it any more")
     wait_for_timeline(w.ledger, 2, w, 40)
-    assert has_it(w.pg1)
+    assert has_address(w.pg1)
     lab.heal()
-    wait_until(lambda: not has_it(w.pg1), 15, "pg1 has lost it as soon as it was back")
-    assert has_it(w.pg2)
+    wait_until(lambda: not has_address(w.pg1), 15, "pg1 has lost it as soon as it was back")
+    assert has_address(w.pg2)
     w.ledger.wait_for(300)
     assert w.ledger.check(w.pg2, enough=500).lost == ()
 
 
 @pytest.mark.campaign
-def test_an_address_that_somebody_took_away_is_put_back(lab):
-    w = at_the_address(lab)
+def test_removed_address_is_restored(lab):
+    w = through_virtual_ip(lab)
     w.pg1.run_in_network(["ip", "addr", "del", f"{ADDRESS}/24", "dev", "eth0"])
-    w.wait(lambda: has_it(w.pg1), 45, "it is put back")
+    w.wait(lambda: has_address(w.pg1), 45, "it is put back")
     assert "no longer points at pg1: 192.0.2.100/24 is on no host" in w.daemon.log_text
     w.wait(lambda: all_lead_to(lab, "pg1"), 15, "it leads to pg1")
     w.ledger.wait_for(100)
 
 
 @pytest.mark.campaign
-def test_the_old_host_loses_it_also_where_somebody_put_it_with_another_prefix_length(lab):
+def test_address_with_other_prefix_length_is_removed_from_old_host(lab):
     rights = RIGHTS.replace(f"{ADDRESS}/24", "*")
-    w = at_the_address(lab, there_already=f"{ADDRESS}/32", rights=rights)
+    w = through_virtual_ip(lab, there_already=f"{ADDRESS}/32", rights=rights)
     w.pg1.kill9_postmaster()
     wait_for_new_primary(w)
     w.wait(lambda: all_lead_to(lab, "pg2"), 60, "it leads to pg2")
-    assert not has_it(w.pg1)
-    said = lab.monitor.run(["arping", "-c", "5", "-b", "-I", "eth0", ADDRESS], check=False).stdout
-    assert len(set(re.findall(r"\[([0-9A-Fa-f:]+)\]", said))) == 1, said
+    assert not has_address(w.pg1)
+    output = lab.monitor.run(["arping", "-c", "5", "-b", "-I", "eth0", ADDRESS], check=False).stdout
+    assert len(set(re.findall(r"\[([0-9A-Fa-f:]+)\]", output))) == 1, output
