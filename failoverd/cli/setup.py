@@ -33,6 +33,9 @@ END_S = 60
 @click.option("--start-gate/--no-start-gate", default=None, help="Install the start gate. With"
               " --yes, an existing installation gets it only with this option or"
               " --auto-recovery.")  # fmt: skip
+@click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
+              " Patroni-compatible health checks on this port of each host, usually 8008. This"
+              " also installs the start gate.")  # fmt: skip
 @click.option("--port", type=int, help="Select the server by port, if a host runs several.")
 @click.option("--data-dir", help="Select the server by data directory, if a host runs several.")
 @click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
@@ -55,6 +58,8 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
         fail("setup must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
     file = Path(obj.config).absolute()
     wanted = Wanted(file=file, cluster=obj.wanted, **typed)
+    if wanted.health_port is not None and wanted.start_gate is False:
+        fail("--health-port requires the start gate: leave out --no-start-gate", EXIT_USAGE)
     obj.yes = wanted.yes
 
     def agreed(text: str) -> None:

@@ -42,13 +42,13 @@ def read_secrets(local: Shell, key: Path, *passwords: Path | None) -> Secrets:
         kind, public, *_ = asyncssh.import_private_key(private).export_public_key().split()
     except ValueError as error:
         raise SetupError(f"{key} can't be used as failoverd's SSH key: {error}") from None
-    values = [
-        ""
-        if file is None
-        else _read_file(local, str(file)).partition("\n")[0] or secrets.token_hex(16)
-        for file in passwords
-    ]
+    values = ["" if file is None else read_password(local, file) for file in passwords]
     return Secrets(private, f"{kind.decode()} {public.decode()} failoverd", *values)
+
+
+def read_password(local: Shell, file: Path) -> str:
+    """Return the password in the file, or a new one if there is none."""
+    return _read_file(local, str(file)).partition("\n")[0] or secrets.token_hex(16)
 
 
 def _read_file(local: Shell, file: str) -> str:

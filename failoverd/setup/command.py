@@ -18,11 +18,12 @@ from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Cluster, Daemon
 from failoverd.config.policy import USUAL_PASSWORD_FILE
-from failoverd.setup import auto_recovery, start_gate, steps
+from failoverd.setup import auto_recovery, health_responder, start_gate, steps
 from failoverd.setup.carry_out import (
     Record,
     carry_out,
     look_at,
+    read_password,
     read_secrets,
     take_back,
     what_is_left,
@@ -71,6 +72,8 @@ class Wanted:
     """Whether to write the settings for automatic recovery, or None if no flag was given."""
     start_gate: bool | None = None
     """Whether to install the start gate, or None if no flag was given."""
+    health_port: int | None = None
+    """The port on which each host answers health checks, or None to install no responder."""
 
     def say(self, text: str) -> None:
         """Print a message, on stderr if stdout is reserved for commands to paste."""
@@ -118,6 +121,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
         cluster = with_found(draft.cluster, servers)
         gates = start_gates(cluster, servers) if _should_gate(wanted, draft, servers) else []
         plan = [*_plan(cluster, local, servers), *(gate.step() for gate in gates)]
+        plan += _health_steps(wanted, local, gates)
         shells = {"": local, **{member.name: member.host.machine for member in servers}}
         pending = what_is_left(plan, shells)
         by_hand = [
@@ -229,7 +233,7 @@ def _discover_members(
     while True:
         for target in hosts[len(inspected) :]:
             wanted.say(f"Inspecting {target} ...")
-            inspected.append(look_at(logins.to(target), roles))
+            inspected.append(look_at(logins.to(target), [*roles, health_responder.ACCOUNT]))
         servers = members(choose_servers(inspected, wanted.data_dir, wanted.port))
         unlisted = not_named(servers)
         if unlisted and wanted.asks:
@@ -310,7 +314,7 @@ def _should_gate(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> boo
     if wanted.start_gate is not None:
         return wanted.start_gate
     is_in_use = any(member.host.has_start_gate for member in servers)
-    if is_in_use or wanted.auto_recovery or not (draft.exists and wanted.yes):
+    if is_in_use or wanted.auto_recovery or wanted.health_port or not (draft.exists and wanted.yes):
         return True
     wanted.say(
         "\nThe start gate is not installed, and --yes alone does not add it to an existing"
@@ -402,6 +406,21 @@ def _plan(cluster: Cluster, local: Shell, servers: Sequence[Member]) -> list[Ste
     plan.append(_known_hosts(str(cluster.ssh.host_keys), servers))
     plan += steps_of(cluster, servers, secrets)
     return plan
+
+
+def _health_steps(
+    wanted: Wanted, local: Shell, gates: Sequence[start_gate.StartGate]
+) -> list[Step]:
+    """Return the steps that install the health check responder, if it was requested."""
+    if wanted.health_port is None:
+        return []
+    file = wanted.file.with_name(health_responder.PASSWORD_FILE_NAME)
+    password = read_password(local, file)
+    title = f"{file}: the password for health checks"
+    return [
+        steps.new_file("", title, str(file), f"{password}\n", mode="400"),
+        *health_responder.responder_steps(gates, wanted.health_port, password, file),
+    ]
 
 
 def _known_hosts(path: str, servers: Sequence[Member]) -> Step:

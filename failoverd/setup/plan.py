@@ -161,15 +161,15 @@ def start_gates(cluster: Cluster, members: Sequence[Member]) -> list[StartGate]:
 def _roles(cluster: Cluster, primary: Member, secrets: Secrets) -> Iterator[Step]:
     if secrets.password:
         user = cluster.sql.user
-        secret = _password_verifier(primary, user, secrets.password, "password")
+        secret = password_verifier(primary, user, secrets.password, "password")
         yield steps.monitoring_role(primary, user, secret)
     if secrets.replication_password:
         user = cluster.replication.user
-        secret = _password_verifier(primary, user, secrets.replication_password, "replication")
+        secret = password_verifier(primary, user, secrets.replication_password, "replication")
         yield steps.replication_role(primary, user, secret)
 
 
-def _password_verifier(primary: Member, user: str, password: str, file: str) -> str:
+def password_verifier(primary: Member, user: str, password: str, file: str) -> str:
     """Return the password's SCRAM verifier. Raises SetupError if the role's password differs."""
     stored = primary.server.sql["passwords"].get(user, "")
     if not stored:

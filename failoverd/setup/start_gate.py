@@ -56,6 +56,10 @@ class StartGate:
         return f"{shlex.join([*self._command, self.member.server.data_dir])} || exit"
 
     @property
+    def drop_in(self) -> str:
+        return f"/etc/systemd/system/{self.unit}.service.d/{SCRIPT_NAME}.conf"
+
+    @property
     def drop_in_text(self) -> str:
         server = self.member.server
         state_dir = self.postgres.host_state_dir or f"{server.home}/.failoverd"
@@ -67,11 +71,10 @@ class StartGate:
 
     def step(self) -> Step:
         server, script = self.member.server, start_gate()
-        drop_in = f"/etc/systemd/system/{self.unit}.service.d/{SCRIPT_NAME}.conf"
         arguments = {
             "owner": server.owner, "path": self.path, "sum": checksum(script), "content": script,
             "data_dir": server.data_dir, "state_dir": self.postgres.host_state_dir,
-            "unit": self.unit, "drop_in": drop_in if self.unit else "",
+            "unit": self.unit, "drop_in": self.drop_in if self.unit else "",
             "drop_in_text": self.drop_in_text,
         }  # fmt: skip
         to_paste = [
@@ -83,7 +86,8 @@ class StartGate:
             to_paste[-1] += " &&"
             to_paste += [
                 f"printf '%s\\n' {shlex.quote(self.drop_in_text)} |",
-                f"install -D -m 644 /dev/stdin {shlex.quote(drop_in)} && systemctl daemon-reload",
+                f"install -D -m 644 /dev/stdin {shlex.quote(self.drop_in)}"
+                " && systemctl daemon-reload",
             ]
         caller = f"a drop-in for {self.unit}" if self.unit else "a line in your start script"
         return Step(

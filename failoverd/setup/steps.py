@@ -50,7 +50,7 @@ class Step:
     @property
     def look(self) -> str:
         """Return a script that exits with DONE or TO_DO. Any other status is an error."""
-        return f"{self._text('content', 'statements')}is_done || exit {TO_DO}\n"
+        return f"{self._text('content', 'statements', 'secret')}is_done || exit {TO_DO}\n"
 
     @property
     def act(self) -> str:
@@ -60,7 +60,7 @@ class Step:
     def take_back(self) -> str:
         """Return the undo script, which exits with TO_DO if the change was modified since."""
         if self.undoes_partly:
-            return f"set -e\n{self._text('content')}take_back\n"
+            return f"set -e\n{self._text('content', 'secret')}take_back\n"
         return f"{self.look}set -e\ntake_back\n"
 
     @property
@@ -122,7 +122,7 @@ def _sql(member: Member, title: str, query: str, statements: str, opposite: str 
     )  # fmt: skip
 
 
-def _role(
+def role(
     primary: Member, user: str, title: str, secret: str, query: str, grants: str, revokes: str
 ) -> Step:
     """Return a step that creates or updates a role. `secret` is its SCRAM verifier."""
@@ -148,7 +148,7 @@ def _role(
 def monitoring_role(primary: Member, user: str, secret: str) -> Step:
     name, promote = sql_literal(user), "pg_catalog.pg_promote(boolean, integer)"
     exists = user in primary.server.sql["passwords"]
-    return _role(
+    return role(
         primary, user, "which watches (no superuser)", secret,
         f"pg_has_role({name}, 'pg_monitor', 'member')"
         f" and has_function_privilege({name}, '{promote}', 'execute')",
@@ -159,7 +159,7 @@ def monitoring_role(primary: Member, user: str, secret: str) -> Step:
 
 def replication_role(primary: Member, user: str, secret: str) -> Step:
     exists = user in primary.server.sql["passwords"]
-    return _role(
+    return role(
         primary, user, "by which an old primary comes back as a standby", secret,
         f"has_function_privilege({sql_literal(user)}, 'pg_catalog.{OF_PG_REWIND[-1]}', 'execute')",
         replication_grants(user, password=secret, exists=exists),

@@ -376,7 +376,7 @@ class FailoverdSite(Site):
         site.wait_until_protected()
         return site
 
-    def run_setup(self) -> None:
+    def run_setup(self, *options: str) -> None:
         """Run `failoverd setup` as root on a monitor that has only root's own SSH login."""
         _compile_failoverd()
         script = "umask 077; mkdir -p /root/.ssh; cat >/root/.ssh/$0"
@@ -390,7 +390,14 @@ class FailoverdSite(Site):
         self.monitor.run(["sh", "-ec", script, "config"], input=aliases)
         names = [server.name for server in self.servers]
         result = self.monitor.failoverd(
-            "setup", "--yes", "--applications", "direct", *names, check=False, timeout_s=300
+            "setup",
+            "--yes",
+            "--applications",
+            "direct",
+            *options,
+            *names,
+            check=False,
+            timeout_s=300,
         )
         self.setup_output = result.stdout + result.stderr
         (self.lab.directory / "setup.txt").write_text(self.setup_output)

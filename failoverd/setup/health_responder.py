@@ -1,0 +1,162 @@
+"""Builds the steps that install the health check responder (docs/load-balancers.md).
+
+The responder is health_responder.sh, which systemd starts for each connection. It runs as its own
+system user, and queries PostgreSQL with its own role, which can only read statistics.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path, PurePosixPath
+
+from failoverd.setup import steps
+from failoverd.setup.findings import Member, replicates_from
+from failoverd.setup.hosts import SetupError
+from failoverd.setup.plan import password_verifier
+from failoverd.setup.start_gate import StartGate
+from failoverd.setup.steps import Step, checksum
+from failoverd.text import hba_rule
+
+ACCOUNT = "failoverd_health"
+"""The name of both the system user and the role, so that peer authentication maps them."""
+
+PASSWORD_FILE_NAME = "health"  # noqa: S105
+"""The file with the role's password, next to the configuration."""
+
+HOST_FOLDER = "/etc/failoverd-health"
+MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE = 16, 8
+
+SOCKET = """\
+[Unit]
+Description=Health checks of PostgreSQL for load balancers
+
+[Socket]
+ListenStream={address}
+FreeBind=yes
+Accept=yes
+DeferAcceptSec=3
+MaxConnections={total}
+MaxConnectionsPerSource={per_source}
+# A flood of requests would otherwise stop the socket until someone restarts it.
+TriggerLimitIntervalSec=0
+
+[Install]
+WantedBy=sockets.target"""
+
+SERVICE = """\
+[Unit]
+Description=Health check of PostgreSQL
+CollectMode=inactive-or-failed
+
+[Service]
+ExecStart=-{path}
+User={account}
+StandardInput=socket
+StandardError=null
+RuntimeMaxSec=6
+KillSignal=SIGKILL
+LogLevelMax=notice
+NoNewPrivileges=yes
+CapabilityBoundingSet=
+LimitFSIZE=0
+LimitNPROC=256"""
+
+
+def responder_program(variables: Mapping[str, str]) -> str:
+    """Return the responder with its settings. The script's header lists the variables."""
+    settings = "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items())
+    return f"#!/bin/sh\n{settings}\n{Path(__file__).with_suffix('.sh').read_text()}"
+
+
+def role_statements(secret: str | None, *, exists: bool) -> str:
+    """Return one transaction that sets up the responder's role. `secret` is a SCRAM verifier."""
+    password = "" if secret is None else f" PASSWORD '{secret}'"
+    return (
+        f"BEGIN;\n{'ALTER' if exists else 'CREATE'} ROLE {ACCOUNT} LOGIN"
+        f" CONNECTION LIMIT {MAX_CONNECTIONS}{password};\n"
+        f"GRANT pg_read_all_stats TO {ACCOUNT};\nCOMMIT;"
+    )
+
+
+def responder_steps(
+    gates: Sequence[StartGate], port: int, password: str, password_file: Path
+) -> Iterator[Step]:
+    """Yield the steps for all hosts. `gates` has the primary first.
+
+    Raises SetupError if a host cannot run the responder.
+    """
+    members = [gate.member for gate in gates]
+    for gate in gates:
+        if not gate.unit or gate.postgres.start_command:
+            raise SetupError(
+                f"--health-port requires that a systemd unit starts PostgreSQL on"
+                f" {gate.member.name}. Name that unit in postgres.service, or let the daemon serve"
+                " the checks (docs/load-balancers.md). Nothing was changed."
+            )
+    yield _role(members[0], password)
+    for gate in gates:
+        yield _access_rules(gate.member, members)
+        yield _with_password(_responder(gate, port), password, password_file)
+
+
+def _role(primary: Member, password: str) -> Step:
+    secret = password_verifier(primary, ACCOUNT, password, PASSWORD_FILE_NAME)
+    return steps.role(
+        primary, ACCOUNT, "which answers health checks (it can only read statistics)", secret,
+        f"pg_has_role('{ACCOUNT}', 'pg_read_all_stats', 'member')",
+        role_statements(secret, exists=ACCOUNT in primary.server.sql["passwords"]), "",
+    )  # fmt: skip
+
+
+def _access_rules(member: Member, members: Sequence[Member]) -> Step:
+    """Return the step that admits the local responder, and those of this node's future standbys.
+
+    The node's own addresses are included, because a rejoining node copies the primary's file.
+    """
+    addresses = sorted({address for node in members for address in replicates_from(node, members)})
+    rules = [
+        f"local postgres {ACCOUNT} peer",
+        *(hba_rule("postgres", ACCOUNT, a) for a in addresses),
+    ]
+    step = steps.access_rules(member, rules)
+    return replace(step, arguments={**step.arguments, "from": "the health check port"})
+
+
+def _responder(gate: StartGate, port: int) -> Step:
+    member, server = gate.member, gate.member.server
+    host = member.host.machine.own_address
+    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    path = str(PurePosixPath(gate.path).with_name("failoverd-health"))
+    variables = {
+        "bin_dir": server.bin_dir, "socket_dir": server.socket_dir, "port": str(server.port),
+        "passfile": f"{HOST_FOLDER}/pgpass", "drain_file": f"{HOST_FOLDER}/noloadbalance",
+    }  # fmt: skip
+    program = responder_program(
+        {**variables, "role": ACCOUNT, "unit": f"{gate.unit}.service", "gate_file": gate.drop_in}
+    )
+    limits = {"total": MAX_CONNECTIONS, "per_source": MAX_CONNECTIONS_PER_SOURCE}
+    arguments = {
+        **variables, "account": ACCOUNT, "address": address,
+        "path": path, "sum": checksum(program), "content": program,
+        "socket_text": SOCKET.format(address=address, **limits),
+        "service_text": SERVICE.format(path=path, account=ACCOUNT),
+        "starts": "" if "patroni" in member.host.managers else "yes",
+    }  # fmt: skip
+    title = f"{path}: the health check responder, with its user {ACCOUNT} and its socket unit"
+    return Step(
+        member.name, title, "health_responder", arguments, needs_root=True, undoes_partly=True
+    )
+
+
+def _with_password(step: Step, password: str, password_file: Path) -> Step:
+    """Add the line for the host's password file. The commands to paste read it from a copy."""
+    prefix = f"*:*:postgres:{ACCOUNT}:"
+    line = prefix + password.replace("\\", "\\\\").replace(":", "\\:")
+    to_paste = (
+        f"# First, copy {password_file} from failoverd's host to the current directory.\n(\n"
+        f"secret='{prefix}'$(sed 's/[\\\\:]/\\\\&/g; q' {password_file.name}) || exit\n{step.act})"
+    )
+    arguments = {**step.arguments, "secret": line, "password_sum": checksum(f"{line}\n")}
+    return replace(step, arguments=arguments, instead=to_paste)

@@ -1,0 +1,68 @@
+# Installs the responder's user, program, password and units. If $starts is empty, the socket is only
+# enabled, because Patroni still holds the port.
+units=/etc/systemd/system socket=failoverd-health.socket
+account_comment='failoverd health checks'
+
+has_text() { [ "$(cat "$1" 2>/dev/null)" = "$2" ]; }
+as_account() { setpriv --reuid="$(id -u "$account")" --regid="$(id -g "$account")" --clear-groups -- "$@"; }
+
+is_done() {
+	printf '%s\n' "$sum  $path" "$password_sum  $passfile" | sha256sum -c --status 2>/dev/null &&
+		has_text "$units/$socket" "$socket_text" && has_text "$units/failoverd-health@.service" "$service_text" &&
+		systemctl is-enabled --quiet "$socket" && { [ -z "$starts" ] || systemctl is-active --quiet "$socket"; }
+}
+
+# install_file PATH MODE OWNER: write standard input to the file atomically.
+install_file() {
+	(umask 022 && mkdir -p "${1%/*}" && umask 077 && cat >"$1.new")
+	chown "$3" "$1.new"
+	chmod "$2" "$1.new"
+	mv "$1.new" "$1"
+	! command -v restorecon >/dev/null || restorecon "$1"
+}
+
+give_up() {
+	echo "$1" >&2
+	exit 1
+}
+
+# The role may take a moment to reach a standby.
+check_access() {
+	as_account test -r /proc/1/cgroup ||
+		give_up "/proc is mounted with hidepid, so $account cannot see which unit runs PostgreSQL"
+	attempts=50
+	until error=$(as_account "$bin_dir/psql" -Xw -h "$socket_dir" -p "$port" -U "$account" -d postgres -c '' 2>&1 </dev/null); do
+		[ "$((attempts -= 1))" -gt 0 ] || give_up "$account cannot connect to PostgreSQL: $error"
+		sleep 0.2
+	done
+}
+
+install_all() {
+	check_access
+	printf '%s\n' "$secret" | install_file "$passfile" 400 "$account"
+	printf '%s' "$content" | install_file "$path" 755 root
+	printf '%s\n' "$service_text" | install_file "$units/failoverd-health@.service" 644 root
+	printf '%s\n' "$socket_text" | install_file "$units/$socket" 644 root
+	systemctl daemon-reload
+	systemctl enable --quiet "$socket"
+	[ -z "$starts" ] || systemctl restart "$socket" 2>/dev/null ||
+		give_up "cannot listen on $address. Is the port in use? See: journalctl -u $socket"
+}
+
+# A failed step is not recorded for --undo, so a first installation that fails removes itself.
+act() {
+	[ -e "$path" ] || trap take_back EXIT
+	id "$account" >/dev/null 2>&1 ||
+		useradd --system --no-create-home --home-dir / --shell /sbin/nologin --comment "$account_comment" "$account"
+	install_all
+	trap - EXIT
+}
+
+take_back() {
+	[ ! -e "$units/$socket" ] || systemctl disable --quiet --now "$socket"
+	systemctl stop 'failoverd-health@*.service'
+	rm -f "$units/$socket" "$units/failoverd-health@.service" "$path" "$passfile" "$drain_file"
+	rmdir "${passfile%/*}" 2>/dev/null || :
+	systemctl daemon-reload
+	[ "$(getent passwd "$account" | cut -d : -f 5)" != "$account_comment" ] || userdel "$account"
+}

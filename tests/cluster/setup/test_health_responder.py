@@ -1,0 +1,98 @@
+"""The host's health check responder, against real servers and with its unprivileged role."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from failoverd.demo import postgres
+from failoverd.setup.health_responder import ACCOUNT, responder_program, role_statements
+from tests.cluster.harness import servers
+from tests.support.health_checks import request, status_of
+
+PATHS = ("/primary", "/replica", "/read-only", "/sync", "/async", "/read-only-sync", "/health")
+OWN_GROUP = Path("/proc/self/cgroup").read_text().splitlines()[-1].rpartition("/")[2]
+"""The servers of a test run in its control group, which stands in for their unit."""
+
+
+def answer(server, path, **variables):
+    """Return the status and the reason."""
+    program = responder_program({
+        "bin_dir": str(server.binaries.directory), "socket_dir": "127.0.0.1",
+        "port": str(server.port), "role": ACCOUNT, "passfile": "/nonexistent", "unit": OWN_GROUP,
+        "gate_file": __file__, "drain_file": "/nonexistent", **variables,
+    })  # fmt: skip
+    result = subprocess.run(
+        ["sh", "-c", program], input=request(path), capture_output=True, timeout=30, check=True
+    )
+    assert result.stderr == b""
+    return status_of(result.stdout), json.loads(result.stdout.partition(b"\r\n\r\n")[2])["reason"]
+
+
+def passed(server, **variables):
+    return {path for path in PATHS if answer(server, path, **variables)[0] == 200}
+
+
+def wait_for_status(server, path, status):
+    servers.wait_until(lambda: answer(server, path)[0] == status, f"{path} answers {status}")
+
+
+@pytest.fixture
+def primary(primary):
+    postgres.sql(primary, role_statements(None, exists=False))
+    return primary
+
+
+def test_checks_follow_the_role_of_each_server(primary, standby):
+    assert passed(primary) == {"/primary", "/read-only", "/read-only-sync", "/health"}
+    assert passed(standby) == {"/replica", "/read-only", "/async", "/health"}
+    assert passed(standby, drain_file=__file__) == {"/health"}
+    postgres.sql(
+        primary, "alter system set synchronous_standby_names = '*'; select pg_reload_conf()"
+    )
+    wait_for_status(standby, "/sync?lag=1GB", 200)
+    assert passed(standby) == {"/replica", "/read-only", "/sync", "/read-only-sync", "/health"}
+    postgres.kill(primary)
+    assert passed(primary) == set()
+    wait_for_status(standby, "/replica?lag=1GB", 503)
+    assert passed(standby) == {"/replica", "/read-only", "/health"}
+    postgres.sql(standby, "select pg_promote()")
+    assert answer(standby, "/primary") == (200, "")
+
+
+def test_primary_that_may_have_bypassed_the_start_gate_is_not_reported(primary):
+    assert passed(primary, gate_file="/nonexistent") == {"/health"}
+    assert passed(primary, unit="postgresql-other.service") == {"/health"}
+
+
+def test_fenced_primary_that_starts_in_recovery_serves_no_reads(primary):
+    postgres.stop(primary)
+    (primary.data_dir / "standby.signal").touch()
+    postgres.start(primary)
+    assert passed(primary) == {"/health"}
+
+
+def test_lag_limits_fail_while_replay_is_behind_and_pass_on_an_idle_primary(primary, standby):
+    postgres.sql(standby, "select pg_wal_replay_pause()")
+    postgres.sql(primary, "create table t as select generate_series(1, 50000)")
+    wait_for_status(standby, "/replica?lag=1MB", 503)
+    wait_for_status(standby, "/replica?lag=300ms", 503)
+    assert answer(standby, "/replica?lag=1GB") == answer(standby, "/replica") == (200, "")
+    postgres.sql(standby, "select pg_wal_replay_resume()")
+    wait_for_status(standby, "/replica?lag=0", 200)
+    idle = "select now() - pg_last_xact_replay_timestamp() > '1s'"
+    servers.wait_until(lambda: postgres.sql(standby, idle) == "t", "the last commit is old")
+    assert answer(standby, "/replica?lag=300ms") == (200, "")
+
+
+def test_stalled_stream_is_not_mistaken_for_an_idle_primary(primary, standby):
+    wait_for_status(standby, "/replica?lag=300ms", 200)
+    os.kill(int(postgres.sql(primary, "select pid from pg_stat_replication")), signal.SIGSTOP)
+    postgres.sql(primary, "create table t ()")
+    wait_for_status(standby, "/replica?lag=300ms", 503)
+    assert answer(standby, "/replica?lag=300ms")[1].endswith(" ms")
