@@ -173,7 +173,19 @@ def _seconds(body: dict[str, Any]) -> float | None:
 
 
 def _failover(by: str, body: dict[str, Any]) -> events.OperatorFailover:
-    return events.OperatorFailover(Trigger.COMMAND, by, _candidate(body), _accepted_loss(body))
+    reason = body["reason"] if _overrules_synchronous(body) else ""
+    return events.OperatorFailover(
+        Trigger.COMMAND, by, _candidate(body), _accepted_loss(body), reason
+    )
+
+
+def _overrules_synchronous(body: dict[str, Any]) -> bool:
+    overrules, reason = body.get("overrule_synchronous", False), body.get("reason")
+    if not isinstance(overrules, bool):
+        raise ValueError("overrule_synchronous: expected true or false")  # noqa: TRY004
+    if overrules and not (isinstance(reason, str) and reason.strip()):
+        raise ValueError("overrule_synchronous needs a reason")
+    return overrules
 
 
 def _candidate(body: dict[str, Any]) -> NodeName | None:
@@ -220,7 +232,9 @@ def _fenced(by: str, body: dict[str, Any]) -> Command:
     now, expected = clock.now(), "a Unix time in the past"
     off_since = _number(body, "off_since", now.wall - LONGEST_S, now.wall, expected)
     at = None if off_since is None else Instant(now.monotonic - (now.wall - off_since))
-    return events.OperatorVouches(by, NodeName(node), reason, _accepted_loss(body), at)
+    return events.OperatorVouches(
+        by, NodeName(node), reason, _accepted_loss(body), at, _overrules_synchronous(body)
+    )
 
 
 def _switchover(by: str, body: dict[str, Any]) -> events.OperatorSwitchover:

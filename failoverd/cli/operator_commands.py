@@ -89,6 +89,21 @@ def result(after: Status) -> str:
     return str((after.get("headline") or [after["sentence"]])[0])
 
 
+overrule_option = click.option(
+    "--overrule-synchronous",
+    is_flag=True,
+    help="Promote a standby even if it may lack synchronously replicated commits. Needs --reason.",
+)
+
+
+def _overrule_fields(reason: str | None) -> dict[str, Any]:
+    """Return the request fields for --overrule-synchronous, after warning about its effect."""
+    if reason is None or not reason.strip(". "):
+        fail("--overrule-synchronous needs a --reason that says why, in your own words", EXIT_USAGE)
+    click.echo("The synchronous guarantee will be overruled: acknowledged commits may be lost.")
+    return {"overrule_synchronous": True, "reason": reason}
+
+
 @click.command("confirm-fenced")
 @click.argument("node")
 @click.option("--reason", required=True, help="Why you are sure that NODE cannot accept writes.")
@@ -96,11 +111,18 @@ def result(after: Status) -> str:
     "--accept-loss", help="WAL loss to accept, such as 64MB. failoverd status shows the amount."
 )
 @click.option("--off-since", help="When NODE went down, if known: 03:12 or 2026-05-01T03:12.")
+@overrule_option
 @follows(120.0)
 @yes_option
 @click.pass_obj
 def confirm_fenced(
-    obj: Context, node: str, *, reason: str, accept_loss: str | None, off_since: str | None
+    obj: Context,
+    node: str,
+    *,
+    reason: str,
+    accept_loss: str | None,
+    off_since: str | None,
+    overrule_synchronous: bool,
 ) -> None:
     """Confirm that NODE is off and will stay off, when failoverd cannot verify that."""
     body: dict[str, Any] = {"node": node, "reason": reason}
@@ -108,6 +130,8 @@ def confirm_fenced(
         body["accept_loss_bytes"] = _bytes_of(accept_loss)
     if off_since is not None:
         body["off_since"] = _past_seconds(off_since)
+    if overrule_synchronous:
+        body |= _overrule_fields(reason)
     click.echo(
         f"If {node} still accepts writes, there will be two primaries and data will be lost.\n"
         f"Reason to be recorded: {reason}"
@@ -225,14 +249,26 @@ def adopt(obj: Context, node: str) -> None:
 @click.command()
 @click.option("--to", help="Standby to promote.")
 @click.option("--accept-loss", help="Raise max_data_loss for this failover, such as 64MB.")
+@overrule_option
+@click.option("--reason", help="Why the synchronous guarantee is overruled.")
 @click.option("--dry-run", is_flag=True, help="Show each step and command without running it.")
 @follows(120.0)
 @yes_option
 @click.pass_obj
-def failover(obj: Context, *, to: str | None, accept_loss: str | None, dry_run: bool) -> None:
+def failover(
+    obj: Context,
+    *,
+    to: str | None,
+    accept_loss: str | None,
+    overrule_synchronous: bool,
+    reason: str | None,
+    dry_run: bool,
+) -> None:
     """Promote a standby now, even if the primary is down."""
     accepted = _bytes_of(accept_loss)
     body: dict[str, Any] = {"to": to, "accept_loss_bytes": accepted}
+    if overrule_synchronous:
+        body |= _overrule_fields(reason)
     before, old = obj.with_primary()
     _say_what_would_be_done(before, to)
     if dry_run:

@@ -396,6 +396,8 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
             stopped_until = stopped_long_enough_at(machine.memory, policy)
             if stopped_until is not None and stopped_until > now.monotonic:
                 deadlines.append(stopped_until)
+        case states.Fencing(confirmed=proof) if proof is not None:
+            deadlines.append(now.monotonic)
         case states.Settling(until=until):
             deadlines.append(until)
         case states.Blocked(retry_at=at) as state if not needs_newer_look(state, machine, now):

@@ -216,6 +216,10 @@ def fencing(
         if machine.promoted_by_others:
             return Starting()
         return after_preparation(state, machine, event, policy)
+    if state.confirmed is not None:
+        if is_valid(state.confirmed, state, machine, now):
+            return after_proof(state, state.confirmed, machine, policy)
+        return replace(state, confirmed=None, attempt=state.attempt + 1)
     match event:
         case Replied(effect=effects.Retire(node=node), result=result):
             return after_retirement(state, node, result, now)
@@ -235,24 +239,30 @@ def fencing(
             # The primary was healthy when it was told to stop, so restart it even without a proof.
             return Reverting(state.primary, True, None, failed.evidence.sentence)
         case Replied(effect=effects.Fence(), result=results.EffectFailed() as failed):
-            stale_epoch = failed.reason == results.STALE_EPOCH
-            # Allow salvage again: by the time the node can be fenced, its disk may be readable too.
-            state = replace(state, incident=replace(state.incident, not_salvaged=()))
-            retry = replace(state, attempt=state.attempt + 1, refused_by_epoch=stale_epoch)
-            by_operator = state.incident.trigger is not Trigger.AUTOMATIC
-            if stale_epoch and by_operator and not machine.promotion_requested:
-                # A failover ordered by an operator retries with a higher epoch. An automatic one
-                # must not, because another daemon may have taken over in the meantime.
-                retry = replace(retry, incident=replace(state.incident, epoch=machine.next_epoch))
-            why, reason = failed.evidence.sentence, BlockReason.NO_FENCE_PROOF
-            pending = block(reason, why, now, failed.advice, retry, state.attempt)
-            return replace(pending, diagnosis=machine.diagnosis)
+            return _after_failed_fence(state, failed, machine, now)
         case _ if state.retires is not None and machine.view.report(state.retires).writable:
             return replace(state, retires=None, attempt=state.attempt + 1)
         case _ if state.retires is not None and state.retires not in policy.nodes:
             return blocked_by_removed_node(state, machine, now, policy) or state
         case _:
             return state if not machine.promoted_by_others else Starting()
+
+
+def _after_failed_fence(
+    state: Fencing, failed: results.EffectFailed, machine: Machine, now: Now
+) -> Blocked:
+    stale_epoch = failed.reason == results.STALE_EPOCH
+    # Allow salvage again: by the time the node can be fenced, its disk may be readable too.
+    state = replace(state, incident=replace(state.incident, not_salvaged=()))
+    retry = replace(state, attempt=state.attempt + 1, refused_by_epoch=stale_epoch)
+    by_operator = state.incident.trigger is not Trigger.AUTOMATIC
+    if stale_epoch and by_operator and not machine.promotion_requested:
+        # A failover ordered by an operator retries with a higher epoch. An automatic one
+        # must not, because another daemon may have taken over in the meantime.
+        retry = replace(retry, incident=replace(state.incident, epoch=machine.next_epoch))
+    why, reason = failed.evidence.sentence, BlockReason.NO_FENCE_PROOF
+    pending = block(reason, why, now, failed.advice, retry, state.attempt)
+    return replace(pending, diagnosis=machine.diagnosis)
 
 
 def electing(

@@ -194,6 +194,8 @@ def fencing_effects(
 ) -> tuple[effects.Effect, ...]:
     """Return the fence and the effects that can run concurrently with it."""
     unread = tuple(detach_effect(n, machine) for n in state.standbys if n not in machine.saved)
+    if state.confirmed is not None:
+        return ()
     if state.preparation is states.Preparation.CHECKPOINT:
         return (effects.Checkpoint(state.primary, machine.epoch), *unread)
     if state.preparation is states.Preparation.PAUSE:

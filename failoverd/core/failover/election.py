@@ -256,6 +256,8 @@ class ElectionTerms:
     """How much longer the old primary may write, if it is yet to be powered off."""
     unseen_accepted: bool = False
     """Whether the writes since the last contact were judged before the host was powered off."""
+    synchronous_overruled: bool = False
+    """Whether an operator has waived the synchronous guarantee."""
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
@@ -319,6 +321,8 @@ def _judge_loss(
     refusals = [guarantee.refusal(frozen_position) for guarantee in guarantees]
     refusal = next((refusal for refusal in refusals if refusal is not None), None)
     promise = memory.promise
+    if refusal is not None and terms.synchronous_overruled:
+        return replace(loss, sentence=f"{loss.sentence}; {OVERRULED}"), reason
     if promise is not None and promise.void:
         loss = replace(loss, sentence=f"{loss.sentence}; {LOWERED}")
         reason = None if reason is None else f"{reason}; {LOWERED}"
@@ -332,6 +336,7 @@ def _judge_loss(
 
 ACKNOWLEDGED_ARE_SAFE = "no acknowledged commit is lost, thanks to synchronous replication"
 NOT_KNOWN = "the amount of data lost is unknown"
+OVERRULED = "acknowledged commits may be missing, since the synchronous guarantee was overruled"
 LOWERED = "acknowledged commits may be missing, since commits did not wait for enough standbys"
 
 

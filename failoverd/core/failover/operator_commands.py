@@ -1,8 +1,8 @@
 """Validate and apply operator commands.
 
-A manual failover skips the threshold, the cooldown and the mode. It never skips the fence proof,
-the identity check or the synchronous guarantee. It exceeds `max_data_loss` only if the command
-accepts that loss.
+A manual failover skips the threshold, the cooldown and the mode. It never skips the fence proof or
+the identity check. It exceeds `max_data_loss` only if the command accepts that loss, and waives the
+synchronous guarantee only if the command overrules it and gives a reason.
 
 An operator can confirm that an unreachable old primary is off. Such a primary may have kept
 committing, so the estimated loss grows until there is evidence that it stopped writing; here, that
@@ -33,6 +33,7 @@ from failoverd.core.failover.election import Election, writes_until_loss
 from failoverd.core.failover.fence_proof import after_proof, fence_again, give_up_fence
 from failoverd.core.failover.preconditions import (
     incident_by_order,
+    new_incident,
     start_failover,
     trial_election,
     why_nobody_is_promoted,
@@ -41,6 +42,7 @@ from failoverd.core.failover.redirection import settling_until
 from failoverd.core.failover.switchover import no_such_node, refuse_switchover, start_switchover
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import events, results
+from failoverd.core.state.effects import StopMode
 from failoverd.core.state.jobs import Job, NodeJob, Scheduled
 from failoverd.core.state.machine import Machine, adopt_primary, mode_of
 from failoverd.core.state.recovery import RestartPhase
@@ -64,6 +66,8 @@ from failoverd.text import listed, shell_word, span, they, typed_size
 
 LEAST_SHOWN_BYTES = 16 << 20
 ANY_LOSS_BYTES = 1 << 62
+READING_S = 300.0
+"""How long a suggested `failoverd failover --accept-loss` stays valid while the estimate grows."""
 
 
 def size_to_accept(loss: WalLoss | None) -> int | None:
@@ -87,11 +91,13 @@ def confirmed_fence(
 ) -> tuple[FenceProof, Election]:
     """Return the fence proof that `confirm-fenced` provides, and the election based on it."""
     proof = _proof(machine, command)
-    election = _elect(machine, command.accept_loss_bytes, proof, policy)
+    election = _elect(machine, command, proof, policy)
     accepted, shown_since = command.accept_loss_bytes, machine.unproved_since
+    if shown_since is None and isinstance(machine.state, Blocked):
+        shown_since = machine.state.since
     if election.candidate or accepted is None or command.off_since or shown_since is None:
         return proof, election
-    earlier = _elect(machine, accepted, replace(proof, off_since=shown_since), policy)
+    earlier = _elect(machine, command, replace(proof, off_since=shown_since), policy)
     if earlier.position is None or accepted < (size_to_accept(earlier.loss) or 0):
         return proof, election
     until = max(shown_since, writes_until_loss(earlier.position, machine.memory, accepted))
@@ -102,12 +108,24 @@ def loss_by_confirming(
     machine: Machine, command: events.OperatorVouches, policy: Policy
 ) -> Election:
     """Return the election that `confirm-fenced` would produce if any loss were accepted."""
-    return _elect(machine, ANY_LOSS_BYTES, _proof(machine, command), policy)
+    any_loss = replace(command, accept_loss_bytes=ANY_LOSS_BYTES)
+    return _elect(machine, any_loss, _proof(machine, command), policy)
 
 
-def _elect(machine: Machine, accepted: int | None, proof: FenceProof, policy: Policy) -> Election:
-    assert machine.incident is not None
-    return trial_election(accept_loss(machine.incident, accepted), machine, policy, proof)
+def _elect(
+    machine: Machine, command: events.OperatorVouches, proof: FenceProof, policy: Policy
+) -> Election:
+    return trial_election(_confirmed_incident(machine, command), machine, policy, proof)
+
+
+def _confirmed_incident(machine: Machine, command: events.OperatorVouches) -> Incident:
+    """Return the current incident, or a new one, with what the confirmation accepts."""
+    incident = machine.incident or new_incident(
+        machine, events.Trigger.COMMAND, Diagnosis.UNREACHABLE, command.by
+    )
+    if command.overrule_synchronous:
+        incident = replace(incident, overrule_synchronous=command.reason)
+    return accept_loss(incident, command.accept_loss_bytes)
 
 
 def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
@@ -140,11 +158,15 @@ def as_command(command: events.Command) -> str:
     match command:
         case events.OperatorVouches(node=node, accept_loss_bytes=accepted, reason=reason):
             why = '"..."' if reason in ("", "...") else shell_word(reason)
-            options = f"{_accept_loss_option(accepted)} --reason {why}"
+            overrule = " --overrule-synchronous" if command.overrule_synchronous else ""
+            options = f"{_accept_loss_option(accepted)}{overrule} --reason {why}"
             return f"failoverd confirm-fenced {shell_word(node)}{options}"
         case events.OperatorFailover(to=to, accept_loss_bytes=accepted):
             target = "" if to is None else f" --to {shell_word(to)}"
-            return f"failoverd failover{target}{_accept_loss_option(accepted)}"
+            reason = command.overrule_synchronous
+            why = '"..."' if reason == "..." else shell_word(reason)
+            overrule = f" --overrule-synchronous --reason {why}" if reason else ""
+            return f"failoverd failover{target}{_accept_loss_option(accepted)}{overrule}"
         case events.OperatorAcknowledges():
             return "failoverd ack"
         case events.OperatorFences(node=node):
@@ -380,6 +402,14 @@ def loss_by_order(machine: Machine, command: events.OperatorFailover, policy: Po
     return trial_election(incident, machine, policy)
 
 
+def with_reading_time(loss: WalLoss | None, machine: Machine, policy: Policy) -> WalLoss | None:
+    """Add what an unreachable primary may write while the operator reads the suggested command."""
+    is_growing = machine.diagnosis is Diagnosis.UNREACHABLE and policy.max_unseen_writes_s is None
+    if loss is None or loss.proven or not is_growing:
+        return loss
+    return replace(loss, lost_bytes=loss.lost_bytes + int(machine.memory.peak_wal_rate * READING_S))
+
+
 def _refuse_failover_loss(
     machine: Machine, command: events.OperatorFailover, policy: Policy
 ) -> str | None:
@@ -388,7 +418,7 @@ def _refuse_failover_loss(
         obstacle = why_nobody_is_promoted(machine)
         return None if obstacle is None else obstacle[0]
     at_any_loss = loss_by_order(machine, command, policy)
-    size = size_to_accept(at_any_loss.loss)
+    size = size_to_accept(with_reading_time(at_any_loss.loss, machine, policy))
     if at_any_loss.candidate is None or size is None:
         return election.sentence
     accepting = as_command(replace(command, accept_loss_bytes=size))
@@ -403,7 +433,7 @@ def _refuse_confirmation(
         # The node counts as promoted. No other node may be promoted until it is known to be off.
         responds = machine.view.report(node).heard
         return f"{node} is responding, so it is not off" if responds else None
-    if _unproved_fence(machine) is None:
+    if _unproved_fence(machine) is None and not _is_blocked_before_fence(machine):
         return "no failover is waiting for a fence confirmation"
     if node != machine.memory.primary:
         return f"the failover needs a fence confirmation for {machine.memory.primary}, not {node}"
@@ -412,7 +442,15 @@ def _refuse_confirmation(
         return describe(node, diagnosis)
     if machine.promotion_requested:
         return None
+    if not machine.in_procedure and (obstacle := why_nobody_is_promoted(machine)) is not None:
+        return obstacle[0]
     return _refuse_time(machine, command) or _refuse_loss(machine, command, policy)
+
+
+def _is_blocked_before_fence(machine: Machine) -> bool:
+    """Return whether the primary is unreachable and its failover was refused before any fence."""
+    is_blocked = isinstance(machine.state, Blocked) and not machine.in_procedure
+    return is_blocked and machine.diagnosis is Diagnosis.UNREACHABLE
 
 
 def _unproved_fence(machine: Machine) -> Fencing | None:
@@ -592,14 +630,13 @@ def _confirm_fence(
         guarded = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch))
         after = _give_up_requested(machine, node, now, policy)
         return guarded.without_request(node).without_position(node), after
-    fencing = _unproved_fence(machine)
-    assert fencing is not None
-    proof, _ = confirmed_fence(machine, command, policy)
-    after = after_proof(fencing, replace(proof, proved_at=now.monotonic), machine, policy)
-    if command.accept_loss_bytes is not None and machine.incident is not None:
-        incident = accept_loss(machine.incident, command.accept_loss_bytes)
-        machine = replace(machine, incident=incident)
-    return machine, after
+    proof = replace(confirmed_fence(machine, command, policy)[0], proved_at=now.monotonic)
+    fencing, incident = _unproved_fence(machine), _confirmed_incident(machine, command)
+    if fencing is not None:
+        return replace(machine, incident=incident), after_proof(fencing, proof, machine, policy)
+    why = describe(node, Diagnosis.UNREACHABLE)
+    fencing = Fencing(incident, node, StopMode.IMMEDIATE, machine.standbys(policy), why)
+    return machine, replace(fencing, confirmed=replace(proof, epoch=incident.epoch))
 
 
 def _give_up_requested(machine: Machine, node: NodeName, now: Now, policy: Policy) -> State:

@@ -53,9 +53,10 @@ def incident_by_order(machine: Machine, command: Order, policy: Policy) -> Incid
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if isinstance(command, OperatorSwitchover):
         return new_incident(machine, Trigger.SWITCHOVER, diagnosis, command.by, command.to)
-    return new_incident(
+    incident = new_incident(
         machine, command.trigger, diagnosis, command.by, command.to, command.accept_loss_bytes
     )
+    return replace(incident, overrule_synchronous=command.overrule_synchronous)
 
 
 def start_failover(
@@ -242,6 +243,7 @@ def election_terms(
         wanted=incident.wanted if incident.wanted not in incident.given_up else None,
         loss_accepted=accepted is not None,
         given_up=incident.given_up,
+        synchronous_overruled=bool(incident.overrule_synchronous),
     )
 
 

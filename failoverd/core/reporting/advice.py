@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, FailsOver
+from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
 from failoverd.core.failover.operator_commands import (
@@ -22,6 +22,7 @@ from failoverd.core.failover.operator_commands import (
     loss_by_confirming,
     loss_by_order,
     size_to_accept,
+    with_reading_time,
 )
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
 from failoverd.core.policy import Choice, Policy
@@ -209,6 +210,8 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
         if machine.primary_report.host.look.ok and command_refusal(machine, old, policy) is None:
             return f"{as_command(old)}, which loses nothing; or: {command}"
     untouched = state.returns_to is None and not machine.frozen_elsewhere
+    if untouched and isinstance(event, events.OperatorVouches):
+        return f"make sure that {event.node} is off and stays off, then: {command}"
     if untouched or not command or not state.advice:
         return command or state.advice
     confirms = isinstance(event, events.OperatorVouches)
@@ -222,7 +225,9 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
 def _commands(state: Blocked, machine: Machine, policy: Policy) -> Iterator[events.Command]:
     """Yield the commands that might unblock the failover, best first. Some may be refused."""
     match state:
-        case Blocked(reason=BlockReason.COOLDOWN | BlockReason.TOO_MANY_FAILOVERS):
+        case Blocked(reason=BlockReason.COOLDOWN | BlockReason.TOO_MANY_FAILOVERS) if (
+            not _needs_confirmation(machine, policy)
+        ):
             yield events.OperatorAcknowledges("")
         case Blocked(reason=BlockReason.SPLIT_BRAIN):
             for stale, newest in sorted(stale_writers(machine).items()):
@@ -244,11 +249,10 @@ def _during_failover(machine: Machine, policy: Policy) -> Iterator[events.Comman
     primary = machine.memory.primary
     if primary is None:
         return
-    confirmation = events.OperatorVouches("", primary, "...")
-    if not machine.promotion_requested:
-        size = size_to_accept(loss_by_confirming(machine, confirmation, policy).loss)
-        confirmation = replace(confirmation, accept_loss_bytes=size)
-    yield confirmation
+    if machine.promotion_requested:
+        yield events.OperatorVouches("", primary, "...")
+    else:
+        yield from _confirmations(primary, machine, policy)
     for node in sorted(machine.promotion_requested):
         yield events.OperatorVouches("", node, "...")
         yield events.OperatorFences("", node)
@@ -266,13 +270,43 @@ def _before_failover(machine: Machine, policy: Policy) -> Iterator[events.Comman
     for node in sorted(machine.memory.maintenance):
         if _could_take_over(machine, node, policy):
             yield events.OperatorMaintains("", node, None)
-    failover = events.OperatorFailover(events.Trigger.COMMAND, "")
-    loss = loss_by_order(machine, failover, policy).loss
+    if _needs_confirmation(machine, policy):
+        yield from _confirmations(machine.memory.primary, machine, policy)
+        return
+    yield from _failovers(machine, policy, overrule="")
+    if machine.primary_report.host.look.ok:
+        yield events.OperatorUnfences("", machine.memory.primary)
+    yield from _failovers(machine, policy, overrule="...")
+
+
+def _failovers(machine: Machine, policy: Policy, *, overrule: str) -> Iterator[events.Command]:
+    """Yield a manual failover without an accepted loss if that may suffice, and then with one."""
+    failover = events.OperatorFailover(events.Trigger.COMMAND, "", overrule_synchronous=overrule)
+    loss = with_reading_time(loss_by_order(machine, failover, policy).loss, machine, policy)
     if loss is None or loss.lost_bytes <= policy.max_data_loss_bytes:
         yield failover
     yield replace(failover, accept_loss_bytes=size_to_accept(loss))
-    if machine.primary_report.host.look.ok:
-        yield events.OperatorUnfences("", machine.memory.primary)
+
+
+def _confirmations(node: NodeName, machine: Machine, policy: Policy) -> Iterator[events.Command]:
+    """Yield a fence confirmation that keeps the synchronous guarantee, then one that waives it."""
+    for overrule in (False, True):
+        confirmation = events.OperatorVouches("", node, "...", overrule_synchronous=overrule)
+        size = size_to_accept(loss_by_confirming(machine, confirmation, policy).loss)
+        yield replace(confirmation, accept_loss_bytes=size)
+
+
+def _needs_confirmation(machine: Machine, policy: Policy) -> bool:
+    """Return whether the primary is unreachable and its fencing ladder could not fence it."""
+    if machine.diagnosis is not Diagnosis.UNREACHABLE:
+        return False
+    arming, gate = machine.dead_man, machine.gates.get(machine.primary_report.name)
+    by_dead_man = (
+        arming is not None
+        and arming.can_prove
+        and all(machine.view.report(standby).is_standby for standby in arming.standbys)
+    )
+    return not (by_dead_man or (policy.fences_without_host and (gate is None or gate.holds)))
 
 
 def _could_take_over(machine: Machine, node: NodeName, policy: Policy) -> bool:

@@ -64,12 +64,17 @@ def event_text(event: events.Event) -> str:
             return _command_text(event)
 
 
+_OVERRULED = "The synchronous guarantee is overruled"
+
+
 def _command_text(command: events.Command) -> str:
     match command:
         case events.OperatorFailover(trigger=trigger, by=by, to=to, accept_loss_bytes=accepted):
             loss = f", accepting the loss of up to {size(accepted)} of WAL" if accepted else ""
             kind = "switchover" if trigger is events.Trigger.SWITCHOVER else "failover"
-            return f"{by} requested a {kind}{f' to {to}' if to else ''}{loss}."
+            overruled = command.overrule_synchronous
+            waiver = overruled and f" {_OVERRULED}: {as_sentence(overruled)}"
+            return f"{by} requested a {kind}{f' to {to}' if to else ''}{loss}.{waiver}"
         case events.OperatorPause():
             return f"{command.by_and_why} requested a pause."
         case events.OperatorMaintains(by=by, node=node, until=None):
@@ -79,7 +84,8 @@ def _command_text(command: events.Command) -> str:
         case events.OperatorResume(by=by):
             return f"{by} resumed failoverd."
         case events.OperatorVouches(by=by, node=node, reason=reason):
-            return f"{by} confirmed that {node} is off: {as_sentence(reason)}"
+            waiver = f" {_OVERRULED}." if command.overrule_synchronous else ""
+            return f"{by} confirmed that {node} is off: {as_sentence(reason)}{waiver}"
         case events.OperatorFences(by=by, node=node):
             return f"{by} requested that {node} be fenced."
         case events.OperatorUnfences(by=by, node=node):

@@ -110,13 +110,15 @@ class Progressed:
 class OperatorFailover:
     """A manual failover. It skips the threshold, the cooldown and the mode.
 
-    It never skips the fence proof, the identity checks or the synchronous guarantee.
+    It never skips the fence proof or the identity checks.
     """
 
     trigger: Trigger
     by: str
     to: NodeName | None = None
     accept_loss_bytes: int | None = None
+    overrule_synchronous: str = ""
+    """If it is set, the reason to promote a standby that may lack acknowledged commits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +155,8 @@ class OperatorVouches:
     accept_loss_bytes: int | None = None
     off_since: Instant | None = None
     """When the node went off, if the operator knows."""
+    overrule_synchronous: bool = False
+    """Whether to promote a standby even if it may lack acknowledged commits."""
 
 
 class OperatorAcknowledges(ByOperator):

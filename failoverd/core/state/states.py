@@ -61,6 +61,8 @@ class Incident:
     """Nodes whose disks were just tried without success, for so long that the proof expired."""
     keep_power_on: str = ""
     """If it is set, the reason why the current fencing attempt must not power the host off."""
+    overrule_synchronous: str = ""
+    """If it is set, an operator's reason to waive the synchronous guarantee in this incident."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +120,8 @@ class Fencing:
     preparation: Preparation = Preparation.DONE
     paused: frozenset[TargetName] = frozenset()
     """The targets that have replied to the request to pause clients."""
+    confirmed: FenceProof | None = None
+    """An operator's confirmation that began this failover. The fencing ladder is then not used."""
 
     @property
     def closes_targets(self) -> bool:
