@@ -10,12 +10,15 @@ from pathlib import Path
 
 import click
 from click.testing import CliRunner
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
 from failoverd.api.commands import control_application
 from failoverd.api.events import EventStream
 from failoverd.cli.main import FORMER_NAMES, cli
 from failoverd.config.load import schema
+from failoverd.config.models import NODE_NAME
 from failoverd.core.facts.cluster import Epoch, TargetName
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import TargetPolicy
@@ -46,6 +49,8 @@ from tests.support.redirect_command import own
 from tests.support.scripted_failover import PG2, POLICY, failover
 from tests.support.status_source import Source
 from tests.support.waiting import until
+
+FIRST_RELEASE_NAME = "[a-z0-9][a-z0-9_-]{0,62}"
 
 
 def paths(document, where=""):
@@ -178,7 +183,16 @@ def test_configuration_schema_is_compatible(still_there):
         prose = {"description", "title"}
         return {k: bare(v) for k, v in part.items() if k not in prose or isinstance(v, dict)}
 
-    still_there("configuration", bare(schema()))
+    # Node names allow more characters than in the first release; the next test covers that.
+    text = json.dumps(bare(schema())).replace(NODE_NAME, FIRST_RELEASE_NAME)
+    still_there("configuration", json.loads(text))
+
+
+@settings(derandomize=True, deadline=None)
+@given(st.from_regex(FIRST_RELEASE_NAME, fullmatch=True))
+@example("0" + "a_-" * 20 + "z9")
+def test_node_names_of_first_release_are_still_valid(name):
+    assert re.fullmatch(NODE_NAME, name)
 
 
 def test_commands_and_options_are_compatible(still_there):

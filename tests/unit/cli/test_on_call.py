@@ -197,7 +197,7 @@ QUESTIONS = [
     (all_is_well, "who is the primary?", "status", "All is well: pg1 is the primary."),
     (all_is_well, "is it safe now?", "status", "If pg1 failed now, pg2 would take over."),
     (failed_over, "what happened?", "status", "pg1 crashed, pg2 took over in 1.0 s"),
-    (failed_over, "is data lost?", "notice", "No data loss is expected."),
+    (failed_over, "is data lost?", "notice", "The amount of data lost is unknown, since"),
     (failed_over, "is data lost?", "status", "no data is known to be lost"),
     (failed_over, "is it safe now?", "status", "no standby would take over: pg1 must first rejoin"),
     (failed_over, "when is pg1 back?", "status", "rejoins in 60 s"),
@@ -250,7 +250,10 @@ QUESTIONS = [
     (a_burst_of_wal, "and when is it on?", "status", "armed again after 4 min"),
     (a_burst_of_wal, "how does it stay on?", "check", "failover: {max_unseen_writes: 10s"),
 ]  # fmt: skip
-FORECAST = r"If pg\d failed now|If this|To do: |There will be no automatic failover|This alone"
+FORECAST = (
+    r"If pg\d failed now|If this|To do: |There will be no automatic failover|This alone"
+    r"|A failover is not possible now"
+)
 SITUATIONS = dict.fromkeys(case[0] for case in QUESTIONS)
 
 

@@ -70,8 +70,7 @@ async def test_incident_entries_run_from_first_suspicion_to_the_end(journal):
     assert entries[0].entry.to_state is StateName.SUSPECT
     assert entries[-1].entry.sentence.endswith("pg2 is the primary, on timeline 2.")
     assert (
-        "pg1: new connection: connection refused (Connection refused), 0.01 s earlier"
-        in entries[1].entry.observations
+        "pg1: new connection: connection refused, 0.01 s earlier" in entries[1].entry.observations
     )
 
 

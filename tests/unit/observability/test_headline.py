@@ -28,7 +28,7 @@ def test_headline_after_failover_gives_its_age_and_data_loss():
     now, forecast = headline_of(failover(), after_s=180)
     assert now.startswith("pg2 is the primary. Failed over 3 min ago: pg1 crashed, pg2 took over")
     assert now.endswith("no data is known to be lost.")
-    assert "no standby would take over: failoverd is still looking at pg1" in forecast
+    assert "no standby would take over: failoverd is still probing pg1" in forecast
 
 
 def test_headline_during_failover_names_the_current_step():

@@ -92,7 +92,7 @@ def test_step_not_yet_reached_is_not_called_not_configured(succeeded):
 
 def test_report_lists_observations_with_source_and_age(succeeded):
     text = report.markdown("main", 1, succeeded)
-    assert "- pg1: new connection: connection refused (Connection refused), 0.01 s earlier" in text
+    assert "- pg1: new connection: connection refused, 0.01 s earlier" in text
     assert "- pg1: host: 0 PostgreSQL processes, not listening" in text
 
 
@@ -207,8 +207,8 @@ def test_primary_that_recovers_by_itself_is_reported_as_false_alarm():
     (rows,) = false_alarms_of(false_alarm())
     assert report.outcome(rows) == "false_alarm"
     text = report.markdown("main", "s7", rows)
-    assert text.startswith("# False alarm s7 of cluster main: false alarm")
-    assert "pg1: new connection: timed out (no answer), 0.01 s earlier" in text
+    assert text.startswith("# False alarm s7 of cluster main\n")
+    assert "pg1: new connection: timeout, 0.01 s earlier" in text
     assert "Failover checklist" not in text
     assert "failoverd took no action." in text
 
