@@ -348,7 +348,8 @@ def _compile_failoverd() -> None:
         "for module in pkgutil.walk_packages(failoverd.__path__, 'failoverd.'):\n"
         "    if not module.name.endswith('__main__'): importlib.import_module(module.name)"
     )
-    run([python_tree.PYTHON, "-c", program], check=False, timeout_s=300)
+    environment = {**ENVIRONMENT, "PYTHONPATH": str(python_tree.CHECKOUT)}
+    run([python_tree.PYTHON, "-c", program], check=False, timeout_s=300, env=environment)
 
 
 class FailoverdSite(Site):

@@ -1,0 +1,76 @@
+"""Patroni with its default settings on hosts that really boot, and its etcd on the monitor."""
+
+from __future__ import annotations
+
+import shutil
+from typing import ClassVar, Self
+
+import yaml
+
+from bench import patroni
+from tests.lab.harness.booted_cluster import RECOVERY_S, Site
+from tests.lab.harness.lab import MONITOR_ADDRESS, Lab
+from tests.lab.harness.powered import PgdgServer
+from tests.lab.harness.store import CLIENT_PORT
+from tests.systemd.machine import INTERPRETER, SHOWN, SITE
+
+ETCD_URL = f"http://{MONITOR_ADDRESS}:{CLIENT_PORT}"
+ETCD_UNIT = """\
+[Service]
+StateDirectory=lab-etcd
+ExecStart={etcd} --data-dir /var/lib/lab-etcd --listen-client-urls {url} --advertise-client-urls {url}
+Restart=on-failure
+[Install]
+WantedBy=multi-user.target
+"""  # noqa: E501
+PATRONI_UNIT = f"""\
+[Service]
+User=postgres
+Group=postgres
+Environment=LD_LIBRARY_PATH=/opt/python/lib PYTHONPATH=/opt/patroni
+ExecStart={INTERPRETER} -m patroni /etc/patroni.yaml
+KillMode=process
+Restart=on-failure
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+class PatroniServer(PgdgServer):
+    shown: ClassVar = {
+        "/opt/python": SHOWN["/opt/python"],
+        "/opt/patroni": patroni.PLACE / "lib" / SITE.name / "site-packages",
+    }
+    units: ClassVar = {**PgdgServer.units, "etc/systemd/system/patroni.service": PATRONI_UNIT}
+
+    def start_at_boot(self, *, enabled: bool) -> None:
+        """Do nothing: Patroni always starts at boot, and it starts PostgreSQL."""
+
+
+class PatroniSite(Site):
+    @classmethod
+    def build(cls, lab: Lab) -> Self:
+        site = cls(lab, 1, PatroniServer)
+        site.create_cluster()
+        unit = ETCD_UNIT.format(etcd=shutil.which("etcd"), url=ETCD_URL)
+        site.monitor.path("/etc/systemd/system/lab-etcd.service").write_text(unit)
+        site.monitor.systemctl("enable", "--quiet", "--now", "lab-etcd")
+        for server in site.servers:
+            settings = {**patroni.configuration(server, ETCD_URL), "bootstrap": {"dcs": {}}}
+            server.path("/etc/patroni.yaml").write_text(yaml.safe_dump(settings))
+            server.systemctl("disable", "--quiet", "--now", server.service)
+            server.systemctl("enable", "--quiet", "--now", "patroni")
+            path = "/primary" if server is site.servers[0] else "/replica"
+            site.wait(lambda s=server, p=path: patroni.answers(s, p), f"Patroni runs {server.name}")
+        site.start_clients()
+        site.wait_until_recovered()
+        return site
+
+    def wait_until_protected(self, timeout_s: float = RECOVERY_S) -> None:
+        """Wait for writes only. By default Patroni does not rewind an old primary that diverged."""
+        self.wait_for_writes(timeout_s)
+
+    def evidence(self) -> str:
+        journal = ["journalctl", "--no-pager", "-n", "30", "-u", "patroni"]
+        logs = [server.run(journal, check=False).stdout for server in self.servers if server.is_on]
+        return "\n".join([super().evidence(), *logs])

@@ -1,0 +1,158 @@
+"""Measures outages and lost commits in the unattended scenarios, for failoverd and Patroni.
+
+    python -m bench.unattended [--trials 1] [--labs 6] [--scenarios 1,4] [--write FILE]
+
+Each trial has a lab of its own. Several run at once because they mostly wait, but only one is being
+built at any time, since building takes a whole core. Needs root.
+"""
+
+from __future__ import annotations
+
+import argparse
+import fcntl
+import multiprocessing
+import os
+import random
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+from bench import patroni
+from bench.patroni_site import PatroniSite
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.lab import Lab
+from tests.lab.unattended.scenarios import SCENARIOS, Outcome, Scenario, Wait, measure, play
+
+FAILOVERD, PATRONI = "failoverd", "Patroni"
+SETTINGS = {"rejoin_delay": "5s"}
+POLL_PERIOD_S = {FAILOVERD: 1, PATRONI: 10}
+"""A fault comes at a random moment within the manager's polling period."""
+AFTERMATH_S = 5
+"""How long the clients keep running after the application can write again."""
+BEGIN, END = "<!-- unattended: begin -->", "<!-- unattended: end -->"
+Results = Mapping[tuple[int, str], Sequence[Outcome | None]]
+"""The trials by scenario number and manager. None means that the cluster did not recover."""
+
+
+def run_trial(scenario: Scenario, manager: str, build_lock: Path) -> Outcome | None:
+    with (
+        tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
+        Lab.start(Path(directory)) as lab,
+    ):
+        with build_lock.open() as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if manager == FAILOVERD:
+                site = FailoverdSite.build(lab, settings=SETTINGS)
+            else:
+                site = PatroniSite.build(lab)
+        time.sleep(2 + random.uniform(0, POLL_PERIOD_S[manager]))
+        try:
+            since = play(scenario, site)
+            site.wait_until_protected() if manager == PATRONI else site.wait_until_recovered()
+            time.sleep(AFTERMATH_S)
+            site.wait_for_writes()
+            outcome = measure(site, since)
+        except AssertionError as error:
+            print(f"{scenario.name}, {manager}: {error}\n{lab.evidence()}", file=sys.stderr)
+            return None
+        print(f"{scenario.name}, {manager}: {outcome}", file=sys.stderr, flush=True)
+        return outcome
+
+
+def run_trials(
+    scenarios: Sequence[Scenario], managers: Sequence[str], trials: int, labs: int
+) -> Results:
+    def waits_s(scenario: Scenario) -> float:
+        return sum(step.seconds for step in scenario.steps if isinstance(step, Wait))
+
+    with (
+        tempfile.NamedTemporaryFile(prefix="failoverd-bench-") as lock,
+        ProcessPoolExecutor(labs, multiprocessing.get_context("spawn")) as pool,
+    ):
+        futures = {
+            (scenario.number, manager): [
+                pool.submit(run_trial, scenario, manager, Path(lock.name)) for _ in range(trials)
+            ]
+            for scenario in sorted(scenarios, key=waits_s, reverse=True)
+            for manager in managers
+        }
+        return {key: [future.result() for future in group] for key, group in futures.items()}
+
+
+def _median(outcomes: Sequence[Outcome | None], field: str) -> float | None:
+    if not outcomes or None in outcomes:
+        return None
+    return statistics.median(getattr(outcome, field) for outcome in outcomes)
+
+
+def _outage_cell(outcomes: Sequence[Outcome | None]) -> str:
+    outage_s, avoidable_s = _median(outcomes, "outage_s"), _median(outcomes, "avoidable_s")
+    if outage_s is None:
+        return "**did not recover**" if outcomes else "-"
+    return f"{outage_s:.1f}" + ("" if avoidable_s == outage_s else f" ({avoidable_s:.1f})")
+
+
+def _loss_cell(outcomes: Sequence[Outcome | None]) -> str:
+    recovered = [outcome for outcome in outcomes if outcome]
+    if not recovered:
+        return "-"
+    fields = ("lost", "lost_by_second_client", "stale")
+    return " / ".join(str(max(getattr(outcome, f) for outcome in recovered)) for f in fields)
+
+
+def table(scenarios: Sequence[Scenario], results: Results, trials: int, labs: int) -> str:
+    lines = [
+        "| scenario | outage, failoverd | outage, Patroni | ratio | lost, failoverd"
+        " | lost, Patroni |",
+        "|---|---|---|---|---|---|",
+    ]
+    for scenario in scenarios:
+        both = [results.get((scenario.number, manager), []) for manager in (FAILOVERD, PATRONI)]
+        ours, theirs = (_median(outcomes, "avoidable_s") for outcomes in both)
+        ratio = f"{ours / theirs:.2f}" if ours and theirs and max(ours, theirs) >= 0.5 else "-"
+        cells = [*map(_outage_cell, both), ratio, *map(_loss_cell, both)]
+        lines.append(f"| {scenario.number}. {scenario.description} | {' | '.join(cells)} |")
+    counts = f"Trials per scenario and tool: {trials}. Labs running at once: {labs}"
+    return "\n".join([*lines, "", f"{counts}, on {os.cpu_count()} cores."])
+
+
+def write(page: Path, text: str) -> None:
+    before, _, rest = page.read_text().partition(BEGIN)
+    _, found, after = rest.partition(END)
+    if not found:
+        sys.exit(f"{page} has no section between {BEGIN} and {END}")
+    page.write_text(f"{before}{BEGIN}\n{text}\n{END}{after}")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--trials", type=int, default=1)
+    parser.add_argument("--labs", type=int, default=6, help="how many trials run at once")
+    parser.add_argument("--scenarios", help="numbers, separated by commas; default: all")
+    parser.add_argument("--without-patroni", action="store_true")
+    parser.add_argument("--write", type=Path)
+    options = parser.parse_args()
+    numbers = options.scenarios.split(",") if options.scenarios else None
+    scenarios = [s for s in SCENARIOS if numbers is None or str(s.number) in numbers]
+    if numbers is not None and len(scenarios) != len(numbers):
+        parser.error(f"--scenarios takes distinct numbers from 1 to {len(SCENARIOS)}")
+    if not options.without_patroni and not patroni.is_installed():
+        parser.error("Patroni could not be installed. Pass --without-patroni to go on without it.")
+    managers = [FAILOVERD] if options.without_patroni else [FAILOVERD, PATRONI]
+    results = run_trials(scenarios, managers, options.trials, options.labs)
+    text = table(scenarios, results, options.trials, options.labs)
+    print(text)
+    if options.write is not None:
+        write(options.write, text)
+    ours = [outcome for s in scenarios for outcome in results[s.number, FAILOVERD]]
+    return int(any(outcome is None or outcome.stale for outcome in ours))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
