@@ -8,6 +8,7 @@ facts() {
 	read_server_started
 	read_gate
 	read_start_requested
+	read_unit_crashed
 	RECOVERING=
 	case $CONTROL_STATE in *recovery*) read_progress ;; esac
 	user=$OWNER_NAME
@@ -17,8 +18,22 @@ facts() {
 		checkpoint_lsn "$CHECKPOINT_LSN" postmaster_pid "$PID_FILE_PID" postmaster_started "$SERVER_STARTED" \
 		postmaster_status "$PID_FILE_STATUS" listener "$listener" guard "$GUARD" guard_epoch "$GUARD_EPOCH" \
 		guard_incident "$GUARD_INCIDENT" epoch "$SEEN_EPOCH" recovering "$RECOVERING" other_manager "$OTHER_MANAGER" \
-		start_gate "$GATE_STATE" start_requested "$START_REQUESTED"
+		start_gate "$GATE_STATE" start_requested "$START_REQUESTED" unit_crashed "$UNIT_CRASHED"
 	say_processes
+}
+
+# Set UNIT_CRASHED. A crashed standby without postmaster.pid looks as if it was stopped in immediate
+# mode, and Debian's unit removes that file after a crash. Only the exit status tells them apart.
+read_unit_crashed() {
+	UNIT_CRASHED=no
+	{ [ -z "$PROCESSES$PID_FILE_PID" ] && [ "$GUARD" = foreign ]; } || return 0
+	find_unit
+	[ -n "$UNIT" ] || return 0
+	unit_exit=$(timeout -k 1 3 systemctl show -p ActiveState -p Result -p ExecMainStatus "$UNIT" 2>/dev/null </dev/null 9<&-)
+	case $unit_exit in
+	*ExecMainStatus=0* | *Result=timeout*) ;; # after a timeout, systemd kills a server that it was told to stop
+	*ActiveState=failed*) UNIT_CRASHED=yes ;;
+	esac
 }
 
 say_processes() {

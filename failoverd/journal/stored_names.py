@@ -44,7 +44,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Fence": frozenset({"keep_power_on"}),
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
     "Fencing": frozenset({"confirmed"}),
-    "HostFacts": frozenset({"postmaster_status", "start_gate", "start_requested"}),
+    "HostFacts": frozenset({"postmaster_status", "start_gate", "start_requested", "unit_crashed"}),
     "Incident": frozenset({"keep_power_on", "not_salvaged", "overrule_synchronous"}),
     "JournalEntry": frozenset({"old_primary", "repeated", "repeated_until"}),
     "Look": frozenset({"code"}),

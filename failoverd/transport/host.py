@@ -429,6 +429,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             postmaster_status=answer.field("postmaster_status").strip(),
             start_gate=GateState(answer.field("start_gate")),
             start_requested=answer.field("start_requested") == "yes",
+            unit_crashed=answer.field("unit_crashed") == "yes",
         )
     except (ValueError, LookupError):
         return None

@@ -304,6 +304,8 @@ class HostFacts:
     start_gate: GateState = GateState.UNSUPPORTED
     start_requested: bool = False
     """Whether the gate has held a start since the host booted, and the server is still down."""
+    unit_crashed: bool = False
+    """Whether a standby is down and systemd saw its postmaster being killed or failing."""
 
 
 @dataclass(frozen=True, slots=True)

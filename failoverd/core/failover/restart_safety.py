@@ -9,7 +9,15 @@ from __future__ import annotations
 import enum
 
 from failoverd.core.diagnosis.diagnosis import SHUT_DOWN
-from failoverd.core.facts.cluster import GateState, Guard, HostFacts, Lsn, NodeName, NodeReport
+from failoverd.core.facts.cluster import (
+    GateState,
+    Guard,
+    HostFacts,
+    Lsn,
+    NodeName,
+    NodeReport,
+    Outcome,
+)
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine, mode_of
@@ -62,7 +70,7 @@ def down_cause(machine: Machine, node: NodeName, facts: HostFacts) -> DownCause 
         return None
     # An immediate shutdown removes postmaster.pid. For a primary it counts as a crash anyway.
     just_started = restart is not None and restart.phase is RestartPhase.STARTED
-    crashed = is_primary or just_started or facts.postmaster_pid is not None
+    crashed = is_primary or just_started or facts.postmaster_pid is not None or facts.unit_crashed
     return DownCause.CRASHED if crashed else None
 
 
@@ -119,8 +127,7 @@ def unseen_nodes(machine: Machine, policy: Policy) -> list[NodeName]:
     """Return the nodes, besides the primary, that are neither fenced nor seen to be standbys."""
 
     def is_standby(report: NodeReport) -> bool:
-        facts = report.host.facts if report.host.look.ok else None
-        # In a calm cluster, a host is not probed in every round. The effect checks it again.
+        facts = _recent_facts(report)
         return report.is_standby or (facts is not None and facts.guard is not Guard.NONE)
 
     return [
@@ -152,6 +159,16 @@ def required_position(machine: Machine) -> Lsn | None:
 
 def _current_facts(report: NodeReport) -> HostFacts | None:
     return report.host.facts if report.host.look.ok and report.host_of_now else None
+
+
+def _recent_facts(report: NodeReport) -> HostFacts | None:
+    """Return the host's latest facts, unless the host has stopped answering since.
+
+    In a calm cluster, a host is not probed in every round. The effect checks it again.
+    """
+    if report.fresh.outcome in (Outcome.TIMED_OUT, Outcome.HOST_UNREACHABLE):
+        return _current_facts(report)
+    return report.host.facts if report.host.look.ok else None
 
 
 def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, requested: bool) -> str:
@@ -188,7 +205,7 @@ def _vanished_before_the_primary(machine: Machine, node: NodeName, policy: Polic
     seen = primary.last_server
     if seen is None or seen.in_recovery or primary.began_at - seen.seen_at > PROMPTLY_S:
         return False
-    if report.heard or (report.host.look.ok and report.host.facts is not None):
+    if report.heard or _recent_facts(report) is not None:
         return False  # It responds, and does not look like a standby.
     last = report.last_server
     return last is None or (

@@ -123,6 +123,22 @@ def test_restart_while_the_standby_is_unreachable_needs_its_key(allowed, expecte
     assert restarted_nodes(crash(cluster.sees(primary(), gone()), gone())) == expected
 
 
+def test_earlier_host_probe_does_not_hide_that_the_standby_has_vanished():
+    cluster = healthy_cluster(replace(PAIR, restart_without_standbys=True))
+    earlier = cluster.machine.view.report(PG2).host
+
+    def silent(name, at):
+        return replace(gone()(name, at), host=earlier)
+
+    (request,) = crash(cluster.sees(primary(), silent), silent).asked(Restart)
+    assert request.unreachable == {PG2}
+
+
+def test_standby_is_restarted_after_its_unit_has_removed_the_stale_pid_file():
+    crashed = down_standby(postmaster_pid=None, unit_crashed=True)
+    assert restarted_nodes(healthy_cluster(PAIR).sees(primary(), crashed)) == [(PG2, False)]
+
+
 def test_primary_waits_for_a_standby_that_vanished_together_with_it():
     assert restarted_nodes(crash(healthy_cluster(WITHOUT_SWITCH), gone())) == []
 
