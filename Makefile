@@ -106,6 +106,18 @@ lab: .venv/ready ## real hosts, real sshd, real faults (root)
 
 bench: .venv/ready ## write outage by fault, against a floor and Patroni, into docs/performance.md (root)
 	$(BIN)/python -m bench.failover --trials $(or $(TRIALS),5) --write docs/performance.md
+	$(MAKE) bench-unattended
+
+.PHONY: bench-unattended unattended long-run
+bench-unattended: .venv/ready ## only the 13 unattended scenarios, against Patroni (root; LABS=6 at once, SCENARIO_TRIALS=1)
+	$(BIN)/python -m bench.unattended --trials $(or $(SCENARIO_TRIALS),1) --labs $(or $(LABS),6) --write docs/performance.md
+
+unattended: .venv/ready ## all unattended scenarios and their variants, on hosts that really boot (root)
+	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/unattended
+
+long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cluster; resumes where it stopped (root; SEED, MINUTES)
+	$(BIN)/python -m tests.lab.unattended.long_run --faults $(or $(FAULTS),200) --seed $(or $(SEED),1) \
+	  $(if $(MINUTES),--minutes $(MINUTES)) --directory $(or $(DIRECTORY),.cache/long-run)
 
 .PHONY: bench-idle
 bench-idle: .venv/ready ## what calm costs on all hosts, beside what Patroni takes (root)
