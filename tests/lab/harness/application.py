@@ -1,9 +1,9 @@
-"""An application: commits single rows to whichever server is writable, and logs what was promised.
+"""A test application that commits single rows to the writable server and logs each commit.
 
-Its settings are one JSON line on standard input; it runs until standard input ends. A line
-`id nanoseconds node timeline` (monotonic clock) is written and flushed to disk after each
-acknowledgement and never before; an id whose outcome is unknown is never used again.
-Run as a program of its own; imports nothing of the tests or the product.
+It reads its settings as one JSON line on standard input and runs until standard input is closed.
+After each acknowledged commit, and never before, it writes and flushes the line `id nanoseconds
+node timeline` (monotonic clock). An id whose outcome is unknown is not reused. It runs as a
+separate program and imports nothing from the tests or the product.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Log:
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
 
     def write(self, *words: object) -> None:
-        """On disk when it returns."""
+        """Append a line and flush it to disk."""
         os.write(self._file, (" ".join(map(str, words)) + "\n").encode())
         os.fdatasync(self._file)
 
@@ -62,7 +62,7 @@ class Session:
 
 
 async def open_session(settings: Settings, node: str) -> Session | None:
-    """A session with that server, if it takes writes now."""
+    """Return a session on `node`, or None if it does not accept writes now."""
     connection = None
     try:
         async with asyncio.timeout(settings.connect_timeout_s):
@@ -82,7 +82,10 @@ async def open_session(settings: Settings, node: str) -> Session | None:
 
 
 async def find_writable(settings: Settings) -> Session | None:
-    """All servers are tried at once, so that one that hangs does not delay the others."""
+    """Return a session on a writable server.
+
+    Try all at once, so that a hung one causes no delay.
+    """
     tries = [asyncio.create_task(open_session(settings, node)) for node in settings.nodes]
     chosen: Session | None = None
     for attempt in asyncio.as_completed(tries):

@@ -1,4 +1,4 @@
-"""HAProxy of the distribution, on a host of its own."""
+"""The distribution's HAProxy on a separate lab host."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ listen postgres
 
 
 class Balancer(Host):
-    """Its servers begin in maintenance: after a restart it sends nobody anywhere until told."""
+    """HAProxy whose servers start in maintenance, so it routes nowhere until it is redirected."""
 
     def __init__(self, lab: Lab, *, agent: bool = False) -> None:
         super().__init__("proxy", ADDRESS, lab.directory / "proxy")
@@ -54,5 +54,5 @@ class Balancer(Host):
 
 
 def target(**more: object) -> dict[str, object]:
-    """As it is configured."""
+    """Return the `redirect` configuration entry for this HAProxy."""
     return {"haproxy": {"host": ADDRESS, "port": API_PORT, "backend": "postgres", **more}}

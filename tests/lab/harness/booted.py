@@ -1,6 +1,6 @@
-"""A host that a real systemd runs as its PID 1, over an overlay of somebody's root.
+"""A lab host that runs a real systemd as PID 1, on an overlay of an existing root directory.
 
-It boots into a target of its own, so that nothing else of that root is started with it.
+It boots into a dedicated target, so that the other services of that root are not started.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ Wants={wants}
 
 class BootedHost(Host):
     lower = "/"
-    """What it is an overlay of: all of that is seen in it, and nothing that is mounted there."""
+    """The overlay's lower directory. File systems mounted below it are not visible."""
     shown: ClassVar[Mapping[str, Path]] = {}
-    """What else is seen, read-only, by its place there."""
+    """Additional read-only directories, keyed by their path in the host."""
     service = ""
-    """The unit that it is about."""
+    """The unit under test."""
     wants = ""
-    """What is in its boot."""
+    """The units that start at boot."""
 
     def _boot(self, _: Sequence[Path], writable: Mapping[str, Path]) -> int:
         assert shutil.which("systemd-nspawn"), "systemd-nspawn is missing: make system-packages"
@@ -59,14 +59,14 @@ class BootedHost(Host):
         (self._root / "etc/systemd/system/lab.target").write_text(TARGET.format(wants=self.wants))
 
     def _install(self) -> None:
-        """What it has beyond, before it boots."""
+        """Add files to the root directory before the first boot. Subclasses override this."""
 
     def _power_on(self) -> int:
         self._start_container("--private-network")
         return self._booted()
 
     def _start_container(self, network_option: str, wrapper: Sequence[str] = ()) -> None:
-        """In a control group of its own: two containers in one would end each other."""
+        """Start the container in its own cgroup, since two in one cgroup would kill each other."""
         self._groups = [Path(group, self._container) for group in CGROUPS if Path(group).is_dir()]
         for group in self._groups:
             group.mkdir(exist_ok=True)
@@ -122,14 +122,14 @@ class BootedHost(Host):
         return done.stdout.strip()
 
     def show(self, name: str, unit: str = "") -> str:
-        """A property of the unit."""
+        """Return a property of the unit."""
         return self.systemctl("show", unit or self.service, "-p", name, "--value")
 
     def unit_log(self) -> str:
         return self._systemctl("status", "--no-pager", "-n", "30", self.service).stdout
 
     def reboot(self, network: Network) -> None:
-        """All of its processes end, and it boots anew: another boot id, the same files."""
+        """Reboot the host, which keeps its files and gets a new boot id."""
         self._systemctl("reboot")
         self._init.wait(60)
         self._enter_as(self._power_on())

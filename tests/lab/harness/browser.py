@@ -1,6 +1,6 @@
-"""A real headless browser in a host's network, by the WebDriver protocol.
+"""A real headless browser in a lab host's network, controlled through WebDriver.
 
-Source: W3C, "WebDriver"; chromedriver speaks it over HTTP on loopback.
+Source: W3C, "WebDriver". chromedriver serves that protocol over HTTP on loopback.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ for line in sys.stdin:
 
 
 class BrowserError(Exception):
-    """What the browser, or a page in it, said."""
+    """An error reported by the browser or by a page."""
 
 
 class Browser:
-    """One window. A context manager: it leaves nothing behind."""
+    """A browser window. Use it as a context manager, which ends its processes on exit."""
 
     def __init__(self, host: Host, *, dark: bool = False, width: int = 1280) -> None:
         self._ended = contextlib.ExitStack()
@@ -96,7 +96,7 @@ class Browser:
         self._call("POST", f"/{self._session}/url", {"url": url})
 
     def run(self, script: str, *arguments: Any) -> Any:
-        """What `return` gives."""
+        """Run JavaScript in the page and return its result."""
         body = {"script": script, "args": list(arguments)}
         return self._call("POST", f"/{self._session}/execute/sync", body)
 
@@ -106,17 +106,17 @@ class Browser:
 
     @property
     def words(self) -> str:
-        """What can be read."""
+        """Return the page's visible text."""
         return self.run("return document.body.innerText")
 
     def press(self, key: str) -> None:
-        """One key of the keyboard, to whatever has the focus."""
+        """Send one key press to the focused element."""
         actions = [{"type": "keyDown", "value": key}, {"type": "keyUp", "value": key}]
         body = {"actions": [{"type": "key", "id": "keyboard", "actions": actions}]}
         self._call("POST", f"/{self._session}/actions", body)
 
     def picture(self, file: Path, height: int) -> None:
-        """The first `height` pixels of the page, as PNG."""
+        """Save the top `height` pixels of the page as a PNG file."""
         self.develops("Emulation.setScrollbarsHidden", hidden=True)
         size = {"width": self.run("return window.innerWidth"), "height": height}
         self.develops(
@@ -127,18 +127,18 @@ class Browser:
         file.write_bytes(base64.b64decode(shot))
 
     def as_a_telephone(self, width: int = 360) -> None:
-        """A screen of a telephone, in pixels of CSS."""
+        """Emulate a phone screen that is `width` CSS pixels wide."""
         size = {"width": width, "height": 760}
         self.develops(
             "Emulation.setDeviceMetricsOverride", **size, deviceScaleFactor=2, mobile=True
         )
 
     def without_javascript(self) -> None:
-        """No script of a page runs any more; those of `run` do."""
+        """Disable the page's own scripts. `run` still works."""
         self.develops("Emulation.setScriptExecutionDisabled", value=True)
 
     def develops(self, command: str, **parameters: Any) -> Any:
-        """A command of Chrome's DevTools protocol."""
+        """Send a Chrome DevTools Protocol command."""
         body = {"cmd": command, "params": parameters}
         return self._call("POST", f"/{self._session}/goog/cdp/execute", body)
 
@@ -151,6 +151,6 @@ class Browser:
 
 @contextlib.contextmanager
 def browsing(host: Host, **how: Any) -> Iterator[Browser]:
-    """A browser that ends before its host does."""
+    """Yield a browser, and close it before its host is stopped."""
     with Browser(host, **how) as browser:
         yield browser

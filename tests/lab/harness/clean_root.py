@@ -1,4 +1,4 @@
-"""Debian 12 and nothing else: a root directory made by debootstrap, kept for the next time."""
+"""A minimal Debian 12 root directory, built by debootstrap and cached between runs."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from tests.lab.harness.machine import run
 CACHE = Path(__file__).resolve().parents[3] / ".cache"
 SUITE = "bookworm"
 INCLUDED = ("python3", "systemd", "systemd-sysv", "dbus")
-"""What any installed Debian has, of which a container's smallest root is short."""
+"""Packages that every installed Debian has but the minbase variant lacks."""
 
 
 def clean_root() -> Path:
-    """Made at the first call, in a minute; from the mirror that this machine's apt uses."""
+    """Return the root directory. The first call builds it from apt's mirror in about a minute."""
     root = CACHE / f"{SUITE}-root"
     with alone_in(CACHE):
         if not root.exists():

@@ -1,4 +1,4 @@
-"""A watched pair with an application on it: what every scenario of the lab begins with."""
+"""The starting point of most lab tests: two servers, the daemon and a writing application."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Watched:
         return self.lab.monitor.wait_until(predicate, timeout_s, what)
 
     def wait_until_failed_over(self, timeout_s: float = FAILED_OVER_S) -> None:
-        """pg2 is the confirmed primary, watched, and the application writes there."""
+        """Wait until pg2 is the confirmed primary and the application has committed there."""
         self.wait(
             lambda: (s := self.status()).get("primary") == "pg2" and s["state"] == "watching",
             timeout_s,
@@ -39,7 +39,7 @@ class Watched:
         self.ledger.wait_for_node("pg2", 15)
 
     def failovers_begun(self) -> float:
-        """How often fencing was entered, by whatever trigger."""
+        """Return how often the daemon has entered the fencing state, for any trigger."""
         text = self.lab.monitor.metrics()
         lines = [
             line
@@ -55,7 +55,7 @@ class Watched:
         return self.daemon
 
     def wait_until_up_read_only(self, host: DatabaseHost) -> None:
-        """Started by hand beside the daemon, which stops it once more, by its service."""
+        """Start `host` by hand and wait until it is a standby. The daemon may stop it once more."""
         starts = 0
 
         def up() -> bool:
@@ -70,7 +70,7 @@ class Watched:
         self.wait(up, 30, f"{host.name} is up as a standby")
 
     def wait_for_step(self, step: str) -> None:
-        """The failover is at that step, as the daemon's log says at once."""
+        """Wait until the daemon logs that state, which is quicker than polling the status."""
         self.lab.monitor.wait_until(
             lambda: f'"state": "{step}"' in self.daemon.log_text,
             30,
@@ -79,7 +79,7 @@ class Watched:
         )
 
     def stop_daemon_at(self, step: str, *, before: str) -> None:
-        """The daemon stands still at that step or right after it, and `before` was not reached."""
+        """Suspend the daemon at or just after `step`, but before it reaches `before`."""
         self.wait_for_step(step)
         self.daemon.signal(signal.SIGSTOP)
         since = self.daemon.log_text.rpartition('"fencing"')[2]
@@ -87,7 +87,7 @@ class Watched:
 
 
 def would_work(lab: Lab) -> bool:
-    """A failover would work right now: nothing is in its way but cooldown or mode."""
+    """Return whether nothing but the cooldown or the mode would prevent a failover now."""
     outlook = lab.monitor.status().get("outlook")
     if outlook is None:
         return False
@@ -96,13 +96,13 @@ def would_work(lab: Lab) -> bool:
 
 
 def wait_until_it_would_work(lab: Lab) -> None:
-    """The daemon has started, and has seen all that a failover needs."""
+    """Wait until the daemon is ready and has observed everything that a failover needs."""
     lab.monitor.wait_ready()
     lab.monitor.wait_until(lambda: would_work(lab), 60, "a failover would work")
 
 
 def with_pg3(lab: Lab) -> None:
-    """Another standby, for `watched` to prepare."""
+    """Add a second standby. Pass this to `watched` as `prepare`."""
     lab.database_host("pg3", "192.0.2.13").clone_from(lab.servers[0], slot="pg3")
 
 
@@ -115,10 +115,11 @@ def watched(
     kind: type[DatabaseHost] = DatabaseHost,
     **sections: Any,
 ) -> Watched:
-    """A pair, the daemon at default settings but for `sections`, and a writing application.
+    """Start two servers, the daemon and a writing application.
 
-    `prepare` runs when the servers are there and the daemon is not yet configured. `rate`: the
-    application's commits a second; None: as fast as the servers answer. `kind`: of pg1's host.
+    `sections` override the default configuration. `prepare` runs after the servers have started and
+    before the daemon is configured. `rate` is the application's commits per second, or None for no
+    limit. `kind` is the class of pg1's host.
     """
     pg1, pg2 = lab.pair(synchronous=synchronous, kind=kind)
     if prepare is not None:

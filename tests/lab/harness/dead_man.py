@@ -1,4 +1,4 @@
-"""The dead-man on a host as the daemon calls it, and an application there that it is to end."""
+"""Direct calls to a host's dead-man switch, and a local client whose commits it must stop."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ done
 
 
 def uptime_s() -> float:
-    """Of every host of the lab."""
+    """Return the uptime, which all lab hosts share."""
     return float(Path("/proc/uptime").read_text().split()[0])
 
 
@@ -48,7 +48,7 @@ class Answer:
 
 
 class DeadMan:
-    """As the daemon calls it; directly on the host, or from the monitor over SSH."""
+    """Calls the dead-man verbs as the daemon does, on the host or over SSH from the monitor."""
 
     def __init__(self, lab, host: DatabaseHost, *, ssh: bool = False) -> None:
         self.lab, self.host, self.ssh = lab, host, ssh
@@ -102,7 +102,7 @@ class DeadMan:
 
     @contextlib.contextmanager
     def renewing(self) -> Iterator[list[Answer]]:
-        """As long as this lasts. One that a busy machine held up is refused, and not counted."""
+        """Renew in the background and yield the replies, without those that expired under load."""
         ended, answers = threading.Event(), [self.renew()]
 
         def renew() -> None:
@@ -120,7 +120,7 @@ class DeadMan:
             thread.join()
 
     def watcher(self):
-        """Its process; None: it has ended."""
+        """Return the watcher process, or None if it has exited."""
         found = [p for p in self.host.processes() if "failoverd-dead-man" in p.command]
         alive = [process for process in found if process.state != "Z" and process.name == "sh"]
         return alive[0] if alive else None
@@ -144,7 +144,7 @@ class DeadMan:
         wait_until(lambda: uptime_s() > instant_s, 20, "that much time has passed")
 
     def stop_while_it_asks(self) -> None:
-        """Between the end of its TTL and its firing, which is a second."""
+        """Suspend the watcher in the one second between the TTL's expiry and firing."""
         self.signal(signal.SIGSTOP)
         assert self.status().verdict != "fired", "not within the second: it was stopped too late"
 
@@ -152,7 +152,7 @@ class DeadMan:
         return f"{self.status()}\n" + "\n".join(map(str, self.host.processes()))
 
     def asked(self) -> int:
-        """How many WAL messages it has written."""
+        """Return how many WAL messages the watcher has written to probe the standbys."""
         path = f"{DATA_DIR}/pg_wal/" + self.host.sql("select pg_walfile_name(pg_current_wal_lsn())")
         done = self.host.run([f"{BIN_DIR}/pg_waldump", "-r", "LogicalMessage", path], check=False)
         return done.stdout.count('prefix "failoverd"')
@@ -160,7 +160,7 @@ class DeadMan:
 
 @dataclass
 class Application:
-    """On the primary's own host: commits in a loop, connects again, and logs each answer."""
+    """The log of a client on the primary's host that commits in a loop and reconnects."""
 
     log: Path
 
@@ -170,7 +170,7 @@ class Application:
 
     @property
     def answered_s(self) -> list[float]:
-        """When each commit was acknowledged."""
+        """Return the uptime at which each commit was acknowledged."""
         return [float(line) for line in self.lines if line != "gone"]
 
     @property

@@ -1,4 +1,4 @@
-"""A server as Debian's postgresql-common runs it: configuration in /etc, pg_ctlcluster."""
+"""Servers laid out by Debian's postgresql-common, with pg_ctlcluster and settings in /etc."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.waiting import wait_until
 CLUSTER = "15/main"
 ETC = f"/etc/postgresql/{CLUSTER}"
 LAID_OUT = "/etc/postgresql/laid-out"
-# As pg_createcluster leaves it.
+# The layout that pg_createcluster produces.
 LAY_OUT = f"""
 rm -rf /etc/postgresql/15
 install -d -o postgres -g postgres -m 755 /etc/postgresql/15 {ETC}
@@ -33,7 +33,7 @@ chown -R postgres:postgres {ETC}
 
 
 def lay_out(host: DatabaseHost) -> None:
-    """Once. What it is copied from stays for those who clone it."""
+    """Copy the configuration to /etc, once. The originals stay so that standbys can clone them."""
     if host.run(["test", "-e", LAID_OUT], check=False).returncode != 0:
         host.run(["sh", "-c", LAY_OUT])
 
@@ -46,7 +46,7 @@ def wait_until_up(host: DatabaseHost) -> None:
 
 
 class DebianHost(SystemdHost):
-    """Its unit is postgresql@15-main, which a generator puts into its boot."""
+    """A host whose unit, postgresql@15-main, is started at boot by Debian's generator."""
 
     service = "postgresql@15-main"
     units: ClassVar = {}
@@ -60,7 +60,7 @@ class DebianHost(SystemdHost):
 
 
 class DebianWithoutSystemd(DatabaseHost):
-    """As in a container: pg_ctlcluster alone."""
+    """A host that has only pg_ctlcluster, as in a container."""
 
     def start(self) -> None:
         lay_out(self)

@@ -1,4 +1,4 @@
-"""A daemon that dies at one named point of a procedure, and what must be true after it."""
+"""Kill the daemon at a chosen point of a procedure, and verify the cluster afterwards."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from tests.lab.harness.planned import all_stream, planned
 from tests.lab.harness.server import DATA_DIR, DatabaseHost
 
 PROOF_IS_STALE_S = 35.0
-"""A fence proof lasts 30 s."""
+"""Longer than the 30 s for which a fence proof is valid."""
 BEHIND_MB = 40
-"""More than goes in one piece."""
+"""Enough lag that salvage needs more than one transfer."""
 NEVER_TOO_SOON = {"cooldown": "1ms", "max_per_day": 1000}
 
 
 class Fate(enum.StrEnum):
-    """What becomes of the daemon, and of the call that it has made."""
+    """What happens to the daemon and to its call in flight."""
 
     BEFORE = "killed, and the call is lost on its way"
     ALONE = "killed, and the call is done without it"
@@ -34,7 +34,7 @@ class Fate(enum.StrEnum):
 
 
 class Way(enum.StrEnum):
-    """By which it calls out. The old primary, and the node that is to take its place."""
+    """The channel of a call. The new primary is the node that is about to be promoted."""
 
     OLD_SSH = "old primary, SSH"
     NEW_SSH = "new primary, SSH"
@@ -47,7 +47,7 @@ class Way(enum.StrEnum):
 class Point:
     way: Way
     what: str
-    """The verb of the host program, words of the statement, or the number of the write."""
+    """The host verb, part of the SQL statement, or the number of the journal write."""
     fate: Fate
 
     @property
@@ -59,14 +59,14 @@ LOOKS = frozenset({
     "reach", "status", "settings", "history", "log", "diverged", "rejoin_status", "rejoin_source",
     "wal_end", "readiness",
 })  # fmt: skip
-"""The verbs that change nothing: whether they were done when the daemon died, nobody can tell."""
+"""The read-only host verbs. Whether they ran before the daemon died makes no difference."""
 ASKS_ABOUT_RIGHTS = "has_function_privilege("
-"""Of a survey, which names functions that it does not call."""
+"""Identifies the privilege query, which names functions without calling them."""
 CHANGES = ("pg_promote", "pg_logical_emit_message", "checkpoint", "pg_create", "pg_drop")
 
 
 class Kind(enum.StrEnum):
-    """Of what it calls out for."""
+    """The purpose of a call: an action, a journal write or a probe."""
 
     ACTS = "acts"
     JOURNAL = "journal"
@@ -83,7 +83,7 @@ def kind_of(way: Way, what: str) -> Kind:
 
 
 def comes_by_in_calm(point: Point) -> bool:
-    """The watch calls out for it, too: it is waited for only once the procedure has begun."""
+    """Return whether routine polls make this call too. If so, arm the gate after the start."""
     writes = "pg_logical_emit_message" in point.what and "'confirm'" not in point.what
     return writes or kind_of(point.way, point.what) is Kind.LOOKS
 
@@ -92,12 +92,12 @@ class Procedure(enum.StrEnum):
     FAILOVER = "failover"
     SWITCHOVER = "switchover"
     SALVAGE = "salvage"
-    """A failover to a standby that lacks megabytes of WAL."""
+    """A failover to a standby that lags by many megabytes of WAL."""
 
 
 @dataclass(slots=True)
 class Stage:
-    """A watched pair with a gate on each way."""
+    """A monitored pair of servers with a gate on each channel."""
 
     w: Watched
     ssh: dict[str, Gate]
@@ -111,7 +111,7 @@ class Stage:
         return next(s for s in self.w.lab.servers if s is not server)
 
     def seen(self, old: DatabaseHost) -> list[tuple[Way, str]]:
-        """What has come by since the lab began, in order within each way."""
+        """Return all calls since the lab started, in order within each channel."""
         new = self.other(old)
         found = [(Way.OLD_SSH, verb) for verb in self.ssh[old.name].seen]
         found += [(Way.NEW_SSH, verb) for verb in self.ssh[new.name].seen]
@@ -130,7 +130,7 @@ def stage(lab: Lab) -> Stage:
 
 
 def recorded(s: Stage, procedure: Procedure) -> list[tuple[Way, str]]:
-    """Every different call of one procedure from its begin until everything streams again."""
+    """Run the procedure without faults and return its distinct calls, through the rejoin."""
     ready(s)
     old = s.old
     before = len(s.seen(old))
@@ -148,9 +148,9 @@ def recorded(s: Stage, procedure: Procedure) -> list[tuple[Way, str]]:
 
 
 def tried(s: Stage, procedure: Procedure, point: Point) -> bool:
-    """Begin, let the daemon die there, start it again, and see that all is well.
+    """Start the procedure, kill the daemon at `point`, restart it and verify the cluster.
 
-    False: the procedure was over without passing by.
+    Return False if the procedure finished without reaching the point.
     """
     ready(s)
     old = s.old
@@ -192,7 +192,7 @@ def begin(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
 
 
 def wait_for_the_end(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
-    """A failover ends with the other as the primary; a switchover may go back."""
+    """Wait until all nodes stream. A failover must change the primary; a switchover may revert."""
     over = procedure is Procedure.SWITCHOVER
     s.w.wait(
         lambda: all_stream(s.w) and (over or s.w.status()["primary"] != old.name),
@@ -241,12 +241,12 @@ def _came_to_its_end(s: Stage, procedure: Procedure, old: DatabaseHost) -> bool:
     return procedure is Procedure.SWITCHOVER or status["primary"] != old.name
 
 
-# The journal: by strace, at its N-th fdatasync.
+# Journal writes are intercepted with strace, at the Nth fdatasync.
 
 
 BEFORE = "signal=SIGKILL"
 AFTER = "delay_exit=20000000"
-"""Done, and held on its way back, so that the write is durable and nothing follows it."""
+"""Let the call complete but delay its return, so the write is durable and nothing follows it."""
 
 
 def _dies_at_a_write(s: Stage, procedure: Procedure, old: DatabaseHost, point: Point) -> bool:
@@ -260,7 +260,7 @@ def _dies_at_a_write(s: Stage, procedure: Procedure, old: DatabaseHost, point: P
 
 
 def attach(w: Watched, injection: str, write: int):
-    """strace, attached to the running daemon; its N counts from here."""
+    """Attach strace to the running daemon. Writes are counted from this moment."""
     monitor = w.lab.monitor
     (monitor.directory / "run" / "trace").unlink(missing_ok=True)
     inject = f"inject=fdatasync:{injection}:when={write}"
@@ -277,7 +277,7 @@ def attach(w: Watched, injection: str, write: int):
 
 
 def dead_or_over(w: Watched, injection: str, over: Callable[[], bool]) -> bool:
-    """True once it has died at the write; False where it came through without it."""
+    """Return True once the daemon has died at the write, or False if it finishes without it."""
     if injection == BEFORE:
         w.wait(
             lambda: w.daemon.exit_status is not None or over(),
@@ -288,21 +288,21 @@ def dead_or_over(w: Watched, injection: str, over: Callable[[], bool]) -> bool:
     if not held(w):
         return False
     w.daemon.signal(signal.SIGKILL)
-    # It holds what it traces, also against SIGKILL, until the delay is over.
+    # strace holds the traced process until the delay is over, even against SIGKILL.
     signal_all(w.lab.monitor, "strace", signal.SIGKILL)
     return w.daemon.wait(10) == -signal.SIGKILL
 
 
 def held(w: Watched) -> bool:
-    """The daemon waits for a write that is on disk; without its answer it does nothing."""
+    """Return whether the daemon has given up waiting for a journal write that strace delays."""
     return "all actions are suspended" in w.daemon.log_text
 
 
-# What must be true.
+# Checks after each run.
 
 
 def in_order(s: Stage, procedure: Procedure, old: DatabaseHost, timeline: int) -> None:
-    """One confirmed primary, all that was acknowledged, and nothing left behind."""
+    """Assert that there is one primary, that no commit is lost and that nothing is left behind."""
     primary = s.old
     standby = s.other(primary)
     assert not primary.in_recovery
@@ -324,7 +324,7 @@ def in_order(s: Stage, procedure: Procedure, old: DatabaseHost, timeline: int) -
 
 
 def _ended(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
-    """The journal's latest incident is at its end, and says the same as the servers."""
+    """Assert that the journal's latest incident has ended with an outcome that fits the servers."""
     history = json.loads(s.w.lab.monitor.failoverd("history", "--json").stdout)
     latest = next((one for one in history if one["id"] is not None), None)
     if procedure is Procedure.SWITCHOVER and s.old is old:

@@ -1,7 +1,7 @@
-"""HTTP from inside a host's network: a path a line in, a JSON answer a line out.
+"""An HTTP client inside a host's network. It reads one path per line and prints JSON replies.
 
-One process for many questions, since starting an interpreter for each would disturb what the
-tests measure. Run by the harness; imports only the standard library.
+One process serves many requests, because starting an interpreter for each would disturb the tests'
+measurements. It imports only the standard library.
 """
 
 import http.client

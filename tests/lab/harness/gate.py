@@ -1,9 +1,12 @@
-"""Where a call of the daemon is held on its way, from outside, until the test lets it go.
+"""Gates hold one of the daemon's calls in flight until the test releases it.
 
-A gate is a folder: `armed` names the one call that it waits for and the moment (`request`: it
-has left the daemon and did not arrive; `answer`: it was done and its answer did not arrive);
-`held` appears once it is held; `go` lets it through (`deliver`) or loses it (`drop`); `log` has
-a line for each call that came by.
+A gate is a directory with these files:
+
+- `armed` names the call to hold and the moment: `request` (sent but not delivered) or `answer`
+  (executed but the reply is not delivered).
+- `held` appears once the call is held.
+- `go` releases the call (`deliver`) or discards it (`drop`).
+- `log` has one line for each call that reached the gate.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ class Gate:
         self._put("armed", " ".join(words))
 
     def disarm(self) -> None:
-        """It waits for nothing any more, and what it holds goes on."""
+        """Stop waiting for a call, and deliver the one that is held, if any."""
         (self.folder / "armed").unlink(missing_ok=True)
         self.let_go("deliver")
 
@@ -51,7 +54,7 @@ class Gate:
         self._put("go", how)
 
     def _put(self, name: str, text: str) -> None:
-        """Whole at once: whoever waits for it never reads half of it."""
+        """Write the file atomically, so that a reader never sees part of it."""
         new = self.folder / f"{name}.new"
         new.write_text(text + "\n")
         new.chmod(0o644)
@@ -64,7 +67,7 @@ class Gate:
 
 
 def ssh_gate(host: DatabaseHost) -> Gate:
-    """Before each program that is run over SSH on this host; from the next connection on."""
+    """Put a gate in front of every SSH command on `host`, starting with the next connection."""
     folder = host.home / "gate"
     folder.mkdir()
     give_to_postgres(folder)
@@ -76,7 +79,7 @@ def ssh_gate(host: DatabaseHost) -> Gate:
 
 
 class SqlGate(Gate):
-    """Before each statement that the monitor's host sends to a server of the lab."""
+    """A gate in front of every SQL statement that the daemon sends to a lab server."""
 
     def __init__(self, monitor: Monitor) -> None:
         super().__init__(monitor.directory / "gate")

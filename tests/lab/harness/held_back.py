@@ -1,4 +1,4 @@
-"""A standby that lacks what the primary has acknowledged, and what is really lost with it."""
+"""Make standbys lag behind acknowledged commits, and measure how much WAL is really lost."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.waiting import wait_until
 
 
 def hold_back(primary: DatabaseHost, *standbys: DatabaseHost) -> None:
-    """Their walsenders are stopped: nothing that is committed from now on leaves the primary."""
+    """Suspend the standbys' WAL senders, so that no further commit leaves the primary."""
     for standby in standbys:
         asked = f"select pid from pg_stat_replication where application_name = '{standby.name}'"
         pid = int(primary.sql(asked))
@@ -26,7 +26,7 @@ TIMEOUTS = ("wal_sender_timeout", "wal_receiver_timeout")
 
 
 def hold_back_by_filter(lab: Lab, primary: DatabaseHost, standbys: Iterable[DatabaseHost]) -> None:
-    """Nothing of the primary arrives there; it may end, since it waits for them 3 s at most."""
+    """Drop the primary's packets to the standbys. A 3 s timeout lets it still shut down cleanly."""
     for host in (primary, *standbys):
         for timeout in TIMEOUTS:
             host.sql(f"alter system set {timeout} = '3s'")
@@ -36,7 +36,7 @@ def hold_back_by_filter(lab: Lab, primary: DatabaseHost, standbys: Iterable[Data
 
 
 def release(lab: Lab) -> None:
-    """Every packet goes through again; stopped processes are left to `rebuild`."""
+    """Repair the network and reset the timeouts. `rebuild` deals with suspended processes."""
     lab.heal()
     for host in lab.servers:
         if host.postmaster is not None and "T" not in host.postmaster.state:
@@ -46,7 +46,7 @@ def release(lab: Lab) -> None:
 
 
 def fill(primary: DatabaseHost, megabytes: int) -> None:
-    """So much WAL beside the application's, committed; zstd makes a fourth of it."""
+    """Commit about `megabytes` of WAL, which zstd compresses to a quarter."""
     text = "encode(sha512(n::text::bytea), 'hex') || repeat(md5(n::text), 6)"
     primary.sql(
         "set synchronous_commit = local; create table if not exists filling (b text);"
@@ -56,7 +56,7 @@ def fill(primary: DatabaseHost, megabytes: int) -> None:
 
 
 def true_end(host: DatabaseHost, timeline: int) -> Lsn:
-    """Where the WAL of a stopped server ends, by pg_waldump over every segment that it has."""
+    """Return the end of a stopped server's WAL, found by running pg_waldump over all segments."""
     wal = host.data / "pg_wal"
     prefix = f"{timeline:08X}"
     names = sorted(file.name for file in wal.glob(f"{prefix}????????????????"))
@@ -68,13 +68,13 @@ def true_end(host: DatabaseHost, timeline: int) -> Lsn:
 
 
 def switch_point(host: DatabaseHost) -> Lsn:
-    """Where the present timeline of a primary left the one before."""
+    """Return the LSN at which the primary's current timeline forked from the previous one."""
     history = (host.data / "pg_wal" / f"{host.timeline:08X}.history").read_text()
     return Lsn.parse(history.strip().splitlines()[-1].split()[1])
 
 
 def rebuild(old: DatabaseHost, primary: DatabaseHost) -> None:
-    """The old primary anew, by pg_basebackup, as a streaming standby."""
+    """Recreate the old primary as a streaming standby with pg_basebackup."""
     old.sigcont_all()
     old.kill9_all()
     wait_until(lambda: not old.processes("postgres"), 10, f"{old.name} is down")

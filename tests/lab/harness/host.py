@@ -1,7 +1,7 @@
-"""A machine of the lab: its own network, processes, files, names and System V memory.
+"""A lab host with its own network, processes, files, host name and System V memory.
 
-What the product may see of a host it sees over the network. The harness alone looks in from
-outside: it enters the namespaces, and finds the host's processes in the machine's /proc.
+failoverd can reach a host only over the network. The harness also inspects it from outside, by
+entering its namespaces and by finding its processes in the machine's /proc.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ ACCOUNTS = {
 @dataclass(frozen=True, slots=True)
 class Process:
     pid: int
-    """As the host itself counts."""
+    """The pid inside the host's PID namespace."""
     outer_pid: int
     parent: int
-    """0: entered from outside; 1: an orphan or a daemon."""
+    """The parent's pid: 0 if started from outside the host, 1 for an orphan or a daemon."""
     state: str
     """As in /proc/PID/stat: R, S, D, T (stopped), Z (zombie)."""
     name: str
@@ -47,7 +47,7 @@ class Process:
 
 
 class Host:
-    """Namespaces that live as long as their PID 1. `directory` holds what outlives its tmpfs."""
+    """A set of namespaces that lives as long as its PID 1. Persistent files go in `directory`."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Host:
         writable: Mapping[str, Path] | None = None,
         tree: Path = MACHINE,
     ) -> None:
-        """`tree`: whose programs it has, and whose /etc."""
+        """Boot the host. `tree` is the root directory that supplies its programs and /etc."""
         self.name = name
         self.address = address
         self.directory = directory
@@ -68,7 +68,7 @@ class Host:
         self._enter_as(self._boot(read_only, writable or {}))
 
     def _boot(self, read_only: Sequence[Path], writable: Mapping[str, Path]) -> int:
-        """Start its PID 1; its number on the machine."""
+        """Start the host's PID 1 and return its pid on the machine."""
         plan = {
             "name": self.name,
             "root": str(self.directory / "root"),
@@ -92,7 +92,7 @@ class Host:
         self._enter += ["--mount", "--uts", "--ipc", "--net", "--pid"]
 
     def argv(self, command: Sequence[Argument], user: str = "root") -> list[str]:
-        """`command` as a command of the machine that runs inside the host as `user`."""
+        """Return a command line that runs `command` inside the host as `user`."""
         words = [*self._enter, "--"]
         if user != "root":
             words += ["setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "--"]
@@ -120,7 +120,7 @@ class Host:
         return run(argv, input=input, check=check, timeout_s=timeout_s, env=environment)
 
     def spawn(self, command: Sequence[Argument], *, user: str = "root") -> subprocess.Popen[str]:
-        """A program in the background, standard streams as pipes; ends with the host."""
+        """Start a background program with piped standard streams. It ends when the host stops."""
         return subprocess.Popen(
             self.argv(command, user),
             stdin=subprocess.PIPE,
@@ -132,12 +132,12 @@ class Host:
         )
 
     def run_in_network(self, command: Sequence[Argument], *, input: str | None = None) -> str:  # noqa: A002
-        """A program of the machine, in the host's network only."""
+        """Run one of the machine's programs in the host's network namespace only."""
         enter = ["nsenter", "--target", str(self.init_pid), "--net", "--"]
         return run([*enter, *command], input=input).stdout
 
     def processes(self, name: str | None = None) -> list[Process]:
-        """The host's processes without PID 1, or those whose name (`comm`) is `name`."""
+        """Return the host's processes except PID 1, or only those whose `comm` is `name`."""
         found = []
         for entry in os.scandir("/proc"):
             if entry.name.isdecimal() and int(entry.name) != self.init_pid:
@@ -154,7 +154,7 @@ class Host:
             for line in (proc / "status").read_text().splitlines()
             if ":\t" in line
         )
-        # A zombie has no namespace link any more: NSpid tells that it is in one like ours.
+        # A zombie has no namespace link, but NSpid still shows that it is in a nested namespace.
         pids = status["NSpid"].split()
         if len(pids) < 2:
             return None
@@ -171,7 +171,7 @@ class Host:
 
     def _is_ours(self, outer_pid: int, outer_parent: int) -> bool:
         for pid in (outer_pid, outer_parent):
-            # PermissionError: PID 1 of the machine, whom an orphan of another run fell to.
+            # PermissionError means the machine's PID 1, which adopted an orphan of another run.
             with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
                 return Path(f"/proc/{pid}/ns/pid").stat().st_ino == self._pid_namespace
         return False
@@ -179,7 +179,7 @@ class Host:
     def _inner_pid(self, outer_pid: int) -> int:
         if outer_pid == self.init_pid:
             return 1
-        # A parent that has just ended has left its child to another; that child still lives.
+        # The parent may just have exited, in which case its child lives on under a new parent.
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             if outer_pid and self._is_ours(outer_pid, 0):
                 for line in Path(f"/proc/{outer_pid}/status").read_text().splitlines():
@@ -200,7 +200,7 @@ class Host:
 
 
 def start_init(plan: Mapping[str, object], namespaces: Sequence[str]) -> subprocess.Popen[bytes]:
-    """A process that holds fresh namespaces until the pipe to it ends; ready on return."""
+    """Start a process that holds new namespaces until its stdin closes. Return when it is ready."""
     interpreter = os.path.realpath(sys.executable)
     init = subprocess.Popen(
         ["unshare", *namespaces, interpreter, "-I", "-S", HOST_INIT],
@@ -237,7 +237,7 @@ def stop_init(init: subprocess.Popen[bytes]) -> None:
 
 
 def signal_all(host: Host, name: str, number: signal.Signals) -> None:
-    """Send a signal to every process of that name. A race with its end is no error."""
+    """Send a signal to every process of that name, ignoring those that have just exited."""
     for process in host.processes(name):
         with contextlib.suppress(ProcessLookupError):
             os.kill(process.outer_pid, number)
@@ -254,7 +254,7 @@ def wait_for_processes(host: Host, name: str, states: str, timeout_s: float) -> 
 
 
 def wait_until_listening(host: Host, port: int) -> None:
-    """On that TCP port, of whatever address."""
+    """Wait until the host listens on the TCP port, on any address."""
     listens = ["ss", "--tcp", "--listening", "--numeric", "--no-header", f"sport = :{port}"]
     wait_until(
         lambda: host.run_in_network(listens) != "",

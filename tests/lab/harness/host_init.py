@@ -1,8 +1,8 @@
-"""PID 1 of a lab host: builds its file tree, then reaps orphans until standard input ends.
+"""PID 1 of a lab host. It builds the file tree, then reaps orphans until standard input closes.
 
-Started inside fresh namespaces; the plan is the first line, as JSON, of standard input. Only the
-standard library, and nothing imported after the root has changed. When the lab dies, however it
-dies, the pipe on standard input ends, this process ends, and the kernel ends all of the host.
+It starts inside new namespaces and reads its plan as JSON from the first line of standard input. It
+uses only the standard library and imports nothing after changing the root. However the test process
+dies, the pipe closes, this process exits, and the kernel kills the rest of the host.
 """
 
 import ctypes
@@ -51,13 +51,13 @@ def bind(source: str, target: str, *, read_only: bool) -> None:
 
 
 def make(path: str, mode: int = 0o755) -> None:
-    """Every directory of the tree can be passed through, whatever the mode of the original."""
+    """Create a directory that everybody can traverse, whatever the mode of the original."""
     Path(path).mkdir(0o755, parents=True, exist_ok=True)
     Path(path).chmod(mode)
 
 
 def show(tree: Path, root: str) -> None:
-    """What is in `tree`, at its own path below `root`, even if `tree` is closed to others."""
+    """Mount the entries of `tree` at the same path below `root`, even if `tree` is private."""
     make(root + str(tree))
     for entry in tree.iterdir():
         target = Path(root + str(entry))

@@ -1,11 +1,11 @@
-"""Installations that are not ours: a seed draws one value of each dimension; the same holds in all.
+"""Test the same guarantees on varied installations. A seed draws one value of each dimension.
 
-    make installations SEEDS=20 FIRST=1 SECONDS=3600            # no longer than that
-    make installations ONLY='layout=wal-elsewhere fault=hang'   # all else as in our lab
+    make installations SEEDS=20 FIRST=1 SECONDS=3600            # with a time limit
+    make installations ONLY='layout=wal-elsewhere fault=hang'   # defaults for the rest
 
-A value is a few lines; the first of a dimension is our lab's own. What breaks failoverd on a
-user's machine becomes a value here. One that fails is tried with ever fewer values that are not our
-lab's, and told as the smallest installation that still fails. Root.
+The first value of each dimension is the lab's default. Add a value for anything that breaks
+failoverd on a user's machine. A failing installation is reduced by resetting its values to the
+default one by one, and the smallest one that still fails is reported. This requires root.
 """
 
 from __future__ import annotations
@@ -49,30 +49,33 @@ from tests.lab.harness.server import (
 from tests.support.waiting import wait_until
 
 EACH_S = 60.0
-"""For a failover and for a way back, on a busy machine: what is tried is whether, not how fast."""
+"""The timeout for a failover or a rejoin. It is generous because speed is not being tested."""
 
 
 @dataclass(frozen=True, slots=True)
 class Value:
     settings: Mapping[str, str] = field(default_factory=dict[str, str])
-    """Of every server, from its first start."""
+    """PostgreSQL settings for every server, from its first start."""
     at_first: Callable[[DatabaseHost], None] | None = None
-    """On the primary, while it has no standby."""
+    """Runs on the primary before any standby exists."""
     prepare: Callable[[DatabaseHost], None] | None = None
-    """On every host, the primary's first, once all stream; then it must stream again."""
+    """Runs on every host, primary first, once all standbys stream.
+
+    They must stream again after it.
+    """
     sections: Mapping[str, Any] = field(default_factory=dict[str, Any])
-    """Of failoverd's configuration."""
+    """Sections of failoverd's configuration."""
     found_out: bool = False
-    """Nor does the configuration say where the servers lie."""
+    """Whether the configuration omits the servers' paths and ports, so they must be discovered."""
     of_node: Callable[[DatabaseHost], Mapping[str, Any]] | None = None
-    """Of a node's section there."""
+    """Returns the configuration section of the given node."""
     slots: bool = True
     standbys: int = 1
     in_a_row: bool = False
-    """Each standby follows the one before it."""
+    """Whether the standbys are cascaded, each following the previous one."""
     major: int = OF_THE_LAB
     strike: Callable[[Watched], None] | None = None
-    """The fault; what it has done to others than the primary is mended after the failover."""
+    """Injects the fault. Its effects on other nodes are repaired after the failover."""
 
 
 def as_root(script: str) -> Callable[[DatabaseHost], None]:
@@ -80,7 +83,7 @@ def as_root(script: str) -> Callable[[DatabaseHost], None]:
 
 
 def stopped(script: str) -> Callable[[DatabaseHost], None]:
-    """While its server is down."""
+    """Return a function that runs the script as root while the host's server is stopped."""
 
     def prepare(host: DatabaseHost) -> None:
         host.pg_ctl_stop()
@@ -110,9 +113,9 @@ def sshd(lines: str) -> Callable[[DatabaseHost], None]:
 
 @functools.cache
 def german() -> Path:
-    """Made once: it takes seconds."""
+    """Build the German locale once, since that takes seconds."""
     place = own_directory("german")
-    # What it warns of makes its exit status 1.
+    # Its warnings make localedef exit with status 1.
     run(["localedef", "-i", "de_DE", "-f", "UTF-8", place / "de_DE.UTF-8"], check=False)
     return place / "de_DE.UTF-8"
 
@@ -129,13 +132,13 @@ def in_german(host: DatabaseHost) -> None:
 
 
 def with_a_german_shell(host: DatabaseHost) -> None:
-    """Numbers have a comma there, for every program that asks."""
+    """Set a German locale in the login shell, so that programs print decimal commas."""
     speaks_german(host)
     host.run(["sh", "-c", f"echo 'export LC_ALL=de_DE.UTF-8 LANGUAGE=de' >>{HOME}/.bashrc"])
 
 
 def another_logs_in(host: DatabaseHost) -> None:
-    """Who may be the servers' owner by sudo; the owner itself may not log in."""
+    """Allow SSH logins only as another user, who can become the server's owner with sudo."""
     keys = host.home / ".ssh" / "authorized_keys"
     host.let_in(UNPRIVILEGED, keys.read_text())
     keys.unlink()
@@ -144,7 +147,7 @@ def another_logs_in(host: DatabaseHost) -> None:
 
 
 def is_lost(w: Watched) -> None:
-    """A host without power."""
+    """Simulate a power loss on pg1."""
     w.lab.link_down(w.pg1)
     w.pg1.kill9_all()
 
@@ -156,7 +159,7 @@ def loses_a_standby_too(w: Watched) -> None:
 
 
 def mend(w: Watched) -> None:
-    """As people do it: cables are put in, and whoever has crashed is started."""
+    """Repair the network and start any crashed standby, as an operator would."""
     w.lab.heal()
     for host in w.lab.servers[2:]:
         if host.postmaster is None:
@@ -164,7 +167,7 @@ def mend(w: Watched) -> None:
 
 
 def is_switched_over(w: Watched) -> None:
-    """Asked for again where it was refused or given up: a busy machine may be the cause."""
+    """Switch over, retrying if that is refused or aborted, which machine load can cause."""
     said = ["nothing yet"]
 
     def done() -> bool:
@@ -186,13 +189,13 @@ def own_network_address(host: DatabaseHost) -> str:
 
 
 def listen_on(host: DatabaseHost, *more: str) -> None:
-    """From its next start on; an address that it does not have is passed over."""
+    """Set listen_addresses for the next start. PostgreSQL skips addresses that the host lacks."""
     own = [host.address, own_network_address(host), *more]
     host.configure({"listen_addresses": ",".join(own)})
 
 
 def beside_another_listener(host: DatabaseHost) -> None:
-    """PostgreSQL has its host's own address alone; a balancer has the same port at another."""
+    """Bind PostgreSQL to the host's address, and another program to the same port elsewhere."""
     listen_on(host)
     host.run_in_network(["ip", "addr", "add", f"{ELSEWHERE}/32", "dev", "lo"])
     listen = f'setsid python3 -c "{LISTENER}" >/dev/null 2>&1 </dev/null &'
@@ -200,14 +203,14 @@ def beside_another_listener(host: DatabaseHost) -> None:
 
 
 def slow_to_start(host: DatabaseHost) -> None:
-    """It asks a name server that is not there for one of its own names."""
+    """Make the server resolve a listen address through an unreachable name server at startup."""
     listen_on(host, "slow.example")
     asks = "nameserver 192.0.2.250\noptions timeout:3 attempts:1\n"
     stopped(f"rm -f /etc/resolv.conf; printf '{asks}' >/etc/resolv.conf")(host)
 
 
 def replicate_by_own_network(host: DatabaseHost) -> None:
-    """pg_hba.conf lets replication in from there alone."""
+    """Add a replication network, and let pg_hba.conf allow replication only from there."""
     own = own_network_address(host)
     host.run_in_network(["ip", "addr", "add", f"{own}/24", "dev", "eth0"])
     rules = host.data / "pg_hba.conf"
@@ -222,14 +225,14 @@ def replicate_by_own_network(host: DatabaseHost) -> None:
 
 
 def leave_roots_file(host: DatabaseHost) -> None:
-    """On the first primary alone: nothing can be copied from a server that can't read a file."""
+    """Leave an unreadable file on the first primary only, since it breaks copying from a node."""
     if not host.in_recovery:
         file = f"{DATA_DIR}/postgresql.conf"
         host.run(["sh", "-c", f"umask 077; cp {file} {file}.bak"])
 
 
 def encrypted_only(host: DatabaseHost) -> None:
-    """Each server has a certificate of its own, and lets in only applications without TLS."""
+    """Give the server its own certificate, and require TLS for every role but the application's."""
     make = "openssl req -new -x509 -nodes -subj /CN=pg -keyout server.key -out server.crt 2>&1"
     host.run(["sh", "-c", f"cd {DATA_DIR}; umask 077; {make}"], user="postgres")
     rules = host.data / "pg_hba.conf"
@@ -239,7 +242,7 @@ def encrypted_only(host: DatabaseHost) -> None:
 
 
 def of_small_segments(host: DatabaseHost) -> None:
-    """They begin so late that thousands of older ones can lie beside them."""
+    """Switch to 1 MB segments that start high enough to leave room for thousands of older ones."""
     words = [f"{host.bin_dir}/pg_resetwal", "--wal-segsize=1", "-l", "000000010000000100000000"]
     host.pg_ctl_stop()
     host.run([*words, DATA_DIR], user="postgres")
@@ -247,7 +250,7 @@ def of_small_segments(host: DatabaseHost) -> None:
 
 
 def with_a_tablespace(host: DatabaseHost) -> None:
-    """Beside the data directory, with a table that is written to."""
+    """Create a tablespace next to the data directory, with a populated table."""
     place = f"{HOME}/space"
     host.run(["install", "-d", "-o", "postgres", "-g", "postgres", "-m", "700", place])
     host.sql(f"create tablespace space location '{place}'")
@@ -255,7 +258,7 @@ def with_a_tablespace(host: DatabaseHost) -> None:
 
 
 def used_much(host: DatabaseHost) -> None:
-    """Older WAL lies on the first primary alone: pg_rewind copies all that a new one has."""
+    """Open many sessions. Add old WAL only on the first primary, or pg_rewind would copy it."""
     if not host.in_recovery:
         host.run(["sh", "-ec", OLDER_WAL])
     host.run(["sh", "-ec", MANY_SESSIONS, host.bin_dir])
@@ -303,7 +306,7 @@ CAREFUL = {
     "idle_in_transaction_session_timeout": "1s",
 }
 NOT_SINCE = {"standard_conforming_strings": 19}
-"""The major from which on a setting can't be changed any more."""
+"""The major version from which each setting can no longer be changed."""
 TIGHT = {
     "max_connections": "20",
     "max_wal_senders": "4",
@@ -340,7 +343,7 @@ EXPLAINED = {
 }
 DEAD_MAN = {
     "fencing": {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
-    # An autovacuum just before the cut makes the estimate of what is lost grow beyond the default.
+    # An autovacuum just before the cut can push the estimated loss beyond the default limit.
     "failover": {"max_data_loss": "1GB"},
 }
 PATRONI = """
@@ -454,7 +457,7 @@ DIMENSIONS: Mapping[str, Mapping[str, Value]] = {
     "configuration": {"whole": PLAIN, "short": Value(found_out=True)},
 }
 Installation = Mapping[str, str]
-"""The name of one value of each dimension."""
+"""The name of the chosen value for each dimension."""
 OURS: Installation = {dimension: next(iter(values)) for dimension, values in DIMENSIONS.items()}
 
 
@@ -464,7 +467,7 @@ def draw(seed: int) -> Installation:
 
 
 def exactly(words: Sequence[str]) -> Installation:
-    """`DIMENSION=VALUE` each; all else is as in our lab."""
+    """Return the installation given as `DIMENSION=VALUE` words, with defaults for the rest."""
     told = dict(word.split("=", 1) for word in words)
     for dimension, value in told.items():
         known = DIMENSIONS.get(dimension, {})
@@ -473,7 +476,7 @@ def exactly(words: Sequence[str]) -> Installation:
 
 
 def described(installation: Installation) -> str:
-    """What is not as in our lab, as `ONLY` takes it."""
+    """Return the values that differ from the defaults, in the syntax of `ONLY`."""
     told = [f"{one}={value}" for one, value in installation.items() if value != OURS[one]]
     return " ".join(told) or "as in our lab"
 
@@ -484,7 +487,7 @@ def pairs(installation: Installation) -> set[tuple[tuple[str, str], ...]]:
 
 @functools.cache
 def covering_seeds() -> tuple[int, ...]:
-    """Few seeds that draw every pair of values, those with the most new ones first."""
+    """Return a few seeds that together draw every pair of values, the most productive first."""
     drawn = {seed: pairs(draw(seed)) for seed in range(1, 1001)}
     missing, found = set[tuple[tuple[str, str], ...]]().union(*drawn.values()), list[int]()
     while missing:
@@ -554,7 +557,7 @@ def failing(w: Watched) -> list[str]:
 
 
 def nothing_fails(w: Watched) -> None:
-    """Some checks look only now and then."""
+    """Wait until no check fails. Some checks are only refreshed periodically."""
     found = ["not asked yet"]
 
     def passes() -> bool:
@@ -565,10 +568,10 @@ def nothing_fails(w: Watched) -> None:
 
 
 def left_behind(w: Watched) -> list[str]:
-    """What no failover may leave on a host once everything streams again."""
+    """Return the slots and files that a completed failover should have cleaned up."""
     names = ", ".join(f"'{host.name}'" for host in w.lab.servers)
     slots = f"select slot_name from pg_replication_slots where slot_name not in ({names})"
-    # The log of a server that has no other one stays, and is its own.
+    # Log files are exempt: a server without another log keeps writing to one.
     find = ["find", f"{HOME}/15", "-maxdepth", "2", "-name", "*failoverd*", "!", "-name", "*.log"]
     return [
         f"{host.name}: {one}"
@@ -581,7 +584,7 @@ GIVEN_UP, GIVEN_UP_S = "could not rejoin", 10.0
 
 
 def wait_until_all_are_back(w: Watched) -> None:
-    """Not for one that failoverd has given up: nothing more comes of it."""
+    """Wait until all nodes stream, but fail early if failoverd has given up on a rejoin."""
     hopeful_at = [time.monotonic()]
 
     def back() -> bool:
@@ -596,7 +599,7 @@ def wait_until_all_are_back(w: Watched) -> None:
 
 
 def holds(lab: Lab, installation: Installation) -> None:
-    """What is promised everywhere. AssertionError where it isn't kept."""
+    """Assert that failoverd's guarantees hold in the installation."""
     w = set_up(lab, installation)
     nothing_fails(w)
     strike = DIMENSIONS["fault"][installation["fault"]].strike
@@ -623,12 +626,12 @@ def holds(lab: Lab, installation: Installation) -> None:
 
 
 class TimeIsOverError(Exception):
-    """Nothing is known of what was being tried."""
+    """The time limit was reached, so the result of the current trial is unknown."""
 
 
 @contextlib.contextmanager
 def ended_by(until: float) -> Iterator[None]:
-    """TimeIsOverError wherever it is by then."""
+    """Raise TimeIsOverError in the block at the monotonic time `until`."""
 
     def over(*_: object) -> None:
         raise TimeIsOverError
@@ -642,7 +645,7 @@ def ended_by(until: float) -> Iterator[None]:
 
 
 def fault_of(installation: Installation, logs: Path, until: float) -> str:
-    """Why it does not hold there; empty: it does. What was seen is in `logs`."""
+    """Return why the installation fails, or an empty string. The evidence is saved in `logs`."""
     logs.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(dir=logs))
     with Lab.start(directory) as lab:
@@ -656,7 +659,7 @@ def fault_of(installation: Installation, logs: Path, until: float) -> str:
 
 
 def fails_so(reason: str, logs: Path, until: float, installation: Installation) -> bool:
-    """False, too, when the time is over."""
+    """Return whether the installation fails for `reason`. Return False if time runs out."""
     if time.monotonic() >= until:
         return False
     with contextlib.suppress(TimeIsOverError):
@@ -665,7 +668,7 @@ def fails_so(reason: str, logs: Path, until: float, installation: Installation) 
 
 
 def smallest(installation: Installation, fails: Callable[[Installation], bool]) -> Installation:
-    """Each value that need not be there is as in our lab."""
+    """Return the installation with every value reset that is not needed to make it fail."""
     for dimension, plain in OURS.items():
         if installation[dimension] != plain and fails({**installation, dimension: plain}):
             installation = {**installation, dimension: plain}
@@ -721,7 +724,7 @@ def main() -> int:
 
 
 def lasting_fault(installation: Installation, logs: Path, until: float) -> str:
-    """What only took too long is tried once more: the machine may have been busy."""
+    """Like `fault_of`, but retry once after a timeout, which machine load can cause."""
     why = fault_of(installation, logs, until)
     if why.startswith("not within"):
         tell(f"  once more, since {why}")

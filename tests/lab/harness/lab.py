@@ -1,4 +1,4 @@
-"""The lab: database hosts, a monitor and an application on one wire. See host, network, server."""
+"""The lab: database hosts, a monitor and an application host on one private network."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ APPLICATION_ADDRESS = "192.0.2.2"
 
 
 class Lab:
-    """A context manager. Whatever happens to this process, nothing of the lab outlives it."""
+    """A set of lab hosts, used as a context manager. None of them outlives this process."""
 
     def __init__(self, directory: Path, network: Network) -> None:
         self.directory = directory
@@ -42,7 +42,10 @@ class Lab:
 
     @classmethod
     def start(cls, directory: Path) -> Self:
-        """An empty lab below `directory`. Fails with the reason where the machine cannot run it."""
+        """Create an empty lab in `directory`.
+
+        Fail with the reason if this machine cannot run it.
+        """
         require_lab_machine()
         return cls(directory, Network())
 
@@ -53,7 +56,7 @@ class Lab:
         return monitor
 
     def watched_from(self, kind: type[Monitor]) -> Monitor:
-        """The monitor is of that kind. Before anything else of the lab."""
+        """Create the monitor as an instance of `kind`. Call this before creating any other host."""
         assert "monitor" not in self.__dict__
         made = self.connected(kind("monitor", MONITOR_ADDRESS, self.directory / "monitor"))
         self.__dict__["monitor"] = made
@@ -66,7 +69,7 @@ class Lab:
     def database_host(
         self, name: str, address: str, kind: type[DatabaseHost] = DatabaseHost
     ) -> DatabaseHost:
-        """A host with an sshd that the monitor's key opens, and no server yet."""
+        """Create a host that accepts the monitor's SSH key and has no server yet."""
         host = self.connected(kind(name, address, self.directory / name))
         host.start_sshd(self.monitor.public_key)
         self.monitor.trust(host)
@@ -76,7 +79,7 @@ class Lab:
     def pair(
         self, *, synchronous: bool = True, kind: type[DatabaseHost] = DatabaseHost
     ) -> tuple[DatabaseHost, DatabaseHost]:
-        """A primary pg1 and its streaming standby pg2, which pg1 waits for when `synchronous`."""
+        """Start the primary pg1, on a host of class `kind`, and its streaming standby pg2."""
         pg1 = self.database_host("pg1", "192.0.2.11", kind)
         pg2 = self.database_host("pg2", "192.0.2.12")
         pg1.initdb_primary()
@@ -86,24 +89,24 @@ class Lab:
         return pg1, pg2
 
     def trio(self) -> tuple[DatabaseHost, DatabaseHost, DatabaseHost]:
-        """A primary pg1, and pg2 and pg3, either of which must hold each commit."""
+        """Start the primary pg1 and the asynchronous standbys pg2 and pg3."""
         pg1, pg2 = self.pair(synchronous=False)
         pg3 = self.database_host("pg3", "192.0.2.13")
         pg3.clone_from(pg1, slot="pg3")
         return pg1, pg2, pg3
 
     def connected(self, host: AnyHost) -> AnyHost:
-        """It is on the wire, and ends with the lab."""
+        """Connect `host` to the network, and stop it when the lab stops."""
         self._hosts.callback(host.stop)
         self.network.connect(host)
         return host
 
     def keep(self, one: Ending) -> Ending:
-        """It ends with the lab."""
+        """Stop `resource` when the lab stops."""
         self._hosts.callback(one.stop)
         return one
 
-    # Faults of the network
+    # Network faults
 
     def link_down(self, host: Host) -> None:
         self.network.link_down(host)
@@ -122,14 +125,14 @@ class Lab:
     def heal(self) -> None:
         self.network.heal()
 
-    # The end
+    # Evidence and shutdown
 
     def add_evidence(self, source: Callable[[], str]) -> None:
         """Also show what `source` returns when a test fails."""
         self._evidence.append(source)
 
     def evidence(self) -> str:
-        """What a failed test shows."""
+        """Return the logs and the status to show when a test fails."""
         parts = [
             tail(log, 25)
             for server in self.servers
@@ -140,7 +143,7 @@ class Lab:
         return "\n".join([*parts, *(source() for source in self._evidence)])
 
     def stop(self) -> None:
-        """End everything. Logs, configuration and state stay; data directories do not."""
+        """Stop everything. Keep logs, configuration and state, but delete the data directories."""
         self._hosts.close()
         for server in self.servers:
             log = server.data / "log/postgresql.log"
@@ -157,7 +160,7 @@ class Lab:
 
 
 def make_synchronous(primary: DatabaseHost, names: str) -> None:
-    """Set `synchronous_standby_names` and wait until commits are held by it; '' for none."""
+    """Set `synchronous_standby_names` and wait until it is in effect. Pass "" to turn it off."""
     quoted = names.replace("'", "''")
     primary.sql(f"alter system set synchronous_standby_names = '{quoted}'")
     primary.sql("select pg_reload_conf()")

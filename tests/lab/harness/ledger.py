@@ -1,4 +1,4 @@
-"""What the application was promised, and whether the database kept it."""
+"""Records the application's acknowledged commits, and checks that the database kept them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.waiting import wait_until
 APPLICATION = Path(__file__).with_name("application.py")
 HOME = "/var/lib/application"
 ENOUGH = 1000
-"""A run with fewer acknowledgements shows nothing."""
+"""The minimum number of acknowledged commits for a run to be meaningful."""
 IDS_OF_ONE_RUN = 10**9
 
 
@@ -40,7 +40,7 @@ class Acknowledgement:
 
 @dataclass(frozen=True, slots=True)
 class Stretch:
-    """Acknowledgements in a row from one node on one timeline."""
+    """A run of consecutive acknowledgements from one node on one timeline."""
 
     node: str
     timeline: int
@@ -48,7 +48,7 @@ class Stretch:
 
 
 class Lost(tuple[int, ...]):
-    """Commits that were acknowledged and are not in the table. A failure says so by name."""
+    """The ids of acknowledged commits that are missing from the table, with a descriptive repr."""
 
     __slots__ = ()
 
@@ -61,13 +61,13 @@ class Account:
     acknowledged: int
     lost: Lost
     unexpected: int
-    """In the table, and never acknowledged: allowed, since an answer may be lost."""
+    """Rows that were never acknowledged. These are allowed, because a reply can be lost."""
     outage_ms: float
-    """The longest time between two acknowledgements, or from the last to the end."""
+    """The longest gap between two acknowledgements, or from the last one to the end of the run."""
     outages_ms: tuple[float, ...]
-    """From the last acknowledgement of each stretch to the first of the next one."""
+    """The gap between each stretch and the next."""
     stretches: tuple[Stretch, ...]
-    """In order of time."""
+    """The stretches in chronological order."""
 
     @property
     def timelines(self) -> tuple[int, ...]:
@@ -75,7 +75,7 @@ class Account:
 
 
 class Ledger:
-    """One run of the application; `directory` is the application's, as seen from outside."""
+    """One run of the application. `directory` is its home as seen from outside the host."""
 
     def __init__(self, host: Host, directory: Path, number: int, settings: Settings) -> None:
         self._log = directory / Path(settings.log).name
@@ -96,11 +96,11 @@ class Ledger:
 
     @property
     def count(self) -> int:
-        """Acknowledgements so far."""
+        """Return the number of acknowledged commits so far."""
         return len(self.acknowledgements())
 
     def acknowledgements(self) -> list[Acknowledgement]:
-        """In the order of their time; the last line may be half written and is then left out."""
+        """Return the acknowledgements in chronological order, ignoring an incomplete last line."""
         found = []
         for line in self._lines():
             words = line.split()
@@ -113,7 +113,7 @@ class Ledger:
         return text[: text.rfind("\n") + 1].splitlines()
 
     def wait_for(self, more: int = ENOUGH, timeout_s: float = 30) -> None:
-        """Until `more` further commits have been acknowledged."""
+        """Wait until `more` further commits have been acknowledged."""
         goal = self.count + more
         wait_until(
             lambda: self.count >= goal,
@@ -124,7 +124,7 @@ class Ledger:
         )
 
     def wait_for_node(self, node: str, timeout_s: float) -> None:
-        """Until that node has acknowledged a commit."""
+        """Wait until `node` has acknowledged a commit."""
         wait_until(
             lambda: any(each.node == node for each in self.acknowledgements()[-200:]),
             timeout_s,
@@ -134,7 +134,7 @@ class Ledger:
         )
 
     def stop(self) -> None:
-        """Let the application end. May be called twice."""
+        """Stop the application. This may be called twice."""
         stdin = self._process.stdin
         if stdin is not None and not stdin.closed:
             stdin.close()
@@ -145,10 +145,10 @@ class Ledger:
             self._process.wait()
 
     def check(self, server: DatabaseHost, *, enough: int = ENOUGH) -> Account:
-        """Stop the application and hold its log against the table on `server`.
+        """Stop the application and compare its log with the table on `server`.
 
-        A run with fewer than `enough` acknowledgements is an error, whatever the table holds. So is
-        one in which two primaries took writes at once.
+        Fail if there are fewer than `enough` acknowledgements, or if two primaries accepted writes
+        at the same time.
         """
         self.stop()
         log = self.acknowledgements()
@@ -210,9 +210,9 @@ class ApplicationHost(Host):
         connect_timeout_s: float = 0.5,
         write_timeout_s: float = 1.0,
     ) -> Ledger:
-        """The application, with its first commit acknowledged.
+        """Start the application and wait for its first commit.
 
-        `rate`: commits a second of all writers together; None: as fast as the servers answer.
+        `rate` is the total commits per second of all writers, or None for no limit.
         """
         number = len(self._ledgers) + 1
         settings = Settings(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.lab.harness.server import BIN_DIR, DATABASE, SOCKET_DIR
 
-# An application on the primary's own host: no network is between it and its commits.
+# It connects over the Unix socket, so network faults do not affect its commits.
 LOCAL_WRITER = f"""
 n=0
 while {BIN_DIR}/psql -X -q -h {SOCKET_DIR} -d {DATABASE} -c 'insert into of_its_own default values'

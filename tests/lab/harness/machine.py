@@ -1,4 +1,4 @@
-"""What the lab asks of the machine that it runs on, and how it runs programs there."""
+"""The lab's requirements on the machine, and a helper for running programs there."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Argument = str | os.PathLike[str]
 
 
 class LabUnavailableError(Exception):
-    """This machine cannot run the lab. The lab fails then; it is never skipped."""
+    """This machine cannot run the lab. Lab tests then fail instead of being skipped."""
 
 
 def require_lab_machine() -> None:
@@ -43,9 +43,9 @@ def require_lab_machine() -> None:
 
 
 def own_directory(kind: str) -> Path:
-    """It ends with this process; what a killed one has left is removed here.
+    """Return a temporary directory for this process, and remove those left by killed processes.
 
-    Whoever lives holds a lock: one in another PID namespace isn't seen in /proc.
+    A live process holds a lock on its directory, because /proc does not show other PID namespaces.
     """
     prefix = f"failoverd-lab-{kind}-"
     for held in Path(tempfile.gettempdir()).glob(f"{prefix}*/held"):
@@ -68,7 +68,7 @@ def run(
     timeout_s: float = 60,
     env: Mapping[str, str] = ENVIRONMENT,
 ) -> subprocess.CompletedProcess[str]:
-    """Run a program to its end. A failure that is not expected shows what the program said."""
+    """Run a program to completion. On an unexpected failure, show its output."""
     words = [os.fspath(word) for word in argv]
     try:
         done = subprocess.run(
@@ -92,6 +92,6 @@ def run(
 
 
 def said_of(late: subprocess.TimeoutExpired) -> str:
-    """What the program had printed by then. Source: its output is bytes, whatever was asked for."""
+    """Return the output before the timeout, which subprocess gives as bytes even in text mode."""
     parts = (late.stdout, late.stderr)
     return "".join(part.decode(errors="replace") for part in parts if isinstance(part, bytes))

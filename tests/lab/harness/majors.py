@@ -1,7 +1,8 @@
-"""Database hosts with other majors of PostgreSQL.
+"""Database hosts with other major versions of PostgreSQL.
 
-Most are another release of Debian, with its shell and its sshd too; a major that no release has is
-the machine's own with the programs of conda-forge. Those take seconds to fetch, a release minutes.
+Most use another Debian release, including its shell and sshd, which takes minutes to fetch. A
+version that no release has uses this machine's system with programs from conda-forge, which take
+seconds.
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ RELEASES = {13: "bullseye", 17: "trixie", 18: "forky", 19: "sid"}
 OF_THE_LAB = 15
 MAJORS = (13, 14, OF_THE_LAB, 16, 17, 18, 19)
 BEFORE_ITS_RELEASE = {19: "experimental"}
-"""Where Debian has a major that its release has not taken yet."""
+"""The Debian suite that has each version that is not in a release yet."""
 KEPT = Path(__file__).parents[3] / ".cache" / "lab"
-"""A tree takes a minute or two to fetch, and 300 MB."""
+"""The cache of root directories. Each takes a minute or two to fetch, and 300 MB."""
 PACKAGES = "openssh-server,iproute2,sudo,python3-minimal"
 FETCH_LIMIT_S = 900
 SCRIPT = "sid"
-"""By which debootstrap makes each of them; Debian 12's does not know the names of later ones."""
+"""The debootstrap script for all releases, since Debian 12 does not know the newer names."""
 ADD = """
 mount -t proc proc /proc
 cat >/etc/apt/apt.conf.d/machine
@@ -39,7 +40,7 @@ apt-get -qq install --no-install-recommends "$3" "libpq5/$2"
 
 
 def tree_of(major: int) -> Path:
-    """Fetched once, from where the machine's own packages come from."""
+    """Return a root directory with that version, fetched once from this machine's apt mirror."""
     tree = KEPT / f"postgresql-{major}"
     with alone_in(KEPT):
         if not tree.is_dir():
@@ -65,7 +66,7 @@ def make_tree(major: int, tree: Path) -> None:
 
 
 def programs_of_conda(major: int) -> Path:
-    """Fetched once, to where they stay: they know their own place."""
+    """Return the conda-forge installation, fetched once to its final path, which it embeds."""
     place = cache_directory() / f"another-postgresql-{major}"
     whole = place / "whole"
     with alone_in(place.parent):
@@ -91,9 +92,9 @@ def mirror() -> str:
 
 @functools.cache
 def host_of(major: int, *, programs_only: bool = False) -> type[DatabaseHost]:
-    """A kind of host; the paths are those of every database host but for the programs'.
+    """Return a host class for that version. Only its program path differs from the default.
 
-    `programs_only`: all else is the machine's own, where conda-forge has that major.
+    With `programs_only`, use this machine's system and conda-forge's programs where possible.
     """
     if major == OF_THE_LAB:
         return DatabaseHost

@@ -1,4 +1,4 @@
-"""The host that failoverd runs on: all it has of the others is address, key and password."""
+"""The host that runs failoverd. It has only the addresses, SSH key and password of the others."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ CONTROL_SOCKET = "/run/failoverd/control.sock"
 STATE_DIR = "/var/lib/failoverd"
 LISTEN_ADDRESS, LISTEN_PORT = "127.0.0.1", 9187
 FETCH = Path(__file__).with_name("fetch.py")
-# After the wrapper, so that the number is failoverd's own and not strace's.
+# This runs inside any wrapper, so it records failoverd's pid rather than strace's.
 RECORD_PID = 'echo $$ >/run/failoverd/daemon.pid; exec "$@"'
 
 Found = TypeVar("Found")
 
 
 class Unanswered(dict[str, Any]):
-    """Where a document was asked for and the daemon did not answer: nothing is known."""
+    """An empty document that stands in for a reply that the daemon did not give."""
 
     def __missing__(self, key: str) -> Any:
         raise NotYetError(f"the daemon does not answer: its {key!r} is not known")
@@ -63,11 +63,11 @@ class Daemon:
             evidence=self.tail,
         )
         self.pid = int(pid_file.read_text())
-        """As the monitor's host counts."""
+        """The pid inside the monitor's PID namespace."""
 
     @property
     def exit_status(self) -> int | None:
-        """None while it runs; -9 when it was killed by SIGKILL."""
+        """Return the exit status: None while it runs, and -9 after SIGKILL."""
         return self._process.poll()
 
     @property
@@ -94,19 +94,19 @@ class Daemon:
             self._process.send_signal(number)
 
     def wait(self, timeout_s: float = 30) -> int:
-        """The exit status, when it ends by itself."""
+        """Wait for the daemon to exit and return its exit status."""
         try:
             return self._process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             raise in_vain(timeout_s, "failoverd has ended", self.tail()) from None
 
     def stop(self, timeout_s: float = 30) -> int:
-        """SIGTERM; the exit status."""
+        """Send SIGTERM and return the exit status."""
         self.signal(signal.SIGTERM)
         return self.wait(timeout_s)
 
     def kill(self) -> None:
-        """SIGKILL, when it has not ended yet; gone on return."""
+        """Send SIGKILL if the daemon is still running, and wait until it has exited."""
         if self.exit_status is None:
             self.signal(signal.SIGKILL)
             self.wait(10)
@@ -148,7 +148,7 @@ class Monitor(Host):
         os.chown(path, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
 
     def private_file(self, name: str, text: str, *, mode: int = 0o600) -> None:
-        """/etc/failoverd/NAME, which only the daemon's user may touch."""
+        """Write /etc/failoverd/NAME, accessible only to the daemon's user by default."""
         self._private(name, text)
         (self.etc / name).chmod(mode)
 
@@ -161,7 +161,7 @@ class Monitor(Host):
 
     @property
     def daemons(self) -> list[Daemon]:
-        """All that were started here, the latest last."""
+        """Return all daemons started on this host, oldest first."""
         return self._daemons
 
     def write_config(
@@ -174,11 +174,11 @@ class Monitor(Host):
         more: Mapping[str, Iterable[DatabaseHost]] | None = None,
         **cluster: Any,
     ) -> str:
-        """Write config.yaml; its path on the monitor's host.
+        """Write the configuration file and return its path on the monitor's host.
 
-        Each keyword is a section of the cluster that is laid over what is there, key by key
-        (`failover={"cooldown": "0s"}`); `daemon` likewise over the daemon's section. `more`: of
-        other clusters, by name, with the same sections.
+        Each keyword is a section that is merged into the cluster's defaults, for example
+        `failover={"cooldown": "0s"}`. `daemon` is merged into the daemon section in the same way.
+        `more` maps the names of additional clusters to their servers; they get the same sections.
         """
         own = {
             "listen": f"{LISTEN_ADDRESS}:{LISTEN_PORT}",
@@ -201,7 +201,7 @@ class Monitor(Host):
     def start_daemon(
         self, config: str = CONFIG, *, wrapper: Sequence[str] = (), words: Sequence[str] = ()
     ) -> Daemon:
-        """`failoverd run`; `wrapper`: words before it, such as `strace -f -o FILE`."""
+        """Start `failoverd run`, optionally under a `wrapper` such as `strace -f -o FILE`."""
         (self.directory / "run" / "daemon.pid").unlink(missing_ok=True)
         log = self.directory / "log" / f"daemon-{len(self._daemons) + 1}.log"
         command = [*wrapper, "sh", "-c", RECORD_PID, "sh"]
@@ -232,7 +232,7 @@ class Monitor(Host):
         config: str = CONFIG,
         package: Path | None = None,
     ) -> subprocess.CompletedProcess[str]:
-        """The command line, as the same user as the daemon; `package`: of another release."""
+        """Run a CLI command as the daemon's user. `package` selects another release."""
         environment = {**python_tree.ENVIRONMENT, "FAILOVERD_CONFIG": config}
         if package is not None:
             environment["PYTHONPATH"] = str(package)
@@ -242,15 +242,15 @@ class Monitor(Host):
         )
 
     def ssh(self, host: DatabaseHost, *words: str) -> subprocess.CompletedProcess[str]:
-        """What whoever has the daemon's key can make of it, as `postgres`."""
+        """Run a command on `host` as `postgres`, using the daemon's SSH key."""
         options = ["-o", "BatchMode=yes", "-o", "UserKnownHostsFile=/etc/failoverd/known_hosts"]
         command = ["ssh", *options, "-i", "/etc/failoverd/id_ed25519", f"postgres@{host.address}"]
         return self.run([*command, *words], user=UNPRIVILEGED, check=False)
 
-    # What the daemon says over HTTP
+    # The daemon's HTTP API
 
     def fetch(self, path: str) -> tuple[int, str]:
-        """Status (0: no answer) and body of `GET path`, asked from the monitor's own network."""
+        """Return the status (0 for no reply) and body of `GET path`, sent from this host."""
         fetcher = self._fetcher
         if fetcher is None or fetcher.poll() is not None:
             command = ["nsenter", "--target", str(self.init_pid), "--net", "--", sys.executable]
@@ -267,13 +267,13 @@ class Monitor(Host):
         return answer["status"], answer["body"]
 
     def fetch_with(self, program: Path = FETCH) -> None:
-        """Ask with another program of the same lines from now on."""
+        """Use another client program, with the same line protocol, for further requests."""
         fetcher, self._fetcher, self._fetch = self._fetcher, None, program
         if fetcher is not None:
             fetcher.communicate()
 
     def get(self, path: str) -> Any:
-        """The JSON document at `path`."""
+        """Return the JSON document at `path`."""
         return json.loads(self._found(path))
 
     def _found(self, path: str) -> str:
@@ -284,7 +284,7 @@ class Monitor(Host):
         return body
 
     def status(self, cluster: str = CLUSTER) -> dict[str, Any]:
-        """The cluster's status document; empty while the daemon does not answer."""
+        """Return the cluster's status document. It is empty if the daemon does not respond."""
         status, body = self.fetch(f"/api/v1/clusters/{cluster}")
         document = json.loads(body) if status == 200 else None
         return document if isinstance(document, dict) else Unanswered()
@@ -293,7 +293,7 @@ class Monitor(Host):
         return self._found("/metrics")
 
     def metric(self, name: str, **labels: str) -> float | None:
-        """The value of the sample that has that name and (at least) those labels; None: none."""
+        """Return the first sample with that name and at least those labels, or None."""
         for family in text_string_to_metric_families(self.metrics()):
             for sample in family.samples:
                 if sample.name == name and labels.items() <= sample.labels.items():
@@ -310,11 +310,11 @@ class Monitor(Host):
         *,
         interval_s: float = 0.05,
     ) -> Found:
-        """The first true answer; else a failure that shows the status and the daemon's log."""
+        """Return the predicate's first true result. On timeout, show the status and the log."""
         return wait_until(predicate, timeout_s, what, evidence=self.evidence, interval_s=interval_s)
 
     def wait_ready(self, timeout_s: float = 60) -> None:
-        """Until `/readyz` says so."""
+        """Wait until `/readyz` returns 200."""
 
         def ready() -> bool:
             daemon = self._daemons[-1]
@@ -325,14 +325,14 @@ class Monitor(Host):
         self.wait_until(ready, timeout_s, "failoverd is ready")
 
     def wait_for_state(self, state: str, timeout_s: float) -> dict[str, Any]:
-        """The status document, once the cluster is in `state`."""
+        """Wait until the cluster is in `state`, and return the status document."""
         self.wait_until(
             lambda: self.status().get("state") == state, timeout_s, f"the cluster is {state}"
         )
         return self.status()
 
     def evidence(self) -> str:
-        """What a failed test shows: the status and the end of the daemon's log."""
+        """Return the status and the end of each daemon's log, to show when a test fails."""
         logs = [daemon.tail() for daemon in self._daemons]
         return "\n".join(["--- status", json.dumps(self.status(), indent=1), *logs])
 
@@ -370,7 +370,7 @@ def _cluster(nodes: Iterable[DatabaseHost]) -> dict[str, Any]:
 
 
 def merged(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[str, Any]:
-    """`above` laid over `below`, mapping by mapping; anything else replaces, and None removes."""
+    """Merge `above` into `below` recursively. Other values replace, and None removes the key."""
     result = dict(below)
     for key, value in above.items():
         old = result.get(key)

@@ -1,7 +1,7 @@
-"""The lab's wire: a bridge in a namespace of its own, a cable to each host, and its faults.
+"""The lab network: a bridge in its own namespace, a veth cable to each host, and its faults.
 
-Addresses are of 192.0.2.0/24 (TEST-NET-1, RFC 5737): no packet can leave for a real network.
-Faults are laid in the receiving host's packet filter, so nobody can tell them from a bad network.
+Addresses are in 192.0.2.0/24 (TEST-NET-1, RFC 5737), so no packet can reach a real network. Packets
+are dropped by the receiving host's filter, so the sender sees only a bad network.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Network:
             self.drop(host, other)
 
     def cable_command(self, host: Host) -> list[str]:
-        """What, followed by up or down, pulls the host's cable or puts it in."""
+        """Return a command that sets the host's link state when `up` or `down` is appended."""
         enter = ["nsenter", "--target", str(self._init.pid), "--net", "--"]
         return [*enter, "ip", "link", "set", _cable(host)]
 
@@ -83,10 +83,10 @@ class Network:
     def drop(
         self, source: Host, target: Host, *, port: int | None = None, percent: int | None = None
     ) -> None:
-        """Lose what `source` sends to `target`: that direction alone, answers included.
+        """Drop packets from `source` to `target`, including replies, in that direction only.
 
-        `port`: only TCP packets *to* that port of `target`, of running connections too.
-        `percent`: each packet with that probability, at random; else all of them.
+        With `port`, drop only TCP packets to that port of `target`, also on open connections. With
+        `percent`, drop each packet with that probability.
         """
         words = [f"ip saddr {source.address}"]
         if port is not None:
@@ -97,31 +97,31 @@ class Network:
         target.run_in_network(["nft", "-f", "-"], input=rule)
 
     def reject(self, source: Host, target: Host, port: int, answer: str = "tcp reset") -> None:
-        """Refuse what `source` sends to that TCP port of `target`, of running connections too.
+        """Reject packets from `source` to a TCP port of `target`, also on open connections.
 
-        `answer`: what it is told, in the words of nft (`icmp type host-prohibited`).
+        `answer` is the rejection in nft syntax, for example `icmp type host-prohibited`.
         """
         words = f"ip saddr {source.address} tcp dport {port} counter reject with {answer}"
         target.run_in_network(["nft", "-f", "-"], input=f"add rule inet lab input {words}\n")
 
     def drop_new(self, source: Host, target: Host, port: int) -> None:
-        """Lose what begins a connection to that TCP port; what is established goes on."""
+        """Drop new connections to the TCP port. Established ones keep working."""
         words = f"ip saddr {source.address} tcp dport {port} tcp flags & (syn | ack) == syn"
         rule = f"add rule inet lab input {words} counter drop\n"
         target.run_in_network(["nft", "-f", "-"], input=rule)
 
     def cut_sessions(self, source: Host, target: Host, port: int) -> None:
-        """Reset every connection of `source` to that TCP port of `target`; new ones go through."""
+        """Reset all connections from `source` to a TCP port of `target`. New ones still work."""
         sessions = ["state", "established", "sport", f"= :{port}", "dst", source.address]
         target.run_in_network(["ss", "--kill", "--tcp", "--no-header", *sessions])
 
     def part(self, one: Host, other: Host) -> None:
-        """Neither hears the other."""
+        """Drop all packets between two hosts, in both directions."""
         self.drop(one, other)
         self.drop(other, one)
 
     def dropped(self, target: Host) -> int:
-        """How many packets to `target` the rules of now have lost."""
+        """Return how many packets to `target` the current rules have dropped."""
         listing = target.run_in_network(["nft", "list", "chain", "inet", "lab", "input"])
         words = listing.split()
         return sum(
@@ -129,7 +129,7 @@ class Network:
         )
 
     def heal(self) -> None:
-        """Every cable in, every packet through."""
+        """Bring every link up and remove all filter rules."""
         for host in self._hosts:
             self.link_up(host)
             host.run_in_network(["nft", "flush", "chain", "inet", "lab", "input"])
@@ -139,7 +139,7 @@ class Network:
 
 
 def _mac(host: Host) -> str:
-    """The same after each of its boots, as a network card's is."""
+    """Return a MAC address that stays the same across reboots, as on real hardware."""
     return "02:00:" + ":".join(f"{int(part):02x}" for part in host.address.split("."))
 
 

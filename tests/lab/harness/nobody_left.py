@@ -1,4 +1,4 @@
-"""A fence in doubt, and then nobody who could take over: the old primary is the primary again."""
+"""A scenario in which the last candidate is lost during a fence, so the failover reverts."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.lab.harness.lab import Lab
 
 
 def old_primary_takes_writes_again(lab: Lab, w: Watched, end: Callable[[], object]) -> None:
-    """Ended while its host cannot be asked; its standby is gone when the host answers again."""
+    """Stop pg1 while its SSH is blocked, lose pg2, restore SSH, and wait for pg1's restart."""
     lab.drop(lab.monitor, w.pg1, 22)
     end()
     lab.monitor.wait_for_state("blocked", 60)

@@ -1,6 +1,6 @@
-"""Ask PgBouncer to make its clients wait, as a switchover does, and say what came of it.
+"""Pause or resume PgBouncer's clients as a switchover does, and print the result.
 
-Run on the monitor's host as a program of its own; the configuration is the daemon's.
+This runs as a separate program on the monitor's host and reads the daemon's configuration.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A cluster that failoverd may bring back and switch over: with credentials for replication."""
+"""A cluster with replication credentials, so that failoverd can switch over and rejoin nodes."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ def planned(
     servers: Sequence[DatabaseHost] = (),
     **sections: Any,
 ) -> Watched:
-    """Watched, with a writing application; nobody waits before an old primary comes back.
+    """Start servers, a writing application and a daemon that rejoins old primaries without delay.
 
-    `servers`: a pair that is there already.
+    Pass `servers` to use servers that are already running.
     """
     servers = servers or (lab.trio() if trio else lab.pair(synchronous=False))
     lab.monitor.private_file("replication", REPLICATION_PASSWORD + "\n")
@@ -36,7 +36,7 @@ def planned(
 
 
 def all_stream(w: Watched) -> bool:
-    """One primary, nothing owed to anybody, and every other node streams from it."""
+    """Return whether no job is pending and every standby streams on the primary's timeline."""
     status = w.status()
     return is_over(status) and all(
         node["job"] == "ok"
@@ -47,7 +47,7 @@ def all_stream(w: Watched) -> bool:
 
 
 def is_over(status: dict[str, Any]) -> bool:
-    """Whatever was begun is at its end. Not while the daemon does not answer."""
+    """Return whether the daemon responds and has no incident in progress."""
     return status.get("state") == "watching" and status["incident"] is None
 
 

@@ -1,4 +1,4 @@
-"""PgBouncer of the distribution as operators run it: on a host of its own, before the servers."""
+"""The distribution's PgBouncer on a separate lab host, in front of the servers."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ USERS = f'"{ADMIN}" "{ADMIN_PASSWORD}"\n"{APPLICATION_ROLE}" "{APPLICATION_PASSW
 
 
 class Pooler(Host):
-    """It begins with nobody to send its clients to; its file is written over SSH."""
+    """A PgBouncer that starts with no databases. failoverd writes its databases file over SSH."""
 
     def __init__(self, lab: Lab, *, mode: str = "transaction") -> None:
         self.folder, self.ssh = lab.directory / "pooler-files", lab.directory / "pooler-ssh"
@@ -86,7 +86,7 @@ class Pooler(Host):
         (self.folder / "pid").unlink(missing_ok=True)
 
     def console(self, command: str) -> str:
-        """As an operator types it."""
+        """Run a command on the admin console and return its output."""
         words = ["psql", "-X", "-A", "-t", "-h", ADDRESS, "-p", str(PORT), "-U", ADMIN]
         return self.run(
             [*words, "-d", "pgbouncer", "-c", command], env={"PGPASSWORD": ADMIN_PASSWORD}
@@ -103,7 +103,7 @@ class Pooler(Host):
 
 
 def target(lab: Lab, **more: Any) -> dict[str, Any]:
-    """As it is configured."""
+    """Return the `redirect` configuration entry for this PgBouncer."""
     lab.monitor.private_file("pooler", ADMIN_PASSWORD + "\n")
     return {
         "pgbouncer": {

@@ -1,4 +1,4 @@
-"""A real Prometheus beside the daemon, with the rules that are shipped."""
+"""A real Prometheus that scrapes the daemon and evaluates the shipped alert rules."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ ASK = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], timeout=5).
 
 
 def hurried(rules: str) -> str:
-    """The same rules for whoever cannot wait for minutes: nothing but the durations differs."""
+    """Return the rules with their durations shortened to seconds and nothing else changed."""
     return re.sub(r"\[\d+m\]", "[15s]", re.sub(r"\bfor: \w+", "for: 1s", rules))
 
 
 class Prometheus:
-    """A context manager: it leaves nothing behind."""
+    """A running Prometheus. Use it as a context manager, which kills it on exit."""
 
     def __init__(self, monitor: Monitor) -> None:
         self._monitor = monitor
@@ -58,7 +58,7 @@ class Prometheus:
         self._process.communicate()
 
     def ask(self, path: str) -> dict:
-        """The data of its API's answer; empty where there is none."""
+        """Return the `data` of an API response, or an empty dict if the request fails."""
         try:
             url = f"http://127.0.0.1:{PORT}/api/v1/{path}"
             said = self._monitor.run_in_network([sys.executable, "-I", "-c", ASK, url])
@@ -71,13 +71,13 @@ class Prometheus:
         return bool(found.get("result"))
 
     def drawn(self, query: str) -> list[dict[str, str]]:
-        """The labels of each series that a panel of a dashboard would draw of the last minutes."""
+        """Return the labels of each series that the query yields over the last five minutes."""
         now = time.time()
         asked = {"query": query, "start": now - 300, "end": now, "step": 1}
         return [one["metric"] for one in self.ask(f"query_range?{urlencode(asked)}")["result"]]
 
     def firing(self) -> set[str]:
-        """Names of the alerts that fire now."""
+        """Return the names of the alerts that are firing."""
         return {
             one["labels"]["alertname"]
             for one in self.ask("alerts").get("alerts", [])

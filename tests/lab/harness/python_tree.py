@@ -1,8 +1,8 @@
-"""The Python that runs these tests, for hosts that run Python programs of ours.
+"""Makes the tests' Python environment available on lab hosts.
 
-A host's file tree has passable parents (see host_init), so the checkout, the virtual environment
-and the interpreter behind it appear at their own paths, read-only, wherever they lie: below
-/root too. What is inside must itself be readable for everybody.
+The checkout, the virtual environment and its interpreter are mounted read-only at their own paths,
+even below /root, because host_init makes the parent directories traversable. Their contents must be
+world-readable.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ ENVIRONMENT = {"PYTHONPATH": str(CHECKOUT), "PYTHONDONTWRITEBYTECODE": "1"}
 
 
 def trees() -> tuple[Path, ...]:
-    """The folders that must be there, without those that lie in another of them or in /usr."""
+    """Return the directories to mount, omitting those inside another one or inside /usr."""
     wanted = {CHECKOUT, Path(sys.prefix), Path(sys.base_prefix), PYTHON.resolve().parents[1]}
     return tuple(
         path
@@ -30,12 +30,12 @@ def trees() -> tuple[Path, ...]:
 
 
 def failoverd_command() -> list[str]:
-    """`failoverd` as it was installed; else the checkout's own."""
+    """Return the installed `failoverd` command, or else the checkout's module."""
     return [str(FAILOVERD)] if FAILOVERD.exists() else [str(PYTHON), "-m", "failoverd"]
 
 
 def require_python(host: Host) -> None:
-    """Fail with the reason where the unprivileged user cannot run what the checkout holds."""
+    """Fail with the reason if the unprivileged user cannot run the checkout's code on `host`."""
     program = "import asyncpg, failoverd, sys; print(sys.version_info[:2] >= (3, 11))"
     done = host.run([PYTHON, "-c", program], user=UNPRIVILEGED, check=False, env=ENVIRONMENT)
     if done.stdout != "True\n":

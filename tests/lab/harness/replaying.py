@@ -1,4 +1,4 @@
-"""Whatever a test of the lab made a daemon decide, it decides again from its journal."""
+"""Replay every decision that a lab test's daemons journaled, and verify that it is the same."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from failoverd.journal.store import Journal
 
 
 def every_decision_comes_out_the_same(below: Path) -> int:
-    """Of each incident, false alarm and refusal in each journal below; how many there were."""
+    """Replay all journals under `below`, and return the number of decisions replayed."""
     again = 0
     for path in below.rglob("journal.sqlite3"):
         try:
@@ -27,7 +27,7 @@ def every_decision_comes_out_the_same(below: Path) -> int:
 
 
 def _replay(journal: Journal, cluster: str, *, all_of_its_own: bool) -> int:
-    """What other daemons have decided they explain; each of its own is kept with its basis."""
+    """Replay one cluster. Records copied from another daemon may lack the inputs for a replay."""
     again = 0
     doubts = [f"s{doubt.number}" for doubt in journal.doubts(cluster)]
     for number in (*journal.incidents(cluster), *doubts):

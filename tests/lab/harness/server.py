@@ -1,4 +1,4 @@
-"""A database host: PostgreSQL of the distribution (15) under `postgres`, and a real sshd."""
+"""A lab host that runs the distribution's PostgreSQL 15 as `postgres`, and a real sshd."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ APPLICATION_ROLE, APPLICATION_PASSWORD = "application", "the application's word"
 DATABASE = "postgres"
 
 NO_CONNECTION = 2
-"""Of psql: there is no server, or it went away. Source: psql(1), "Exit Status"."""
+"""The exit status of psql if there is no server or it went away. Source: psql(1)."""
 
 SETTINGS = {
     "listen_addresses": "*",
@@ -55,7 +55,7 @@ SESSION = {
     "PGOPTIONS": "-c default_transaction_isolation=read\\ committed"
     " -c standard_conforming_strings=on"
 }
-"""Of the lab's own questions: whatever a server has for a default, a standby answers them."""
+"""Settings for the lab's own queries, so that they work whatever a server's defaults are."""
 HBA = f"""
 local all all peer
 host all all 127.0.0.1/32 scram-sha-256
@@ -68,7 +68,8 @@ def quoted(value: str) -> str:
     return "'" + value.replace("'", "''") + "'"
 
 
-# A line of single-user mode ends a statement. The monitor has what `failoverd grants` gives.
+# In single-user mode a newline ends a statement. The monitoring role gets the privileges that
+# `failoverd grants` prints.
 ROLES = f"""
 {grants(OLDEST_MAJOR, MONITOR_ROLE)}
 ALTER ROLE {MONITOR_ROLE} PASSWORD {quoted(MONITOR_PASSWORD)}
@@ -96,7 +97,7 @@ AuthorizedKeysFile .ssh/authorized_keys
 
 @functools.cache
 def template(bin_dir: str, tree: Path, read_only: tuple[Path, ...]) -> Path:
-    """A fresh cluster with roles, table and access rules, made once by this process."""
+    """Return a new data directory with the lab's roles, table and pg_hba.conf, created once."""
     directory = own_directory("template")
     home = directory / "home"
     home.mkdir()
@@ -110,7 +111,7 @@ def template(bin_dir: str, tree: Path, read_only: tuple[Path, ...]) -> Path:
             user="postgres",
         )
         single = [f"{bin_dir}/postgres", "--single", "-D", inside, "-c", "log_min_messages=error"]
-        # Before 14 it would be md5, which the access rules refuse.
+        # The default before version 14 is md5, which the lab's pg_hba.conf rejects.
         single += ["-c", "password_encryption=scram-sha-256", DATABASE]
         said = host.run(single, user="postgres", input=ROLES)
     if "ERROR" in said.stdout + said.stderr:
@@ -133,7 +134,7 @@ class DatabaseHost(Host):
     socket_dir = SOCKET_DIR
     server_log = SERVER_LOG
     read_only: Sequence[Path] = ()
-    """What else of the machine it has, at its own path."""
+    """Additional directories of the machine to mount read-only at their own paths."""
 
     def __init__(self, name: str, address: str, directory: Path) -> None:
         self.home = directory / "home"
@@ -164,19 +165,19 @@ class DatabaseHost(Host):
         self.run_sshd()
 
     def run_sshd(self) -> None:
-        """Listening on return: it goes into the background before it does."""
+        """Start sshd and wait until it listens, since it daemonizes before that."""
         self.run(["/usr/sbin/sshd", "-E", "/var/log/sshd.log"])
         wait_until_listening(self, 22)
 
     def let_in(self, user: str, public_key: str) -> None:
-        """The owner of `public_key` may log in as `user`, too."""
+        """Also let the owner of `public_key` log in as `user`."""
         home = self.environment(user)["HOME"]
         self.run(["install", "-d", "-o", user, "-g", user, "-m", "700", home, f"{home}/.ssh"])
         script = 'umask 077; cat >"$HOME/.ssh/authorized_keys"'
         self.run(["sh", "-c", script], user=user, input=public_key)
 
     def may_sudo(self, line: str) -> None:
-        """The host's only rule for sudo; empty: nobody may."""
+        """Replace the host's only sudo rule. An empty line allows nothing."""
         file = "/etc/sudoers.d/lab"
         self.run(["sh", "-c", f"umask 227; rm -f {file}; cat >{file}"], input=f"{line}\n")
 
@@ -188,16 +189,16 @@ class DatabaseHost(Host):
     # Its server
 
     def data_from_inside(self, link: str) -> str:
-        """What a symbolic link in the data directory holds."""
+        """Return the target of a symbolic link in the data directory."""
         return self.run(["readlink", f"{DATA_DIR}/{link}"]).stdout.strip()
 
     @property
     def data(self) -> Path:
-        """The data directory as the harness sees it from outside."""
+        """Return the path of the data directory outside the host."""
         return self.home / Path(DATA_DIR).relative_to(HOME)
 
     def initdb_primary(self, settings: Mapping[str, str] | None = None) -> None:
-        """A running primary with the lab's roles. All such primaries have one system identifier."""
+        """Start a primary with the lab's roles. All such primaries share one system identifier."""
         self.data.parent.mkdir(mode=0o700, exist_ok=True)
         give_to_postgres(self.data.parent)
         run(
@@ -221,7 +222,7 @@ class DatabaseHost(Host):
         settings: Mapping[str, str] | None = None,
         start: bool = True,
     ) -> None:
-        """A standby of `upstream`, streaming on return. `slot`: its name (made); None: no slot."""
+        """Clone `upstream` and wait until this standby streams. If `slot` is given, create it."""
         conninfo = (
             f"host={upstream.address} port={PORT} user={REPLICATION_ROLE} "
             f"application_name={application_name or self.name}"
@@ -247,7 +248,7 @@ class DatabaseHost(Host):
             self.wait_until_streaming()
 
     def configure(self, settings: Mapping[str, str]) -> None:
-        """Append to postgresql.conf; in force from the next start or `reload`."""
+        """Append settings to postgresql.conf. They apply at the next start or `reload`."""
         with (self.data / "postgresql.conf").open("a") as conf:
             conf.writelines(f"{name} = {quoted(value)}\n" for name, value in settings.items())
 
@@ -258,11 +259,11 @@ class DatabaseHost(Host):
         self.pg_ctl("start", "-w", "-t", "30", "-s", "-l", START_LOG)
 
     def pg_ctl_stop(self, mode: str = "fast", timeout_s: int = 30) -> None:
-        """As an administrator stops it, who then walks away."""
+        """Stop the server with pg_ctl and wait until it has stopped."""
         self.pg_ctl("stop", "-m", mode, "-w", "-t", str(timeout_s), "-s")
 
     def pg_ctl(self, *words: str) -> None:
-        # Its own output goes to a file: a started server must not hold our pipe open.
+        # Redirect the output to a file, or a started server would hold our pipe open.
         script = '"$@" >"$HOME/pg_ctl.log" 2>&1 </dev/null'
         command = ["sh", "-c", script, "sh", f"{self.bin_dir}/pg_ctl", *words[:1], "-D", DATA_DIR]
         done = self.run([*command, *words[1:]], user="postgres", check=False)
@@ -276,7 +277,7 @@ class DatabaseHost(Host):
             raise AssertionError(f"pg_ctl {' '.join(words)} on {self.name} failed:\n{tails}")
 
     def sql(self, statement: str, *, timeout_s: float = 30) -> str:
-        """What psql prints, unaligned, as the superuser over the local socket."""
+        """Run SQL as the superuser over the Unix socket, and return psql's unaligned output."""
         command = [f"{self.bin_dir}/psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1"]
         command += ["-h", SOCKET_DIR, "-p", str(PORT), DATABASE]
         done = self.run(
@@ -311,7 +312,7 @@ class DatabaseHost(Host):
 
     @property
     def timeline(self) -> int:
-        """Of the WAL that is being written (primary only)."""
+        """Return the timeline of the WAL being written. This works only on a primary."""
         return int(self.sql("select pg_walfile_name(pg_current_wal_lsn())")[:8], 16)
 
     @property
@@ -319,11 +320,11 @@ class DatabaseHost(Host):
         path = self.data / "log/postgresql.log"
         return path.read_text(errors="replace") if path.exists() else ""
 
-    # What can happen to it
+    # Faults
 
     @property
     def postmaster(self) -> Process | None:
-        """The server's first process, while it lives."""
+        """Return the postmaster process, or None if it is not running."""
         try:
             pid = int((self.data / "postmaster.pid").read_text().split("\n", 1)[0])
         except (OSError, ValueError):  # none, or one that is being written
@@ -332,18 +333,18 @@ class DatabaseHost(Host):
         return next((process for process in alive if process.pid == pid), None)
 
     def kill9_postmaster(self) -> None:
-        """SIGKILL to the postmaster alone: its children notice, and end by themselves."""
+        """Send SIGKILL to the postmaster only. Its children notice and exit."""
         postmaster = self.postmaster
         assert postmaster is not None, f"no postmaster runs on {self.name}"
         os.kill(postmaster.outer_pid, signal.SIGKILL)
 
     def kill9_all(self) -> None:
-        """SIGKILL to every process of the server."""
+        """Send SIGKILL to every process of the server."""
         signal_all(self, "postgres", signal.SIGKILL)
         wait_until(lambda: not self.processes("postgres"), 20, f"{self.name} has no server left")
 
     def sigstop_all(self) -> None:
-        """Freeze every process of the server: ports stay open, nobody answers."""
+        """Suspend every process of the server. Its ports stay open, but nothing responds."""
 
         def stopped() -> bool:
             signal_all(self, "postgres", signal.SIGSTOP)
@@ -352,13 +353,13 @@ class DatabaseHost(Host):
         wait_until(stopped, 20, f"the server of {self.name} is frozen")
 
     def sigstop_postmaster(self) -> None:
-        """Freeze the postmaster alone: no new connection, while running sessions go on."""
+        """Suspend only the postmaster. New connections hang, while open sessions keep working."""
         postmaster = self.postmaster
         assert postmaster is not None, f"no postmaster runs on {self.name}"
         os.kill(postmaster.outer_pid, signal.SIGSTOP)
 
     def sigstop_replay(self) -> None:
-        """Freeze the process that replays: who is asked to promote does not get to it."""
+        """Suspend the startup process, so that a promotion cannot complete."""
         pid = int(self.sql("select pid from pg_stat_activity where backend_type = 'startup'"))
         (replays,) = [one for one in self.processes("postgres") if one.pid == pid]
         os.kill(replays.outer_pid, signal.SIGSTOP)

@@ -1,4 +1,4 @@
-"""The monitor's host, where a real systemd runs failoverd by the unit that is shipped."""
+"""A monitor host on which a real systemd runs failoverd from the shipped unit."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FAST_WATCHDOG = "[Service]\nWatchdogSec=3s\nTimeoutAbortSec=1s\n"
 
 
 class Unit:
-    """What of a daemon's process the lab asks for, asked of systemd."""
+    """The `Daemon` interface, implemented with systemctl."""
 
     def __init__(self, monitor: ServiceMonitor) -> None:
         self._monitor = monitor
@@ -42,7 +42,7 @@ class Unit:
         self._monitor.systemctl("kill", "--kill-whom=main", "-s", name, "failoverd")
 
     def wait(self, timeout_s: float = 30) -> int:
-        """Once its machine has ended there is nothing left to wait for."""
+        """Return at once, because the unit has ended together with its host."""
         return 0
 
 
@@ -69,7 +69,7 @@ class ServiceMonitor(Monitor, BootedHost):
         (own / "lab.conf").write_text(FAST_WATCHDOG)
 
     def _private(self, name: str, text: str) -> None:
-        """Secrets are root's alone, as the unit wants them; what is no secret is everybody's."""
+        """Write a file. Secrets are readable only by root, as the unit expects, others by all."""
         path = self.etc / name
         path.touch(mode=0o600)
         path.write_text(text)
@@ -88,16 +88,16 @@ class ServiceMonitor(Monitor, BootedHost):
         return self.run(command, check=check, timeout_s=timeout_s)
 
     def journal(self, *words: str) -> str:
-        """What journalctl tells of the unit."""
+        """Return the unit's journalctl output."""
         command = ["journalctl", "--no-pager", "-u", self.service, *words]
         return self.run(command, check=False).stdout
 
     def journaled(self, *matches: str) -> list[dict[str, Any]]:
-        """The lines of systemd's journal that have those fields."""
+        """Return the systemd journal entries that match the given fields."""
         return [json.loads(line) for line in self.journal("-o", "json", *matches).splitlines()]
 
     def stall(self) -> int:
-        """Stop the daemon without ending it; its number on this machine."""
+        """Suspend the daemon and return its pid inside the host."""
         main = int(self.show("MainPID"))
         found = next(process for process in self.processes() if process.pid == main)
         os.kill(found.outer_pid, signal.SIGSTOP)

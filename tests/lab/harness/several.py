@@ -1,4 +1,4 @@
-"""Three daemons and three members of etcd over one pair of servers, with an application on it."""
+"""Three daemons and a three-member etcd that manage one cluster with a writing application."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Several:
     members: tuple[Member, ...]
     ledger: Ledger
     cluster: str = CLUSTER
-    """Of those that the daemons watch, the one that is meant."""
+    """The cluster that this object refers to, if the daemons manage several."""
 
     @property
     def pg1(self) -> DatabaseHost:
@@ -53,7 +53,7 @@ class Several:
         return bool(self.leadership(monitor).get("leads"))
 
     def leader(self, among: tuple[Monitor, ...] = ()) -> Monitor:
-        """The only one, waited for."""
+        """Wait until exactly one daemon is the leader, and return its host."""
 
         def only() -> Monitor | None:
             leading = [one for one in among or self.monitors if self.leads(one)]
@@ -79,50 +79,53 @@ class Several:
         self.wait(watches_it, timeout_s, f"{name} is the primary")
         self.ledger.wait_for_node(name, 15)
 
-    # What befalls them.
+    # Faults
 
     def crash(self) -> None:
-        """The primary's postmaster is killed."""
+        """Kill the primary's postmaster."""
         self.pg1.kill9_postmaster()
 
     def until(self, daemon: Daemon, step: str) -> None:
-        """The failover is at that step, as the daemon's log says at once."""
+        """Wait until the daemon logs that state, which is quicker than polling the status."""
         self.wait(lambda: f'"state": "{step}"' in daemon.log_text, 30, f"it is {step}", 0.001)
 
     def crash_and_wait_until(self, leader: Monitor, step: str) -> Daemon:
-        """The daemon that leads, at that step of the failover."""
+        """Crash the primary, wait until the leader reaches `step`, and return its daemon."""
         daemon = self.daemon_of(leader)
         self.crash()
         self.until(daemon, step)
         return daemon
 
     def crash_and_stop_at(self, leader: Monitor, step: str) -> Daemon:
-        """Its process stands still, at that step or right after it."""
+        """Crash the primary and suspend the leader's daemon at or just after `step`."""
         daemon = self.crash_and_wait_until(leader, step)
         daemon.signal(signal.SIGSTOP)
         is_not_over(daemon)
         return daemon
 
     def cut_from_etcd(self, monitor: Monitor) -> None:
-        """It hears of that, and leads no more."""
+        """Cut the daemon off from etcd and wait until it has given up the leadership."""
         for member in self.members:
             self.lab.part(monitor, member)
         self.wait(lambda: not self.leads(monitor), LEASE_S + 15, "it has stopped by itself")
 
     def next_leader_fails_over(self, after: Monitor) -> Monitor:
-        """Another one leads, and finishes."""
+        """Wait until another daemon is the leader and has finished the failover.
+
+        Return its host.
+        """
         found = self.leader(self.others(after))
         self.wait_until_failed_over(found)
         return found
 
     def follows(self, monitor: Monitor, leader: Monitor) -> None:
-        """It knows who leads now."""
+        """Wait until `monitor` reports `leader` as the leader."""
         self.wait(lambda: self.leadership(monitor).get("leader") == leader.name, 20, "it follows")
 
-    # What came of it.
+    # Results
 
     def fenced_by(self) -> list[str]:
-        """Whoever has begun a fence, as its log has it, one for each time."""
+        """Return the name of the daemon's host for each logged transition into fencing."""
         return [
             one.name
             for one in self.monitors
@@ -135,7 +138,7 @@ class Several:
         return [one for one in self.servers if one.postmaster and not one.in_recovery]
 
     def nothing_is_lost(self) -> Account:
-        """And one server takes writes, which nobody did beside it."""
+        """Assert that one new primary has every commit and never overlapped with the old one."""
         self.ledger.wait_for(100)
         (primary,) = self.writable()
         account = self.ledger.check(primary, enough=100)
@@ -149,7 +152,7 @@ class Several:
 
 
 def is_not_over(daemon: Daemon) -> None:
-    """What was to befall it in the middle of the failover has."""
+    """Assert that the failover was still in progress when the fault was injected."""
     over = '"state": "watching"' in daemon.log_text.rpartition('"fencing"')[2]
     assert not over, "not within the failover: it was over before the daemon could be stopped"
 
@@ -162,10 +165,10 @@ def several(
     more: Mapping[str, tuple[DatabaseHost, ...]] | None = None,
     **sections: Any,
 ) -> Several:
-    """All of them up, one leading, the others ready; the application writes.
+    """Start everything, and wait until one daemon leads and the application writes.
 
-    With two standbys each commit is on one of them at least. `prepare`: each monitor, before its
-    daemon is started. `more`: other clusters that they watch, too.
+    With two standbys, each commit waits for one of them. `prepare` runs on each monitor before its
+    daemon starts. `more` lists additional clusters to manage.
     """
     servers = lab.pair() if standbys == 1 else lab.trio()
     if standbys > 1:
@@ -188,14 +191,14 @@ def several(
 
 
 def of_cluster(w: Several, cluster: str, servers: tuple[DatabaseHost, ...]) -> Several:
-    """Another of those that the same daemons watch, with an application of its own."""
+    """Return a view of another cluster of the same daemons, with its own application."""
     ledger = w.lab.app.start_ledger(servers, rate=50)
     ledger.wait_for(20, 30)
     return replace(w, cluster=cluster, servers=servers, ledger=ledger)
 
 
 def leadership_of(monitor: Monitor, members: Sequence[Member]) -> dict[str, Any]:
-    """As the configuration has it."""
+    """Return the `leadership` configuration section for `monitor`."""
     return {
         "kind": "etcd",
         "endpoints": [member.url for member in members],
@@ -207,7 +210,7 @@ def leadership_of(monitor: Monitor, members: Sequence[Member]) -> dict[str, Any]
 
 
 def store_of(lab: Lab) -> tuple[Member, ...]:
-    """Three members, which answer."""
+    """Start three etcd members and wait until they are healthy."""
     members = tuple(
         lab.connected(Member(f"etcd{n}", f"192.0.2.{30 + n}", lab.directory / f"etcd{n}"))
         for n in (1, 2, 3)
@@ -219,7 +222,7 @@ def store_of(lab: Lab) -> tuple[Member, ...]:
 
 
 def another(lab: Lab, number: int) -> Monitor:
-    """A monitor with the key and the known hosts of the first one."""
+    """Create another monitor host with the first one's SSH key and known hosts."""
     name = f"monitor{number}"
     made = lab.connected(Monitor(name, f"192.0.2.{1 + number}", lab.directory / name))
     require_python(made)

@@ -1,7 +1,7 @@
-"""Between the daemon and every server's SQL: holds the statement that is waited for.
+"""A proxy for the daemon's SQL connections that holds the statement a test is waiting for.
 
-Run in the network of the monitor's host, which leads the daemon's connections here. Only the
-standard library. See gate.py for the files of a gate.
+It runs in the monitor's network namespace, whose packet filter redirects the daemon's connections
+to it. It uses only the standard library. See gate.py for the files of a gate.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ POLL_S = 0.005
 
 @dataclass(slots=True)
 class Connection:
-    """One of the daemon's, and what is held of it."""
+    """The state of one proxied connection."""
 
     host: str
     statements: dict[bytes, str] = field(default_factory=dict)
@@ -33,7 +33,7 @@ class Gate:
         self._log = (folder / "log").open("a", buffering=1)
 
     def passing(self, host: str, statement: str) -> str:
-        """The moment at which this statement is to be held; empty: it is not."""
+        """Log the statement, and return the moment at which to hold it, or an empty string."""
         self._log.write(f"{host} {statement}\n")
         armed = self._folder / "armed"
         try:
@@ -46,7 +46,7 @@ class Gate:
         return moment
 
     async def hold(self) -> str:
-        """Until the test lets it go; how."""
+        """Wait until the test releases the call, and return `deliver` or `drop`."""
         (self._folder / "held").touch()
         go = self._folder / "go"
         while not (go.exists() and go.read_text()):  # noqa: ASYNC110 - a file, not a task
@@ -57,7 +57,7 @@ class Gate:
 async def requests(
     gate: Gate, on: Connection, source: asyncio.StreamReader, sink: asyncio.StreamWriter
 ) -> None:
-    """Message by message. Source: PostgreSQL documentation, "Message Formats"."""
+    """Forward client messages one by one. Source: PostgreSQL manual, "Message Formats"."""
     (length,) = struct.unpack("!I", head := await source.readexactly(4))
     sink.write(head + await source.readexactly(length - 4))
     while True:
@@ -74,7 +74,7 @@ async def requests(
 
 
 def statement(on: Connection, kind: bytes, body: bytes) -> str:
-    """What is about to be executed by this message; empty: nothing."""
+    """Return the statement that this message executes, or an empty string."""
     match kind:
         case b"P":
             name, text, _ = body.split(b"\0", 2)

@@ -1,6 +1,6 @@
 #!/bin/sh
-# What sshd runs instead of what was asked for: holds the call that is waited for.
-# See gate.py for the files of a gate.
+# The ForceCommand of sshd. It runs the requested command, but holds the call that a test is waiting
+# for. See gate.py for the files of a gate.
 gate=${0%/*}
 program=$(mktemp "$gate/program.XXXXXX")
 answer=$program.answer

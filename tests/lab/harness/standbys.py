@@ -9,7 +9,10 @@ from tests.lab.harness.lab import Lab, make_synchronous
 def watched_with(
     lab: Lab, standbys: int, *, synchronous: str = "", synchronous_mode: str = "", **sections
 ):
-    """pg1, its standbys (the last one without a slot), the daemon, and a writing application."""
+    """Start pg1, its standbys, the daemon and an application.
+
+    The last extra standby has no slot.
+    """
     pg1, pg2 = lab.pair(synchronous=False)
     others = []
     for number in range(3, 2 + standbys):
@@ -29,7 +32,7 @@ def watched_with(
 
 
 def new_primary(lab: Lab, timeout_s: float = 30):
-    """The confirmed one, once it is watched."""
+    """Wait until a new primary is confirmed, and return its host."""
     lab.monitor.wait_until(
         lambda: (s := lab.monitor.status())["state"] == "watching" and s["primary"] != "pg1",
         timeout_s,

@@ -1,4 +1,4 @@
-"""What a campaign has tried, and what came of it."""
+"""Records and summarizes the results of the kill-at-every-step campaign."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Tried:
 
 
 def kept() -> list[Tried]:
-    """What an earlier part of the campaign has tried (`EVERY_STEP_KEPT`), so that one goes on."""
+    """Return the results saved in the file `EVERY_STEP_KEPT`, so that a campaign can resume."""
     file = os.environ.get("EVERY_STEP_KEPT")
     if not file or not Path(file).exists():
         return []
@@ -46,7 +46,7 @@ def _read(said: dict[str, Any]) -> Tried:
 
 
 def figures(results: Sequence[Tried], left: str) -> str:
-    """A table for each procedure and kind of call."""
+    """Return one Markdown table for each procedure and kind of call."""
     tables = [
         f"{name}\n\n{_table([one for one in results if part_of(one) == name], left)}"
         for name in sorted({part_of(one) for one in results})

@@ -1,4 +1,4 @@
-"""etcd in the lab: its members, each on a host of its own, and what can be done to them."""
+"""An etcd cluster for the lab, with each member on its own host, and its faults."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DATA = "/var/lib/etcd"
 
 
 class Member(Host):
-    """One member. Its data outlives its process."""
+    """One etcd member. Its data survives a restart of its process."""
 
     def __init__(self, name: str, address: str, directory: Path) -> None:
         self.data = directory / "etcd"
@@ -43,7 +43,7 @@ class Member(Host):
         return f"http://{self.address}:{CLIENT_PORT}"
 
     def begin(self, members: Sequence[Member]) -> None:
-        """Start it, or start it again; `members` are all that there are."""
+        """Start or restart the member. `members` is the whole cluster."""
         peers = ",".join(f"{one.name}=http://{one.address}:{PEER_PORT}" for one in members)
         peer = f"http://{self.address}:{PEER_PORT}"
         words = [
@@ -69,7 +69,7 @@ class Member(Host):
             self._member.wait(10)
 
     def pause(self) -> None:
-        """It stands still on return."""
+        """Suspend the member and wait until it has stopped."""
         signal_all(self, "etcd", signal.SIGSTOP)
         wait_for_processes(self, "etcd", "TZ", 20)
 

@@ -1,4 +1,4 @@
-"""A database host that a real systemd runs: units, automatic restarts, and boots."""
+"""A database host that runs a real systemd, for testing units, restarts and reboots."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SSHD = """\
 RuntimeDirectory=sshd
 ExecStart=/usr/sbin/sshd -D -E /var/log/sshd.log
 """
-# As many run it: whatever ends it, it comes back.
+# A common setup: the server is restarted however it exits.
 POSTGRES = f"""\
 [Unit]
 Description=PostgreSQL of the lab
@@ -43,14 +43,17 @@ MAY = ("start", "stop", "mask", "unmask", "disable", "enable")
 
 
 class SystemdHost(BootedHost, DatabaseHost):
-    """`pg_ctl start` and `stop` are the unit's; its server is enabled once it was started."""
+    """A host that starts its server through a systemd unit, and enables the unit when it does."""
 
     service = UNIT
     wants = "lab-sshd.service systemd-user-sessions.service"
     units: ClassVar[Mapping[str, str]] = {f"lib/systemd/system/{UNIT}.service": POSTGRES}
-    """By their place: as a package has them; one in /etc cannot be masked."""
+    """The unit files, keyed by path.
+
+    Packages install them in /lib; one in /etc cannot be masked.
+    """
     may = MAY
-    """What `postgres` may have systemctl do with its unit."""
+    """The systemctl commands that `postgres` may run on the unit through sudo."""
 
     def _install(self) -> None:
         ours = {"etc/systemd/system/lab-sshd.service": SSHD}

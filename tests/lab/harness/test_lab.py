@@ -1,4 +1,4 @@
-"""The lab keeps its own promises: what the scenarios rest on is proved here."""
+"""Tests of the lab harness itself, on which all other lab tests depend."""
 
 import os
 import signal
@@ -98,7 +98,7 @@ def log_in(lab: Lab, target: Host, key: str = KEY, known_hosts: str = KNOWN_HOST
 
 
 def answers(host: DatabaseHost) -> int:
-    """pg_isready's exit status: 0 accepting, 1 rejecting, 2 no answer."""
+    """Return pg_isready's exit status: 0 accepting, 1 rejecting, 2 no response."""
     argv = [f"{BIN_DIR}/pg_isready", "-q", "-t", "1", "-h", "127.0.0.1"]
     return host.run(argv, check=False).returncode
 
@@ -346,7 +346,7 @@ def test_where_a_program_is_missing_the_lab_fails_and_names_it(monkeypatch):
 
 @pytest.fixture
 def failoverd_is(monkeypatch):
-    """Let a program stand in for failoverd where the harness itself is tested."""
+    """Return a function that replaces failoverd with a Python program, to test the harness."""
 
     def replace(program):
         command = [str(python_tree.PYTHON), "-c", program]

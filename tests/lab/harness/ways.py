@@ -1,4 +1,4 @@
-"""An application that comes by a way of its own, and knows nothing of the servers."""
+"""An application that connects through a redirect target instead of directly to the servers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.lab.harness.ledger import Ledger
 
 @dataclass(frozen=True)
 class Way:
-    """What the application connects to, under a name for its log."""
+    """The address that the application connects to, and the name that it logs for it."""
 
     name: str
     address: str
@@ -28,7 +28,7 @@ def coming_by(
     connect_timeout_s: float = 0.5,
     **sections: Any,
 ) -> Watched:
-    """A watched pair whose application knows nothing but `way`."""
+    """Start two servers, the daemon and an application that connects only through `way`."""
     pg1, pg2 = lab.pair(synchronous=True)
     if prepare is not None:
         prepare(lab)
@@ -49,7 +49,7 @@ def all_lead_to(lab: Lab, primary: str) -> bool:
 
 
 def wait_for_timeline(ledger: Ledger, timeline: int, w: Watched, timeout_s: float = 20) -> None:
-    """Until a commit on that timeline, or a later one, was acknowledged."""
+    """Wait until a commit on that timeline or a later one has been acknowledged."""
     w.wait(
         lambda: any(each.timeline >= timeline for each in ledger.acknowledgements()[-200:]),
         timeout_s,
@@ -66,7 +66,7 @@ def wait_for_new_primary(w: Watched, timeout_s: float = 30) -> None:
 
 
 def went_on(w: Watched) -> None:
-    """No acknowledged commit is missing, and none was taken by the old primary afterwards."""
+    """Assert that no acknowledged commit is lost and that pg1 accepted none after the failover."""
     w.ledger.wait_for(300)
     account = w.ledger.check(w.pg2, enough=500)
     assert account.lost == ()
