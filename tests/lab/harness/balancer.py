@@ -37,9 +37,9 @@ class Balancer(Host):
         lab.network.connect(self)
         check = "agent-check agent-inter 200ms agent-addr 192.0.2.1 agent-port {port}"
         servers = "\n".join(
-            f"  server {one.name} {one.address}:{PORT} disabled "
-            + (check.format(port=AGENT_PORTS[one.name]) if agent else "")
-            for one in lab.servers
+            f"  server {server.name} {server.address}:{PORT} disabled "
+            + (check.format(port=AGENT_PORTS[server.name]) if agent else "")
+            for server in lab.servers
         )
         text = CONFIGURATION.format(api=API_PORT, port=PORT, servers=servers)
         self.run(["sh", "-c", "cat >/etc/haproxy.cfg"], input=text)

@@ -1,7 +1,7 @@
-"""A baseboard management controller for one host: OpenIPMI's simulator, on a wire of its own.
+"""A baseboard management controller (BMC) for one lab host, simulated by OpenIPMI's ipmi_sim.
 
-`off` is SIGKILL to everything that the host runs, and its cable out; `on` is the cable in and
-sshd started, as a machine that boots does. PostgreSQL is started by nobody.
+Power off kills all of the host's processes and disconnects its network. Power on reconnects it and
+starts sshd, but not PostgreSQL.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ mc_enable 0x20
 """
 CHASSIS = """\
 #!/bin/sh
-# Told: the controller's address, then `get power` or `set power 0|1`.
+# Arguments: the controller's address, then `get power` or `set power 0|1`.
 case "$2 $3 $4" in
 'get power '*) printf 'power:%s\\n' "$(cat {state})" ;;
 'set power 0')
@@ -68,7 +68,7 @@ case "$2 $3 $4" in
     ;;
 esac
 """
-# fence_ipmilan against the simulator; `cipher` spares it 12 s of trying.
+# Options for fence_ipmilan. Naming the cipher saves 12 s of negotiation with the simulator.
 OPTIONS = {
     "lanplus": True, "cipher": 3, "username": USER, "power_wait": 0,
     "power_timeout": 2, "shell_timeout": 2, "login_timeout": 2,
@@ -76,7 +76,7 @@ OPTIONS = {
 
 
 class Controller(Host):
-    """The controller's address is on the lab's wire; its processes are the machine's."""
+    """A BMC that has an address on the lab network but runs outside any PID namespace."""
 
     def __init__(self, lab: Lab, target: DatabaseHost, address: str) -> None:
         directory = lab.directory / f"bmc-{target.name}"
@@ -89,20 +89,20 @@ class Controller(Host):
 
     @property
     def is_on(self) -> bool:
-        """What the controller says of its host."""
+        """Return the power state that the controller reports."""
         return self._state.read_text().strip() == "1"
 
     def _files(self, lab: Lab, target: DatabaseHost) -> None:
         chassis = self.directory / "chassis"
         boot = target.argv(["/usr/sbin/sshd", "-E", "/var/log/sshd.log"])
-        told = {
+        substitutions = {
             "state": shlex.quote(str(self._state)),
             "cable": shlex.join(lab.network.cable_command(target)),
             "namespace": Path(f"/proc/{target.init_pid}/ns/pid").stat().st_ino,
             "init": target.init_pid,
             "boot": shlex.join(str(word) for word in boot),
         }
-        chassis.write_text(CHASSIS.format(**told))
+        chassis.write_text(CHASSIS.format(**substitutions))
         chassis.chmod(0o755)
         lan = {"address": self.address, "port": PORT, "user": USER, "password": PASSWORD}
         (self.directory / "lan.conf").write_text(LAN.format(chassis=chassis, **lan))
@@ -132,12 +132,12 @@ class Controller(Host):
         return process
 
     def die(self) -> None:
-        """The controller itself answers nobody any more."""
+        """Kill the controller, so that it no longer responds."""
         self._simulator.kill()
         self._simulator.wait()
 
     def turn_on(self) -> None:
-        """As somebody does it at the machine."""
+        """Power the host on, as its power button would."""
         subprocess.run(
             [self.directory / "chassis", "0x20", "set", "power", "1"],
             check=True, timeout=30, env=dict(ENVIRONMENT),
@@ -149,7 +149,7 @@ class Controller(Host):
 
 
 def ladder(address: str, **more: Any) -> dict[str, Any]:
-    """`stop`, then fence_ipmilan for the one host that has a controller."""
+    """Return a fencing ladder of `stop` and then fence_ipmilan for the controller at `address`."""
     agent = {
         "path": "/usr/sbin/fence_ipmilan",
         "options": {**OPTIONS, "ip": address},

@@ -41,10 +41,10 @@ class BootedHost(Host):
         assert shutil.which("systemd-nspawn"), "systemd-nspawn is missing: make system-packages"
         self._place = self.directory / "overlay"
         self._place.mkdir()
-        run(["mount", "-t", "tmpfs", "tmpfs", self._place])  # no overlay on an overlay
+        run(["mount", "-t", "tmpfs", "tmpfs", self._place])  # overlays cannot be stacked
         upper, work, root = (self._place / name for name in ("upper", "work", "root"))
-        for made in (upper, work, root):
-            made.mkdir()
+        for directory in (upper, work, root):
+            directory.mkdir()
         options = f"lowerdir={self.lower},upperdir={upper},workdir={work}"
         run(["mount", "-t", "overlay", "overlay", "-o", options, root])
         self._root = root
@@ -88,12 +88,12 @@ class BootedHost(Host):
         log = self.directory / "boot.log"
         children = Path(f"/proc/{self._init.pid}/task/{self._init.pid}/children")
 
-        def found() -> int:
+        def systemd_pid() -> int:
             assert self._init.poll() is None, log.read_text(errors="replace")
             pids = [int(pid) for pid in children.read_text().split()]
             return next((pid for pid in pids if _is_systemd(pid)), 0)
 
-        pid = wait_until(found, 30, "systemd is started", evidence=log.read_text)
+        pid = wait_until(systemd_pid, 30, "systemd is started", evidence=log.read_text)
         self._enter_as(pid)
         return pid
 
@@ -117,9 +117,9 @@ class BootedHost(Host):
         return self.run(["systemctl", *words], check=False)
 
     def systemctl(self, *words: str) -> str:
-        done = self._systemctl(*words)
-        assert done.returncode == 0, f"systemctl {words}: {done.stderr}\n{self.unit_log()}"
-        return done.stdout.strip()
+        result = self._systemctl(*words)
+        assert result.returncode == 0, f"systemctl {words}: {result.stderr}\n{self.unit_log()}"
+        return result.stdout.strip()
 
     def show(self, name: str, unit: str = "") -> str:
         """Return a property of the unit."""

@@ -68,14 +68,14 @@ class DeadMan:
         if self.ssh:
             words = ["ssh", "-o", "UserKnownHostsFile=/etc/failoverd/known_hosts"]
             words += ["-i", "/etc/failoverd/id_ed25519", f"postgres@{self.host.address}"]
-            done = self.lab.monitor.run(
+            result = self.lab.monitor.run(
                 [*words, "timeout -k 2 9 sh -s"], user=UNPRIVILEGED, input=text, check=False
             )
         else:
-            done = self.host.run(["sh", "-s"], user="postgres", input=text, check=False)
-        fields = dict(line.partition("=")[::2] for line in done.stdout.splitlines())
-        assert fields.get("nonce") == arguments["nonce"], done.stdout + done.stderr
-        return Answer(done.returncode, fields)
+            result = self.host.run(["sh", "-s"], user="postgres", input=text, check=False)
+        fields = dict(line.partition("=")[::2] for line in result.stdout.splitlines())
+        assert fields.get("nonce") == arguments["nonce"], result.stdout + result.stderr
+        return Answer(result.returncode, fields)
 
     def arm(self, *, ttl_s: float = TTL_S, hold_s: float = 60.0, **more: str) -> Answer:
         sent_s = uptime_s()
@@ -88,8 +88,8 @@ class DeadMan:
 
     def renew(self, *, age_s: float = 0.0, **more: str) -> Answer:
         sent_s = uptime_s() - age_s
-        right = {"arming": self.arming, "sent": str(int(sent_s * 100))}
-        answer = self.call("dead_man_renew", **{**right, **more})
+        arguments = {"arming": self.arming, "sent": str(int(sent_s * 100))}
+        answer = self.call("dead_man_renew", **{**arguments, **more})
         if answer.verdict == "renewed":
             self.renewed_s = sent_s
         return answer
@@ -121,8 +121,8 @@ class DeadMan:
 
     def watcher(self):
         """Return the watcher process, or None if it has exited."""
-        found = [p for p in self.host.processes() if "failoverd-dead-man" in p.command]
-        alive = [process for process in found if process.state != "Z" and process.name == "sh"]
+        matching = [p for p in self.host.processes() if "failoverd-dead-man" in p.command]
+        alive = [process for process in matching if process.state != "Z" and process.name == "sh"]
         return alive[0] if alive else None
 
     def signal(self, number: signal.Signals) -> None:
@@ -154,8 +154,8 @@ class DeadMan:
     def asked(self) -> int:
         """Return how many WAL messages the watcher has written to probe the standbys."""
         path = f"{DATA_DIR}/pg_wal/" + self.host.sql("select pg_walfile_name(pg_current_wal_lsn())")
-        done = self.host.run([f"{BIN_DIR}/pg_waldump", "-r", "LogicalMessage", path], check=False)
-        return done.stdout.count('prefix "failoverd"')
+        result = self.host.run([f"{BIN_DIR}/pg_waldump", "-r", "LogicalMessage", path], check=False)
+        return result.stdout.count('prefix "failoverd"')
 
 
 @dataclass

@@ -39,9 +39,9 @@ def lay_out(host: DatabaseHost) -> None:
 
 
 def wait_until_up(host: DatabaseHost) -> None:
-    asked = [f"{BIN_DIR}/pg_isready", "-q", "-h", host.socket_dir]
+    command = [f"{BIN_DIR}/pg_isready", "-q", "-h", host.socket_dir]
     wait_until(
-        lambda: host.run(asked, check=False).returncode == 0, 30, f"{host.name}'s server answers"
+        lambda: host.run(command, check=False).returncode == 0, 30, f"{host.name}'s server answers"
     )
 
 

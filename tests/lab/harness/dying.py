@@ -113,12 +113,12 @@ class Stage:
     def seen(self, old: DatabaseHost) -> list[tuple[Way, str]]:
         """Return all calls since the lab started, in order within each channel."""
         new = self.other(old)
-        found = [(Way.OLD_SSH, verb) for verb in self.ssh[old.name].seen]
-        found += [(Way.NEW_SSH, verb) for verb in self.ssh[new.name].seen]
+        calls = [(Way.OLD_SSH, verb) for verb in self.ssh[old.name].seen]
+        calls += [(Way.NEW_SSH, verb) for verb in self.ssh[new.name].seen]
         for line in self.sql.seen:
             host, _, statement = line.partition(" ")
-            found.append((Way.OLD_SQL if host == old.address else Way.NEW_SQL, statement))
-        return found
+            calls.append((Way.OLD_SQL if host == old.address else Way.NEW_SQL, statement))
+        return calls
 
 
 def stage(lab: Lab) -> Stage:
@@ -139,12 +139,12 @@ def recorded(s: Stage, procedure: Procedure) -> list[tuple[Way, str]]:
     begin(s, procedure, old)
     wait_for_the_end(s, procedure, old)
     passed: dict[Way, int] = dict.fromkeys(Way, 0)
-    found: dict[tuple[Way, str], None] = {}
+    calls: dict[tuple[Way, str], None] = {}
     for way, what in s.seen(old):
         passed[way] += 1
         if passed[way] > counts[way]:
-            found[way, what] = None
-    return list(found)
+            calls[way, what] = None
+    return list(calls)
 
 
 def tried(s: Stage, procedure: Procedure, point: Point) -> bool:
@@ -193,9 +193,9 @@ def begin(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
 
 def wait_for_the_end(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
     """Wait until all nodes stream. A failover must change the primary; a switchover may revert."""
-    over = procedure is Procedure.SWITCHOVER
+    may_revert = procedure is Procedure.SWITCHOVER
     s.w.wait(
-        lambda: all_stream(s.w) and (over or s.w.status()["primary"] != old.name),
+        lambda: all_stream(s.w) and (may_revert or s.w.status()["primary"] != old.name),
         180,
         f"the {procedure} is over and everything streams",
     )
@@ -225,7 +225,7 @@ def _dies_at_a_gate(s: Stage, procedure: Procedure, old: DatabaseHost, point: Po
     if reached and point.fate is Fate.SLEEPS:
         s.w.daemon.signal(signal.SIGSTOP)
         gate.let_go("deliver")
-        time.sleep(PROOF_IS_STALE_S)  # the fault itself
+        time.sleep(PROOF_IS_STALE_S)  # this delay is the injected fault
         s.w.daemon.signal(signal.SIGCONT)
     elif reached:
         s.w.daemon.kill()
@@ -326,7 +326,7 @@ def in_order(s: Stage, procedure: Procedure, old: DatabaseHost, timeline: int) -
 def _ended(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
     """Assert that the journal's latest incident has ended with an outcome that fits the servers."""
     history = json.loads(s.w.lab.monitor.failoverd("history", "--json").stdout)
-    latest = next((one for one in history if one["id"] is not None), None)
+    latest = next((incident for incident in history if incident["id"] is not None), None)
     if procedure is Procedure.SWITCHOVER and s.old is old:
         assert latest is None or latest["outcome"] in ("cancelled", "reverted", "succeeded")
         return

@@ -16,10 +16,10 @@ from tests.support.waiting import wait_until
 def hold_back(primary: DatabaseHost, *standbys: DatabaseHost) -> None:
     """Suspend the standbys' WAL senders, so that no further commit leaves the primary."""
     for standby in standbys:
-        asked = f"select pid from pg_stat_replication where application_name = '{standby.name}'"
-        pid = int(primary.sql(asked))
-        inside = {process.pid: process for process in primary.processes("postgres")}
-        os.kill(inside[pid].outer_pid, signal.SIGSTOP)
+        query = f"select pid from pg_stat_replication where application_name = '{standby.name}'"
+        pid = int(primary.sql(query))
+        by_pid = {process.pid: process for process in primary.processes("postgres")}
+        os.kill(by_pid[pid].outer_pid, signal.SIGSTOP)
 
 
 TIMEOUTS = ("wal_sender_timeout", "wal_receiver_timeout")
@@ -61,10 +61,10 @@ def true_end(host: DatabaseHost, timeline: int) -> Lsn:
     prefix = f"{timeline:08X}"
     names = sorted(file.name for file in wal.glob(f"{prefix}????????????????"))
     command = [f"{host.bin_dir}/pg_waldump", "-p", f"{DATA_DIR}/pg_wal", names[0], names[-1]]
-    said = host.run(command, user="postgres", check=False).stderr
-    found = re.search(r"invalid record length at ([0-9A-F]+/[0-9A-F]+)", said)
-    assert found, said
-    return Lsn.parse(found[1])
+    errors = host.run(command, user="postgres", check=False).stderr
+    match = re.search(r"invalid record length at ([0-9A-F]+/[0-9A-F]+)", errors)
+    assert match, errors
+    return Lsn.parse(match[1])
 
 
 def switch_point(host: DatabaseHost) -> Lsn:

@@ -138,14 +138,14 @@ class Host:
 
     def processes(self, name: str | None = None) -> list[Process]:
         """Return the host's processes except PID 1, or only those whose `comm` is `name`."""
-        found = []
+        processes = []
         for entry in os.scandir("/proc"):
             if entry.name.isdecimal() and int(entry.name) != self.init_pid:
                 with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                     process = self._process(int(entry.name))
                     if process is not None and name in (None, process.name):
-                        found.append(process)
-        return sorted(found, key=lambda process: process.pid)
+                        processes.append(process)
+        return sorted(processes, key=lambda process: process.pid)
 
     def _process(self, outer_pid: int) -> Process | None:
         proc = Path(f"/proc/{outer_pid}")
@@ -217,9 +217,9 @@ def start_init(plan: Mapping[str, object], namespaces: Sequence[str]) -> subproc
     assert init.stdout is not None
     if init.stdout.readline() != b"ready\n":
         assert init.stderr is not None
-        said = init.stderr.read().decode()
+        errors = init.stderr.read().decode()
         stop_init(init)
-        raise AssertionError(f"a host of the lab did not start:\n{said}")
+        raise AssertionError(f"a host of the lab did not start:\n{errors}")
     return init
 
 

@@ -92,7 +92,7 @@ def build(root: str, plan: dict[str, Any]) -> None:
     mount("devpts", f"{root}/dev/pts", "devpts", 0, "newinstance,ptmxmode=0666,mode=620")
     mount("proc", f"{root}/proc", "proc")
     subprocess.run(["cp", "-a", tree / "etc", f"{root}/etc"], check=True)
-    for name in ("passwd", "group", "shadow"):  # of one number everywhere
+    for name in ("passwd", "group", "shadow"):  # so that user ids match on all hosts
         shutil.copy(f"/etc/{name}", f"{root}/etc/{name}")
     for name, lines in plan["accounts"].items():
         with Path(f"{root}/etc/{name}").open("a") as accounts:

@@ -143,7 +143,8 @@ def another_logs_in(host: DatabaseHost) -> None:
     host.let_in(UNPRIVILEGED, keys.read_text())
     keys.unlink()
     host.may_sudo(f"{UNPRIVILEGED} ALL=(postgres) NOPASSWD: ALL")
-    host.run(["sh", "-c", f"echo 127.0.1.1 {host.name} >>/etc/hosts"])  # sudo asks for it
+    # sudo resolves the host name
+    host.run(["sh", "-c", f"echo 127.0.1.1 {host.name} >>/etc/hosts"])
 
 
 def is_lost(w: Watched) -> None:
@@ -168,14 +169,16 @@ def mend(w: Watched) -> None:
 
 def is_switched_over(w: Watched) -> None:
     """Switch over, retrying if that is refused or aborted, which machine load can cause."""
-    said = ["nothing yet"]
+    outputs = ["nothing yet"]
 
-    def done() -> bool:
+    def succeeded() -> bool:
         answer = w.lab.monitor.failoverd("switchover", "--yes", check=False, timeout_s=120)
-        said.append(answer.stdout + answer.stderr)
+        outputs.append(answer.stdout + answer.stderr)
         return answer.returncode == 0
 
-    wait_until(done, 2 * EACH_S, "it is switched over", evidence=lambda: said[-1], interval_s=5)
+    wait_until(
+        succeeded, 2 * EACH_S, "it is switched over", evidence=lambda: outputs[-1], interval_s=5
+    )
 
 
 ELSEWHERE = "192.0.2.100"
@@ -216,11 +219,11 @@ def replicate_by_own_network(host: DatabaseHost) -> None:
     rules = host.data / "pg_hba.conf"
     line = f"host replication {REPLICATION_ROLE} {NETWORK}"
     assert line in rules.read_text()
-    there = f"host all,replication {REPLICATION_ROLE} 198.51.100.0/24"
-    rules.write_text(rules.read_text().replace(line, there))
+    replacement = f"host all,replication {REPLICATION_ROLE} 198.51.100.0/24"
+    rules.write_text(rules.read_text().replace(line, replacement))
     if host.in_recovery:
-        told = host.sql("show primary_conninfo").replace("192.0.2.", "198.51.100.")
-        host.sql(f"alter system set primary_conninfo = {quoted(told)}")
+        conninfo = host.sql("show primary_conninfo").replace("192.0.2.", "198.51.100.")
+        host.sql(f"alter system set primary_conninfo = {quoted(conninfo)}")
     host.reload()
 
 
@@ -468,17 +471,17 @@ def draw(seed: int) -> Installation:
 
 def exactly(words: Sequence[str]) -> Installation:
     """Return the installation given as `DIMENSION=VALUE` words, with defaults for the rest."""
-    told = dict(word.split("=", 1) for word in words)
-    for dimension, value in told.items():
-        known = DIMENSIONS.get(dimension, {})
-        assert value in known, f"{dimension}={value}: there is {', '.join(known or DIMENSIONS)}"
-    return {**OURS, **told}
+    chosen = dict(word.split("=", 1) for word in words)
+    for dimension, value in chosen.items():
+        values = DIMENSIONS.get(dimension, {})
+        assert value in values, f"{dimension}={value}: there is {', '.join(values or DIMENSIONS)}"
+    return {**OURS, **chosen}
 
 
 def described(installation: Installation) -> str:
     """Return the values that differ from the defaults, in the syntax of `ONLY`."""
-    told = [f"{one}={value}" for one, value in installation.items() if value != OURS[one]]
-    return " ".join(told) or "as in our lab"
+    chosen = [f"{name}={value}" for name, value in installation.items() if value != OURS[name]]
+    return " ".join(chosen) or "as in our lab"
 
 
 def pairs(installation: Installation) -> set[tuple[tuple[str, str], ...]]:
@@ -489,11 +492,11 @@ def pairs(installation: Installation) -> set[tuple[tuple[str, str], ...]]:
 def covering_seeds() -> tuple[int, ...]:
     """Return a few seeds that together draw every pair of values, the most productive first."""
     drawn = {seed: pairs(draw(seed)) for seed in range(1, 1001)}
-    missing, found = set[tuple[tuple[str, str], ...]]().union(*drawn.values()), list[int]()
+    missing, seeds = set[tuple[tuple[str, str], ...]]().union(*drawn.values()), list[int]()
     while missing:
-        found.append(max(drawn, key=lambda seed: len(drawn[seed] & missing)))
-        missing -= drawn[found[-1]]
-    return tuple(found)
+        seeds.append(max(drawn, key=lambda seed: len(drawn[seed] & missing)))
+        missing -= drawn[seeds[-1]]
+    return tuple(seeds)
 
 
 PLACES = ("port", "bin_dir", "data_dir", "socket_dir", "server_log")
@@ -501,7 +504,7 @@ PLACES = ("port", "bin_dir", "data_dir", "socket_dir", "server_log")
 
 def set_up(lab: Lab, installation: Installation) -> Watched:
     values = [DIMENSIONS[dimension][value] for dimension, value in installation.items()]
-    major = max(values, key=lambda one: one.major != OF_THE_LAB).major
+    major = max(values, key=lambda value: value.major != OF_THE_LAB).major
     settings = {
         name: text
         for value in values
@@ -547,24 +550,26 @@ def set_up(lab: Lab, installation: Installation) -> Watched:
 
 
 def failing(w: Watched) -> list[str]:
-    said = json.loads(w.lab.monitor.failoverd("check", "--json", check=False, timeout_s=100).stdout)
-    checks = said["clusters"][CLUSTER]["checks"]
+    document = json.loads(
+        w.lab.monitor.failoverd("check", "--json", check=False, timeout_s=100).stdout
+    )
+    checks = document["clusters"][CLUSTER]["checks"]
     return [
-        f"{one['check']} of {one['node']}: {one['sentence']}"
-        for one in checks
-        if one["verdict"] == "fail"
+        f"{check['check']} of {check['node']}: {check['sentence']}"
+        for check in checks
+        if check["verdict"] == "fail"
     ]
 
 
 def nothing_fails(w: Watched) -> None:
     """Wait until no check fails. Some checks are only refreshed periodically."""
-    found = ["not asked yet"]
+    failures = ["not asked yet"]
 
     def passes() -> bool:
-        found[:] = failing(w)
-        return not found
+        failures[:] = failing(w)
+        return not failures
 
-    wait_until(passes, EACH_S, "check passes", evidence=lambda: "\n".join(found), interval_s=2)
+    wait_until(passes, EACH_S, "check passes", evidence=lambda: "\n".join(failures), interval_s=2)
 
 
 def left_behind(w: Watched) -> list[str]:
@@ -574,9 +579,9 @@ def left_behind(w: Watched) -> list[str]:
     # Log files are exempt: a server without another log keeps writing to one.
     find = ["find", f"{HOME}/15", "-maxdepth", "2", "-name", "*failoverd*", "!", "-name", "*.log"]
     return [
-        f"{host.name}: {one}"
+        f"{host.name}: {name}"
         for host in w.lab.servers
-        for one in [*host.sql(slots).split(), *host.run(find).stdout.split()]
+        for name in [*host.sql(slots).split(), *host.run(find).stdout.split()]
     ]
 
 
@@ -589,7 +594,7 @@ def wait_until_all_are_back(w: Watched) -> None:
 
     def back() -> bool:
         nodes = w.status()["nodes"].values()
-        given_up = [one["job_detail"] for one in nodes if GIVEN_UP in one["job_detail"]]
+        given_up = [node["job_detail"] for node in nodes if GIVEN_UP in node["job_detail"]]
         if not given_up:
             hopeful_at.append(time.monotonic())
         assert time.monotonic() < hopeful_at[-1] + GIVEN_UP_S, "; ".join(given_up)
@@ -609,7 +614,7 @@ def holds(lab: Lab, installation: Installation) -> None:
     mend(w)
     wait_until_all_are_back(w)
     w.ledger.wait_for(50, EACH_S)
-    for _ in range(2):  # there and back
+    for _ in range(2):  # to the other node and back
         is_switched_over(w)
         wait_until_all_are_back(w)
         w.ledger.wait_for(50, EACH_S)

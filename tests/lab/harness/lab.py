@@ -58,9 +58,9 @@ class Lab:
     def watched_from(self, kind: type[Monitor]) -> Monitor:
         """Create the monitor as an instance of `kind`. Call this before creating any other host."""
         assert "monitor" not in self.__dict__
-        made = self.connected(kind("monitor", MONITOR_ADDRESS, self.directory / "monitor"))
-        self.__dict__["monitor"] = made
-        return made
+        monitor = self.connected(kind("monitor", MONITOR_ADDRESS, self.directory / "monitor"))
+        self.__dict__["monitor"] = monitor
+        return monitor
 
     @functools.cached_property
     def app(self) -> ApplicationHost:
@@ -101,10 +101,10 @@ class Lab:
         self.network.connect(host)
         return host
 
-    def keep(self, one: Ending) -> Ending:
+    def keep(self, resource: Ending) -> Ending:
         """Stop `resource` when the lab stops."""
-        self._hosts.callback(one.stop)
-        return one
+        self._hosts.callback(resource.stop)
+        return resource
 
     # Network faults
 

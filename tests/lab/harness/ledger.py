@@ -101,12 +101,14 @@ class Ledger:
 
     def acknowledgements(self) -> list[Acknowledgement]:
         """Return the acknowledgements in chronological order, ignoring an incomplete last line."""
-        found = []
+        entries = []
         for line in self._lines():
             words = line.split()
             if words[0] != "stopped":
-                found.append(Acknowledgement(int(words[0]), int(words[1]), words[2], int(words[3])))
-        return sorted(found, key=lambda each: each.at_ns)
+                entries.append(
+                    Acknowledgement(int(words[0]), int(words[1]), words[2], int(words[3]))
+                )
+        return sorted(entries, key=lambda entry: entry.at_ns)
 
     def _lines(self) -> list[str]:
         text = self._log.read_text() if self._log.exists() else ""
@@ -126,7 +128,7 @@ class Ledger:
     def wait_for_node(self, node: str, timeout_s: float) -> None:
         """Wait until `node` has acknowledged a commit."""
         wait_until(
-            lambda: any(each.node == node for each in self.acknowledgements()[-200:]),
+            lambda: any(entry.node == node for entry in self.acknowledgements()[-200:]),
             timeout_s,
             f"{node} acknowledges a commit",
             evidence=lambda: f"{self.acknowledgements()[-3:]}\n{tail(self._errors)}",
@@ -158,16 +160,16 @@ class Ledger:
                 + tail(self._errors)
             )
         first = log[0].id - log[0].id % IDS_OF_ONE_RUN
-        mine = f"id >= {first} and id < {first + IDS_OF_ONE_RUN}"
-        there = {int(row) for row in server.sql(f"select id from ledger where {mine}").split()}
-        promised = {each.id for each in log}
+        this_run = f"id >= {first} and id < {first + IDS_OF_ONE_RUN}"
+        stored = {int(row) for row in server.sql(f"select id from ledger where {this_run}").split()}
+        promised = {entry.id for entry in log}
         stretches = _stretches(log)
-        if len({(each.node, each.timeline) for each in stretches}) < len(stretches):
+        if len({(entry.node, entry.timeline) for entry in stretches}) < len(stretches):
             raise AssertionError(f"two primaries took writes at once: {stretches}")
         return Account(
             acknowledged=len(promised),
-            lost=Lost(sorted(promised - there)),
-            unexpected=len(there - promised),
+            lost=Lost(sorted(promised - stored)),
+            unexpected=len(stored - promised),
             outage_ms=self._outage_ms(log),
             outages_ms=tuple(
                 (later.at_ns - earlier.at_ns) / 1e6
@@ -178,7 +180,7 @@ class Ledger:
         )
 
     def _outage_ms(self, log: list[Acknowledgement]) -> float:
-        moments = [each.at_ns for each in log]
+        moments = [entry.at_ns for entry in log]
         moments += [int(line.split()[1]) for line in self._lines() if line.startswith("stopped ")]
         return max(later - earlier for earlier, later in itertools.pairwise(moments)) / 1e6
 
@@ -187,7 +189,7 @@ def _stretches(log: Iterable[Acknowledgement]) -> tuple[Stretch, ...]:
     return tuple(
         Stretch(node, timeline, sum(1 for _ in group))
         for (node, timeline), group in itertools.groupby(
-            log, key=lambda each: (each.node, each.timeline)
+            log, key=lambda entry: (entry.node, entry.timeline)
         )
     )
 

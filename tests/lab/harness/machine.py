@@ -27,17 +27,17 @@ class LabUnavailableError(Exception):
 
 
 def require_lab_machine() -> None:
-    wanting = []
+    problems = []
     if os.geteuid() != 0:
-        wanting.append("it must run as root (namespaces, addresses, packet filters)")
+        problems.append("it must run as root (namespaces, addresses, packet filters)")
     missing = [tool for tool in TOOLS if shutil.which(tool, path=PATH) is None]
     if missing:
-        wanting.append(f"programs are missing: {', '.join(missing)}")
+        problems.append(f"programs are missing: {', '.join(missing)}")
     if not Path(BIN_DIR, "postgres").exists():
-        wanting.append(f"PostgreSQL 15 is missing: no {BIN_DIR}/postgres")
-    if wanting:
+        problems.append(f"PostgreSQL 15 is missing: no {BIN_DIR}/postgres")
+    if problems:
         raise LabUnavailableError(
-            f"the lab cannot run here: {'; '.join(wanting)}. "
+            f"the lab cannot run here: {'; '.join(problems)}. "
             "`make system-packages` as root installs what it needs on Debian 12."
         )
 
@@ -55,7 +55,7 @@ def own_directory(kind: str) -> Path:
     directory = Path(tempfile.mkdtemp(prefix=prefix))
     lock = os.open(directory / "new", os.O_CREAT)
     fcntl.flock(lock, fcntl.LOCK_EX)
-    (directory / "new").rename(directory / "held")  # from now on it may be found
+    (directory / "new").rename(directory / "held")  # other processes can see it from now on
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
     return directory
 
@@ -71,7 +71,7 @@ def run(
     """Run a program to completion. On an unexpected failure, show its output."""
     words = [os.fspath(word) for word in argv]
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             words,
             input=input,
             stdin=subprocess.DEVNULL if input is None else None,
@@ -82,16 +82,17 @@ def run(
             env=dict(env),
             cwd="/",
         )
-    except subprocess.TimeoutExpired as late:
-        raise in_vain(timeout_s, f"the end of {' '.join(words)}", said_of(late)) from None
-    if check and done.returncode != 0:
+    except subprocess.TimeoutExpired as error:
+        raise in_vain(timeout_s, f"the end of {' '.join(words)}", output_of(error)) from None
+    if check and result.returncode != 0:
         raise AssertionError(
-            f"{' '.join(done.args)}: exit status {done.returncode}\n{done.stdout}{done.stderr}"
+            f"{' '.join(result.args)}: exit status {result.returncode}\n"
+            f"{result.stdout}{result.stderr}"
         )
-    return done
+    return result
 
 
-def said_of(late: subprocess.TimeoutExpired) -> str:
+def output_of(error: subprocess.TimeoutExpired) -> str:
     """Return the output before the timeout, which subprocess gives as bytes even in text mode."""
-    parts = (late.stdout, late.stderr)
+    parts = (error.stdout, error.stderr)
     return "".join(part.decode(errors="replace") for part in parts if isinstance(part, bytes))

@@ -51,10 +51,10 @@ def tree_of(major: int) -> Path:
 def make_tree(major: int, tree: Path) -> None:
     assert shutil.which("debootstrap"), "debootstrap is missing: make system-packages"
     made = tree.with_name(f"{tree.name}.new")
-    shutil.rmtree(made, ignore_errors=True)  # of one that was ended
+    shutil.rmtree(made, ignore_errors=True)  # left by an interrupted run
     package, later = f"postgresql-{major}", BEFORE_ITS_RELEASE.get(major)
     included = PACKAGES if later else f"{package},{PACKAGES}"
-    alone = ["unshare", "--mount"]  # what is mounted there ends with it, however it ends
+    alone = ["unshare", "--mount"]  # its mounts vanish however it exits
     command = [*alone, "debootstrap", "--variant=minbase", f"--include={included}"]
     run([*command, RELEASES[major], made, mirror(), SCRIPT], timeout_s=FETCH_LIMIT_S)
     if later:
@@ -75,10 +75,10 @@ def programs_of_conda(major: int) -> Path:
         shutil.rmtree(place, ignore_errors=True)
         try:
             asyncio.run(fetch(place, f"postgresql {major}.*"))
-        except Exception as error:  # each of py-rattler's is a kind of its own
+        except Exception as error:  # py-rattler's errors have no common base class
             why = str(error) or type(error).__name__
-            said = f"PostgreSQL {major} can't be fetched from conda-forge: {why}"
-            raise AssertionError(said) from error
+            message = f"PostgreSQL {major} can't be fetched from conda-forge: {why}"
+            raise AssertionError(message) from error
         whole.touch()
     return place
 
@@ -99,8 +99,8 @@ def host_of(major: int, *, programs_only: bool = False) -> type[DatabaseHost]:
     if major == OF_THE_LAB:
         return DatabaseHost
     if major in BEFORE_ITS_RELEASE or (major in RELEASES and not programs_only):
-        its = {"tree": tree_of(major), "bin_dir": f"/usr/lib/postgresql/{major}/bin"}
+        attributes = {"tree": tree_of(major), "bin_dir": f"/usr/lib/postgresql/{major}/bin"}
     else:
         place = programs_of_conda(major)
-        its = {"read_only": (place,), "bin_dir": str(place / "bin")}
-    return type(f"HostOf{major}", (DatabaseHost,), its)
+        attributes = {"read_only": (place,), "bin_dir": str(place / "bin")}
+    return type(f"HostOf{major}", (DatabaseHost,), attributes)

@@ -79,13 +79,13 @@ class Daemon:
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal to failoverd itself. It must be alive."""
-        found = [process for process in self._host.processes() if process.pid == self.pid]
-        assert found, f"failoverd has ended ({self.exit_status})\n{self.tail()}"
-        os.kill(found[0].outer_pid, number)
+        processes = [process for process in self._host.processes() if process.pid == self.pid]
+        assert processes, f"failoverd has ended ({self.exit_status})\n{self.tail()}"
+        os.kill(processes[0].outer_pid, number)
         if number is signal.SIGSTOP:
-            stands = Path(f"/proc/{found[0].outer_pid}/stat")
+            stat = Path(f"/proc/{processes[0].outer_pid}/stat")
             wait_until(
-                lambda: stands.read_text().rpartition(") ")[2][0] in "Tt",
+                lambda: stat.read_text().rpartition(") ")[2][0] in "Tt",
                 20,
                 "failoverd stands still",
             )
@@ -154,8 +154,8 @@ class Monitor(Host):
 
     def trust(self, host: DatabaseHost) -> None:
         """Put the host's key into known_hosts."""
-        known = self.etc / "known_hosts"
-        known.write_text(known.read_text() + host.known_hosts_line)
+        known_hosts = self.etc / "known_hosts"
+        known_hosts.write_text(known_hosts.read_text() + host.known_hosts_line)
 
     # Configuration
 
@@ -274,9 +274,9 @@ class Monitor(Host):
 
     def get(self, path: str) -> Any:
         """Return the JSON document at `path`."""
-        return json.loads(self._found(path))
+        return json.loads(self._body(path))
 
-    def _found(self, path: str) -> str:
+    def _body(self, path: str) -> str:
         status, body = self.fetch(path)
         if status == 0:
             raise NotYetError(f"GET {path}: {body}\n{self.evidence()}")
@@ -290,7 +290,7 @@ class Monitor(Host):
         return document if isinstance(document, dict) else Unanswered()
 
     def metrics(self) -> str:
-        return self._found("/metrics")
+        return self._body("/metrics")
 
     def metric(self, name: str, **labels: str) -> float | None:
         """Return the first sample with that name and at least those labels, or None."""

@@ -22,8 +22,8 @@ from failoverd.effects.redirect.redirect import close_target, redirect
 
 async def main(file: str, action: str) -> None:
     cluster = load(Path(file)).clusters["main"]
-    ways = redirect_targets(cluster)
-    world = EffectContext(
+    targets = redirect_targets(cluster)
+    context = EffectContext(
         nodes=nodes_of("main", cluster),
         memory=Memory(primary=NodeName("pg1"), system_identifier=SystemIdentifier("7")),
         view=ClusterView({}),
@@ -31,15 +31,15 @@ async def main(file: str, action: str) -> None:
         monotonic=monotonic,
         boottime=monotonic,
         poll_timeout_s=1.0,
-        targets=ways,
+        targets=targets,
     )
     name, primary = TargetName("pgbouncer"), NodeName("pg1")
     if action == "close":
-        result = await close_target(CloseTarget(primary, name, Epoch(0)), world)
+        result = await close_target(CloseTarget(primary, name, Epoch(0)), context)
     else:
-        result = await redirect(Redirect(primary, name), world)
-    for way in ways.values():
-        await way.disconnect()
+        result = await redirect(Redirect(primary, name), context)
+    for target in targets.values():
+        await target.disconnect()
     sys.stdout.write(f"{type(result).__name__} {result.evidence.sentence}\n")
 
 

@@ -61,25 +61,28 @@ class Prometheus:
         """Return the `data` of an API response, or an empty dict if the request fails."""
         try:
             url = f"http://127.0.0.1:{PORT}/api/v1/{path}"
-            said = self._monitor.run_in_network([sys.executable, "-I", "-c", ASK, url])
+            body = self._monitor.run_in_network([sys.executable, "-I", "-c", ASK, url])
         except AssertionError:
             return {}
-        return json.loads(said)["data"]
+        return json.loads(body)["data"]
 
     def _scrapes(self) -> bool:
-        found = self.ask("query?query=failoverd_build_info")
-        return bool(found.get("result"))
+        data = self.ask("query?query=failoverd_build_info")
+        return bool(data.get("result"))
 
     def drawn(self, query: str) -> list[dict[str, str]]:
         """Return the labels of each series that the query yields over the last five minutes."""
         now = time.time()
-        asked = {"query": query, "start": now - 300, "end": now, "step": 1}
-        return [one["metric"] for one in self.ask(f"query_range?{urlencode(asked)}")["result"]]
+        parameters = {"query": query, "start": now - 300, "end": now, "step": 1}
+        return [
+            series["metric"]
+            for series in self.ask(f"query_range?{urlencode(parameters)}")["result"]
+        ]
 
     def firing(self) -> set[str]:
         """Return the names of the alerts that are firing."""
         return {
-            one["labels"]["alertname"]
-            for one in self.ask("alerts").get("alerts", [])
-            if one["state"] == "firing"
+            alert["labels"]["alertname"]
+            for alert in self.ask("alerts").get("alerts", [])
+            if alert["state"] == "firing"
         }

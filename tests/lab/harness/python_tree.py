@@ -37,9 +37,10 @@ def failoverd_command() -> list[str]:
 def require_python(host: Host) -> None:
     """Fail with the reason if the unprivileged user cannot run the checkout's code on `host`."""
     program = "import asyncpg, failoverd, sys; print(sys.version_info[:2] >= (3, 11))"
-    done = host.run([PYTHON, "-c", program], user=UNPRIVILEGED, check=False, env=ENVIRONMENT)
-    if done.stdout != "True\n":
+    result = host.run([PYTHON, "-c", program], user=UNPRIVILEGED, check=False, env=ENVIRONMENT)
+    if result.stdout != "True\n":
         raise AssertionError(
             f"on the lab host {host.name} the user {UNPRIVILEGED} cannot use {PYTHON} and "
-            f"{CHECKOUT}; are they readable for everybody (umask 022)?\n{done.stdout}{done.stderr}"
+            f"{CHECKOUT}; are they readable for everybody (umask 022)?\n"
+            f"{result.stdout}{result.stderr}"
         )

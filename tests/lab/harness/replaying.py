@@ -11,35 +11,35 @@ from failoverd.journal.store import Journal
 
 def every_decision_comes_out_the_same(below: Path) -> int:
     """Replay all journals under `below`, and return the number of decisions replayed."""
-    again = 0
+    count = 0
     for path in below.rglob("journal.sqlite3"):
         try:
             journal = Journal(path.parent)
         except JournalError:
-            continue  # what a test has spoilt, it has looked at
+            continue  # a test damaged this journal on purpose
         alone = len(list(path.parents[2].rglob(path.name))) == 1
         try:
             for cluster in journal._machines:
-                again += _replay(journal, cluster, all_of_its_own=alone)
+                count += _replay(journal, cluster, all_of_its_own=alone)
         finally:
             journal.close()
-    return again
+    return count
 
 
 def _replay(journal: Journal, cluster: str, *, all_of_its_own: bool) -> int:
     """Replay one cluster. Records copied from another daemon may lack the inputs for a replay."""
-    again = 0
+    count = 0
     doubts = [f"s{doubt.number}" for doubt in journal.doubts(cluster)]
     for number in (*journal.incidents(cluster), *doubts):
         for replayed in map(replay, journal.decided(cluster, number)):
             entry = replayed.record.entry
             assert not replayed.differs, (
                 f"{cluster}, incident {number}: {entry.from_state} -> {entry.to_state}"
-                f" ({entry.sentence}) comes out otherwise: {replayed.differs}"
+                f" ({entry.sentence}) replays differently: {replayed.differs}"
             )
-            kept = replayed.explanation is not None
-            assert kept or not all_of_its_own or not replayed.record.epoch, (
-                f"{cluster}, incident {number}: {entry.sentence}: nobody can make it again"
+            replayable = replayed.explanation is not None
+            assert replayable or not all_of_its_own or not replayed.record.epoch, (
+                f"{cluster}, incident {number}: {entry.sentence}: it cannot be replayed"
             )
-            again += kept
-    return again
+            count += replayable
+    return count

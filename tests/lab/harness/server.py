@@ -103,8 +103,8 @@ def template(bin_dir: str, tree: Path, read_only: tuple[Path, ...]) -> Path:
     home.mkdir()
     give_to_postgres(home)
     inside = f"{HOME}/main"
-    seen = {"read_only": read_only, "writable": {HOME: home}, "tree": tree}
-    with Host("template", "", directory, **seen) as host:
+    mounts = {"read_only": read_only, "writable": {HOME: home}, "tree": tree}
+    with Host("template", "", directory, **mounts) as host:
         initdb = [f"{bin_dir}/initdb", "--no-sync", "-k"]
         host.run(
             [*initdb, "--locale=C.UTF-8", "-E", "UTF8", "-U", "postgres", "-D", inside],
@@ -113,9 +113,9 @@ def template(bin_dir: str, tree: Path, read_only: tuple[Path, ...]) -> Path:
         single = [f"{bin_dir}/postgres", "--single", "-D", inside, "-c", "log_min_messages=error"]
         # The default before version 14 is md5, which the lab's pg_hba.conf rejects.
         single += ["-c", "password_encryption=scram-sha-256", DATABASE]
-        said = host.run(single, user="postgres", input=ROLES)
-    if "ERROR" in said.stdout + said.stderr:
-        raise AssertionError(f"the lab's roles were refused:\n{said.stdout}{said.stderr}")
+        result = host.run(single, user="postgres", input=ROLES)
+    if "ERROR" in result.stdout + result.stderr:
+        raise AssertionError(f"the lab's roles were refused:\n{result.stdout}{result.stderr}")
     data = home / "main"
     (data / "pg_hba.conf").write_text(HBA)
     return data
@@ -266,8 +266,8 @@ class DatabaseHost(Host):
         # Redirect the output to a file, or a started server would hold our pipe open.
         script = '"$@" >"$HOME/pg_ctl.log" 2>&1 </dev/null'
         command = ["sh", "-c", script, "sh", f"{self.bin_dir}/pg_ctl", *words[:1], "-D", DATA_DIR]
-        done = self.run([*command, *words[1:]], user="postgres", check=False)
-        if done.returncode != 0:
+        result = self.run([*command, *words[1:]], user="postgres", check=False)
+        if result.returncode != 0:
             logs = [
                 self.home / "pg_ctl.log",
                 self.home / "start.log",
@@ -280,13 +280,13 @@ class DatabaseHost(Host):
         """Run SQL as the superuser over the Unix socket, and return psql's unaligned output."""
         command = [f"{self.bin_dir}/psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1"]
         command += ["-h", SOCKET_DIR, "-p", str(PORT), DATABASE]
-        done = self.run(
+        result = self.run(
             command, user="postgres", input=statement, timeout_s=timeout_s, check=False, env=SESSION
         )
-        if done.returncode == NO_CONNECTION:
-            raise NotYetError(f"{self.name}: {done.stderr}")
-        assert done.returncode == 0, f"{self.name}: {statement}\n{done.stdout}{done.stderr}"
-        return done.stdout.rstrip("\n")
+        if result.returncode == NO_CONNECTION:
+            raise NotYetError(f"{self.name}: {result.stderr}")
+        assert result.returncode == 0, f"{self.name}: {statement}\n{result.stdout}{result.stderr}"
+        return result.stdout.rstrip("\n")
 
     def wait_until_streaming(self, timeout_s: float = 30) -> None:
         wait_until(
@@ -299,12 +299,12 @@ class DatabaseHost(Host):
     def wait_for_sql(self, statement: str, answer: str, timeout_s: float = 30) -> None:
         answers = ["nothing yet"]
 
-        def comes() -> bool:
+        def matches() -> bool:
             answers.append(self.sql(statement))
             return answers[-1] == answer
 
         what = f"{statement!r} answers {answer!r} on {self.name}"
-        wait_until(comes, timeout_s, what, evidence=lambda: f"but {answers[-1]!r}")
+        wait_until(matches, timeout_s, what, evidence=lambda: f"but {answers[-1]!r}")
 
     @property
     def in_recovery(self) -> bool:
@@ -327,7 +327,7 @@ class DatabaseHost(Host):
         """Return the postmaster process, or None if it is not running."""
         try:
             pid = int((self.data / "postmaster.pid").read_text().split("\n", 1)[0])
-        except (OSError, ValueError):  # none, or one that is being written
+        except (OSError, ValueError):  # the file is missing or incomplete
             return None
         alive = (process for process in self.processes("postgres") if process.state != "Z")
         return next((process for process in alive if process.pid == pid), None)
@@ -361,8 +361,8 @@ class DatabaseHost(Host):
     def sigstop_replay(self) -> None:
         """Suspend the startup process, so that a promotion cannot complete."""
         pid = int(self.sql("select pid from pg_stat_activity where backend_type = 'startup'"))
-        (replays,) = [one for one in self.processes("postgres") if one.pid == pid]
-        os.kill(replays.outer_pid, signal.SIGSTOP)
+        (startup,) = [process for process in self.processes("postgres") if process.pid == pid]
+        os.kill(startup.outer_pid, signal.SIGSTOP)
 
     def sigcont_all(self) -> None:
         signal_all(self, "postgres", signal.SIGCONT)

@@ -99,6 +99,6 @@ class ServiceMonitor(Monitor, BootedHost):
     def stall(self) -> int:
         """Suspend the daemon and return its pid inside the host."""
         main = int(self.show("MainPID"))
-        found = next(process for process in self.processes() if process.pid == main)
-        os.kill(found.outer_pid, signal.SIGSTOP)
+        daemon = next(process for process in self.processes() if process.pid == main)
+        os.kill(daemon.outer_pid, signal.SIGSTOP)
         return main

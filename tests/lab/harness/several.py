@@ -46,8 +46,8 @@ class Several:
         return monitor.status(self.cluster)
 
     def leadership(self, monitor: Monitor) -> Mapping[str, Any]:
-        found = self.status(monitor).get("leadership", {})
-        return found if isinstance(found, dict) else {}
+        leadership = self.status(monitor).get("leadership", {})
+        return leadership if isinstance(leadership, dict) else {}
 
     def leads(self, monitor: Monitor) -> bool:
         return bool(self.leadership(monitor).get("leads"))
@@ -56,15 +56,15 @@ class Several:
         """Wait until exactly one daemon is the leader, and return its host."""
 
         def only() -> Monitor | None:
-            leading = [one for one in among or self.monitors if self.leads(one)]
+            leading = [monitor for monitor in among or self.monitors if self.leads(monitor)]
             return leading[0] if len(leading) == 1 else None
 
-        found = self.wait(only, TAKEN_OVER_S, "one daemon leads")
-        assert found is not None
-        return found
+        leader = self.wait(only, TAKEN_OVER_S, "one daemon leads")
+        assert leader is not None
+        return leader
 
     def others(self, than: Monitor) -> tuple[Monitor, ...]:
-        return tuple(one for one in self.monitors if one is not than)
+        return tuple(monitor for monitor in self.monitors if monitor is not than)
 
     def wait(self, predicate: Any, timeout_s: float, what: str, interval_s: float = 0.1) -> Any:
         return wait_until(predicate, timeout_s, what, evidence=self.evidence, interval_s=interval_s)
@@ -114,9 +114,9 @@ class Several:
 
         Return its host.
         """
-        found = self.leader(self.others(after))
-        self.wait_until_failed_over(found)
-        return found
+        leader = self.leader(self.others(after))
+        self.wait_until_failed_over(leader)
+        return leader
 
     def follows(self, monitor: Monitor, leader: Monitor) -> None:
         """Wait until `monitor` reports `leader` as the leader."""
@@ -127,15 +127,15 @@ class Several:
     def fenced_by(self) -> list[str]:
         """Return the name of the daemon's host for each logged transition into fencing."""
         return [
-            one.name
-            for one in self.monitors
-            for daemon in one.daemons
+            monitor.name
+            for monitor in self.monitors
+            for daemon in monitor.daemons
             for line in daemon.log_text.splitlines()
             if f'"cluster": "{self.cluster}", "state": "fencing", "kind": "transition"' in line
         ]
 
     def writable(self) -> list[DatabaseHost]:
-        return [one for one in self.servers if one.postmaster and not one.in_recovery]
+        return [server for server in self.servers if server.postmaster and not server.in_recovery]
 
     def nothing_is_lost(self) -> Account:
         """Assert that one new primary has every commit and never overlapped with the old one."""
@@ -175,19 +175,19 @@ def several(
         make_synchronous(servers[0], "ANY 1 (pg2, pg3)")
     members = store_of(lab)
     monitors = (lab.monitor, *(another(lab, n) for n in (2, 3)))
-    for one in monitors:
+    for monitor in monitors:
         if prepare is not None:
-            prepare(one)
-        shared = {"leadership": leadership_of(one, members)}
-        one.write_config(servers, daemon=shared, more=more, **sections)
-        one.start_daemon()
-        one.wait_ready()
+            prepare(monitor)
+        shared = {"leadership": leadership_of(monitor, members)}
+        monitor.write_config(servers, daemon=shared, more=more, **sections)
+        monitor.start_daemon()
+        monitor.wait_ready()
     ledger = lab.app.start_ledger(servers, rate=50)
     ledger.wait_for(20, 30)
-    made = Several(lab, servers, monitors, members, ledger)
-    leader = made.leader()
-    made.wait(lambda: leader.status()["outlook"]["obstacles"] == [], 30, "a failover would work")
-    return made
+    cluster = Several(lab, servers, monitors, members, ledger)
+    leader = cluster.leader()
+    cluster.wait(lambda: leader.status()["outlook"]["obstacles"] == [], 30, "a failover would work")
+    return cluster
 
 
 def of_cluster(w: Several, cluster: str, servers: tuple[DatabaseHost, ...]) -> Several:
@@ -215,8 +215,8 @@ def store_of(lab: Lab) -> tuple[Member, ...]:
         lab.connected(Member(f"etcd{n}", f"192.0.2.{30 + n}", lab.directory / f"etcd{n}"))
         for n in (1, 2, 3)
     )
-    for one in members:
-        one.begin(members)
+    for member in members:
+        member.begin(members)
     wait_for_store(members)
     return members
 
@@ -224,9 +224,9 @@ def store_of(lab: Lab) -> tuple[Member, ...]:
 def another(lab: Lab, number: int) -> Monitor:
     """Create another monitor host with the first one's SSH key and known hosts."""
     name = f"monitor{number}"
-    made = lab.connected(Monitor(name, f"192.0.2.{1 + number}", lab.directory / name))
-    require_python(made)
+    monitor = lab.connected(Monitor(name, f"192.0.2.{1 + number}", lab.directory / name))
+    require_python(monitor)
     for file in ("id_ed25519", "id_ed25519.pub", "known_hosts"):
-        shutil.copy(lab.monitor.etc / file, made.etc / file)
-        shutil.chown(made.etc / file, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
-    return made
+        shutil.copy(lab.monitor.etc / file, monitor.etc / file)
+        shutil.chown(monitor.etc / file, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
+    return monitor

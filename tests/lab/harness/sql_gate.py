@@ -55,7 +55,7 @@ class Gate:
 
 
 async def requests(
-    gate: Gate, on: Connection, source: asyncio.StreamReader, sink: asyncio.StreamWriter
+    gate: Gate, connection: Connection, source: asyncio.StreamReader, sink: asyncio.StreamWriter
 ) -> None:
     """Forward client messages one by one. Source: PostgreSQL manual, "Message Formats"."""
     (length,) = struct.unpack("!I", head := await source.readexactly(4))
@@ -64,25 +64,27 @@ async def requests(
         head = await source.readexactly(5)
         kind, length = struct.unpack("!cI", head)
         body = await source.readexactly(length - 4)
-        moment = gate.passing(on.host, said) if (said := statement(on, kind, body)) else ""
+        moment = (
+            gate.passing(connection.host, sql) if (sql := statement(connection, kind, body)) else ""
+        )
         if moment == "answer":
-            on.answer_awaited = True
+            connection.answer_awaited = True
         elif moment and await gate.hold() != "deliver":
             return
         sink.write(head + body)
         await sink.drain()
 
 
-def statement(on: Connection, kind: bytes, body: bytes) -> str:
+def statement(connection: Connection, kind: bytes, body: bytes) -> str:
     """Return the statement that this message executes, or an empty string."""
     match kind:
         case b"P":
             name, text, _ = body.split(b"\0", 2)
-            on.statements[name] = " ".join(text.decode().split())
+            connection.statements[name] = " ".join(text.decode().split())
             return ""
         case b"B":
             _, name, _ = body.split(b"\0", 2)
-            return on.statements.get(name, "")
+            return connection.statements.get(name, "")
         case b"Q":
             return " ".join(body.rstrip(b"\0").decode().split())
         case _:
@@ -90,32 +92,32 @@ def statement(on: Connection, kind: bytes, body: bytes) -> str:
 
 
 async def answers(
-    gate: Gate, on: Connection, source: asyncio.StreamReader, sink: asyncio.StreamWriter
+    gate: Gate, connection: Connection, source: asyncio.StreamReader, sink: asyncio.StreamWriter
 ) -> None:
     while data := await source.read(65536):
-        if on.answer_awaited:
-            on.answer_awaited = False
+        if connection.answer_awaited:
+            connection.answer_awaited = False
             await gate.hold()
         sink.write(data)
         await sink.drain()
 
 
 async def serve(gate: Gate, client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
-    ends: socket.socket = to_client.get_extra_info("socket")
-    packed = ends.getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16)
+    client_socket: socket.socket = to_client.get_extra_info("socket")
+    packed = client_socket.getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16)
     port, address = struct.unpack("!2xH4s8x", packed)
     host = socket.inet_ntoa(address)
     try:
         server, to_server = await asyncio.open_connection(host, port)
     except OSError:
-        ends.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         to_client.close()
         return
-    on = Connection(host)
-    there = asyncio.create_task(requests(gate, on, client, to_server))
-    back = asyncio.create_task(answers(gate, on, server, to_client))
-    await asyncio.wait([there, back], return_when=asyncio.FIRST_COMPLETED)
-    for task, writer in ((there, to_server), (back, to_client)):
+    connection = Connection(host)
+    upstream = asyncio.create_task(requests(gate, connection, client, to_server))
+    downstream = asyncio.create_task(answers(gate, connection, server, to_client))
+    await asyncio.wait([upstream, downstream], return_when=asyncio.FIRST_COMPLETED)
+    for task, writer in ((upstream, to_server), (downstream, to_client)):
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError, OSError, EOFError):
             await task

@@ -10,7 +10,7 @@ case $SSH_ORIGINAL_COMMAND in
 	verb=$(sed -n '/^FD_verb=/{s///p;q;}' "$program")
 	run() { sh -c "$SSH_ORIGINAL_COMMAND" <"$program"; }
 	;;
-*) # WAL goes through it, after or before the program itself
+*) # a WAL stream, before or after the program itself
 	verb=stream
 	run() { sh -c "$SSH_ORIGINAL_COMMAND"; }
 	;;

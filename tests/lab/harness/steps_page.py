@@ -29,41 +29,41 @@ def kept() -> list[Tried]:
     return [_read(json.loads(line)) for line in Path(file).read_text().splitlines()]
 
 
-def keep(one: Tried) -> None:
+def keep(result: Tried) -> None:
     file = os.environ.get("EVERY_STEP_KEPT")
     if file:
-        point = [one.point.way, one.point.what, one.point.fate]
-        said = {"procedure": one.procedure, "point": point, "reached": one.reached,
-                "wrong": one.wrong}  # fmt: skip
+        point = [result.point.way, result.point.what, result.point.fate]
+        record = {"procedure": result.procedure, "point": point, "reached": result.reached,
+                "wrong": result.wrong}  # fmt: skip
         with Path(file).open("a") as lines:
-            lines.write(json.dumps(said) + "\n")
+            lines.write(json.dumps(record) + "\n")
 
 
-def _read(said: dict[str, Any]) -> Tried:
-    way, what, fate = said["point"]
+def _read(record: dict[str, Any]) -> Tried:
+    way, what, fate = record["point"]
     point = Point(Way(way), what, Fate(fate))
-    return Tried(Procedure(said["procedure"]), point, said["reached"], said["wrong"])
+    return Tried(Procedure(record["procedure"]), point, record["reached"], record["wrong"])
 
 
 def figures(results: Sequence[Tried], left: str) -> str:
     """Return one Markdown table for each procedure and kind of call."""
     tables = [
-        f"{name}\n\n{_table([one for one in results if part_of(one) == name], left)}"
-        for name in sorted({part_of(one) for one in results})
+        f"{name}\n\n{_table([result for result in results if part_of(result) == name], left)}"
+        for name in sorted({part_of(result) for result in results})
     ]
     return "\n\n".join(tables)
 
 
-def part_of(one: Tried) -> str:
-    if one.procedure is Procedure.SALVAGE:
+def part_of(result: Tried) -> str:
+    if result.procedure is Procedure.SALVAGE:
         return "salvage"
-    if one.point.fate is Fate.SLEEPS:
+    if result.point.fate is Fate.SLEEPS:
         return "sleeps"
-    return f"{one.procedure}, {kind_of(one.point.way, one.point.what)}"
+    return f"{result.procedure}, {kind_of(result.point.way, result.point.what)}"
 
 
 def _table(results: Sequence[Tried], left: str) -> str:
-    points = Counter((one.point.way, one.point.fate) for one in results if one.reached)
+    points = Counter((result.point.way, result.point.fate) for result in results if result.reached)
     fates = [fate for fate in Fate if any(key[1] is fate for key in points)]
     head = f"| called out by | {' | '.join(fates)} |"
     lines = [head, "|---" * (len(fates) + 1) + "|"]
@@ -71,12 +71,12 @@ def _table(results: Sequence[Tried], left: str) -> str:
         if any(key[0] is way for key in points):
             counts = " | ".join(str(points[way, fate]) for fate in fates)
             lines.append(f"| {way} | {counts} |")
-    calls = len({(one.point.way, one.point.what) for one in results if one.reached})
-    wrong = sum(bool(one.wrong) for one in results)
-    passed = sum(not one.reached for one in results)
-    said = (
+    calls = len({(result.point.way, result.point.what) for result in results if result.reached})
+    wrong = sum(bool(result.wrong) for result in results)
+    passed = sum(not result.reached for result in results)
+    summary = (
         f"{sum(points.values())} deaths at {calls} different calls and writes, {wrong} of them"
         f" ended badly; {passed} points were not come by."
     )
-    said += f" Not tried in that run: {left}." if left else ""
-    return "\n".join([said, "", *lines])
+    summary += f" Not tried in that run: {left}." if left else ""
+    return "\n".join([summary, "", *lines])

@@ -31,9 +31,9 @@ class Member(Host):
         self.data.chmod(0o700)
         self._log = directory / "etcd.log"
         self._member: subprocess.Popen[bytes] | None = None
-        found = shutil.which("etcd")
-        assert found is not None, "etcd is missing: tests/lab/install-packages"
-        self._program = Path(found)
+        program = shutil.which("etcd")
+        assert program is not None, "etcd is missing: tests/lab/install-packages"
+        self._program = Path(program)
         ours = [] if self._program.is_relative_to("/usr") else [self._program.parent]
         super().__init__(name, address, directory, read_only=ours, writable={DATA: self.data})
         os.chown(self.data, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
@@ -44,7 +44,7 @@ class Member(Host):
 
     def begin(self, members: Sequence[Member]) -> None:
         """Start or restart the member. `members` is the whole cluster."""
-        peers = ",".join(f"{one.name}=http://{one.address}:{PEER_PORT}" for one in members)
+        peers = ",".join(f"{member.name}=http://{member.address}:{PEER_PORT}" for member in members)
         peer = f"http://{self.address}:{PEER_PORT}"
         words = [
             str(self._program), "--name", self.name, "--data-dir", DATA,
@@ -84,8 +84,8 @@ class Member(Host):
         return bool(self.processes("etcd"))
 
     def answers(self) -> bool:
-        asked = ["curl", "-sm", "2", f"{self.url}/health"]
-        return '"true"' in self.run(asked, check=False).stdout
+        command = ["curl", "-sm", "2", f"{self.url}/health"]
+        return '"true"' in self.run(command, check=False).stdout
 
     def stop(self) -> None:
         super().stop()
@@ -94,4 +94,4 @@ class Member(Host):
 
 
 def wait_for_store(members: Sequence[Member], timeout_s: float = 30) -> None:
-    wait_until(lambda: all(one.answers() for one in members), timeout_s, "etcd answers")
+    wait_until(lambda: all(member.answers() for member in members), timeout_s, "etcd answers")

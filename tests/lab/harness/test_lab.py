@@ -108,7 +108,7 @@ def control_state(host: DatabaseHost) -> str:
     return next(line for line in lines if line.startswith("Database cluster state"))
 
 
-def test_a_host_sees_neither_the_processes_nor_the_files_of_another(lab, tmp_path):
+def test_host_cannot_see_processes_or_files_of_another(lab, tmp_path):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg2 = lab.database_host("pg2", "192.0.2.12")
     pg1.initdb_primary()
@@ -120,11 +120,11 @@ def test_a_host_sees_neither_the_processes_nor_the_files_of_another(lab, tmp_pat
         assert other.run(["test", "-e", tmp_path], check=False).returncode == 1
         assert other.run(["test", "-e", DATA_DIR], check=False).returncode == 1
     assert pg1.run(["cat", "/var/lib/postgresql/secret"]).stdout == "of pg1"
-    assert [each.name for each in pg2.processes()] == ["sshd"]
+    assert [item.name for item in pg2.processes()] == ["sshd"]
     assert pg2.run(["hostname"]).stdout == "pg2\n"
 
 
-def test_database_hosts_have_neither_the_checkout_nor_the_machines_home_directories(lab):
+def test_database_hosts_cannot_see_checkout_or_home_directories(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     assert pg1.run(["ls", "-A", "/root", "/home", "/opt"]).stdout.split() == [
         "/home:", "/opt:", "/root:",
@@ -132,14 +132,14 @@ def test_database_hosts_have_neither_the_checkout_nor_the_machines_home_director
     assert pg1.run(["test", "-e", python_tree.CHECKOUT], check=False).returncode == 1
 
 
-def test_the_machine_itself_is_not_on_the_wire(lab):
+def test_lab_adds_no_interface_to_machine(lab):
     before = run(["ip", "-brief", "addr"]).stdout
     pg1 = lab.database_host("pg1", "192.0.2.11")
     assert connect(lab.monitor, pg1, 22) == "connected"
     assert run(["ip", "-brief", "addr"]).stdout == before
 
 
-def test_orphans_are_reaped_and_counted_as_children_of_the_hosts_first_process(lab):
+def test_orphans_are_adopted_and_reaped_by_pid_1(lab):
     host = lab.database_host("pg1", "192.0.2.11")
     orphan = host.run(["sh", "-c", "sleep 60 </dev/null >/dev/null 2>&1 & echo $!"]).stdout.strip()
     (process,) = host.processes("sleep")
@@ -148,12 +148,12 @@ def test_orphans_are_reaped_and_counted_as_children_of_the_hosts_first_process(l
     wait_until(lambda: not host.processes("sleep"), 20, "the orphan is reaped")
 
 
-def test_the_monitor_logs_in_as_postgres_by_its_key_as_a_user_that_is_not_root(lab):
+def test_unprivileged_monitor_user_logs_in_as_postgres(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     assert log_in(lab, pg1) == "postgres\npg1\n"
 
 
-def test_a_host_key_or_a_client_key_that_is_not_the_right_one_is_refused(lab):
+def test_wrong_host_key_or_client_key_is_refused(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     script = "umask 077; ssh-keygen -q -t ed25519 -N '' -f /tmp/other; echo >/tmp/known_hosts"
     lab.monitor.run(["sh", "-c", script], user=UNPRIVILEGED)
@@ -161,7 +161,7 @@ def test_a_host_key_or_a_client_key_that_is_not_the_right_one_is_refused(lab):
     assert log_in(lab, pg1, known_hosts="/tmp/known_hosts") == "HostKeyNotVerifiable\n"
 
 
-def test_a_standby_streams_and_a_synchronous_commit_waits_for_it(lab):
+def test_synchronous_commit_waits_for_standby(lab):
     pg1, pg2 = lab.pair()
     assert (pg1.in_recovery, pg2.in_recovery) == (False, True)
     assert pg1.sql("select application_name, sync_state from pg_stat_replication") == "pg2|sync"
@@ -182,7 +182,7 @@ def test_a_standby_streams_and_a_synchronous_commit_waits_for_it(lab):
     pg1.sql("insert into ledger values (3)")
 
 
-def test_a_killed_postmaster_takes_its_server_down_and_it_can_be_started_again(lab):
+def test_server_exits_after_postmaster_is_killed_and_can_restart(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg1.initdb_primary()
     pg1.sql("insert into ledger values (1)")
@@ -194,7 +194,7 @@ def test_a_killed_postmaster_takes_its_server_down_and_it_can_be_started_again(l
     assert pg1.sql("select id from ledger") == "1"
 
 
-def test_a_stopped_server_has_a_control_file_that_says_so(lab):
+def test_clean_stop_is_recorded_in_control_file(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg1.initdb_primary()
     pg1.pg_ctl_stop("fast")
@@ -202,7 +202,7 @@ def test_a_stopped_server_has_a_control_file_that_says_so(lab):
     assert control_state(pg1).endswith("shut down")
 
 
-def test_a_frozen_server_accepts_connections_and_answers_none(lab):
+def test_suspended_server_accepts_connections_but_does_not_respond(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg1.initdb_primary()
     pg1.sigstop_all()
@@ -212,7 +212,7 @@ def test_a_frozen_server_accepts_connections_and_answers_none(lab):
     wait_until(lambda: answers(pg1) == 0, 20, "the server answers again")
 
 
-def test_dropped_packets_to_a_port_time_out_and_other_ports_answer(lab):
+def test_dropping_one_port_leaves_other_ports_reachable(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg1.initdb_primary()
     lab.drop(lab.monitor, pg1, port=5432)
@@ -223,7 +223,7 @@ def test_dropped_packets_to_a_port_time_out_and_other_ports_answer(lab):
     assert connect(lab.monitor, pg1, 5432) == "connected"
 
 
-def test_parted_hosts_hear_each_other_in_neither_direction(lab):
+def test_partition_blocks_both_directions(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg2 = lab.database_host("pg2", "192.0.2.12")
     lab.part(pg1, pg2)
@@ -231,7 +231,7 @@ def test_parted_hosts_hear_each_other_in_neither_direction(lab):
     assert connect(lab.monitor, pg1, 22) == connect(lab.monitor, pg2, 22) == "connected"
 
 
-def test_a_host_whose_link_is_down_is_unreachable_until_it_is_up(lab):
+def test_host_is_unreachable_while_link_is_down(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     lab.link_down(pg1)
     assert connect(lab.monitor, pg1, 22, 10) == "OSError 113"
@@ -239,7 +239,7 @@ def test_a_host_whose_link_is_down_is_unreachable_until_it_is_up(lab):
     wait_until(lambda: connect(lab.monitor, pg1, 22) == "connected", 20, "the host is reachable")
 
 
-def test_a_share_of_packets_is_lost_at_random(lab):
+def test_random_drop_loses_given_share_of_packets(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     lab.drop(lab.monitor, pg1, percent=30)
     argv = [sys.executable, "-I", "-S", "-c", SEND, pg1.address, "1000"]
@@ -248,7 +248,7 @@ def test_a_share_of_packets_is_lost_at_random(lab):
     assert 200 < lab.network.dropped(pg1) < 400
 
 
-def test_the_ledger_counts_and_finds_a_row_that_was_deleted(lab):
+def test_ledger_detects_deleted_row(lab):
     pg1, pg2 = lab.pair()
     ledger = lab.app.start_ledger([pg1, pg2], writers=2)
     ledger.wait_for(1000)
@@ -264,7 +264,7 @@ def test_the_ledger_counts_and_finds_a_row_that_was_deleted(lab):
     assert ledger.check(pg1).lost == (victim,)
 
 
-def test_the_ledger_measures_an_outage_and_follows_the_writable_server(lab):
+def test_ledger_measures_outage_and_follows_new_primary(lab):
     pg1, pg2 = lab.pair()
     ledger = lab.app.start_ledger([pg1, pg2])
     ledger.wait_for(600)
@@ -274,11 +274,11 @@ def test_the_ledger_measures_an_outage_and_follows_the_writable_server(lab):
     ledger.wait_for(600)
     account = ledger.check(pg2)
     assert account.lost == ()
-    assert [(each.node, each.timeline) for each in account.stretches] == [("pg1", 1), ("pg2", 2)]
+    assert [(item.node, item.timeline) for item in account.stretches] == [("pg1", 1), ("pg2", 2)]
     assert 10 < account.outage_ms < 15_000
 
 
-def test_a_run_with_too_few_acknowledgements_is_a_failed_run(lab):
+def test_ledger_check_fails_with_too_few_acknowledgements(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg1.initdb_primary()
     ledger = lab.app.start_ledger([pg1], rate=50)
@@ -287,7 +287,7 @@ def test_a_run_with_too_few_acknowledgements_is_a_failed_run(lab):
         ledger.check(pg1)
 
 
-def test_a_lab_whose_process_is_killed_leaves_nothing_behind(tmp_path):
+def test_killed_test_process_leaves_no_lab_process(tmp_path):
     argv = [python_tree.PYTHON, "-c", START_AND_WAIT, tmp_path]
     started = subprocess.Popen(
         argv,
@@ -307,7 +307,7 @@ def test_a_lab_whose_process_is_killed_leaves_nothing_behind(tmp_path):
     )
 
 
-def test_a_run_removes_what_a_killed_one_has_left_and_nothing_of_one_that_lives(tmp_path):
+def test_directories_of_killed_runs_are_removed_and_live_ones_kept(tmp_path):
     make = "from tests.lab.harness.machine import own_directory as own; print(own('x'), flush=True)"
 
     def started(*isolated):
@@ -321,7 +321,7 @@ def test_a_run_removes_what_a_killed_one_has_left_and_nothing_of_one_that_lives(
         )
 
     with started() as killed, started("unshare", "--pid", "--fork") as unseen:
-        left, living = (Path(one.stdout.readline().strip()) for one in (killed, unseen))
+        left, living = (Path(process.stdout.readline().strip()) for process in (killed, unseen))
         killed.kill()
         killed.wait()
         with started() as later:
@@ -329,7 +329,7 @@ def test_a_run_removes_what_a_killed_one_has_left_and_nothing_of_one_that_lives(
         assert living.is_dir() and not left.exists()
 
 
-def test_without_root_the_lab_fails_and_says_why():
+def test_lab_fails_with_reason_without_root():
     os.seteuid(65534)
     try:
         with pytest.raises(LabUnavailableError, match="must run as root"):
@@ -338,7 +338,7 @@ def test_without_root_the_lab_fails_and_says_why():
         os.seteuid(0)
 
 
-def test_where_a_program_is_missing_the_lab_fails_and_names_it(monkeypatch):
+def test_lab_fails_and_names_missing_program(monkeypatch):
     monkeypatch.setattr("tests.lab.harness.machine.TOOLS", ("nft", "no-such-program"))
     with pytest.raises(LabUnavailableError, match=r"missing: no-such-program\. .*system-packages"):
         require_lab_machine()
@@ -355,16 +355,16 @@ def failoverd_is(monkeypatch):
     return replace
 
 
-def test_a_daemon_runs_unprivileged_and_signals_reach_it_alone(lab, failoverd_is):
+def test_daemon_runs_unprivileged_and_gets_signals_through_wrapper(lab, failoverd_is):
     failoverd_is(STAND_IN)
     daemon = lab.monitor.start_daemon(wrapper=["strace", "-f", "-o", "/run/failoverd/trace"])
-    said = f"{UNPRIVILEGED_ID} run -c /etc/failoverd/config.yaml\n"
-    wait_until(lambda: daemon.log_text == said, 30, "it has started", evidence=daemon.tail)
+    expected = f"{UNPRIVILEGED_ID} run -c /etc/failoverd/config.yaml\n"
+    wait_until(lambda: daemon.log_text == expected, 30, "it has started", evidence=daemon.tail)
     assert daemon.exit_status is None
     assert daemon.stop() == 3
 
 
-def test_strace_kills_a_daemon_at_the_very_fdatasync_that_was_asked_for(lab, failoverd_is):
+def test_strace_kills_daemon_at_requested_fdatasync(lab, failoverd_is):
     failoverd_is(STAND_IN)
     inject = "inject=fdatasync:signal=SIGKILL:when=3"
     daemon = lab.monitor.start_daemon(
@@ -375,7 +375,7 @@ def test_strace_kills_a_daemon_at_the_very_fdatasync_that_was_asked_for(lab, fai
     daemon.kill()
 
 
-def test_what_a_daemon_says_over_http_is_read_from_inside_the_monitors_network(lab, failoverd_is):
+def test_http_api_is_read_from_monitor_network(lab, failoverd_is):
     failoverd_is(ANSWERING)
     assert lab.monitor.status() == {}
     lab.monitor.start_daemon()
@@ -387,7 +387,7 @@ def test_what_a_daemon_says_over_http_is_read_from_inside_the_monitors_network(l
     assert lab.monitor.fetch("/nothing") == (404, "no such page")
 
 
-def test_waiting_in_vain_shows_the_daemons_log(lab, failoverd_is):
+def test_wait_timeout_shows_daemon_log(lab, failoverd_is):
     failoverd_is(STAND_IN)
     daemon = lab.monitor.start_daemon()
     wait_until(lambda: daemon.log_text, 30, "it has started")
@@ -398,11 +398,11 @@ def test_waiting_in_vain_shows_the_daemons_log(lab, failoverd_is):
         lab.monitor.wait_ready()
 
 
-def test_a_configuration_is_what_a_user_would_write_with_the_overrides_laid_over(lab):
+def test_write_config_merges_overrides_into_defaults(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg2 = lab.database_host("pg2", "192.0.2.12")
-    over = {"failover": {"cooldown": "1s"}, "nodes": {"pg2": {"priority": 7}}}
-    lab.monitor.write_config([pg1, pg2], **over)
+    overrides = {"failover": {"cooldown": "1s"}, "nodes": {"pg2": {"priority": 7}}}
+    lab.monitor.write_config([pg1, pg2], **overrides)
     text = lab.monitor.run(["cat", "/etc/failoverd/config.yaml"], user=UNPRIVILEGED).stdout
     cluster = yaml.safe_load(text)["clusters"]["main"]
     assert cluster["failover"] == {"cooldown": "1s"}

@@ -44,14 +44,14 @@ def coming_by(
 def all_lead_to(lab: Lab, primary: str) -> bool:
     targets = lab.monitor.status().get("targets", {})
     return bool(targets) and all(
-        one["leads_to"] == [primary] and one["owed"] is False for one in targets.values()
+        target["leads_to"] == [primary] and target["owed"] is False for target in targets.values()
     )
 
 
 def wait_for_timeline(ledger: Ledger, timeline: int, w: Watched, timeout_s: float = 20) -> None:
     """Wait until a commit on that timeline or a later one has been acknowledged."""
     w.wait(
-        lambda: any(each.timeline >= timeline for each in ledger.acknowledgements()[-200:]),
+        lambda: any(entry.timeline >= timeline for entry in ledger.acknowledgements()[-200:]),
         timeout_s,
         f"a commit on timeline {timeline} is acknowledged",
     )
