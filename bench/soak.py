@@ -112,6 +112,9 @@ class Soak:
             print(f"left out: {missing}", flush=True)
             return
         self.daemon.stop(timeout_s=60)
+        # That release cannot read this journal, and any older copy has missed failovers.
+        for file in (self.place / "state").glob("journal*"):
+            file.unlink()
         self.start(package)
         self.crash()
         self.restart()

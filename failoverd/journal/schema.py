@@ -36,7 +36,11 @@ DAMAGED = "journal-damaged-*.sqlite3"
 OLDEST_SQLITE = (3, 26)
 """The version in RHEL 8. Every statement must work on it: an upsert must name its key columns."""
 
-SCHEMA_VERSION = 3
+SCHEMA_VERSION = 4
+"""Schema 4 has the tables of schema 3. Its records have fields that earlier releases refuse."""
+
+_FIRST_WITH_MACHINES = 3
+"""The first schema that has the table `machines`."""
 
 SCHEMA = """
 CREATE TABLE machines (
@@ -269,9 +273,14 @@ def _migrate(path: Path) -> None:
             with transaction(db):
                 _create(db)
             return
-        machines = [
-            MachineRow(*row) for cluster in _clusters(db) for row in db.execute(_LAST, (cluster,))
-        ]
+        if version >= _FIRST_WITH_MACHINES:
+            machines = [
+                *machines_of(db.execute("SELECT * FROM machines").fetchall(), path).values()
+            ]
+        else:
+            machines = [
+                MachineRow(*row) for name in _clusters(db) for row in db.execute(_LAST, (name,))
+            ]
         (last,) = db.execute("SELECT max(id) FROM records").fetchone()
         counts = counted(db)
         db.execute("PRAGMA journal_mode = DELETE")  # Merge the log into the main file.

@@ -1,17 +1,20 @@
-"""The previous release can start from this release's journal, so an upgrade can be undone."""
+"""After an upgrade, the previous release can start again from the copy of its journal."""
 
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 import subprocess
 import sys
-from dataclasses import replace
+from contextlib import closing
+from pathlib import Path
 
 from failoverd.journal.store import Journal
-from tests.support.journal_records import all_upkeep, keep
+from tests.support.journal_records import keep
 from tests.support.releases import package_before
 from tests.support.scripted_failover import failover
 
+SCHEMA_3 = Path(__file__).parents[2] / "support/journals/schema-3.sql"
 READ_JOURNAL = """
 import sys
 from pathlib import Path
@@ -24,21 +27,24 @@ journal.close()
 """
 
 
-async def write_failover(journal):
-    await keep(journal, failover())
-    await all_upkeep(journal)
-    journal.close()
-
-
-def test_previous_release_reads_current_journal(tmp_path):
-    package = package_before()
-    journal = Journal(tmp_path)
-    asyncio.run(write_failover(journal))
-    result = subprocess.run(
-        [sys.executable, "-c", READ_JOURNAL, str(tmp_path)],
-        env={"PYTHONPATH": str(package)}, cwd=tmp_path, capture_output=True, text=True, check=False,
+def read_with_previous_release(directory):
+    return subprocess.run(
+        [sys.executable, "-c", READ_JOURNAL, str(directory)],
+        env={"PYTHONPATH": str(package_before())}, cwd=directory, capture_output=True, text=True,
+        check=False,
     )  # fmt: skip
+
+
+def test_previous_release_refuses_the_new_journal_and_starts_from_its_copy(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:
+        db.executescript(SCHEMA_3.read_text())
+    journal = Journal(tmp_path)
+    asyncio.run(keep(journal, failover()))
+    (copy,) = journal.older_files()
+    journal.close()
+    assert "written by a newer version" in read_with_previous_release(tmp_path).stderr
+    for file in tmp_path.glob("journal.sqlite3*"):
+        file.unlink()
+    copy.rename(tmp_path / "journal.sqlite3")
+    result = read_with_previous_release(tmp_path)
     assert result.stdout == "0.1.0 pg2 Watching (1,)\n", result.stderr
-    again = Journal(tmp_path)
-    assert again.latest("main") == replace(failover().machine, view=again.latest("main").view)
-    again.close()

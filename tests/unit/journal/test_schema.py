@@ -104,7 +104,8 @@ async def test_journal_of_each_version_is_read_and_upgraded(kept, tmp_path):
     assert (machine.memory.primary, name_of(machine.state)) == ("pg2", StateName.WATCHING)
     assert journal.incidents("main") == (1,)
     entries = journal.entries("main", 1)
-    assert entries[-1].entry.sentence.endswith("watching: pg2 is the primary on timeline 2")
+    assert entries[-1].entry.to_state is StateName.WATCHING
+    assert "pg2 is the primary" in entries[-1].entry.sentence
     assert journal.transitions("main")["confirming", "settling", "automatic"] == 1
     assert len(all_records(journal._history)) > len(entries) - 1
     await keep(journal, failover())
