@@ -1,4 +1,4 @@
-"""What a condition does again and again for as long as it lasts, beside the trial."""
+"""Repeats an action in a background thread for as long as a condition lasts."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from collections.abc import Callable
 from tests.lab.harness.cluster import Watched
 
 Pause = Callable[[float], object]
-"""Wait for so many seconds, or until the condition ends."""
+"""Waits for the given number of seconds, or until the condition ends."""
 
 
 class Again:
-    """`begin` and `end` are those of a condition; in between `act` is called over and over."""
+    """Calls `act` repeatedly between a condition's `begin` and `end`."""
 
     def __init__(self, act: Callable[[Watched, Pause], None]) -> None:
         self._act = act
@@ -23,13 +23,13 @@ class Again:
     def begin(self, w: Watched) -> None:
         self._over.clear()
         self._failed.clear()
-        # A daemon thread: where the trial fails, nobody calls `end`.
+        # Use a daemon thread, because `end` is not called if the trial fails.
         self._thread = threading.Thread(target=self._repeat, args=(w,), daemon=True)
         self._thread.start()
 
     def _repeat(self, w: Watched) -> None:
         try:
-            # When the lab is stopped its daemon is gone, and nothing is left to act on.
+            # The daemon exits when the lab stops, after which there is nothing to act on.
             while not self._over.is_set() and w.daemon.exit_status is None:
                 self._act(w, self._over.wait)
         except Exception as error:  # noqa: BLE001 - told by `end`, in the thread of the test

@@ -1,4 +1,4 @@
-"""A certificate authority of the lab, and server certificates that are valid or have expired."""
+"""A certificate authority for the lab, which issues valid or expired server certificates."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def authority() -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
 
 
 def give_certificate(host: DatabaseHost, *, days_left: int) -> None:
-    """Into its data directory, for its address; negative: it has expired."""
+    """Install a certificate for the host's address. A negative `days_left` makes it expired."""
     issuer, issuer_key = authority()
     key = ec.generate_private_key(ec.SECP256R1())
     now = dt.datetime.now(dt.UTC)

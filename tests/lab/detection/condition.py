@@ -1,4 +1,4 @@
-"""One condition that a primary can be in, as data: how it comes about, and what must come of it."""
+"""Describes a condition of the cluster: how to cause it, and what the daemon must do about it."""
 
 from __future__ import annotations
 
@@ -13,38 +13,38 @@ Act = Callable[[Watched], None]
 
 
 def nothing(_: object) -> None:
-    """It needs no preparation, or ends by itself."""
+    """Do nothing, for a condition that needs no preparation or ends by itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
     name: str
-    """As the table has it, in a few plain words: `every connection slot is taken`."""
+    """The description shown in tried.md, for example `the postmaster is killed`."""
     diagnosis: str
     """The diagnosis that must be reached, as `status` names it."""
     begin: Act
-    """Make it so. Detection time counts from its return."""
+    """Causes the condition. The detection time is measured from its return."""
     end: Act = nothing
-    """Make it good again; a healthy pair must come of it (unless `own`)."""
+    """Ends the condition. The pair must be healthy afterwards, unless `own` is set."""
     fails_over: bool = False
-    """True: pg2 must be the primary at the end. False: nothing may begin, for three thresholds."""
+    """Whether pg2 must become the primary. If not, no failover may start for three thresholds."""
     also: frozenset[str] = frozenset()
-    """Other diagnoses that may be seen while it lasts, beside the one above."""
+    """Other diagnoses that are acceptable while the condition lasts."""
     own: bool = False
-    """It spoils the pair: it gets a lab of its own, which is thrown away."""
+    """Whether the condition damages the pair, so that it needs a lab of its own."""
     sections: Mapping[str, Any] = field(default_factory=dict)
-    """Of the configuration, as `Monitor.write_config` takes them; a lab of its own comes of it."""
+    """Configuration sections for `Monitor.write_config`. Setting any implies a separate lab."""
     prepare: Callable[[Lab], None] = nothing
-    """Before the daemon is configured: certificates, names, a third node ... Takes `own`."""
+    """Runs before the daemon is configured. It requires a separate lab."""
     synchronous: bool = False
-    """pg1 waits for pg2."""
+    """Whether pg2 is a synchronous standby."""
     serves: bool = True
-    """Where nothing fails over: the application goes on committing on pg1 all the while."""
+    """Whether the application must keep committing on pg1, if there is no failover."""
     detail: str = ""
-    """What `status` says beside the diagnosis, as a pattern: the words that were heard."""
+    """A regular expression that the status's `diagnosis_detail` must match."""
     said: str = ""
-    """What the log says, where it is not the diagnosis."""
+    """The text to expect in the log instead of the diagnosis."""
     roles_change: bool = False
-    """Somebody else promotes or demotes: who has a standby.signal is theirs to say."""
+    """Whether the condition itself promotes or demotes a node, so standby.signal is not checked."""
     note: str = ""
-    """What a reader of the table should know, in a few words."""
+    """A short remark for tried.md."""

@@ -12,11 +12,11 @@ from tests.lab.harness.lab import Lab, make_synchronous
 from tests.lab.harness.replaying import every_decision_comes_out_the_same
 
 COMMITS_A_SECOND = 50
-"""Enough to see that it serves, and little enough to leave the machine to what is tried."""
+"""Enough to show that the primary accepts writes, without loading the machine."""
 
 
 class Pairs:
-    """A watched pair that conditions share, as long as each leaves it as it found it."""
+    """Provides monitored pairs of servers. Conditions that leave their pair intact share one."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -34,7 +34,7 @@ class Pairs:
         return self._shared
 
     def settle(self, w: Watched, condition: Condition) -> None:
-        """As it was before; a pair that is not shared is thrown away."""
+        """Wait until the shared pair is healthy again, or stop a pair that is not shared."""
         if w is not self._shared:
             w.lab.stop()
             return
@@ -47,7 +47,7 @@ class Pairs:
         w.ledger.wait_for(5, 30)
 
     def spoil(self) -> None:
-        """Whatever failed: the next condition begins with a fresh pair."""
+        """Discard all pairs after a failure, so that the next condition gets a new one."""
         self._shared = None
         self._labs.close()
 

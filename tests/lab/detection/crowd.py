@@ -1,4 +1,4 @@
-"""Sessions of an application that takes every connection slot it can get, and keeps it."""
+"""Crowds of client sessions that take every connection slot or keep the CPU busy."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ SLEEP = "select pg_sleep(600)"
 
 
 class Crowd:
-    """`begin` and `end` of a condition: a program of the application's host."""
+    """Runs a client program on the application's host between a condition's `begin` and `end`."""
 
     def __init__(self, program: str, *words: str, superusers: int = 0) -> None:
         self._program = program
@@ -88,12 +88,12 @@ class Crowd:
             )
 
     def end(self, w: Watched) -> None:
-        # By the processes of the hosts: to kill nsenter would leave what it has started.
+        # Kill the processes inside the hosts, because killing nsenter would leave them running.
         for host, words in ((w.lab.app, self._program.strip()), (w.pg1, SLEEP)):
             _signal(host, words, signal.SIGKILL)
         while self._running:
             self._running.pop().communicate(timeout=10)
-        # A backend that computes does not notice that its client has gone.
+        # A busy backend does not notice that its client has gone.
         _signal(w.pg1, f"postgres: pg1: {APPLICATION_ROLE} ", signal.SIGTERM)
 
 

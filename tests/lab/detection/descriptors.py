@@ -1,4 +1,4 @@
-"""The running daemon may open nothing more: neither file nor socket."""
+"""Make the running daemon run out of file descriptors."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ STANDING_FETCH = Path(__file__).with_name("standing_fetch.py")
 
 
 def run_out(w: Watched) -> None:
-    """What is open stays open, among it the connection on which we ask for the status."""
+    """Open a persistent connection for status requests, then forbid any new descriptor."""
     w.lab.monitor.fetch_with(STANDING_FETCH)
     assert w.status()
     limit(w, "--nofile=3:")
@@ -24,7 +24,7 @@ def get_them_back(w: Watched) -> None:
 
 
 def limit(w: Watched, words: str) -> None:
-    """As the daemon's own user, who may do that to the daemon without further rights."""
+    """Run prlimit on the daemon as its own user, which needs no extra privileges."""
     w.lab.monitor.run(["prlimit", "--pid", str(w.daemon.pid), words], user=UNPRIVILEGED)
 
 

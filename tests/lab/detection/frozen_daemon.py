@@ -1,4 +1,4 @@
-"""The daemon, or all of its host, sleeps for longer than the threshold, and wakes up."""
+"""Suspend the daemon, or its whole host, for longer than the failure threshold."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.lab.harness.cluster import Watched
 from tests.support.waiting import wait_until
 
 COMMITS = 300
-"""Of the application, at 50 a second: two thresholds."""
+"""At the application's 50 commits per second, these take twice the threshold."""
 
 
 def sleep_and_wake(w: Watched) -> None:
@@ -20,7 +20,7 @@ def sleep_and_wake(w: Watched) -> None:
 
 
 def suspend_and_resume(w: Watched) -> None:
-    """All processes of the host stop, and its network is away, as when a machine is suspended."""
+    """Suspend all processes of the monitor and take its link down, like a machine in standby."""
     w.lab.link_down(w.lab.monitor)
     with _asleep(w), _others_asleep(w):
         w.ledger.wait_for(COMMITS, 60)

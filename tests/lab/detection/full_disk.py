@@ -1,4 +1,4 @@
-"""A small file system of its own for the state directory, so that it can be filled."""
+"""Puts the daemon's state directory on a small file system that tests can fill."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ FILL = f"{STATE_DIR}/fill"
 
 
 def small_state_directory(lab: Lab) -> None:
-    """In the mount namespace of the monitor's host, with which it goes."""
+    """Mount it in the monitor's mount namespace, so that it disappears with the host."""
     options = f"size=8m,mode=750,uid={UNPRIVILEGED_ID},gid={UNPRIVILEGED_ID}"
     lab.monitor.run(["mount", "-t", "tmpfs", "-o", options, "state", STATE_DIR])
 
@@ -22,7 +22,7 @@ def fill(w: Watched) -> None:
 
 
 def ask_in_vain(w: Watched) -> str:
-    """Something that is to be journaled; what is said to that."""
+    """Run a command that must be journaled, and return the error that it prints."""
     refused = w.lab.monitor.failoverd("pause", check=False)
     assert refused.returncode != 0
     return refused.stderr

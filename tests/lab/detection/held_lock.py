@@ -1,4 +1,4 @@
-"""A session that has locked a table, and then does nothing."""
+"""An idle session that holds a table lock."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ LOCKED = "locked\n"
 
 
 class HeldLock:
-    """`begin` and `end` of a condition. psql ends, and its lock with it, when its input does."""
+    """Holds a lock between a condition's `begin` and `end`, which closes psql's input."""
 
     def __init__(self, table: str) -> None:
         self._table = table

@@ -1,4 +1,4 @@
-"""Conditions in which the primary is lost, and a failover is right."""
+"""Conditions in which the primary is lost or loses its role."""
 
 from __future__ import annotations
 

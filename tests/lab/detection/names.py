@@ -1,4 +1,4 @@
-"""Nodes that are configured by name, and names that are gone."""
+"""Nodes that are configured by host name, and failures of name resolution."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ NOBODY = "127.0.0.1 localhost\n"
 
 
 def known_by_name(lab: Lab) -> None:
-    """In the monitor's /etc/hosts, and in its known_hosts."""
+    """Add the nodes' names to the monitor's /etc/hosts and known_hosts."""
     lines = "".join(f"{server.address} {NAMES[server.name]}\n" for server in lab.servers)
     _write(lab, HOSTS, NOBODY + lines)
     _look_up(lab, "files")
@@ -24,12 +24,12 @@ def known_by_name(lab: Lab) -> None:
 
 
 def forget_names(w: Watched) -> None:
-    """There is no such name: that is said at once."""
+    """Make lookups fail immediately."""
     _write(w.lab, HOSTS, NOBODY)
 
 
 def lose_name_server(w: Watched) -> None:
-    """Nobody answers: a look-up ends when its time is over."""
+    """Make lookups time out."""
     w.lab.drop(w.lab.monitor, w.lab.app)
     _write(w.lab, "/etc/resolv.conf", f"nameserver {w.lab.app.address}\n")
     _look_up(w.lab, "files dns")

@@ -1,7 +1,7 @@
-"""The network in between, in whole or in part. None of it is the primary's fault.
+"""Conditions caused by the network, none of which is the primary's fault.
 
-Where a cut leaves the two database hosts alone, the host of the standby reaches the primary,
-and the primary's own Unix socket answers over SSH where SSH gets through: `partitioned`.
+If the database hosts can still reach each other, or the primary's Unix socket responds over SSH,
+the diagnosis is `partitioned`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def heal(w: Watched) -> None:
 
 
 def be_idle(w: Watched, silent_s: float) -> None:
-    """The application is cut off, so nothing is committed and the standby hears nothing."""
+    """Cut the application off, and wait until the standby has received nothing for `silent_s`."""
     w.lab.part(w.lab.app, w.pg1)
     w.pg2.wait_for_sql(
         f"select clock_timestamp() - last_msg_receipt_time > interval '{silent_s} s'"
@@ -54,13 +54,13 @@ def reject(answer: str, *ports: int):
 
 
 def drop_port_and_remove_socket(w: Watched) -> None:
-    """As by somebody who tidies up in the socket directory."""
+    """Block the TCP port and delete the Unix socket, as a cleanup job might."""
     w.pg1.run(["rm", f"{SOCKET_DIR}/.s.PGSQL.{PORT}"])
     w.lab.drop(w.lab.monitor, w.pg1, PORT)
 
 
 def drop_new_connections(w: Watched) -> None:
-    """As a stateful firewall does whose rule was taken away."""
+    """Drop only new connections, as a stateful firewall does after its rule is removed."""
     w.lab.network.drop_new(w.lab.monitor, w.pg1, PORT)
 
 
@@ -91,14 +91,14 @@ def lose_packets(w: Watched) -> None:
 
 
 def go_on_for_half_a_minute_and_heal(w: Watched) -> None:
-    """The application's 50 commits a second are the clock."""
+    """Let the condition last for about 20 s more, measured in commits, then end it."""
     begun = w.failovers_begun()
     w.ledger.wait_for(50 * 21, 60)
     assert w.failovers_begun() == begun
     heal(w)
 
 
-# A primary that answers now and then
+# A primary that responds intermittently
 
 
 def freeze_for(stopped_s: float, running_s: float) -> Again:

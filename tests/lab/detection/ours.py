@@ -1,4 +1,4 @@
-"""What is our own fault, or another node's, is never held against the primary."""
+"""Faults of the daemon, its host or the standby, which must not count against the primary."""
 
 from __future__ import annotations
 

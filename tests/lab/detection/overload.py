@@ -1,4 +1,4 @@
-"""Everybody else on the daemon's host is busy, and goes first."""
+"""Overloads the daemon's host with busy processes that have a higher priority."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ BUSY_PROCESSES = 8
 
 
 class Overload:
-    """One processor alone, so that the rest of the machine is left to others."""
+    """Pins the daemon and the busy processes to one CPU, leaving the others free."""
 
     def __init__(self, nice: int) -> None:
-        """`nice`: of the daemon; the others have 0."""
+        """Run the daemon at this nice value. The busy processes run at 0."""
         self._nice = nice
         self._busy: list[subprocess.Popen[str]] = []
         self._processors: set[int] = set()
@@ -30,7 +30,7 @@ class Overload:
         self._busy = [w.lab.monitor.spawn(spin) for _ in range(BUSY_PROCESSES)]
 
     def end(self, w: Watched) -> None:
-        # Those of the host: to kill nsenter would leave what it has started.
+        # Kill the processes inside the host, because killing nsenter would leave them running.
         signal_all(w.lab.monitor, "sh", signal.SIGKILL)
         for busy in self._busy:
             busy.communicate(timeout=10)

@@ -1,6 +1,6 @@
-"""Writes tried.md from the results of the runs: a row that was not run is absent.
+"""Generate tried.md from the saved results. A condition that was not run is omitted.
 
-python -m tests.lab.detection.page
+Usage: python -m tests.lab.detection.page
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ PAGE = Path(__file__).with_name("tried.md")
 
 
 def results() -> Sequence[Mapping[str, Any]]:
-    """Failovers last; within each half by diagnosis, then by name."""
+    """Return the results sorted by outcome (failovers last), diagnosis and name."""
     found = [json.loads(file.read_text()) for file in sorted(RESULTS.glob("*.json"))]
     return sorted(found, key=lambda one: (one["fails_over"], one["diagnosis"], one["condition"]))
 
 
 def table(rows: Sequence[Mapping[str, Any]]) -> str:
-    """What was left alone, then what was failed over, a row for each diagnosis."""
+    """Return two tables, without and with a failover, each with one row per diagnosis."""
     dates = sorted({row["date"] for row in rows})
     commits = ", ".join(sorted({row["commit"] for row in rows}))
     lines = [

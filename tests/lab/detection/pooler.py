@@ -44,7 +44,7 @@ USERS = f'"{MONITOR_ROLE}" "{MONITOR_PASSWORD}"\n"postgres" ""\n'
 
 def install_pooler(lab: Lab) -> None:
     (pg1, *_) = lab.servers
-    # It logs in for everybody over the socket, so PostgreSQL asks for a password or its own word.
+    # PgBouncer connects over the Unix socket, where peer authentication would reject the role.
     hba = pg1.data / "pg_hba.conf"
     hba.write_text(f"local all {MONITOR_ROLE} scram-sha-256\n" + hba.read_text())
     pg1.reload()

@@ -1,4 +1,4 @@
-"""A server in crash recovery that takes its time."""
+"""A server whose crash recovery takes a long time."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def startup_process(host: DatabaseHost, title: str = ": startup") -> Process | N
 
 
 def lose_a_backend(w: Watched) -> None:
-    """As the kernel does it when memory runs out; recovery then stands still at its first WAL."""
+    """Kill a backend, as the OOM killer would, and suspend the crash recovery that follows."""
     _write_much(w)
     victim = next(p for p in w.pg1.processes("postgres") if APPLICATION_ROLE in p.command)
     os.kill(victim.outer_pid, signal.SIGKILL)
@@ -27,7 +27,7 @@ def lose_a_backend(w: Watched) -> None:
 
 
 def restart_in_immediate_mode(w: Watched) -> None:
-    """As an administrator in a hurry does it; recovery then stands still."""
+    """Restart the server in immediate mode, and suspend the crash recovery that follows."""
     _write_much(w)
     w.pg1.pg_ctl("restart", "-m", "immediate", "-W", "-s")
     _hold_recovery(w, ": startup recovering")

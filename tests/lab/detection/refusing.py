@@ -1,4 +1,4 @@
-"""Alive, but refusing: the server answers, and what it says is no."""
+"""Conditions in which the server is alive but rejects connections or queries."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def sql(statement: str) -> Act:
 
 
 def _each(w: Watched, statement: str) -> None:
-    # ALTER SYSTEM runs in no transaction, so one statement at a time.
+    # ALTER SYSTEM cannot run in a transaction, so send one statement at a time.
     for one in statement.split(";"):
         w.pg1.sql(one)
 
@@ -75,7 +75,7 @@ def scratch_database(lab: Lab) -> None:
 
 
 def never_finish_shutting_down(w: Watched) -> None:
-    """A fast shutdown waits for the standby to have received everything."""
+    """Suspend the WAL receiver, for which a fast shutdown waits, and start that shutdown."""
     receiver = next(p for p in w.pg2.processes("postgres") if "walreceiver" in p.command)
     os.kill(receiver.outer_pid, signal.SIGSTOP)
     w.pg1.pg_ctl("stop", "-m", "fast", "-W", "-s")

@@ -1,6 +1,7 @@
-"""Relays TCP connections, each way with a delay: `relay.py SECONDS LISTEN:TO ...`.
+"""Relay TCP connections with a delay in each direction: `relay.py SECONDS LISTEN:TO ...`.
 
-Run by the harness in a host's network; ends with its standard input. Only the standard library.
+The harness runs it in a host's network namespace. It exits when its standard input closes, and uses
+only the standard library.
 """
 
 import asyncio
@@ -8,7 +9,7 @@ import sys
 
 
 async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, delay_s: float) -> None:
-    """Delayed, not slowed down: what follows does not wait for what went before."""
+    """Forward data with added latency, without reducing the throughput."""
     clock = asyncio.get_running_loop()
     pending: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
 

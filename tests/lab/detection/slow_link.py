@@ -1,7 +1,7 @@
-"""A slow link to the primary: a relay on its host holds back what comes and what goes.
+"""Simulates a slow link to the primary with a delaying relay on its host.
 
-This kernel has no sch_netem. A redirection in the packet filter of the primary's host leads
-what the monitor sends to a relay, so addresses and ports stay what they are.
+This works on kernels without sch_netem. The host's packet filter redirects the monitor's
+connections to the relay, so addresses and ports do not change.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class SlowLink:
             words = f"ip saddr {w.lab.monitor.address} tcp dport {port} redirect to :{relay}"
             rules.append(f"add rule ip {TABLE} in {words}")
         w.pg1.run_in_network(["nft", "-f", "-"], input="\n".join(rules) + "\n")
-        # Only new connections are led to the relay.
+        # Only new connections are redirected to the relay.
         for port in RELAYED:
             w.lab.network.cut_sessions(w.lab.monitor, w.pg1, port)
 

@@ -1,5 +1,7 @@
-"""As harness/fetch.py, over one connection that stands: a daemon that has no descriptor left
-for another one still answers on it. Only the standard library."""
+"""Like harness/fetch.py, but over one persistent connection.
+
+A daemon without free file descriptors can still respond on it. This uses only the standard library.
+"""
 
 import http.client
 import json

@@ -1,4 +1,4 @@
-"""A file system of its own for the WAL, and what can become of it."""
+"""Puts the WAL on a separate file system, and injects storage faults there."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ def wal_on_ext4(lab: Lab) -> None:
 
 
 def wal_on_a_disk_that_can_fail(lab: Lab) -> None:
-    """The disk is a file that promises more than the file system below it has."""
+    """Put the WAL on a sparse image that is larger than the file system that holds it."""
     below = "mkdir /below; mount -t tmpfs -o size=90m tmpfs /below; truncate -s 400M /below/wal.img"
     _on_loop_device(lab, f"{below}; mkfs.ext4 -q -F /below/wal.img", "/below")
 
 
 def _on_loop_device(lab: Lab, image: str, folder: str) -> None:
-    """The device goes by itself with the mount, and that with the host."""
+    """Mount the image on a loop device, which is released when the host stops."""
     device = run(["losetup", "--find"]).stdout.strip()
     number = device.removeprefix("/dev/loop")
     _moved(
@@ -57,7 +57,7 @@ def _on_loop_device(lab: Lab, image: str, folder: str) -> None:
 
 
 def write_much(w: Watched, rows: int = 3_000_000) -> None:
-    """Until the server cannot any more; the session is lost with it."""
+    """Write WAL until the server fails, which also ends the session."""
     command = ["psql", "-X", "-q", "-h", w.pg1.socket_dir, "-d", "postgres"]
     w.pg1.run(
         [*command, "-c", MUCH_WAL.format(rows=rows)], user="postgres", check=False, timeout_s=60
@@ -65,7 +65,7 @@ def write_much(w: Watched, rows: int = 3_000_000) -> None:
 
 
 def freeze_wal(w: Watched) -> None:
-    """Every write to it waits, as with a storage that hangs; what is cached can be read."""
+    """Make every write to the WAL hang, like stalled storage. Cached data stays readable."""
     w.pg1.run(["fsfreeze", "--freeze", "/wal"])
 
 
@@ -74,8 +74,8 @@ def thaw_wal(w: Watched) -> None:
 
 
 def thaw_once_fenced_in_vain(w: Watched, pause: Pause) -> None:
-    """What waits for a disk cannot be killed: the fence is proved once the disk is back."""
-    # From the log: only the trial's own thread may ask for the status.
+    """Unfreeze the storage once the fence has failed, since blocked processes cannot be killed."""
+    # Read the log, because only the trial's own thread may request the status.
     if '"no_fence_proof"' in w.daemon.log_text or '"state": "blocked"' in w.daemon.log_text:
         w.pg1.run(["fsfreeze", "--unfreeze", "/wal"], check=False)
     pause(0.1)
@@ -90,7 +90,7 @@ def freeze_wal_until_blocked(w: Watched) -> None:
 
 
 def turn_wal_read_only(w: Watched) -> None:
-    """As ext4 does it by itself after an error of its own."""
+    """Trigger an ext4 error, which remounts the file system read-only."""
     device = w.pg1.run(["sh", "-c", "df --output=source /wal | tail -1"]).stdout.strip()
     trigger(device.removeprefix("/dev/"))
     write_much(w, 1000)

@@ -1,4 +1,4 @@
-"""After a failover the next one waits, with everything left as it is, for as long as it takes."""
+"""During the cooldown a second failover is blocked, and the cluster is left unchanged."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 
 
 def rebuild(old, new):
-    """By hand, as docs/recovery.md says: the old primary becomes a standby of the new one."""
+    """Rebuild the old primary as a standby by hand, as docs/recovery.md describes."""
     old.run(["sh", "-c", f"rm -rf {old.data_dir}/*"], user="postgres")
     old.clone_from(new, slot=old.name)
 

@@ -1,4 +1,4 @@
-"""No durable journal, no act: told at once, and made good as soon as there is room again."""
+"""While the journal's disk is full the daemon reports it and takes no action, then recovers."""
 
 from __future__ import annotations
 

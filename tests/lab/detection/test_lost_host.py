@@ -1,4 +1,4 @@
-"""The primary's host is gone from the network: without a proof nothing is promoted."""
+"""If the primary's host is unreachable, no standby is promoted without a fence proof."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Out of memory: it goes on, or it ends and says so; it never limps on, and never fails over.
+"""A daemon that runs out of memory either keeps probing or exits, and never fails over.
 
-By the address space (prlimit --as), so that an allocation fails: what the kernel does where
-MemoryMax= is reached is a SIGKILL, and what comes of that is tried in tests/systemd.
+This test limits the address space (prlimit --as), so that allocations fail. Reaching MemoryMax=
+causes a SIGKILL instead, which tests/systemd covers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A daemon that gets next to no processor time, and answers nobody: beside the table."""
+"""A daemon that is starved of CPU. This is not a `Condition` because it cannot serve its status."""
 
 from __future__ import annotations
 

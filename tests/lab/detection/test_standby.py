@@ -1,4 +1,4 @@
-"""A standby that is of no use never harms the primary. Beside the table, whose trial asks pg2."""
+"""A failed standby never affects the primary. These are not `Condition`s, since pg2 is down."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.lab.harness.cluster import watched, would_work
 pytestmark = [pytest.mark.lab, pytest.mark.campaign]
 
 COMMITS = 450
-"""At 50 a second: three thresholds."""
+"""At 50 commits per second, these take three thresholds."""
 
 
 def hold(w, diagnosis):
@@ -47,7 +47,7 @@ def test_a_standby_that_is_down(lab):
 
 
 def test_a_standby_that_is_down_while_we_are_cut_off_from_the_primary(lab):
-    """The host of the standby still reaches the primary, and says so."""
+    """The standby's host still reaches the primary and reports that."""
     w = watched(lab, synchronous=False, rate=50)
     w.pg2.pg_ctl_stop("fast")
     lab.part(lab.monitor, w.pg1)

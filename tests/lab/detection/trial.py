@@ -1,4 +1,4 @@
-"""Try one condition on a real pair, and keep what came of it for the table."""
+"""Run one condition on a real pair of servers, and save the result for tried.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.lab.harness.cluster import Watched
 ROOT = Path(__file__).parents[3]
 RESULTS = ROOT / ".cache" / "detection"
 THRESHOLD_S = 3.0
-"""At default settings: three failures, a second apart."""
+"""The default failure threshold: three failed polls, one second apart."""
 REACHED_S = 45.0
 FAILED_OVER_S = 60.0
 
@@ -29,16 +29,16 @@ class Result:
     diagnosis: str
     fails_over: bool
     detected_s: float
-    """From the condition's beginning to the diagnosis."""
+    """Seconds from the start of the condition to the diagnosis."""
     failed_over_s: float | None
-    """From the condition's beginning to the confirmed new primary."""
+    """Seconds from the start of the condition to the confirmation of the new primary."""
     note: str
     date: str
     commit: str
 
 
 def try_condition(w: Watched, condition: Condition) -> None:
-    """Begin it, see its diagnosis, and what comes of it; the result is kept only if all held."""
+    """Cause the condition, verify its diagnosis and outcome, and save the result."""
     begun_before = w.failovers_begun()
     logged = len(w.daemon.log_text)
     condition.begin(w)
@@ -57,7 +57,7 @@ def try_condition(w: Watched, condition: Condition) -> None:
 
 
 def _wait_for_diagnosis(w: Watched, condition: Condition) -> set[str]:
-    """What was diagnosed on the way. A short-lived one is found in the log, too."""
+    """Wait for the expected diagnosis and return all those seen. A brief one may only be logged."""
     seen: set[str] = set()
 
     def reached() -> bool:
@@ -73,7 +73,7 @@ def _wait_for_diagnosis(w: Watched, condition: Condition) -> set[str]:
 
 
 def _told(w: Watched, condition: Condition, since: int) -> None:
-    """A diagnosis is said in the log, shown in the metrics, and explained by what was heard."""
+    """Assert that the diagnosis appears in the log, the metrics and the status detail."""
     said = condition.said or f'"diagnosis": "{condition.diagnosis}"'
     if condition.diagnosis != "healthy":
         w.wait(lambda: said in w.daemon.log_text[since:], 10, f"the log says {said}")
@@ -100,7 +100,7 @@ def _logged(w: Watched) -> set[str]:
 
 
 def _hold(w: Watched, condition: Condition, seen: set[str], begun_before: float) -> None:
-    """Three thresholds long nothing is begun, and nothing else is diagnosed than may be."""
+    """Assert that no failover starts and no unexpected diagnosis appears for three thresholds."""
     until = time.monotonic() + 3 * THRESHOLD_S
     committed = w.ledger.count
     again = 0

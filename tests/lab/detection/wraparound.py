@@ -1,7 +1,7 @@
-"""A primary that has used up its transaction ids: it reads, and refuses whatever would write.
+"""A primary that has run out of transaction ids, so that it serves reads but rejects writes.
 
-What keeps vacuum from giving them back is a replication slot that somebody forgot, as in life.
-Source: PostgreSQL documentation, "Preventing Transaction ID Wraparound Failures".
+A forgotten replication slot prevents vacuum from freeing ids, as often happens in practice. Source:
+PostgreSQL documentation, "Preventing Transaction ID Wraparound Failures".
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from tests.lab.harness.lab import Lab
 from tests.lab.harness.server import BIN_DIR, DATA_DIR, DatabaseHost
 
 IDS_LEFT = 20_000
-"""Of the application and the daemon, until the condition begins: minutes of theirs."""
+"""The ids left before the condition begins, enough for minutes of the test's own writes."""
 KEPT_BACK = 3_000_000
-"""Ids before the wraparound that PostgreSQL gives to nobody."""
+"""The ids before the wraparound that PostgreSQL never assigns."""
 HALF_OF_ALL = 2**31 - 1
 IDS_A_SEGMENT = 2**20
 SEGMENT_BYTES = 2**18
-"""Of pg_xact: two bits an id."""
+"""The size of a pg_xact segment, which stores two bits per id."""
 USE_UP = f"""
 do $$ begin
     for each in 1 .. {IDS_LEFT * 2} loop
@@ -31,7 +31,7 @@ end $$
 
 
 def almost_used_up(lab: Lab) -> None:
-    """pg_resetwal moves the next id on; the standby is then cloned anew."""
+    """Advance the next transaction id with pg_resetwal, then clone the standby again."""
     primary, standby = lab.servers[:2]
     _forget_a_slot(primary, standby)
     standby.pg_ctl_stop()
@@ -43,7 +43,7 @@ def almost_used_up(lab: Lab) -> None:
 
 
 def _forget_a_slot(primary: DatabaseHost, standby: DatabaseHost) -> None:
-    """With it the oldest id that anybody may still have to see."""
+    """Make the standby's slot hold back the oldest xmin."""
     standby.sql("alter system set hot_standby_feedback = on")
     standby.reload()
     primary.wait_for_sql("select xmin is not null from pg_replication_slots", "t")

@@ -1,4 +1,4 @@
-"""Reads are served, and writes are not, or wait."""
+"""Conditions in which reads work but writes fail or hang."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.lab.harness.cluster import Watched
 UNWRITABLE_FAILS_OVER = {"failover": {"on_unwritable": "failover"}}
 WRITE_CHECK = "function pg_logical_emit_message(boolean, text, text)"
 ANY_LOSS = {"failover": {"max_data_loss": "1GB"}}
-"""A load that fills a disk writes faster than the default lets a failover lose."""
+"""A load that fills a disk can produce more lag than the default max_data_loss allows."""
 
 
 def start_standby(w: Watched) -> None:

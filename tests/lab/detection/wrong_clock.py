@@ -1,6 +1,6 @@
-"""The wall clock of the daemon alone is stepped, while it runs. Its monotonic clock is not.
+"""Steps the running daemon's wall clock, but not its monotonic clock.
 
-By libfaketime, which reads what is added to the time from a file, at each reading of the clock.
+This uses libfaketime, which reads the offset from a file whenever the clock is read.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def library() -> str:
 
 
 def begin_with_a_clock_that_can_be_stepped(w: Watched) -> None:
-    """The daemon is started again, under it."""
+    """Restart the daemon under libfaketime."""
     w.daemon.stop()
     step(w, "+0")
     monitor = w.lab.monitor
@@ -34,7 +34,7 @@ def begin_with_a_clock_that_can_be_stepped(w: Watched) -> None:
 
 
 def step(w: Watched, by: str) -> None:
-    """`+36h`, `-36h`: as libfaketime has it. At once: a half-written step would be none."""
+    """Set the offset, such as `+36h`, atomically, because a partly written file means no offset."""
     script = f"echo '{by}' >{STEP}.new && mv {STEP}.new {STEP} && chmod 644 {STEP}"
     w.lab.monitor.run(["sh", "-c", script])
 
