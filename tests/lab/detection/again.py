@@ -32,7 +32,7 @@ class Again:
             # The daemon exits when the lab stops, after which there is nothing to act on.
             while not self._over.is_set() and w.daemon.exit_status is None:
                 self._act(w, self._over.wait)
-        except Exception as error:  # noqa: BLE001 - told by `end`, in the thread of the test
+        except Exception as error:  # noqa: BLE001  # `end` raises it in the test's thread
             self._failed.append(error)
 
     def end(self, _: Watched) -> None:

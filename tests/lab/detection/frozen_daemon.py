@@ -45,7 +45,7 @@ def _asleep(w: Watched) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _others_asleep(w: Watched) -> Iterator[None]:
-    others = [each for each in w.lab.monitor.processes() if each.pid != w.daemon.pid]
+    others = [process for process in w.lab.monitor.processes() if process.pid != w.daemon.pid]
     for process in others:
         os.kill(process.outer_pid, signal.SIGSTOP)
     try:

@@ -17,8 +17,8 @@ def small_state_directory(lab: Lab) -> None:
 
 
 def fill(w: Watched) -> None:
-    done = w.lab.monitor.run(["dd", "if=/dev/zero", f"of={FILL}", "bs=4k"], check=False)
-    assert "No space left" in done.stderr, done
+    result = w.lab.monitor.run(["dd", "if=/dev/zero", f"of={FILL}", "bs=4k"], check=False)
+    assert "No space left" in result.stderr, result
 
 
 def ask_in_vain(w: Watched) -> str:

@@ -25,8 +25,8 @@ class HeldLock:
         assert psql.stdout is not None
         psql.stdin.write(f"begin;\nlock table {self._table};\n\\echo {LOCKED}")
         psql.stdin.flush()
-        said = psql.stdout.readline()
-        assert said == LOCKED, said
+        output = psql.stdout.readline()
+        assert output == LOCKED, output
 
     def end(self, w: Watched) -> None:
         psql, self._psql = self._psql, None

@@ -28,7 +28,7 @@ BY_COMMAND = {"fencing": {"ladder": ["stop", {"command": {"argv": ["/etc/failove
 
 LOST = (
     Condition(
-        "the host of the primary is gone",
+        "the primary's host is lost",
         "unreachable",
         lose_host,
         fails_over=True,
@@ -38,7 +38,7 @@ LOST = (
         note="fenced by a command",
     ),
     Condition(
-        "the host of the primary is gone, and nothing can fence it",
+        "the primary's host is lost and cannot be fenced",
         "unreachable",
         lose_host,
         own=True,
@@ -47,7 +47,7 @@ LOST = (
         note="mode: manual",
     ),
     Condition(
-        "somebody makes the primary a standby",
+        "the primary is demoted by hand",
         "demoted",
         demote,
         own=True,
@@ -56,7 +56,7 @@ LOST = (
         also=PASSING,
     ),
     Condition(
-        "somebody promotes the standby beside the primary",
+        "the standby is promoted by hand while the primary runs",
         "split_brain",
         lambda w: w.pg2.pg_ctl("promote", "-w"),
         own=True,
@@ -77,7 +77,7 @@ LOST = (
         own=True,
     ),
     Condition(
-        "every process of the server is frozen",
+        "every process of the server is suspended",
         "hung",
         lambda w: w.pg1.sigstop_all(),
         fails_over=True,
@@ -98,21 +98,21 @@ LOST = (
         own=True,
     ),
     Condition(
-        "the postmaster is killed while our daemon is frozen",
+        "the postmaster is killed while the daemon is suspended",
         "crashed",
         sleep_while_the_primary_dies,
         fails_over=True,
         own=True,
     ),
     Condition(
-        "the postmaster is killed after our wall clock was stepped forward by 36 hours",
+        "the postmaster is killed after the daemon's clock jumps forward by 36 hours",
         "crashed",
         crashed_after("+36h"),
         fails_over=True,
         own=True,
     ),
     Condition(
-        "the postmaster is killed after our wall clock was stepped backward by 36 hours",
+        "the postmaster is killed after the daemon's clock jumps backward by 36 hours",
         "crashed",
         crashed_after("-36h"),
         fails_over=True,

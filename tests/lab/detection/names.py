@@ -16,11 +16,11 @@ def known_by_name(lab: Lab) -> None:
     lines = "".join(f"{server.address} {NAMES[server.name]}\n" for server in lab.servers)
     _write(lab, HOSTS, NOBODY + lines)
     _look_up(lab, "files")
-    known = lab.monitor.etc / "known_hosts"
-    by_name = known.read_text()
+    known_hosts = lab.monitor.etc / "known_hosts"
+    by_name = known_hosts.read_text()
     for server in lab.servers:
         by_name = by_name.replace(f"{server.address} ", f"{NAMES[server.name]} ")
-    known.write_text(known.read_text() + by_name)
+    known_hosts.write_text(known_hosts.read_text() + by_name)
 
 
 def forget_names(w: Watched) -> None:

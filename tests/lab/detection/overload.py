@@ -24,9 +24,9 @@ class Overload:
 
     def begin(self, w: Watched) -> None:
         self._processors = os.sched_getaffinity(0)
-        one = min(self._processors)
-        _arrange(w, {one}, self._nice)
-        spin = ["taskset", "--cpu-list", str(one), "sh", "-c", "while :; do :; done"]
+        cpu = min(self._processors)
+        _arrange(w, {cpu}, self._nice)
+        spin = ["taskset", "--cpu-list", str(cpu), "sh", "-c", "while :; do :; done"]
         self._busy = [w.lab.monitor.spawn(spin) for _ in range(BUSY_PROCESSES)]
 
     def end(self, w: Watched) -> None:
@@ -39,7 +39,7 @@ class Overload:
 
 
 def _arrange(w: Watched, processors: set[int], nice: int) -> None:
-    (daemon,) = [each for each in w.lab.monitor.processes() if each.pid == w.daemon.pid]
+    (daemon,) = [process for process in w.lab.monitor.processes() if process.pid == w.daemon.pid]
     for task in Path(f"/proc/{daemon.outer_pid}/task").iterdir():
         os.sched_setaffinity(int(task.name), processors)
         os.setpriority(os.PRIO_PROCESS, int(task.name), nice)

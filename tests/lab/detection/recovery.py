@@ -14,8 +14,8 @@ MUCH_WAL = "insert into churn select generate_series(1, 400000)"
 
 
 def startup_process(host: DatabaseHost, title: str = ": startup") -> Process | None:
-    found = [p for p in host.processes("postgres") if title in p.command and p.state != "Z"]
-    return found[0] if found else None
+    processes = [p for p in host.processes("postgres") if title in p.command and p.state != "Z"]
+    return processes[0] if processes else None
 
 
 def lose_a_backend(w: Watched) -> None:

@@ -38,8 +38,8 @@ def sql(statement: str) -> Act:
 
 def _each(w: Watched, statement: str) -> None:
     # ALTER SYSTEM cannot run in a transaction, so send one statement at a time.
-    for one in statement.split(";"):
-        w.pg1.sql(one)
+    for part in statement.split(";"):
+        w.pg1.sql(part)
 
 
 def setting(name: str, value: str) -> Act:
@@ -158,52 +158,52 @@ REFUSING = (
         detail=READS,
     ),
     Condition(
-        "the server shuts down, and does not come to its end",
+        "a fast shutdown never completes",
         "busy",
         never_finish_shutting_down,
         own=True,
         serves=False,
     ),
     Condition(
-        "the server shuts down as soon as its clients have gone, and they stay",
+        "a smart shutdown waits for clients that stay connected",
         "busy",
         lambda w: w.pg1.pg_ctl("stop", "-m", "smart", "-W", "-s"),
         own=True,
     ),
     Condition(
-        "our password was changed",
+        "the monitoring role's password was changed",
         "misconfigured",
         sql("alter role failoverd password 'changed'"),
         sql("alter role failoverd password 'the monitor''s word'"),
     ),
     Condition(
-        "pg_hba.conf turns us away",
+        "pg_hba.conf rejects the monitoring role",
         "misconfigured",
         turn_us_away,
         let_us_in,
         detail="pg_hba.conf rejects connection",
     ),
     Condition(
-        "our role may not log in",
+        "the monitoring role may not log in",
         "misconfigured",
         sql("alter role failoverd nologin"),
         sql("alter role failoverd login"),
     ),
     Condition(
-        "our role is gone",
+        "the monitoring role does not exist",
         "misconfigured",
         sql("alter role failoverd rename to somebody"),
         sql("alter role somebody rename to failoverd"),
     ),
     Condition(
-        "the database that we connect to takes no connections",
+        "the monitoring database does not allow connections",
         "misconfigured",
         sql("alter database scratch with allow_connections false"),
         sections={"sql": {"database": "scratch"}},
         prepare=scratch_database,
     ),
     Condition(
-        "the database that we connect to is dropped",
+        "the monitoring database is dropped",
         "misconfigured",
         sql("drop database scratch with (force)"),
         sections={"sql": {"database": "scratch"}},
@@ -217,7 +217,7 @@ REFUSING = (
         prepare=with_certificates,
     ),
     Condition(
-        "the server does not speak TLS any more, and we require it",
+        "TLS is required but turned off on the server",
         "misconfigured",
         turn_tls_off,
         sections=REQUIRED,
@@ -231,14 +231,14 @@ REFUSING = (
         serves=False,
     ),
     Condition(
-        "a time limit ends every statement of ours",
+        "statement_timeout cancels every probe",
         "busy",
         sql("alter role failoverd set statement_timeout = 1;" + OUR_SESSIONS_END),
         sql("alter role failoverd reset statement_timeout"),
         also=frozenset({"unclear", "unwritable"}),
     ),
     Condition(
-        "sixty sessions compute at once",
+        "sixty sessions run CPU-bound queries",
         "healthy",
         WORKING_CROWD.begin,
         WORKING_CROWD.end,
@@ -246,7 +246,7 @@ REFUSING = (
         serves=False,
     ),
     Condition(
-        "checkpoints under bulk load, one after the other",
+        "checkpoints run continuously under bulk load",
         "healthy",
         CHECKPOINTS.begin,
         CHECKPOINTS.end,
@@ -263,18 +263,18 @@ REFUSING = (
         "partitioned",
         delay_standby_and_be_cut_off,
         heal_and_catch_up,
-        note="what it receives counts, not what it replays",
+        note="received WAL counts, not replayed WAL",
     ),
     Condition(
-        "somebody locks the table of the roles, and nobody can log in",
+        "a lock on pg_authid blocks all logins",
         "half_hung",
         ROLES_LOCKED.begin,
         ROLES_LOCKED.end,
         also=frozenset({"hung", "unclear", "busy", "partitioned"}),
-        note="old sessions go on; the lock is replicated, so that no standby can take over",
+        note="open sessions work; the lock is replicated, so no standby can take over",
     ),
     Condition(
-        "somebody ends our sessions five times a second",
+        "the daemon's sessions are terminated five times a second",
         "healthy",
         SESSIONS_ENDED.begin,
         SESSIONS_ENDED.end,

@@ -16,11 +16,11 @@ def main() -> None:
         try:
             connection.request("GET", line.strip())
             answer = connection.getresponse()
-            found = {"status": answer.status, "body": answer.read().decode()}
+            reply = {"status": answer.status, "body": answer.read().decode()}
         except (OSError, http.client.HTTPException) as error:
             connection.close()
-            found = {"status": 0, "body": f"{type(error).__name__}: {error}"}
-        sys.stdout.write(json.dumps(found) + "\n")
+            reply = {"status": 0, "body": f"{type(error).__name__}: {error}"}
+        sys.stdout.write(json.dumps(reply) + "\n")
         sys.stdout.flush()
 
 

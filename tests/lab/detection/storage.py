@@ -115,5 +115,5 @@ def fill_tables(w: Watched) -> None:
     w.pg1.sql("create table filling (t text) tablespace small")
     command = ["psql", "-X", "-q", "-h", w.pg1.socket_dir, "-d", "postgres", "-c"]
     filling = "insert into filling select repeat('x', 1000) from generate_series(1, 100000)"
-    done = w.pg1.run([*command, filling], user="postgres", check=False)
-    assert "No space left on device" in done.stderr, done.stderr
+    result = w.pg1.run([*command, filling], user="postgres", check=False)
+    assert "No space left on device" in result.stderr, result.stderr

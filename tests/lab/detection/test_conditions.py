@@ -24,7 +24,7 @@ def cases() -> Iterator[object]:
 
 
 @pytest.mark.parametrize("condition", tuple(cases()))
-def test_a_condition_comes_to_what_the_table_says(pairs, condition):
+def test_condition_has_expected_diagnosis_and_outcome(pairs, condition):
     try:
         w = pairs.of(condition)
         try_condition(w, condition)

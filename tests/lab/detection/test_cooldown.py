@@ -15,8 +15,8 @@ def rebuild(old, new):
     old.clone_from(new, slot=old.name)
 
 
-def test_a_second_failure_within_the_cooldown_is_told_and_not_acted_on(lab):
-    w = watched(lab, synchronous=False, rate=50)
+def test_cooldown_blocks_second_failover(lab):
+    w = watched(lab, synchronous=False, rate=50, failover={"restart": False})
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     rebuild(w.pg1, w.pg2)
@@ -28,11 +28,11 @@ def test_a_second_failure_within_the_cooldown_is_told_and_not_acted_on(lab):
     status = lab.monitor.wait_for_state("blocked", 20)
     assert status["blocked"]["reason"] == "cooldown"
     assert status["blocked"]["advice"] == "failoverd ack"
-    seen = lab.monitor.metric("failoverd_probe_duration_seconds_count", node="pg2", kind="fresh")
+    before = lab.monitor.metric("failoverd_probe_duration_seconds_count", node="pg2", kind="fresh")
     w.wait(
         lambda: (
             lab.monitor.metric("failoverd_probe_duration_seconds_count", node="pg2", kind="fresh")
-            >= (seen or 0) + 9
+            >= (before or 0) + 9
         ),
         60,
         "nine more looks at pg2",

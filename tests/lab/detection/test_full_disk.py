@@ -10,19 +10,19 @@ from tests.lab.harness.cluster import watched
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 
-def looks(lab):
+def probe_count(lab):
     count = lab.monitor.metric("failoverd_probe_duration_seconds_count", node="pg1", kind="fresh")
     return count or 0
 
 
-def test_a_crash_is_acted_on_only_when_it_can_be_journaled(lab):
+def test_failover_waits_until_journal_is_writable(lab):
     w = watched(lab, synchronous=False, rate=50, prepare=small_state_directory)
     fill(w)
     w.pg1.kill9_postmaster()
     w.wait(lambda: "all actions are suspended" in w.daemon.log_text, 15, "the log says so")
     w.wait(lambda: w.status()["journal_failing"], 15, "the status says so")
-    seen = looks(lab)
-    w.wait(lambda: looks(lab) >= seen + 9, 60, "nine more looks at pg1")
+    before = probe_count(lab)
+    w.wait(lambda: probe_count(lab) >= before + 9, 60, "nine more looks at pg1")
     status = w.status()
     assert "journal cannot be written" in status["journal_failing"]
     assert status["diagnosis"] == "blind"
@@ -35,7 +35,7 @@ def test_a_crash_is_acted_on_only_when_it_can_be_journaled(lab):
     assert w.status()["journal_failing"] == ""
 
 
-def test_a_command_that_cannot_be_journaled_is_refused(lab):
+def test_command_is_refused_while_journal_is_full(lab):
     w = watched(lab, synchronous=False, rate=50, prepare=small_state_directory)
     fill(w)
     assert "journal" in ask_in_vain(w)

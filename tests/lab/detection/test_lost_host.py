@@ -9,7 +9,7 @@ from tests.lab.harness.cluster import watched
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 
 
-def test_a_host_that_is_gone_is_unreachable_and_nothing_is_promoted_without_a_proof(lab):
+def test_unreachable_host_blocks_failover_without_fence_proof(lab):
     w = watched(lab, synchronous=False, rate=50)
     lab.link_down(w.pg1)
     w.wait(lambda: w.status()["diagnosis"] == "unreachable", 30, "pg1 is unreachable")
@@ -22,7 +22,7 @@ def test_a_host_that_is_gone_is_unreachable_and_nothing_is_promoted_without_a_pr
     assert not (w.pg1.data / "standby.signal").exists()
 
 
-def test_when_it_comes_back_well_it_is_watched_again(lab):
+def test_blocked_failover_is_cancelled_when_host_returns(lab):
     w = watched(lab, synchronous=False, rate=50)
     lab.link_down(w.pg1)
     lab.monitor.wait_for_state("blocked", 60)

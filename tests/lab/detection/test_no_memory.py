@@ -14,19 +14,19 @@ from tests.lab.harness.cluster import watched, would_work
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 
 
-def looks(lab):
+def probe_count(lab):
     if lab.monitor.fetch("/metrics")[0] != 200:
         return 0
     count = lab.monitor.metric("failoverd_probe_duration_seconds_count", node="pg1", kind="fresh")
     return count or 0
 
 
-def test_a_daemon_that_gets_no_more_memory_looks_on_or_ends(lab):
+def test_daemon_out_of_memory_keeps_probing_or_exits(lab):
     w = watched(lab, synchronous=False, rate=50)
     limit(w, "--as=4096:4096")
-    seen = looks(lab)
+    before = probe_count(lab)
     w.wait(
-        lambda: w.daemon.exit_status is not None or looks(lab) >= seen + 20,
+        lambda: w.daemon.exit_status is not None or probe_count(lab) >= before + 20,
         60,
         "it has ended, or looked twenty times",
     )

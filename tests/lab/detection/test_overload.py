@@ -18,7 +18,7 @@ def diagnosed(w):
 
 
 @pytest.mark.campaign
-def test_a_starved_daemon_holds_nothing_against_the_primary(lab):
+def test_starved_daemon_does_not_suspect_primary(lab):
     w = watched(lab, synchronous=False, rate=50)
     overload = Overload(nice=19)
     overload.begin(w)

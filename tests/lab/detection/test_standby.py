@@ -22,35 +22,35 @@ def hold(w, diagnosis):
     assert (w.pg2.data / "standby.signal").exists()
 
 
-def be_well_again(w):
+def heal_and_wait(w):
     w.lab.heal()
     w.wait(lambda: w.status()["diagnosis"] == "healthy", 30, "the primary is healthy")
     w.wait(lambda: would_work(w.lab), 60, "a failover would work again")
 
 
-def test_a_standby_that_hangs(lab):
+def test_hung_standby_does_not_affect_primary(lab):
     w = watched(lab, synchronous=False, rate=50)
     w.pg2.sigstop_all()
     w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 15, "pg2 does not answer")
     hold(w, "healthy")
     w.pg2.sigcont_all()
-    be_well_again(w)
+    heal_and_wait(w)
 
 
-def test_a_standby_that_is_down(lab):
+def test_stopped_standby_does_not_affect_primary(lab):
     w = watched(lab, synchronous=False, rate=50)
     w.pg2.pg_ctl_stop("fast")
     w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 15, "pg2 does not answer")
     hold(w, "healthy")
     w.pg2.start()
-    be_well_again(w)
+    heal_and_wait(w)
 
 
-def test_a_standby_that_is_down_while_we_are_cut_off_from_the_primary(lab):
+def test_stopped_standby_and_partitioned_monitor_cause_no_failover(lab):
     """The standby's host still reaches the primary and reports that."""
     w = watched(lab, synchronous=False, rate=50)
     w.pg2.pg_ctl_stop("fast")
     lab.part(lab.monitor, w.pg1)
     hold(w, "partitioned")
     w.pg2.start()
-    be_well_again(w)
+    heal_and_wait(w)

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
 import time
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 
 from tests.lab.detection.condition import Condition
@@ -33,8 +31,6 @@ class Result:
     failed_over_s: float | None
     """Seconds from the start of the condition to the confirmation of the new primary."""
     note: str
-    date: str
-    commit: str
 
 
 def try_condition(w: Watched, condition: Condition) -> None:
@@ -45,7 +41,7 @@ def try_condition(w: Watched, condition: Condition) -> None:
     began = time.monotonic()
     seen = _wait_for_diagnosis(w, condition)
     detected_s = time.monotonic() - began
-    _told(w, condition, logged)
+    _assert_reported(w, condition, logged)
     failed_over_s = None
     if condition.fails_over:
         w.wait_until_failed_over(FAILED_OVER_S)
@@ -72,11 +68,11 @@ def _wait_for_diagnosis(w: Watched, condition: Condition) -> set[str]:
     return seen
 
 
-def _told(w: Watched, condition: Condition, since: int) -> None:
+def _assert_reported(w: Watched, condition: Condition, since: int) -> None:
     """Assert that the diagnosis appears in the log, the metrics and the status detail."""
-    said = condition.said or f'"diagnosis": "{condition.diagnosis}"'
+    expected = condition.said or f'"diagnosis": "{condition.diagnosis}"'
     if condition.diagnosis != "healthy":
-        w.wait(lambda: said in w.daemon.log_text[since:], 10, f"the log says {said}")
+        w.wait(lambda: expected in w.daemon.log_text[since:], 10, f"the log says {expected}")
     if condition.fails_over:
         return
     w.wait(
@@ -92,27 +88,27 @@ def _told(w: Watched, condition: Condition, since: int) -> None:
 
 
 def _logged(w: Watched) -> set[str]:
-    found = set()
+    diagnoses = set()
     for line in w.daemon.log_text.splitlines():
         if line.startswith("{"):
-            found.add(json.loads(line).get("diagnosis", ""))
-    return found
+            diagnoses.add(json.loads(line).get("diagnosis", ""))
+    return diagnoses
 
 
 def _hold(w: Watched, condition: Condition, seen: set[str], begun_before: float) -> None:
     """Assert that no failover starts and no unexpected diagnosis appears for three thresholds."""
     until = time.monotonic() + 3 * THRESHOLD_S
     committed = w.ledger.count
-    again = 0
+    matches = 0
     held: set[str] = set()
     while time.monotonic() < until:
         status = w.status()
         assert status.get("state") not in ("fencing", "electing", "promoting"), status
         if status.get("diagnosis") is not None:
             held.add(status["diagnosis"])
-            again += status["diagnosis"] == condition.diagnosis
+            matches += status["diagnosis"] == condition.diagnosis
         time.sleep(0.1)
-    assert again, f"{condition.diagnosis} was not seen again: {held}"
+    assert matches, f"{condition.diagnosis} was not seen again: {held}"
     unexpected = held - {condition.diagnosis, "healthy"} - condition.also
     assert not unexpected, f"also diagnosed: {unexpected}"
     assert w.failovers_begun() == begun_before
@@ -125,14 +121,10 @@ def _hold(w: Watched, condition: Condition, seen: set[str], begun_before: float)
 
 
 def _keep(condition: Condition, detected_s: float, failed_over_s: float | None) -> None:
-    commit = subprocess.run(
-        ["git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"],
-        capture_output=True, text=True, check=False,
-    ).stdout.strip()  # fmt: skip
     result = Result(
         condition.name, condition.diagnosis, condition.fails_over, round(detected_s, 2),
         None if failed_over_s is None else round(failed_over_s, 2),
-        condition.note, datetime.now(UTC).date().isoformat(), commit,
+        condition.note,
     )  # fmt: skip
     RESULTS.mkdir(parents=True, exist_ok=True)
     name = re.sub(r"[^a-z0-9]+", "-", condition.name.lower()).strip("-")

@@ -50,8 +50,8 @@ def _forget_a_slot(primary: DatabaseHost, standby: DatabaseHost) -> None:
 
 
 def _oldest(host: DatabaseHost) -> int:
-    said = host.run([f"{BIN_DIR}/pg_controldata", "-D", DATA_DIR], user="postgres").stdout
-    (line,) = [line for line in said.splitlines() if "oldestXID:" in line]
+    output = host.run([f"{BIN_DIR}/pg_controldata", "-D", DATA_DIR], user="postgres").stdout
+    (line,) = [line for line in output.splitlines() if "oldestXID:" in line]
     return int(line.split()[-1])
 
 
@@ -65,5 +65,5 @@ def _move_on(host: DatabaseHost, next_id: int) -> None:
 
 def use_up(w: Watched) -> None:
     command = [f"{BIN_DIR}/psql", "-X", "-q", "-h", w.pg1.socket_dir, "-d", "postgres"]
-    done = w.pg1.run(command, user="postgres", input=USE_UP, check=False)
-    assert "not accepting commands to avoid wraparound" in done.stderr, done.stderr
+    result = w.pg1.run(command, user="postgres", input=USE_UP, check=False)
+    assert "not accepting commands to avoid wraparound" in result.stderr, result.stderr

@@ -40,7 +40,7 @@ WRITING = (
         serves=False,
     ),
     Condition(
-        "the storage of the WAL hangs",
+        "the WAL storage hangs",
         "unwritable",
         freeze_wal,
         thaw_wal,
@@ -50,7 +50,7 @@ WRITING = (
         also=frozenset({"busy", "unclear", "half_hung"}),
     ),
     Condition(
-        "our role may not write, and policy fails over an unwritable primary",
+        "the monitoring role may not write, and policy fails over an unwritable primary",
         "misconfigured",
         lambda w: w.pg1.sql(f"revoke execute on {WRITE_CHECK} from public"),
         sections=UNWRITABLE_FAILS_OVER,
@@ -63,10 +63,10 @@ WRITING = (
         own=True,
         prepare=almost_used_up,
         serves=False,
-        note="a forgotten replication slot keeps vacuum from helping",
+        note="a forgotten replication slot holds vacuum back",
     ),
     Condition(
-        "a table's disk is full, and the WAL's is not",
+        "a tablespace is full, but the WAL disk is not",
         "healthy",
         fill_tables,
         own=True,
@@ -76,10 +76,10 @@ WRITING = (
         "half_hung",
         lambda w: w.pg1.sigstop_postmaster(),
         lambda w: w.pg1.sigcont_all(),
-        note="the postmaster alone is frozen",
+        note="only the postmaster is suspended",
     ),
     Condition(
-        "the disk of the WAL is full",
+        "the WAL disk is full",
         "crashed",
         write_much,
         own=True,
@@ -89,7 +89,7 @@ WRITING = (
         note="max_data_loss: 1GB",
     ),
     Condition(
-        "the disk of the WAL gives I/O errors",
+        "the WAL disk returns I/O errors",
         "crashed",
         write_much,
         own=True,
@@ -99,7 +99,7 @@ WRITING = (
         note="max_data_loss: 1GB",
     ),
     Condition(
-        "the file system of the WAL turns read-only",
+        "the WAL file system turns read-only",
         "crashed",
         turn_wal_read_only,
         own=True,
@@ -107,7 +107,7 @@ WRITING = (
         fails_over=True,
     ),
     Condition(
-        "the storage of the WAL hangs, and policy fails over",
+        "the WAL storage hangs, and policy fails over",
         "unwritable",
         freeze_wal_until_blocked,
         own=True,

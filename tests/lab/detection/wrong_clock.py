@@ -13,8 +13,8 @@ STEP = "/run/failoverd/step"
 
 
 def library() -> str:
-    (found,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
-    return str(found)
+    (path,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    return str(path)
 
 
 def begin_with_a_clock_that_can_be_stepped(w: Watched) -> None:
@@ -22,13 +22,13 @@ def begin_with_a_clock_that_can_be_stepped(w: Watched) -> None:
     w.daemon.stop()
     step(w, "+0")
     monitor = w.lab.monitor
-    words = [
+    variables = [
         f"LD_PRELOAD={library()}",
         f"FAKETIME_TIMESTAMP_FILE={STEP}",
         "FAKETIME_NO_CACHE=1",
         "FAKETIME_DONT_FAKE_MONOTONIC=1",
     ]
-    w.daemon = monitor.start_daemon(wrapper=["env", *words])
+    w.daemon = monitor.start_daemon(wrapper=["env", *variables])
     monitor.wait_ready(20)
     monitor.wait_until(lambda: would_work(w.lab), 15, "a failover would work")
 
