@@ -5,10 +5,8 @@
 # unit that controls other servers goes into SHARED_UNIT instead, because stopping it would stop
 # them. Source: sd_booted(3); postgresql@.service.
 find_unit() {
-	UNIT=$FD_service SHARED_UNIT=
-	[ -n "$UNIT" ] || [ -z "$FD_debian_cluster" ] ||
-		UNIT=postgresql@${FD_debian_cluster%%/*}-${FD_debian_cluster#*/}
-	[ -d /run/systemd/system ] && command -v systemctl >/dev/null 2>&1 || UNIT=
+	name_unit
+	SHARED_UNIT=
 	[ -z "$UNIT" ] || ! runs_others || SHARED_UNIT=$UNIT UNIT=
 }
 

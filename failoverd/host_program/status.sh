@@ -22,12 +22,20 @@ facts() {
 	say_processes
 }
 
+# Set UNIT to the configured unit, or to nothing if systemd does not run.
+name_unit() {
+	UNIT=$FD_service
+	[ -n "$UNIT" ] || [ -z "$FD_debian_cluster" ] ||
+		UNIT=postgresql@${FD_debian_cluster%%/*}-${FD_debian_cluster#*/}
+	[ -d /run/systemd/system ] && command -v systemctl >/dev/null 2>&1 || UNIT=
+}
+
 # Set UNIT_CRASHED. A crashed standby without postmaster.pid looks as if it was stopped in immediate
 # mode, and Debian's unit removes that file after a crash. Only the exit status tells them apart.
 read_unit_crashed() {
 	UNIT_CRASHED=no
 	{ [ -z "$PROCESSES$PID_FILE_PID" ] && [ "$GUARD" = foreign ]; } || return 0
-	find_unit
+	name_unit
 	[ -n "$UNIT" ] || return 0
 	unit_exit=$(timeout -k 1 3 systemctl show -p ActiveState -p Result -p ExecMainStatus "$UNIT" 2>/dev/null </dev/null 9<&-)
 	case $unit_exit in
