@@ -65,6 +65,7 @@ from failoverd.observability.recent import RecentHours
 from failoverd.observability.status_document import changes as changed_checks
 from failoverd.observability.status_document import readiness_document, status_document
 from failoverd.probe.readiness import daemon_host_readiness
+from failoverd.text import capital
 
 NewCluster = tuple[Supervisor, Mapping[tuple[str, str, str], int], Mapping[tuple[str, str], int]]
 """A supervisor that has not started yet, with the journal's transition and failover counts."""
@@ -459,7 +460,9 @@ class Clusters:
             write_log(sentence, cluster=cluster, kind=READINESS)
         if not before:
             for objective in objectives:
-                log.logger().info(f"If {objective.sentence}.", cluster=cluster, kind=READINESS)
+                log.logger().info(
+                    f"{capital(objective.sentence)}.", cluster=cluster, kind=READINESS
+                )
 
     def renewed(self, cluster: str, outcome: RenewalResult, why: str) -> None:
         self._metrics.clusters[cluster].renewals[outcome] += 1

@@ -101,7 +101,7 @@ def test_readiness_and_the_worst_outage_are_in_status_and_metrics(running):
         'failoverd_recovery_time_objective_seconds{cluster="demo",fault="isolated"} +Inf' in served
     )
     assert (
-        '"If the server dies, and its host answers: an outage of'
+        '"Worst-case outage if the primary crashes, but its host stays up:'
         in running.place.joinpath("daemon.log").read_text()
     )
 
