@@ -161,7 +161,7 @@ def test_primary_unreachable_only_from_monitor_is_not_fenced(lab):
 
 
 def test_primary_is_not_fenced_without_candidate(lab):
-    w = watched(lab, synchronous=False)
+    w = watched(lab, synchronous=False, failover={"restart": False})
     w.pg2.pg_ctl_stop("immediate")
     w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 10, "pg2 is down")
     w.pg1.kill9_postmaster()

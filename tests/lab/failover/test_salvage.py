@@ -72,7 +72,7 @@ def test_estimated_loss_becomes_exact_when_wal_is_readable_again(lab):
 
 
 def test_zero_max_data_loss_blocks_promotion_while_wal_is_unreadable(lab):
-    w = lagging_pair(lab, 1, max_data_loss="0")
+    w = lagging_pair(lab, 1, max_data_loss="0", restart=False)
     (w.pg1.data / "pg_wal").rename(w.pg1.data / "pg_wal.away")
     w.pg1.kill9_all()
     w.wait(

@@ -23,7 +23,9 @@ def journaled(lab):
 
 
 def test_lost_standby_is_removed_and_restored_and_later_crash_loses_nothing(lab):
-    pg1, _, (pg3,), ledger = watched_with(lab, 2, synchronous_mode="managed")
+    pg1, _, (pg3,), ledger = watched_with(
+        lab, 2, synchronous_mode="managed", failover={"restart": False}
+    )
     pg1.wait_for_sql(NAMES, 'ANY 1 ("pg2", "pg3")', 20)
     pg3.pg_ctl_stop("immediate")
     pg1.wait_for_sql(NAMES, 'ANY 1 ("pg2")', 20)
@@ -50,7 +52,7 @@ def test_lost_standby_is_removed_and_restored_and_later_crash_loses_nothing(lab)
 
 def crash_while_asynchronous(lab, *, max_data_loss):
     """Crash the primary after it has committed without its only standby, then start the standby."""
-    failover = {"max_data_loss": max_data_loss, "salvage": False}
+    failover = {"max_data_loss": max_data_loss, "salvage": False, "restart": False}
     pg1, pg2, _, ledger = watched_with(lab, 1, synchronous_mode="managed", failover=failover)
     pg1.wait_for_sql(NAMES, 'ANY 1 ("pg2")', 20)
     pg2.pg_ctl_stop("fast")

@@ -20,6 +20,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 TO_DO = re.compile(r"^To do: (?:.*(?:then|or): )?(.*?)(?:   # (.*))?$", re.MULTILINE)
 HOLDS = "while [ ! -e /opt/go ]; do sleep 0.1; done"
+NO_RESTART = {"restart": False}
+"""Keeps a crashed primary down, so that the cluster stays blocked until an operator acts."""
 
 
 def ssh_is_unreachable(lab):
@@ -30,7 +32,7 @@ def ssh_is_unreachable(lab):
 
 
 def standby_is_down(lab):
-    w = planned(lab)
+    w = planned(lab, failover=NO_RESTART)
     w.pg2.pg_ctl_stop("fast")
     w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 20, "pg2 is down")
     w.pg1.kill9_postmaster()
@@ -38,7 +40,7 @@ def standby_is_down(lab):
 
 
 def wal_is_unreadable(lab):
-    w = planned(lab, failover={"max_data_loss": "1MB"})
+    w = planned(lab, failover={**NO_RESTART, "max_data_loss": "1MB"})
     hold_back(w.pg1, w.pg2)
     fill(w.pg1, 20)
     w.wait(lambda: w.status()["nodes"]["pg2"]["lag_bytes"] > 10_000_000, 10, "the lag is seen")
@@ -49,7 +51,7 @@ def wal_is_unreadable(lab):
 
 
 def second_crash_within_cooldown(lab, **failover):
-    w = planned(lab, failover=failover)
+    w = planned(lab, failover={**NO_RESTART, **failover})
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     wait_until_all_stream(w)
@@ -83,7 +85,7 @@ def primary_was_never_healthy(lab):
     ledger = lab.app.start_ledger(list(servers), rate=200)
     gate = lab.keep(SqlGate(lab.monitor))
     gate.arm("request", servers[0].address, "'failoverd'")
-    lab.monitor.write_config(lab.servers)
+    lab.monitor.write_config(lab.servers, failover=NO_RESTART)
     w = Watched(lab, *servers, lab.monitor.start_daemon(), ledger)
     w.wait(lambda: gate.holds and w.status()["primary"] == "pg1", 10, "a test write is under way")
     w.pg1.kill9_postmaster()
@@ -93,7 +95,7 @@ def primary_was_never_healthy(lab):
 
 def wal_segment_was_deleted(lab):
     """Delete a WAL segment that the standby still needs, then crash the primary."""
-    w = planned(lab, failover={"max_data_loss": "1MB"})
+    w = planned(lab, failover={**NO_RESTART, "max_data_loss": "1MB"})
     hold_back(w.pg1, w.pg2)
     first = w.pg1.sql("select pg_walfile_name(pg_current_wal_lsn())")
     fill(w.pg1, 40)

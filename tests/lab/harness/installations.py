@@ -160,11 +160,8 @@ def loses_a_standby_too(w: Watched) -> None:
 
 
 def mend(w: Watched) -> None:
-    """Repair the network and start any crashed standby, as an operator would."""
+    """Repair the network. The daemon restarts a crashed standby by itself."""
     w.lab.heal()
-    for host in w.lab.servers[2:]:
-        if host.postmaster is None:
-            host.start()
 
 
 def is_switched_over(w: Watched) -> None:

@@ -20,7 +20,7 @@ def crash_and_end_maintenance(w, primary, standby):
 
 @pytest.mark.campaign
 def test_standby_in_maintenance_is_promoted_only_after_maintenance_off(lab):
-    w = planned(lab)
+    w = planned(lab, failover={"restart": False})
     output = lab.monitor.failoverd("maintenance", "on", "pg2", "--reason", "a new kernel").stdout
     assert "pg2 may be stopped or rebooted now" in output
     assert "If pg1 failed now, no standby would take over" in output
@@ -31,7 +31,7 @@ def test_standby_in_maintenance_is_promoted_only_after_maintenance_off(lab):
 @pytest.mark.campaign
 @pytest.mark.timeout(240)
 def test_maintenance_of_primary_switches_over_and_survives_daemon_restart(lab):
-    w = planned(lab)
+    w = planned(lab, failover={"restart": False})
     output = lab.monitor.failoverd("maintenance", "on", "pg1", "--switchover", timeout_s=120).stdout
     assert "pg1 may be stopped or rebooted now" in output
     w.pg1.pg_ctl_stop("fast")

@@ -121,7 +121,9 @@ def repair(w: Watched) -> None:
 
 
 def test_failure_before_promotion_reverts_to_old_primary_without_loss(lab):
-    w = planned(lab, trio=True, limits=LIMITS, switchover={"checkpoint": "3s"})
+    w = planned(
+        lab, trio=True, limits=LIMITS, switchover={"checkpoint": "3s"}, failover={"restart": False}
+    )
     for name, point in POINTS.items():
         log_offset, before = len(w.daemon.log_text), len(switchover_outcomes(w))
         point.prepare(w)
