@@ -380,7 +380,8 @@ def _final_steps(
     changes_locally = any(step.node == "" for step in (*earlier, *final))
     is_stopped = local.run("systemctl is-active failoverd").status != 0
     if starts and _has_service(local) and (changes_locally or is_stopped):
-        final.append(Step("", "the service failoverd: started, and in the boot", "service"))
+        title = "the service failoverd: started, and in the boot"
+        final.append(Step("", title, "service", undoes_partly=True))
     return final
 
 
