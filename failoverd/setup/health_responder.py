@@ -60,7 +60,9 @@ KillSignal=SIGKILL
 LogLevelMax=notice
 NoNewPrivileges=yes
 CapabilityBoundingSet=
-LimitFSIZE=0
+RuntimeDirectory=failoverd-health
+RuntimeDirectoryPreserve=yes
+LimitFSIZE=4096
 LimitNPROC=256"""
 
 
@@ -132,6 +134,7 @@ def _responder(gate: StartGate, port: int) -> Step:
     variables = {
         "bin_dir": server.bin_dir, "socket_dir": server.socket_dir, "port": str(server.port),
         "passfile": f"{HOST_FOLDER}/pgpass", "drain_file": f"{HOST_FOLDER}/noloadbalance",
+        "cache_file": "/run/failoverd-health/role",
     }  # fmt: skip
     program = responder_program(
         {**variables, "role": ACCOUNT, "unit": f"{gate.unit}.service", "gate_file": gate.drop_in}

@@ -5,6 +5,7 @@
 #   bin_dir, socket_dir, port   where to find psql and the local server
 #   role, passfile              the role for all queries, and its password for the upstream server
 #   unit, gate_file             the server's systemd unit, and the drop-in that runs the start gate
+#   cache_file                  where the last known role is kept between requests
 #   drain_file                  a file that takes this standby out of the read pools while it exists
 #
 # The request is untrusted. It is only matched against patterns: no part of it is echoed or passed to
@@ -15,6 +16,7 @@ export LC_ALL=C PATH=/usr/local/bin:/usr/bin:/bin
 MAX_REQUEST_BYTES=4096
 MAX_READS=64
 SILENCE_MS=5000 # a byte limit relies on the upstream's last message for this long
+CACHE_S=10
 CR=$(printf '\r')
 LF='
 '
@@ -127,7 +129,7 @@ query() {
 # starts in recovery, and includes a standby whose primary has just failed.
 ROLE_QUERY="
 select pg_is_in_recovery(), pg_last_wal_replay_lsn() <= pg_last_wal_receive_lsn(),
-       (select min(pid) from pg_stat_get_activity(null) where backend_type = 'checkpointer')"
+       (select min(pid) from pg_stat_get_activity(null) where backend_type in ('walwriter', 'startup'))"
 
 # The age of the last replayed commit is computed without comparing the clocks of two hosts. It
 # overstates the lag after an idle period, so replay first gets 20 ms to reach the upstream's position.
@@ -184,14 +186,33 @@ read_role_from_processes() {
 	fi
 }
 
+# A new connection costs more than all the rest, so a query's result is reused for CACHE_S, as long as
+# the process that goes with the role exists. A primary's WAL writer ends when the server stops or
+# crashes, and a standby's startup process also ends when it is promoted.
+read_role_from_cache() {
+	read -r queried_s cached_role SERVER_PID <"$cache_file" || return 1
+	[ "$NOW_S" -lt "$((queried_s + CACHE_S))" ] || return 1
+	title=''
+	read -r title <"/proc/$SERVER_PID/cmdline"
+	case $cached_role:$title in
+	primary:postgres:*' walwriter'* | replica:postgres:*' startup'*) ;;
+	*) return 1 ;;
+	esac
+	is_in_unit "$SERVER_PID" && ROLE=$cached_role HAS_STREAMED=t
+} 2>/dev/null
+
 # Set ROLE, HAS_STREAMED and SERVER_PID. If the check needs it, set RECEIVER to the receiver's row.
 read_local_server() {
 	RECEIVER=''
 	set -- -c "$ROLE_QUERY"
 	case $MAX_BYTES$MAX_MS:$CHECK in
-	*:primary | *:health | :replica | :read-only) ;;
-	*) receiver_query && set -- "$@" -c "$RECEIVER_QUERY" ;;
+	*:primary | *:health | :replica | :read-only) needs_receiver=no ;;
+	*) needs_receiver=yes && receiver_query && set -- "$@" -c "$RECEIVER_QUERY" ;;
 	esac
+	read -r NOW_S _ </proc/uptime
+	NOW_S=${NOW_S%.*}
+	if read_role_from_cache && [ "$ROLE:$needs_receiver" != replica:yes ]; then return; fi
+	ROLE=unknown
 	if ! rows=$(query "$socket_dir" "$port" "$@" </dev/null); then
 		read_role_from_processes
 		return
@@ -202,12 +223,14 @@ read_local_server() {
 	set -- ${rows%%"$LF"*}
 	unset IFS
 	ROLE=replica HAS_STREAMED=${2-} SERVER_PID=${3:-0}
-	[ "${1-}" != f ] || ROLE=primary
+	[ "${1-}" != f ] || ROLE=primary HAS_STREAMED=t
+	[ "$HAS_STREAMED" != t ] || { echo "$NOW_S $ROLE $SERVER_PID" >"$cache_file"; } 2>/dev/null
 }
 
 # Only a server that was started through the start gate cannot be a replaced primary.
 check_primary() {
 	[ -e "$gate_file" ] || fail 'the start gate is not installed; run failoverd setup again'
+	[ "$SERVER_PID" != 0 ] || fail 'PostgreSQL is starting or stopping'
 	is_in_unit "$SERVER_PID" || fail 'PostgreSQL was started outside its systemd unit, which bypasses the start gate'
 	pass
 }

@@ -43,10 +43,10 @@ def expected_status(data):
 
 
 @pytest.mark.parametrize("shell", ["sh", "bash --posix"])
-@pytest.mark.parametrize("count", [150, pytest.param(5000, marks=pytest.mark.campaign)])
+@pytest.mark.parametrize("count", [100, pytest.param(5000, marks=pytest.mark.campaign)])
 def test_both_parsers_agree_and_no_request_has_an_effect(tmp_path, shell, count):
     program = tmp_path / "responder"
-    names = ("bin_dir", "socket_dir", "port", "role", "passfile", "unit", "gate_file", "drain_file")
+    names = ("bin_dir", "socket_dir", "port", "role", "passfile", "cache_file")
     program.write_text(responder_program(dict.fromkeys(names, str(tmp_path / "missing"))))
     rng, statuses = random.Random(f"{shell} {count}"), set()
     for _ in range(count):

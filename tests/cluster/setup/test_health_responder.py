@@ -25,7 +25,8 @@ def answer(server, path, **variables):
     program = responder_program({
         "bin_dir": str(server.binaries.directory), "socket_dir": "127.0.0.1",
         "port": str(server.port), "role": ACCOUNT, "passfile": "/nonexistent", "unit": OWN_GROUP,
-        "gate_file": __file__, "drain_file": "/nonexistent", **variables,
+        "gate_file": __file__, "drain_file": "/nonexistent",
+        "cache_file": str(server.directory / "role"), **variables,
     })  # fmt: skip
     result = subprocess.run(
         ["sh", "-c", program], input=request(path), capture_output=True, timeout=30, check=True
@@ -62,7 +63,15 @@ def test_checks_follow_the_role_of_each_server(primary, standby):
     wait_for_status(standby, "/replica?lag=1GB", 503)
     assert passed(standby) == {"/replica", "/read-only", "/health"}
     postgres.sql(standby, "select pg_promote()")
-    assert answer(standby, "/primary") == (200, "")
+    wait_for_status(standby, "/primary", 200)
+    assert answer(standby, "/replica")[0] == 503
+
+
+def test_role_is_reused_without_a_connection_until_the_server_stops(primary):
+    assert answer(primary, "/primary") == (200, "")
+    assert answer(primary, "/primary", bin_dir="/nonexistent") == (200, "")
+    postgres.stop(primary)
+    assert answer(primary, "/primary")[0] == 503
 
 
 def test_primary_that_may_have_bypassed_the_start_gate_is_not_reported(primary):
