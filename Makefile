@@ -123,6 +123,10 @@ long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cl
 bench-idle: .venv/ready ## what calm costs on all hosts, beside what Patroni takes (root)
 	$(BIN)/python -m bench.idle
 
+.PHONY: bench-health
+bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's (root; CHECKS=300)
+	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),300)
+
 bench-salvage: .venv/ready ## what salvage costs by megabytes of lag, into docs/performance.md (root)
 	$(BIN)/python -m bench.salvage --trials $(or $(TRIALS),3) --write docs/performance.md
 

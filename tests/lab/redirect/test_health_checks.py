@@ -1,0 +1,156 @@
+"""Load balancers that were configured for Patroni, on hosts that really boot."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from failoverd.setup.health_responder import ACCOUNT, MAX_CONNECTIONS_PER_SOURCE
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.health_checks import (
+    DAEMON_PORTS,
+    PatroniStyleProxy,
+    send_checks,
+    status_of,
+)
+from tests.lab.harness.lab import MONITOR_ADDRESS
+from tests.lab.harness.ledger import ApplicationHost
+from tests.lab.harness.powered import DebianServer, PgdgServer
+from tests.support.written import block
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+
+SETUP = block("load-balancers.md", "--health-port", __file__).strip()
+NO_WAITING = {"failover": {"cooldown": "0s"}, "rejoin_delay": "1s"}
+
+
+def install_responder(site):
+    result = site.monitor.run(["sh", "-c", f"{SETUP} --yes"], check=False, timeout_s=300)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+def test_responder_answers_without_the_daemon_and_is_removed_by_undo(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    site.create_cluster()
+    site.run_setup("--health-port", "8008")
+    monitor, (pg1, pg2) = site.monitor, site.servers
+    assert "Everything is already set up." in install_responder(site)
+    monitor.systemctl("stop", "failoverd")
+    paths = ("/primary", "/replica?lag=5s", "/async")
+    assert [status_of(monitor, pg1, path) for path in paths] == [200, 503, 503]
+    assert [status_of(monitor, pg2, path) for path in paths] == [503, 200, 200]
+
+    # The server refuses the responder's connection, as it does when all slots are in use.
+    pg1.sql(f"alter role {ACCOUNT} connection limit 0")
+    pg2.wait_for_sql(f"select rolconnlimit from pg_roles where rolname = '{ACCOUNT}'", "0")
+    for server in site.servers:
+        server.run(["rm", "/run/failoverd-health/role"])
+    assert [status_of(monitor, pg1, path) for path in ("/primary", "/replica")] == [200, 503]
+    assert [status_of(monitor, pg2, path) for path in ("/primary", "/replica")] == [503, 200]
+
+    monitor.systemctl("start", "failoverd")
+    undone = monitor.failoverd("setup", "--undo", "--yes", timeout_s=300)
+    assert "kept" not in undone.stdout
+    assert status_of(monitor, pg1, "/primary") == 0
+    assert pg1.run(["id", ACCOUNT], check=False).returncode != 0
+    assert (
+        pg1.run(["find", "/etc", "/usr/local/libexec", "-name", "failoverd-health*"]).stdout == ""
+    )
+    assert pg1.sql(f"select count(*) from pg_roles where rolname = '{ACCOUNT}'") == "0"
+
+
+@pytest.mark.campaign
+def test_flood_leaves_other_balancers_and_postgresql_unaffected(lab):
+    site = FailoverdSite(lab, 1, PgdgServer)
+    site.create_cluster()
+    site.run_setup("--health-port", "8008")
+    pg1, pg2 = site.servers
+    sessions = f"select count(*) from pg_stat_activity where usename = '{ACCOUNT}'"
+    with ThreadPoolExecutor() as pool:
+        flood = pool.submit(send_checks, pg2, pg1.address, "/primary", count=8000, threads=100)
+        statuses, most_sessions = [], 0
+        while not flood.done():
+            statuses.append(status_of(site.monitor, pg1, "/primary"))
+            most_sessions = max(most_sessions, int(pg1.sql(sessions)))
+    assert {status for status, _ in flood.result()} == {0, 200}
+    assert set(statuses) == {200}
+    assert most_sessions <= 2 * MAX_CONNECTIONS_PER_SOURCE
+    site.wait(lambda: status_of(pg2, pg1, "/primary") == 200, "the flood's source is served again")
+    assert "failoverd-health" not in pg1.systemctl("list-units", "--failed")
+
+    # A client that never finishes its request is disconnected.
+    slow = f"exec 3<>/dev/tcp/{pg1.address}/8008; printf GET >&3; cat <&3"
+    pg2.run(["bash", "-c", slow], timeout_s=30)
+
+    # A primary that was started without its unit has bypassed the start gate.
+    site.monitor.systemctl("stop", "failoverd")
+    pg1.systemctl("stop", pg1.service)
+    pg1.run(
+        [f"{pg1.bin_dir}/pg_ctl", "start", "-w", "-D", pg1.data_dir, "-l", "/dev/null"],
+        user="postgres",
+    )
+    assert [status_of(pg2, pg1, path) for path in ("/health", "/primary")] == [200, 503]
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("served_by", ["hosts", "daemon"])
+def test_haproxy_follows_lag_a_switchover_a_crash_and_a_lost_host(lab, served_by):
+    on_daemon = {"health_checks": {"listen": MONITOR_ADDRESS, "ports": DAEMON_PORTS}}
+    site = FailoverdSite.build(
+        lab, settings=NO_WAITING | (on_daemon if served_by == "daemon" else {})
+    )
+    if served_by == "hosts":
+        install_responder(site)
+    proxy, (pg1, pg2) = PatroniStyleProxy(lab, asks_daemon=served_by == "daemon"), site.servers
+
+    def wait_for_pools(primary, *replicas):
+        expected = {"primary": {primary.name}, "replicas": {node.name for node in replicas}}
+        site.wait(lambda: proxy.pools() == expected, f"HAProxy's pools are {expected}")
+
+    def wait_for_writes(timeline):
+        site.wait(
+            lambda: ledger.acknowledgements()[-1].timeline == timeline,
+            f"HAProxy's client writes on timeline {timeline}",
+        )
+
+    wait_for_pools(pg1, pg2)
+    writer = lab.connected(ApplicationHost("writer", "192.0.2.4", lab.directory / "writer"))
+    ledger = writer.start_ledger([proxy], rate=100, writers=4, connect_timeout_s=2)
+
+    pg2.sql("select pg_wal_replay_pause()")
+    pg1.sql("select pg_logical_emit_message(true, 'load', repeat('x', 20000000)::bytea)")
+    wait_for_pools(pg1)
+    pg2.sql("select pg_wal_replay_resume()")
+    wait_for_pools(pg1, pg2)
+
+    site.wait_until_protected()
+    site.monitor.failoverd("switchover", "--yes", timeout_s=120)
+    wait_for_writes(2)
+    wait_for_pools(pg2, pg1)
+
+    site.wait_until_protected()
+    site.kill_postmasters(pg2)
+    wait_for_writes(3)
+    wait_for_pools(pg1, pg2)
+
+    site.wait_until_protected()
+    site.power_off(pg1)
+    wait_for_writes(4)
+    wait_for_pools(pg2)
+
+    if served_by == "hosts":
+        # The replaced primary boots while no daemon could fence it.
+        site.monitor.systemctl("stop", "failoverd")
+        site.power_on(pg1)
+        site.wait(lambda: status_of(proxy, pg1, "/primary") == 503, "pg1's responder answers")
+        checks = send_checks(proxy, pg1.address, "/primary", count=30, per_s=3)
+        assert {status for status, _ in checks} == {503}
+        assert proxy.pools() == {"primary": {"pg2"}, "replicas": set()}
+        site.monitor.systemctl("start", "failoverd")
+    else:
+        site.power_on(pg1)
+    wait_for_pools(pg2, pg1)
+    assert ledger.check(pg2).timelines == (1, 2, 3, 4)
+    site.assert_never_two_primaries()
