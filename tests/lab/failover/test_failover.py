@@ -144,7 +144,7 @@ def test_primary_that_recovers_before_threshold_is_not_fenced(lab):
     assert alarm["outcome"] == "false_alarm"
     report = lab.monitor.failoverd("report", alarm["id"], "--full").stdout
     assert report.startswith(f"# False alarm {alarm['id']} of cluster main")
-    assert "timed out" in report
+    assert "pg1: new connection: timeout" in report
 
 
 def test_primary_unreachable_only_from_monitor_is_not_fenced(lab):
