@@ -18,7 +18,7 @@ from time import perf_counter
 from tests.explore.explorer import explore
 from tests.explore.rules import invariants
 from tests.explore.scenarios import SCENARIOS
-from tests.sim.model.plan import plan_of
+from tests.sim.model.plan import RECOVERY_SEEDS, plan_of
 from tests.sim.scenarios.catalog import scenarios
 from tests.sim.simulation import run_plan
 from tests.sim.timeline import format_run, shrink
@@ -137,7 +137,8 @@ def main() -> int:
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--seconds", type=float, default=1e9, help="start no run after this long")
     options = parser.parse_args()
-    seeds = [str(seed) for seed in range(options.first, options.first + options.seeds)]
+    numbers = range(options.first, options.first + options.seeds // 2)
+    seeds = [str(offset + number) for number in numbers for offset in (0, RECOVERY_SEEDS)]
     named = []
     if options.scenarios:
         named = [*(name for name, _ in scenarios()), *map(str, REGRESSION_SEEDS)]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.cluster import GateState, NodeName
 from failoverd.core.state.states import name_of
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
 from tests.sim.faults.catalog import Stage, inject, over_at
@@ -21,6 +21,14 @@ from tests.sim.model.repairs import end_all_faults, rebuilds
 from tests.sim.model.store import Store
 from tests.sim.model.targets import Target
 from tests.sim.model.world import World
+
+AGENT_TIMEOUT_S = 6.5
+GATES = {
+    "attached": GateState.OPEN,
+    "detached": GateState.OPEN,
+    "none": GateState.NONE,
+    "old": GateState.UNSUPPORTED,
+}
 
 
 @dataclass(slots=True)
@@ -38,6 +46,9 @@ class Outcome:
 
 class Simulation:
     def __init__(self, plan: Plan) -> None:
+        if any(plan.agents):
+            policy = replace(plan.policy, fences_without_host=True, power_off_s=AGENT_TIMEOUT_S)
+            plan = replace(plan, policy=policy)
         self.plan = plan
         self.kernel = Kernel()
         rng = random.Random(plan.seed * 7919 + 1)
@@ -46,6 +57,9 @@ class Simulation:
             name: Host(name, Server(name), agent=a, recovery_s=plan.recovery_s)
             for name, a in zip(names, plan.agents, strict=True)
         }
+        for host, gate in zip(hosts.values(), plan.gates, strict=False):
+            host.gate, host.gate_attached = GATES[gate], gate == "attached"
+            host.enabled = plan.starts_at_boot
         self.world = World(self.kernel, rng, hosts, promotes_in=plan.promotes_in)
         self.world.targets = {name: Target(name, names[0]) for name in plan.policy.targets}
         self._begin(hosts)
@@ -55,7 +69,7 @@ class Simulation:
         for n in range(plan.daemons):
             self.kernel.at(0.3 * n, self._begin_daemon, n)
         stage = Stage(self.world, self.daemons)
-        self.over = over_at(plan.faults)
+        self.over = over_at(plan.faults, plan.trouble_ends)
         for fault in plan.faults:
             self.kernel.at(fault.at, inject, stage, fault, self.over)
         end = self.over + BOUND_S
@@ -65,7 +79,7 @@ class Simulation:
             self.kernel.spawn(
                 writes_through(self.world, target, f"app {target.name}", plan.rate_s, end)
             )
-        self.kernel.at(self.over + 0.5, end_all_faults, self.world, self.daemons)
+        self.kernel.at(self.over + 0.5, end_all_faults, self.world, self.daemons, plan.unattended)
         if plan.by is not None:
             self.kernel.at(plan.by, self._in_time)
         if plan.rebuilds:
@@ -105,7 +119,13 @@ class Simulation:
             self.invariants.fail(f"no failover by {self.plan.by} s, and one must be")
 
     def run(self) -> Outcome:
-        rest = Liveness(self.world, self.daemons, self.invariants.forgot, self.invariants.fail)
+        rest = Liveness(
+            self.world,
+            self.daemons,
+            self.invariants.forgot,
+            self.invariants.fail,
+            self.plan.unattended,
+        )
         outcome = Outcome(self.plan.seed, faults=Counter(f.kind for f in self.plan.faults))
         try:
             self.kernel.run_until(self.over + 3.0)

@@ -10,6 +10,7 @@ import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
+from tests.sim.faults.boots import BOOTS, SCRIPTED_BOOTS
 from tests.sim.faults.daemons import DAEMONS
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.faults.followers import FOLLOWERS
@@ -24,7 +25,7 @@ from tests.sim.model.world import World
 HANDLERS: dict[str, Injector] = {
     **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
     **LEASES, **FOLLOWERS,
-    **STORAGE,
+    **STORAGE, **BOOTS, **SCRIPTED_BOOTS,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (
@@ -131,10 +132,26 @@ def draw_follower_faults(rng: random.Random, others: tuple[Fault, ...]) -> list[
     return found
 
 
-def over_at(faults: tuple[Fault, ...]) -> float:
+OUTAGES = (*BOOTS, "power cut", "crash", "crash", "power loss", "power loss", "isolated", "isolated",
+           "monitor loses power", "daemon dies", "daemon stops", "hang")  # fmt: skip
+
+
+def draw_outages(rng: random.Random, others: tuple[Fault, ...]) -> tuple[Fault, ...]:
+    """Draw boots, crashes and isolations, close together, and keep some of the other faults."""
+    at = rng.uniform(7.0, 11.0)
+    faults = [replace(f, at=f.at + 3.0) for f in others if rng.random() < 0.5]
+    for _ in range(rng.choice((1, 2, 2, 3, 4))):
+        whom = rng.choice(("writer", _whom(rng)))
+        lasts = rng.choice((1.0, 4.0, 9.0, 16.0, 24.0)) * rng.uniform(0.8, 1.2)
+        faults.append(Fault(at, rng.choice(OUTAGES), whom, lasts, rng.randrange(60)))
+        at += rng.choice((0.0, 0.3, 2.0, 8.0)) * rng.uniform(0.5, 1.2)
+    return tuple(sorted((f for f in faults if f.at + f.lasts < 60.0), key=lambda f: f.at))
+
+
+def over_at(faults: tuple[Fault, ...], latest: float = TROUBLE_ENDS) -> float:
     """Return when the fault period ends: a few seconds after the last fault does."""
     ends = [f.at + f.lasts for f in faults]
-    return min(TROUBLE_ENDS, max(ends, default=TROUBLE_BEGINS) + 6.0)
+    return min(latest, max(ends, default=TROUBLE_BEGINS) + 6.0)
 
 
 def _whom(rng: random.Random) -> str:
@@ -186,12 +203,14 @@ def shorter(faults: tuple[Fault, ...]) -> Iterator[tuple[Fault, ...]]:
 
 __all__ = [
     "HANDLERS",
+    "TROUBLE_ENDS",
     "Fault",
     "Stage",
     "draw_faults",
     "draw_follower_faults",
     "draw_isolation",
     "draw_lease_faults",
+    "draw_outages",
     "inject",
     "over_at",
     "shorter",

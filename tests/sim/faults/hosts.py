@@ -31,11 +31,12 @@ def _crash_and_restart(s: Stage, f: Fault, host: Host) -> None:
 
 
 def started(world: World, host: Host, by: str) -> None:
-    if not host.server.processes and host.up:
-        world.start(host.name, by=by)
+    world.start_service(host, by=by)
 
 
 def _clean_stop(s: Stage, f: Fault, host: Host) -> None:
+    if host.server.postmaster:
+        host.stopped_on_purpose_at = s.world.now
     s.world.shut_down(host.server)
     if f.number % 2:
         s.world.kernel.after(f.lasts, started, s.world, host, "its operator")
@@ -90,12 +91,12 @@ def _power_loss(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 def _booted_and_left(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     """Reboot the host without starting PostgreSQL."""
-    host.enabled = False
+    enabled, host.enabled = host.enabled, False
     s.world.power_off(host)
 
     def back() -> None:
         s.world.power_on(host)
-        host.enabled = True
+        host.enabled = host.enabled or enabled
 
     return back
 

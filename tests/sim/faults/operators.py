@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import SPOKE, NodeName, Outcome, WallTime
+from failoverd.core.facts.cluster import SPOKE, GateState, NodeName, Outcome, WallTime
 from failoverd.core.policy import Mode
 from failoverd.core.state.events import (
     OperatorAcknowledges,
@@ -64,9 +64,15 @@ def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
         s.world.hands = True
     refused = d.submit(command)
     if f.whom == "vouch" and refused is None:
-        s.world.server(primary).powered_off = True
+        _vouched_for(s.world.hosts[primary])
     s.world.log("operator", f"{f.whom} on {d.name}: {refused or 'accepted'}")
     return (lambda: _resume(s)) if f.whom == "pause" else None
+
+
+def _vouched_for(host: Host) -> None:
+    """An operator who confirms a fence is responsible for a node whose gate is not closed."""
+    host.server.powered_off = True
+    host.gate_excused |= host.gate is not GateState.CLOSED
 
 
 def _resume(s: Stage) -> None:
@@ -100,6 +106,7 @@ def _read_write(s: Stage, host: Host) -> None:
     s.world.hands = True
     s.world.die(server)
     server.standby_signal, server.marker, server.by_hand = False, None, True
+    server.promoted_at = s.world.now
     s.world.start(host.name, by="a hand, read-write")
 
 
@@ -111,6 +118,7 @@ def _standby_read_write(s: Stage, f: Fault, host: Host) -> None:
     s.world.hands = True
     s.world.die(server)
     server.standby_signal, server.marker, server.by_hand = False, None, True
+    server.promoted_at = s.world.now
     s.world.start(host.name, by="a hand, read-write")
 
 
@@ -152,7 +160,7 @@ def _blocked_vouch(s: Stage, f: Fault, host: Host) -> None:
         if primary is None or not isinstance(d.machine.state, Blocked):
             continue
         s.world.power_off(s.world.hosts[primary])
-        s.world.server(primary).powered_off = True
+        _vouched_for(s.world.hosts[primary])
         refused = d.submit(OperatorVouches("operator", primary, "I turned it off"))
         s.world.log("operator", f"turns {primary} off and vouches: {refused or 'accepted'}")
 

@@ -32,6 +32,10 @@ class Slept:
     """Whether the suspension is the only reason why its commits are excused."""
 
 
+def _is_inherited(d: Daemon) -> bool:
+    return d.machine.dead_man is not None and d.machine.dead_man.inherited_at is not None
+
+
 @dataclass(slots=True)
 class DeadManChecks:
     world: World
@@ -62,7 +66,8 @@ class DeadManChecks:
         host = self.world.hosts[server.name]
         facts = d.machine.view.report(server.name).host.facts
         seen = facts is not None and facts.boot_id == f"{host.name}-{host.boot}"
-        return host.dead_man is not None and host.dead_man.boot != host.boot and not seen
+        rebooted = host.dead_man is not None and host.dead_man.boot != host.boot
+        return rebooted and not seen and not host.is_protected and not _is_inherited(d)
 
     def fires(self, host: Host, w: Watcher) -> None:
         """Check that the switch never fires while a named standby is receiving WAL."""

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from failoverd.core.facts.cluster import Epoch, NodeName
-from failoverd.core.policy import Mode
+from failoverd.core.facts.cluster import Epoch, GateState, NodeName
+from failoverd.core.policy import CooldownMode, Mode
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Confirming, Fencing
@@ -62,12 +63,32 @@ class Failovers:
         # A restarted daemon cannot tell a forward clock jump from time that really passed.
         jumped = d.wall_forward > known.forward_then and d.restarts > known.restarts_then
         self._check_waited(d, primary, incident.diagnosis)
-        if known.confirmed_at is not None and not jumped:
-            passed = self.world.now - known.confirmed_at
-            if passed < d.policy.cooldown_s - 0.01:
-                self.fail(f"{d.name} begins a failover {passed:.1f} s after the last one")
-        if known.automatic >= d.policy.max_per_day and not jumped:
+        if not jumped:
+            self._check_rate_limits(d, known, after, incident.diagnosis)
+
+    def _check_rate_limits(
+        self, d: Daemon, known: DaemonHistory, m: Machine, diagnosis: str
+    ) -> None:
+        """Check the cooldown and the daily limit, and the exceptions of `prefer_restart`."""
+        policy, most = d.policy, d.policy.max_per_day
+        passed = math.inf if known.confirmed_at is None else self.world.now - known.confirmed_at
+        if policy.cooldown_mode is CooldownMode.PREFER_RESTART:
+            if diagnosis == "unreachable":
+                return
+            if diagnosis != "crashed" or not self._could_restart(d, m):
+                passed, most = math.inf, most + len(policy.nodes)
+        if passed < policy.cooldown_s - 0.01:
+            self.fail(f"{d.name} begins a failover {passed:.1f} s after the last one")
+        if known.automatic >= most:
             self.fail(f"{d.name} begins its failover number {known.automatic + 1} of the day")
+
+    def _could_restart(self, d: Daemon, m: Machine) -> bool:
+        """Return whether nothing at all stands in the way of restarting the crashed primary."""
+        host = self.world.hosts[m.primary_report.name]
+        others = all(m.view.report(name).is_standby for name in d.policy.nodes if name != host.name)
+        untried = host.name not in m.restarts and host.name not in m.powering_off
+        startable = host.gate is not GateState.UNSUPPORTED and not host.server.standby_signal
+        return d.policy.restart and others and untried and startable and not self.world.hands
 
     def _has_standby(self, d: Daemon, primary: NodeName) -> bool:
         """Return whether the daemon could recently reach a standby of this cluster.
@@ -111,7 +132,11 @@ class Failovers:
         seen = self.visibility.boots.get(key)
         dead = crashed and self.world.both_ways(d.name, primary)
         another = seen is not None and seen != host.boot
-        if dead and another and not (host.ssh_broken or host.agent):
+        if (
+            dead
+            and another
+            and not (host.ssh_broken or host.agent or host.gate is GateState.CLOSED)
+        ):
             self.fail(f"{d.name} begins by a look of another boot of {primary}")
 
     def confirmed(self, d: Daemon, known: DaemonHistory, before: Machine, after: Machine) -> None:
@@ -131,3 +156,6 @@ class Failovers:
             self.fail(f"{candidate} is confirmed, and takes no commits")
         self.losses.promises_kept(d, before, server)
         self.losses.said(d, before, after)
+        old = before.primary_report.name
+        seen_at = max(at for (_, node), at in self.visibility.ok_at.items() if node == old)
+        self.losses.check_unseen_writes(d, before, seen_at)

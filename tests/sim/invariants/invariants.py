@@ -9,10 +9,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import ClusterView, Instant, NodeName
-from failoverd.core.facts.dead_man import Phase
 from failoverd.core.leadership import split_owner
 from failoverd.core.policy import Choice, Mode
-from failoverd.core.state.effects import DisarmDeadMan, MeasureDivergence, Promote, StopMode
+from failoverd.core.state.effects import (
+    DisarmDeadMan,
+    MeasureDivergence,
+    Promote,
+    Restart,
+    SetGate,
+    StopMode,
+)
 from failoverd.core.state.events import Observed, OperatorAcknowledges, OperatorFailover
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.restart import restore_machine
@@ -27,6 +33,7 @@ from tests.sim.invariants.dead_man import DeadManChecks
 from tests.sim.invariants.failovers import DaemonHistory, Failovers
 from tests.sim.invariants.followers import FollowerChecks
 from tests.sim.invariants.losses import Losses
+from tests.sim.invariants.recovery import RecoveryChecks
 from tests.sim.invariants.redirects import RedirectChecks
 from tests.sim.invariants.visibility import Visibility
 from tests.sim.model.connections import connect_outcome
@@ -60,6 +67,7 @@ class Invariants:
         self.beliefs = Beliefs(world, self.fail)
         self.begun = Failovers(world, self.fail, self.visibility, self.beliefs, self.losses)
         self.followers = FollowerChecks(world, self.fail, daemons)
+        self.recovery = RecoveryChecks(world, self.fail)
         self.failovers = 0
         self.forgot: set[str] = set()
         """The daemons that lost their journal, and with it their pending jobs."""
@@ -92,6 +100,8 @@ class Invariants:
                 self.beliefs.came_back(d)
                 self.dead_man.sample(d)
                 self.led.sample(d)
+                if d.machine.gates:
+                    self.recovery.sample(d)
             outcomes = {name: connect_outcome(world, d.name, name) for name in world.hosts}
             self.visibility.sample(d.name, outcomes, saw_well, alive=alive)
             self.beliefs.sample(d, outcomes, receivers)
@@ -114,6 +124,7 @@ class Invariants:
             case "freezing", (Server(), Act() as act):
                 self._freezing(act)
             case "starting", Server() as server:
+                self.recovery.starting(self.world.hosts[server.name])
                 self._started_again(server)
             case "died", Server() as server:
                 self.visibility.died_at[server.name] = self.world.now
@@ -134,6 +145,7 @@ class Invariants:
         """Handle the events of dead-man switches, host actions and redirect targets."""
         match what, about:
             case "expired", (Server() as server, Daemon() as d):
+                self.recovery.fenced_from_outside(d, self.world.hosts[server.name])
                 self.dead_man.counted_as_expired(d, server, excused=self._excused(server))
             case "fired", (Host() as host, Watcher() as watcher):
                 self.dead_man.fires(host, watcher)
@@ -143,6 +155,22 @@ class Invariants:
                 excused = self.world.hands or self.world.lied or self.independent
                 if not excused:
                     self.led.redirected(target, d, self.promoted)
+            case _:
+                self._recovery_event(what, about)
+
+    def _recovery_event(self, what: str, about: object) -> None:
+        match what, about:
+            case "started", Server() as server:
+                self.recovery.started(server)
+            case "powering off", (Host() as host, Daemon() as d):
+                self.recovery.fenced_from_outside(d, host)
+            case "restart checked", (Daemon() as d, Restart() as effect, float() as began):
+                self.recovery.restart_checked(d, effect, began)
+            case "restarting", (Host() as host, Act() as act):
+                self.recovery.restarting(host, act, self.promoted)
+                self._started_again(host.server)
+            case "rejoining", Host() as host:
+                self.recovery.starting(host)
             case _:
                 pass
 
@@ -239,7 +267,7 @@ class Invariants:
         primary = self.world.server(d.machine.memory.primary)
         fencing = isinstance(d.machine.state, Fencing) and d.machine.state.mode
         if fencing is not StopMode.DEAD_ONLY and fencing and not d.machine.promotion_requested:
-            armed = d.machine.dead_man is not None and d.machine.dead_man.phase is Phase.ARMED
+            armed = d.machine.dead_man is not None and d.machine.dead_man.can_prove
             reached = self.world.both_ways(d.name, primary.name)
             if armed and (not reached or d.machine.state.attempt):  # type: ignore[union-attr]
                 return  # freezing the standbys is part of a dead-man fence
@@ -275,6 +303,7 @@ class Invariants:
         before, after = due.before, due.after
         self.states.add(name_of(after.state))
         self.beliefs.saw(d, due)
+        self.recovery.stepped(d, due)
         if isinstance(due.event, Observed):
             self.followers.saw(d, after, self.visibility.silent_at)
         if self.metrics is not None:
@@ -310,7 +339,7 @@ class Invariants:
         observes = d.policy.mode is Mode.OBSERVE and d.machine.incident is None
         # Measuring divergence only reads, so observe mode allows it.
         harmless = DisarmDeadMan | MeasureDivergence if observes else DisarmDeadMan
-        acts = [e for e in ask.effects if not isinstance(e, harmless)]
+        acts = [e for e in ask.effects if not isinstance(e, harmless | SetGate)]
         if acts and (observes or isinstance(d.machine.state, Paused)):
             self.fail(f"{d.name} acts although it may not: {ask.effects}")
         for effect in ask.effects:

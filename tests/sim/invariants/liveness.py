@@ -29,6 +29,8 @@ class Liveness:
     forgot: set[str]
     """The daemons that lost their journal, and with it their pending jobs."""
     fail: Callable[[str], None]
+    unattended: bool = False
+    """Whether no block is excused, and every standby whose host is up must stream."""
 
     @property
     def settled(self) -> bool:
@@ -78,6 +80,13 @@ class Liveness:
             ours = ours and server.stream is None
             if ours and job is None and not self._kept_by_other(d, host):
                 return f"{host.name} is guarded, and {d.name} owes it nothing"
+        return self._idle_standby(writers[0]) if self.unattended else None
+
+    def _idle_standby(self, primary: NodeName) -> str | None:
+        for name, host in self.world.hosts.items():
+            streams = self.world.streams(host.server, self.world.server(primary))
+            if name != primary and not host.lost and not streams:
+                return f"{name} does not stream from {primary}"
         return None
 
     @property
@@ -105,7 +114,7 @@ class Liveness:
             self.fail(f"after {BOUND_S:.0f} s without trouble: {waits}")
         for d in self.daemons:
             why = self.unsettled(d)
-            if why is not None and not self._true_reason(d):
+            if why is not None and (self.unattended or not self._true_reason(d)):
                 self.fail(f"after {BOUND_S:.0f} s without trouble: {why}")
 
     def _true_reason(self, d: Daemon) -> bool:
@@ -113,6 +122,8 @@ class Liveness:
         m, world = d.machine, self.world
         if isinstance(m.state, Watching) and not world.lied and not self._turned_on_again():
             return False
+        if any(host.lost for host in world.hosts.values()):
+            return True
         if world.hands or world.lied or any(s.powered_off for s in world.servers()):
             return True
         if d.policy.mode is not Mode.AUTOMATIC:
@@ -128,6 +139,8 @@ class Liveness:
         if not isinstance(m.state, Blocked):
             return False
         match m.state.reason:
+            case BlockReason.COOLDOWN:
+                return d.policy.cooldown_s > BOUND_S
             case BlockReason.TOO_MANY_FAILOVERS | BlockReason.NEVER_SEEN_HEALTHY:
                 return True
             case BlockReason.NO_CANDIDATE | BlockReason.LOSS_TOO_LARGE:

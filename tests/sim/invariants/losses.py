@@ -64,13 +64,30 @@ class Losses:
         if loss.lost_bytes + burst < lost:
             self.fail(f"{candidate}: {loss.lost_bytes} bytes are said to be lost, and {lost} are")
         accepted = incident is not None and incident.accept_loss_bytes is not None
-        if loss.lost_bytes > d.policy.max_data_loss_bytes and not accepted:
+        # Unseen writes have their own limit, or were judged before the host was powered off.
+        judged_apart = (
+            d.policy.max_unseen_writes_s or before.state.proof.kind is ProofKind.POWERED_OFF
+        )
+        is_limited = not accepted and (loss.proven or not judged_apart)
+        if loss.lost_bytes > d.policy.max_data_loss_bytes and is_limited:
             self.fail(f"{candidate}: {loss.sentence}; that is more than max_data_loss")
         well = incident is not None and incident.diagnosis in WELL and not accepted
         if acknowledged and well and before.state.proof.kind is ProofKind.STOPPED:
             self.fail(f"{candidate}: it was well, and was given up at the loss of {acknowledged}")
         if acknowledged and d.policy.max_data_loss_bytes == 0 and not accepted:
             self.fail(f"{candidate}: commits are lost, and max_data_loss is 0: {acknowledged}")
+
+    def check_unseen_writes(self, d: Daemon, m: Machine, seen_at: float) -> None:
+        """Check the time spanned by the lost commits that came after the last contact."""
+        assert isinstance(m.state, Confirming)
+        limit_s, incident = d.policy.max_unseen_writes_s, m.incident
+        accepted = incident is not None and incident.accept_loss_bytes is not None
+        if limit_s is None or accepted or m.state.loss.proven:
+            return
+        _, lost = self.lost.get(m.state.candidate, (0, []))
+        times = [c.at for c in self.world.acknowledged if c.at > seen_at and c.number in lost]
+        if times and times[-1] - times[0] > limit_s:
+            self.fail(f"{times[-1] - times[0]:.1f} s of unseen writes are lost, of {limit_s} s")
 
     def promises_kept(self, d: Daemon, m: Machine, server: Server) -> None:
         promise = m.memory.promise

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from failoverd.core.facts.cluster import Guard
+from failoverd.core.facts.cluster import GateState, Guard
 from failoverd.core.facts.dead_man import FIRED, HOLD_S
 from tests.sim.model.host_request import DONE, EXPIRED, NOT_DONE, STALE_EPOCH, Act, Answer
 from tests.sim.model.kernel import Steps
@@ -28,14 +28,17 @@ def armed(world: World, host: Host, act: Act) -> Steps:
         f"{host.name}-{world.now:.3f}", act.epoch, host.boot, armed_for(host), act.standbys,
         act.ttl_s, HOLD_S, renewed=min(act.sent, now), beat=now,
     )  # fmt: skip
-    host.dead_man = watcher
+    watcher.marked = host.gate is GateState.CLOSED and host.gate_attached
+    host.dead_man, host.permit_until = watcher, None
     world.kernel.spawn(watches(world, host, watcher))
     yield world.random.uniform(0.05, 0.3)
     if not server.serving(world.now):
         watcher.ended = watcher.ended or "disarmed"
         return Answer(NOT_DONE, "it does not watch: it has no session with the server")
     world.log(host.name, f"a dead-man is armed by {act.owner}, which asks {act.standbys}")
-    return Answer(DONE, fields={"arming": watcher.name, "armed_for": watcher.armed_for})
+    marked = watcher.name in world.markers(server)
+    fields = {"arming": watcher.name, "armed_for": watcher.armed_for, "marked": marked}
+    return Answer(DONE, fields=fields)
 
 
 def _of_this_boot(host: Host) -> Watcher | None:

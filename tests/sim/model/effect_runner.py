@@ -12,7 +12,15 @@ from typing import TYPE_CHECKING, Any
 from failoverd.core.facts.cluster import Evidence
 from failoverd.core.state import effects
 from failoverd.core.state.results import EffectFailed
-from tests.sim.model.effects import dead_man, fence, new_primary, old_primary, redirects, standbys
+from tests.sim.model.effects import (
+    dead_man,
+    fence,
+    new_primary,
+    old_primary,
+    redirects,
+    restart,
+    standbys,
+)
 from tests.sim.model.kernel import Steps
 
 if TYPE_CHECKING:
@@ -55,6 +63,8 @@ HANDLERS: dict[type, Callable[[Daemon, Any], Steps]] = {
     effects.Rejoin: standbys.rejoin,
     effects.SetSynchronous: new_primary.set_synchronous,
     effects.MeasureDivergence: standbys.measure,
+    effects.SetGate: restart.set_gate,
+    effects.Restart: restart.restart,
     effects.Unfence: old_primary.unfence,
     effects.Quarantine: old_primary.quarantine,
 }

@@ -9,7 +9,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import (
+    ControlState,
     Epoch,
+    GateState,
     Guard,
     HostFacts,
     Instant,
@@ -19,6 +21,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.leadership import frozen_slot, split_owner
 from failoverd.core.state.effects import StopMode
+from tests.sim.model import restart_verbs
 from tests.sim.model.dead_man_verbs import DEAD_MAN, armed
 from tests.sim.model.host_request import (
     ALIVE,
@@ -63,6 +66,10 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
     elif server.orphan:
         processes = [(server.life * 10 + 1, letter)]
     marker = server.marker
+    has_pid_file = server.control not in (
+        ControlState.SHUT_DOWN,
+        ControlState.SHUT_DOWN_IN_RECOVERY,
+    )
     return HostFacts(
         seen_at=Instant(seen_at),
         boot_id=f"{host.name}-{host.boot}",
@@ -74,19 +81,25 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         control_timeline=Timeline(server.timeline),
         checkpoint_lsn=lsn(server.checkpoint),
         processes=tuple(processes),
-        postmaster_pid=server.life * 10 if server.postmaster else None,
+        postmaster_pid=server.life * 10 if has_pid_file else None,
         postmaster_started=str(int(server.started_at)),
         listener=server.postmaster,
         guard=server.guard,
         guard_epoch=Epoch(marker[0]) if marker is not None else None,
         epoch=Epoch(host.epoch),
         dead_man=_dead_man_status(host),
+        start_gate=host.gate,
+        start_requested=host.start_requested,
     )
 
 
 def _dead_man_status(host: Host) -> str:
     watcher = host.dead_man
-    return "" if watcher is None or watcher.boot != host.boot else watcher.ended or "armed"
+    if watcher is not None and watcher.boot == host.boot:
+        return "armed" if watcher.ended in ("", "killed") else watcher.ended
+    marker = host.server.marker if host.server.standby_signal else None
+    by_watcher = marker is not None and marker[1] == "dead_man"
+    return "fired" if by_watcher and host.gate is not GateState.UNSUPPORTED else ""
 
 
 def perform(world: World, host: Host, act: Act) -> Steps:
@@ -103,8 +116,21 @@ def perform(world: World, host: Host, act: Act) -> Steps:
     if act.verb in DEAD_MAN:
         yield 0.01
         return DEAD_MAN[act.verb](world, host, act)
+    if act.verb in restart_verbs.NEW_VERBS and host.gate is GateState.UNSUPPORTED:
+        return Answer(NOT_DONE, "unknown verb")
     if act.system != host.server.system:
         return Answer(WRONG_CLUSTER, "another cluster's data directory")
+    if act.verb == "standby_status":
+        yield 0.01
+        return restart_verbs.standby_status(host)
+    if act.verb == "dead_man_marker":
+        yield 0.01
+        return restart_verbs.dead_man_marker(world, host, act)
+    return (yield from _act(world, host, act))
+
+
+def _act(world: World, host: Host, act: Act) -> Steps:
+    """Run a verb that changes something, under the data directory's lock."""
     waited = 0.0
     while host.locked:
         yield 0.1
@@ -114,15 +140,15 @@ def perform(world: World, host: Host, act: Act) -> Steps:
     refused = _may_act(world, host, act)
     if refused is not None:
         return refused
-    host.locked = True
+    host.locked = lock = act
     boot, began = host.boot, world.now
     yield 0.01 + host.slow_acts
     if host.boot != boot or not host.up:
         return None
     act = replace(act, began=began)
     answer: Answer = yield from _VERBS[act.verb](world, host, act)
-    if host.boot == boot:
-        host.locked = False
+    if host.boot == boot and host.locked is lock:
+        host.locked = None
     return answer
 
 
@@ -319,7 +345,11 @@ def _start(world: World, host: Host, act: Act) -> Steps:
     yield 0.1
     if not host.server.processes:
         world.happened("starting", host.server)
-        world.start(host.name, by=act.owner)
+        if restart_verbs.grant_permit(world, host):
+            yield 0.1
+        else:
+            world.start_service(host, by=act.owner)
+        host.permit_until = None
     if not host.server.postmaster:
         return Answer(NOT_DONE, "the server did not start", facts(world, host, 0.0))
     return Answer(DONE, facts=facts(world, host, 0.0))
@@ -327,5 +357,5 @@ def _start(world: World, host: Host, act: Act) -> Steps:
 
 _VERBS = {"stop": _stop, "unguard": _unguard, "freeze": _freeze, "thaw": _thaw, "start": _start,
           "carry": _carry, "repoint": _repoint,
-    "keep_down": _keep_down,
+    "keep_down": _keep_down, "gate": restart_verbs.set_gate, "restart": restart_verbs.restart,
     "retire": _retire, "dead_man_arm": armed}  # fmt: skip

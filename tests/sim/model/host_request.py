@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from failoverd.core.facts.cluster import HostFacts, NodeName, SavedSettings
+from failoverd.core.facts.cluster import HostFacts, Lsn, NodeName, SavedSettings
 from failoverd.core.state.effects import StopMode
 
 DONE = 0
@@ -36,6 +36,11 @@ class Act:
     arming: str = ""
     sent: float = 0.0
     """The time that a renewal claims to have been sent at, by the host's clock."""
+    closed: bool = False
+    as_primary: bool = False
+    timeline: int = 0
+    until: Lsn | None = None
+    """The position that the WAL of a restarted primary must reach."""
     began: float = 0.0
     by: str = ""
     """The name of the daemon that sent the request. Only the invariants read it."""

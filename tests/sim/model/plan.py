@@ -7,13 +7,24 @@ from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import NodeName, TargetName
 from failoverd.core.leadership import SHORTEST_TTL_S
-from failoverd.core.policy import Choice, DeadManPolicy, Mode, NodePolicy, Policy, TargetPolicy
+from failoverd.core.policy import (
+    Choice,
+    CooldownMode,
+    DeadManPolicy,
+    Mode,
+    NodePolicy,
+    OnCrash,
+    Policy,
+    TargetPolicy,
+)
 from tests.sim.faults.catalog import (
+    TROUBLE_ENDS,
     Fault,
     draw_faults,
     draw_follower_faults,
     draw_isolation,
     draw_lease_faults,
+    draw_outages,
 )
 from tests.sim.model.postgres import SyncNames
 
@@ -44,9 +55,66 @@ class Plan:
     """The number of failovers that must happen, or None if it is not certain."""
     by: float | None = None
     """The time by which those failovers must have happened."""
+    gates: tuple[str, ...] = ()
+    """Each host's start gate: attached, detached, none, or old for an old host program (default)."""
+    starts_at_boot: bool = True
+    unattended: bool = False
+    """Whether the run must end with a primary and streaming standbys, without any operator."""
+    trouble_ends: float = TROUBLE_ENDS
+    """The time at which faults end at the latest."""
+
+
+RECOVERY_SEEDS = 1_000_000
+"""Seeds from this one on add start gates, restarts and power cuts."""
+
+
+def setup_policy(names: tuple[NodeName, ...]) -> Policy:
+    """Return the policy that `failoverd setup` configures, with a shorter rejoin delay."""
+    return Policy(
+        nodes={name: NodePolicy(f"10.0.0.{n}") for n, name in enumerate(names, 1)},
+        dead_man=DeadManPolicy(5.0),
+        max_data_loss_bytes=128 << 20,
+        max_unseen_writes_s=10.0,
+        cooldown_mode=CooldownMode.PREFER_RESTART,
+        restart_without_standbys=True,
+        can_rejoin=True,
+        rejoin_delay_s=3.0,
+    )
 
 
 def plan_of(seed: int) -> Plan:
+    plan = _basic_plan(seed)
+    return plan if seed < RECOVERY_SEEDS else _with_recovery(plan, random.Random(seed * 31 + 17))
+
+
+def _with_recovery(plan: Plan, rng: random.Random) -> Plan:
+    """Add a mix of start gates and restart settings, and faults that exercise them."""
+    policy, count = plan.policy, len(plan.policy.nodes)
+    policy = replace(
+        policy,
+        dead_man=policy.dead_man or rng.choice((None, DeadManPolicy(5.0), DeadManPolicy(5.0))),
+        cooldown_s=rng.choice((policy.cooldown_s, 300.0)),
+        cooldown_mode=rng.choice(tuple(CooldownMode)),
+        max_unseen_writes_s=rng.choice((None, 10.0, 10.0, 20.0)),
+        restart=rng.random() < 0.9,
+        restart_without_standbys=rng.random() < 0.6,
+        on_crash=OnCrash.RESTART if rng.random() < 0.25 else OnCrash.FAILOVER,
+    )
+    kinds = ("attached",) if rng.random() < 0.7 else ("attached", "detached", "none", "old")
+    agent = rng.choice(("", "", "", "honest", "slow", "late", "broken"))
+    return replace(
+        plan,
+        policy=policy,
+        faults=draw_outages(rng, plan.faults),
+        agents=(agent,) * count,
+        daemons=plan.daemons if plan.lease_s else 1,
+        gates=tuple(rng.choice(kinds) for _ in range(count)),
+        starts_at_boot=rng.random() < 0.6,
+        trouble_ends=60.0,
+    )
+
+
+def _basic_plan(seed: int) -> Plan:
     rng = random.Random(seed)
     faults = draw_faults(rng)
     three = rng.random() < 0.75

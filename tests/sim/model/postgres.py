@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from failoverd.core.facts.cluster import ControlState, Guard, Lsn, NodeName
+from failoverd.core.facts.cluster import ControlState, GateState, Guard, Lsn, NodeName
 
 if TYPE_CHECKING:
     from tests.sim.model.watcher import Watcher
@@ -126,6 +126,7 @@ class Server:
     by_hand: bool = False
     """Whether a person promoted it or started it read-write without failoverd."""
     promoted_by: str = ""
+    promoted_at: float = 0.0
     powered_off: bool = False
 
     @property
@@ -181,18 +182,39 @@ class Host:
     """Whether a service manager restarts the server when it dies."""
     enabled: bool = True
     """Whether the server starts at boot."""
-    locked: bool = False
+    locked: object | None = None
+    """The request that holds the data directory's lock."""
     ssh_broken: bool = False
     answers_lost: int = 0
     slow_acts: float = 0.0
     agent: str = ""
-    """The kind of fence agent: honest, slow, lying or broken. Empty if there is none."""
+    """The kind of fence agent: honest, slow, late, lying or broken. Empty if there is none."""
     recovery_s: float = 0.5
     rebuilt_at: float = -100.0
     kept_down: bool = False
     """Whether failoverd has told the service manager not to start the server."""
     dead_man: Watcher | None = None
     """The most recently armed watcher, possibly from an earlier boot."""
+    gate: GateState = GateState.UNSUPPORTED
+    gate_attached: bool = False
+    """Whether the server's unit runs the start gate."""
+    gate_excused: bool = False
+    """Whether the node was fenced without failoverd being able to close its gate first."""
+    permit_until: float | None = None
+    start_requested: bool = False
+    start_waits_until: float = 0.0
+    """When the start that the gate is holding gives up."""
+    starts_fail: bool = False
+    stopped_on_purpose_at: float | None = None
+    powers_off_at: float = 0.0
+    """When a power-off that its fence agent has reported as failed takes effect."""
+    lost: bool = False
+    """Whether the host stays off for the rest of the run."""
+
+    @property
+    def is_protected(self) -> bool:
+        """Whether the gate must keep this node from starting once it has been replaced."""
+        return self.gate_attached and not self.gate_excused
 
     @property
     def runs(self) -> bool:

@@ -9,8 +9,8 @@ from tests.sim.model.postgres import Host, Server
 from tests.sim.model.world import World
 
 
-def end_all_faults(world: World, daemons: list[Daemon]) -> None:
-    """End every fault, and start hosts, daemons and standbys that are down."""
+def end_all_faults(world: World, daemons: list[Daemon], unattended: bool) -> None:  # noqa: FBT001
+    """End every fault and start hosts and daemons. Unless `unattended`, also start standbys."""
     world.log("world", "the trouble is over")
     world.cut.clear()
     if world.store is not None:
@@ -21,13 +21,13 @@ def end_all_faults(world: World, daemons: list[Daemon]) -> None:
     for host in world.hosts.values():
         host.paused = host.disk_full = host.ssh_broken = False
         host.answers_lost, host.slow_acts = 0, 0.0
-        host.agent = "honest" if host.agent in ("slow", "broken", "lying") else host.agent
+        host.agent = "honest" if host.agent in ("slow", "late", "broken", "lying") else host.agent
         server = host.server
         server.stopped = server.postmaster_stopped = server.slots_full = False
         server.role_broken = server.replay_paused = server.orphan = False
         if not host.up:
             world.power_on(host)
-        elif not server.processes and server.standby_signal and server.marker is None:
+        elif not unattended and server.standby_signal and server.marker is None:
             world.start(host.name, by="its operator")
         world.release(server)
     for d in daemons:

@@ -34,7 +34,12 @@ class Watcher:
     hold_s: float
     renewed: float
     ended: str = ""
-    """`fired` or `disarmed` once the watcher has ended. It is set only once."""
+    """`fired`, `disarmed` or `killed` once the watcher has ended. It is set only once."""
+    marked: bool = False
+    """Whether its session holds a marker."""
+    withdrawing: bool = False
+    withdrawn_at: float | None = None
+    """When a probe first showed that the marker was dropped."""
     beat: float = 0.0
     asking: bool = False
     woke: bool = False
@@ -67,13 +72,39 @@ def watches(world: World, host: Host, w: Watcher) -> Steps:
                 yield from _fires(world, host, w)
                 return
             w.beat = now
+            _keep_marker(world, host, w)
         yield LOOK_S
+    while w.marked and host.up and host.boot == w.boot and host.server.postmaster:
+        if _can_commit(world, host):  # The backend of the ended session drops the marker.
+            world.set_markers(host.server, world.markers(host.server) - {w.name})
+            return
+        yield LOOK_S
+
+
+def _can_commit(world: World, host: Host) -> bool:
+    server = host.server
+    return host.runs and server.serving(world.now) and not server.recovery and not host.disk_full
+
+
+def _keep_marker(world: World, host: Host, w: Watcher) -> None:
+    """Hold the marker unless it is being withdrawn, and drop those of earlier sessions."""
+    if not w.marked or w.ended or not _can_commit(world, host):
+        return
+    world.set_markers(host.server, frozenset(() if w.withdrawing else (w.name,)))
+    if w.withdrawing and w.withdrawn_at is None:
+        w.withdrawn_at = w.beat + LOOK_S / 2
+
+
+def _withdraw_marker(w: Watcher) -> bool:
+    """Start dropping the marker, and return whether a standby has flushed that."""
+    w.withdrawing = True
+    return not w.marked or (w.withdrawn_at is not None and w.proved >= w.withdrawn_at)
 
 
 def _is_due(world: World, host: Host, w: Watcher, now: float) -> bool:
     _read(w)
     if now < w.renewed + w.ttl_s:
-        w.asking = False
+        w.asking, w.withdrawing, w.withdrawn_at = False, False, None
         return False
     overslept = now - w.beat > OVERSLEPT_S and (not w.woke or w.looks > MIN_PROBES)
     if not w.asking or overslept:
@@ -82,7 +113,7 @@ def _is_due(world: World, host: Host, w: Watcher, now: float) -> bool:
         w.since = w.renewed + w.ttl_s if now - (w.renewed + w.ttl_s) <= 0.5 else now
     w.looks += 1
     known = max(w.since, w.proved)
-    if now >= w.renewed + w.hold_s and now - w.proved < ASKED_FOR_S:
+    if now >= w.renewed + w.hold_s and now - w.proved < ASKED_FOR_S and _withdraw_marker(w):
         w.ended = "disarmed"
         world.log(host.name, "its dead-man disarms itself")
         return False

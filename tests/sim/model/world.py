@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from failoverd.core.facts.cluster import ControlState, NodeName
-from tests.sim.model.kernel import Kernel
+from failoverd.core.facts.cluster import ControlState, GateState, NodeName
+from tests.sim.model.kernel import Kernel, Steps
 from tests.sim.model.postgres import (
     CHECKPOINT,
     NEW_TIMELINE,
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 APPLICATIONS = "app"
 RECEIVER_RETRY_S = 0.5
 RECEIVER_TIMEOUT_S = 60.0
+GATE_WAIT_S = 20.0
+GATE_POLL_S = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +60,8 @@ class World:
     lied: bool = False
     hands: bool = False
     promotes_in: float | None = None
+    marker_changes: dict[int, frozenset[str]] = field(default_factory=dict[int, frozenset[str]])
+    """For each commit that creates or drops dead-man markers, the markers that exist after it."""
     _servers: tuple[Server, ...] = ()
 
     def __post_init__(self) -> None:
@@ -99,6 +103,10 @@ class World:
         server = host.server
         if not host.runs or server.postmaster or server.orphan or host.disk_full:
             return False
+        if host.starts_fail:
+            self.log(name, f"is started by {by}, and fails")
+            return False
+        host.start_requested, host.stopped_on_purpose_at = False, None
         server.life += 1
         server.postmaster, server.stopped, server.postmaster_stopped = True, False, False
         server.shutting_down = server.has_received = False
@@ -117,6 +125,33 @@ class World:
         self.kernel.at(server.ready_at, self._ready, server, server.life)
         self.happened("started", server)
         return True
+
+    def start_service(self, host: Host, *, by: str) -> None:
+        """Start the server through its unit, which runs the start gate if that is attached."""
+        if not host.runs or host.server.processes or host.start_waits_until > self.now:
+            return
+        if not host.gate_attached or host.server.standby_signal or self._passes_gate(host):
+            self.start(host.name, by=by)
+            return
+        self.log(host.name, f"its start by {by} is held at the gate")
+        host.start_requested, host.start_waits_until = True, self.now + GATE_WAIT_S
+        self.kernel.spawn(self._wait_at_gate(host, by))
+
+    def _passes_gate(self, host: Host) -> bool:
+        if host.gate is not GateState.CLOSED:
+            return True
+        permit_until, host.permit_until = host.permit_until, None
+        return permit_until is not None and self.now <= permit_until
+
+    def _wait_at_gate(self, host: Host, by: str) -> Steps:
+        until = host.start_waits_until
+        while host.start_waits_until == until and self.now < until:
+            fenced = host.server.standby_signal
+            if host.runs and (fenced or self._passes_gate(host)):
+                host.start_requested, host.start_waits_until = False, 0.0
+                if not fenced:
+                    self.start(host.name, by=by)
+            yield GATE_POLL_S
 
     def _ready(self, server: Server, life: int) -> None:
         if server.life != life or not server.postmaster:
@@ -156,7 +191,7 @@ class World:
     def _restarted(self, host: Host) -> None:
         started = host.enabled and not host.kept_down
         if host.restarts and started and not host.server.processes:
-            self.start(host.name, by="its service manager")
+            self.start_service(host, by="its service manager")
 
     def _end_streams_from(self, server: Server) -> None:
         """Reset the replication connections of a dead server, where the link delivers the reset."""
@@ -176,6 +211,7 @@ class World:
             self.die(server)
             return
         if not server.recovery:
+            self.set_markers(server, frozenset())  # Temporary views end with their sessions.
             server.wal.append(CHECKPOINT)
             server.checkpoint = len(server.wal) - 1
             server.control = ControlState.SHUT_DOWN
@@ -191,22 +227,23 @@ class World:
         """Cut the host's power. Its peers are not notified."""
         if not host.up:
             return
-        host.up = False
+        host.up = host.start_requested = False
+        host.permit_until, host.start_waits_until, host.stopped_on_purpose_at = None, 0.0, None
         server = host.server
         server.postmaster = server.orphan = server.stopped = server.postmaster_stopped = False
         server.shutting_down = False
         server.promote_at, server.stream, server.waiting = None, None, []
 
     def power_on(self, host: Host) -> None:
-        if host.up:
+        if host.up or host.lost:
             return
         host.up, host.paused = True, False
         host.boot += 1
         host.booted_at = self.now
-        host.locked = False
+        host.locked = None
         self.log(host.name, "its host is up again")
         if host.enabled and not host.kept_down:
-            self.kernel.after(1.0, lambda: self.start(host.name, by="its host's boot"))
+            self.kernel.after(1.0, lambda: self.start_service(host, by="its host's boot"))
 
     # Replication.
 
@@ -366,6 +403,21 @@ class World:
         self.acknowledged.append(told)
         self.happened("acknowledged", (told, server))
 
+    # Dead-man markers, which are replicated like any other commit.
+
+    def markers(self, server: Server) -> frozenset[str]:
+        """Return the markers that a query on the server would find."""
+        if self.marker_changes:
+            for record in reversed(server.wal[: server.received]):
+                if record in self.marker_changes:
+                    return self.marker_changes[record]
+        return frozenset()
+
+    def set_markers(self, server: Server, markers: frozenset[str]) -> None:
+        if markers != self.markers(server):
+            self.marker_changes[self.commit(server, "check local")] = markers
+            self.release(server)
+
     # Promotions. A request cannot be revoked, and may take effect late.
 
     def ask_to_promote(self, server: Server, by: str, within: float) -> None:
@@ -390,7 +442,7 @@ class World:
         server.recovery, server.standby_signal = False, False
         server.promote_at, server.stream = None, None
         server.control = ControlState.IN_PRODUCTION
-        server.promoted_by = by
+        server.promoted_by, server.promoted_at = by, self.now
         server.by_hand = by == "a hand"
         server.powered_off = False
         self.log(server.name, f"is a primary now, on timeline {server.timeline} (asked by {by})")

@@ -17,6 +17,7 @@ from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenari
 from tests.sim.scenarios.followers import follower_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
+from tests.sim.scenarios.unattended import unattended_scenarios
 
 PG1, PG2, PG3 = NAMES
 FIRST_PG2 = SyncNames(any_of=False, count=1, names=(PG2,))
@@ -73,6 +74,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from dead_man_and_target_scenarios(plan, 2 * every)
     yield from lease_scenarios(plan, 2 * every)
     yield from follower_scenarios(plan, every)
+    yield from unattended_scenarios(plan, every)
 
 
 def _plain() -> Iterator[tuple[str, Plan]]:

@@ -16,19 +16,26 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import (
     FIRED,
     FROZEN_WITHIN_S,
+    Arming,
     DeadMan,
     ExpiryWindow,
     HostClockReading,
     ServerRun,
+    marked_window,
     window,
 )
 from failoverd.core.leadership import frozen_slot
 from failoverd.core.reconcile.dead_man import is_same_server_run
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Fence, StopMode
 from failoverd.core.state.results import STALE_EPOCH, DeadManArmed, DeadManDisarmed, StillAlive
-from failoverd.effects.fence import BEFORE_IT_OPENS_S, LOOK_AT_HOST_S, LOOK_EVERY_S
+from failoverd.effects.fence import (
+    BEFORE_IT_OPENS_S,
+    LOOK_AT_HOST_S,
+    LOOK_EVERY_S,
+    REPLAYED_WITHIN_S,
+)
 from tests.sim.model.connections import CallResult, call, session_outcome
-from tests.sim.model.effects.on_host import ACT_LIFETIME_S, failed, look_at, serves
+from tests.sim.model.effects.on_host import ACT_LIFETIME_S, LOOK_LIMIT_S, failed, look_at, serves
 from tests.sim.model.host_request import STALE_EPOCH as EXIT_STALE_EPOCH
 from tests.sim.model.host_request import Act
 from tests.sim.model.kernel import Steps
@@ -69,7 +76,9 @@ def _arm(d: Daemon, effect: ArmDeadMan) -> Steps:
     name, armed_for = heard.answer.fields["arming"], heard.answer.fields["armed_for"]
     assert isinstance(name, str)
     assert isinstance(armed_for, ServerRun)
-    return DeadManArmed(name, armed_for, reading, Evidence("armed"))
+    return DeadManArmed(
+        name, armed_for, reading, Evidence("armed"), bool(heard.answer.fields["marked"])
+    )
 
 
 def _disarm(d: Daemon, effect: DisarmDeadMan) -> Steps:
@@ -103,49 +112,70 @@ def expiry(d: Daemon, effect: Fence) -> Steps:
         return StillAlive(Evidence(f"{node} answers again"))
     assert d.life is not None
     dead_man: DeadMan | None = d.life.renewals.counted_on(d)
-    if dead_man is None or d.machine.memory.primary != node:
+    arming = d.machine.dead_man if dead_man is None else dead_man.arming
+    renewed_until = dead_man.sent_at if dead_man else arming and arming.inherited_at
+    if arming is None or renewed_until is None or d.machine.memory.primary != node:
         return ("no arming is acknowledged to this daemon", VOID)
-    last_seen = _last_seen(d, dead_man, node)
+    last_seen = _last_seen(d, arming, node)
     if last_seen is None:
         return ("it was armed for another boot, or another start", VOID)
-    frozen: dict[NodeName, Instant] | NoProof = yield from _frozen(d, dead_man, effect)
+    frozen: dict[NodeName, Instant] | NoProof = yield from _frozen(d, arming, effect)
     if isinstance(frozen, tuple):
         return frozen
     found = window(dead_man, last_seen, frozen)
+    if arming.marker and (found is None or found.opens(Instant(d.monotonic())) is None):
+        unmarked: str = yield from _unmarked_standby(d, arming)
+        if unmarked:
+            return (f"{unmarked} does not show the marker", "")
+        found = marked_window(arming, renewed_until, frozen)
     opens = None if found is None else found.opens(Instant(d.monotonic()))
     if found is None or opens is None:
         return ("it may have disarmed itself", VOID)
     waited: StillAlive | NoProof | None = yield from _wait(d, opens, effect)
-    if waited is not None:
-        return waited
-    return (yield from _proof(d, dead_man, found, effect))
+    return waited or (yield from _proof(d, arming, found, effect))
 
 
-def _last_seen(d: Daemon, dead_man: DeadMan, node: NodeName) -> ServerRun | None:
-    known = d.machine.memory.calibrations.get(node)
-    if known is None or known.boot_id != dead_man.armed_for.boot_id:
+def _unmarked_standby(d: Daemon, arming: Arming) -> Steps:
+    """Return a named standby that does not show the marker once it has replayed its WAL, or ""."""
+    act = Act("dead_man_marker", d.machine.memory.system_identifier or "", arming=arming.marker)
+    deadline = d.monotonic() + REPLAYED_WITHIN_S
+    for name in sorted(arming.standbys):
+        while True:
+            result: CallResult = yield from call(d.world, d.name, name, act, LOOK_LIMIT_S)
+            fields = result.answer.fields if result.answer is not None else {}
+            if fields.get("replayed") or not result.done or d.monotonic() >= deadline:
+                break
+            yield LOOK_EVERY_S
+        if not (fields.get("replayed") and fields["marked"]):
+            return name
+    return ""
+
+
+def _last_seen(d: Daemon, arming: Arming, node: NodeName) -> ServerRun | None:
+    calibration, armed_for = d.machine.memory.calibrations.get(node), arming.armed_for
+    if calibration is None or armed_for is None or calibration.boot_id != armed_for.boot_id:
         return None
     server = d.machine.view.report(node).last_server
-    return dead_man.armed_for if is_same_server_run(dead_man.armed_for, server) else None
+    return armed_for if is_same_server_run(armed_for, server) else None
 
 
-def _frozen(d: Daemon, dead_man: DeadMan, effect: Fence) -> Steps:
+def _frozen(d: Daemon, arming: Arming, effect: Fence) -> Steps:
     assert d.life is not None
     deadline = d.monotonic() + FROZEN_WITHIN_S
     while True:
         asked_at = Instant(d.monotonic())
-        moving: str = yield from _moving(d, dead_man, effect)
+        moving: str = yield from _moving(d, arming, effect)
         if not moving:
             kept = d.life.frozen_at
-            return {n: kept.get((n, effect.epoch), asked_at) for n in dead_man.arming.standbys}
+            return {n: kept.get((n, effect.epoch), asked_at) for n in arming.standbys}
         if d.monotonic() >= deadline:
             return (f"{moving}, and could answer its dead-man", "")
         yield LOOK_EVERY_S
 
 
-def _moving(d: Daemon, dead_man: DeadMan, effect: Fence) -> Steps:
+def _moving(d: Daemon, arming: Arming, effect: Fence) -> Steps:
     """Return why a named standby could still answer the watcher, or "" if all are frozen."""
-    for name in sorted(dead_man.arming.standbys):
+    for name in sorted(arming.standbys):
         outcome = session_outcome(d, name)
         yield d.policy.timeout_s if outcome is Outcome.TIMED_OUT else 0.004
         server = d.world.server(name)
@@ -176,8 +206,8 @@ def _wait(d: Daemon, opens: Instant, effect: Fence) -> Steps:
     return ("it should have ended, and something answers there", "") if served else None
 
 
-def _proof(d: Daemon, dead_man: DeadMan, found: ExpiryWindow, effect: Fence) -> Steps:
-    moving: str = yield from _moving(d, dead_man, effect)
+def _proof(d: Daemon, arming: Arming, found: ExpiryWindow, effect: Fence) -> Steps:
+    moving: str = yield from _moving(d, arming, effect)
     if moving:
         return (f"{moving} any more, and could answer its dead-man", "")
     if not found.holds(Instant(d.monotonic())):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import (
@@ -14,6 +15,7 @@ from failoverd.core.facts.cluster import (
     NodeName,
     Outcome,
     ProofKind,
+    RungTried,
     WalEnd,
 )
 from failoverd.core.state.effects import Fence, StopMode
@@ -30,6 +32,8 @@ from tests.sim.model.effects.on_host import act_on, just_seen, look_at, serves, 
 from tests.sim.model.host_request import ALIVE, FOREIGN_GUARD, WRONG_CLUSTER, Act, Answer
 from tests.sim.model.host_request import STALE_EPOCH as EXIT_STALE_EPOCH
 from tests.sim.model.kernel import Steps
+from tests.sim.model.postgres import Host
+from tests.sim.model.world import World
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
@@ -37,15 +41,22 @@ if TYPE_CHECKING:
 
 def fence(d: Daemon, effect: Fence) -> Steps:
     failures: list[str] = []
+    tried: list[RungTried] = []
     reason = "no_proof"
     for rung in rungs_of(d, effect.node):
+        if rung == "agent" and effect.keep_power_on:
+            failures.append(effect.keep_power_on)
+            continue
         found: FenceProof | StillAlive | tuple[str, str]
         found = yield from RUNGS[rung](d, effect)
         if isinstance(found, FenceProof):
-            return Fenced(found)
+            evidence = replace(found.evidence, rungs=(*tried, RungTried(rung, "fenced")))
+            return Fenced(replace(found, evidence=evidence))
         if isinstance(found, StillAlive):
-            return found
+            rungs = (*tried, RungTried(rung, "still_alive"))
+            return StillAlive(replace(found.evidence, rungs=rungs))
         why, goes = found
+        tried.append(RungTried(rung, "failed"))
         failures.append(why)
         if goes == "numbered anew":
             reason = STALE_EPOCH
@@ -53,7 +64,9 @@ def fence(d: Daemon, effect: Fence) -> Steps:
             reason = DEAD_MAN_VOID
         if goes:
             break
-    return EffectFailed(reason, Evidence("; ".join(failures)), "failoverd confirm-fenced")
+    return EffectFailed(
+        reason, Evidence("; ".join(failures), rungs=tuple(tried)), "failoverd confirm-fenced"
+    )
 
 
 def rungs_of(d: Daemon, node: NodeName) -> list[str]:
@@ -144,12 +157,7 @@ def _mismatch(d: Daemon, node: NodeName, facts: HostFacts) -> tuple[str, str] | 
     known = d.machine.memory.calibrations.get(node)
     if known is None:
         return ("its host was never seen to see this server alive", "")
-    same = (known.boot_id, known.user, known.directory_identity) == (
-        facts.boot_id,
-        facts.user,
-        facts.directory_identity,
-    )
-    return None if same else ("its host or data directory is another one", "")
+    return None if known.is_of(facts) else ("its host or data directory is another one", "")
 
 
 def _streams_from(d: Daemon, standby: NodeName, node: NodeName) -> bool:
@@ -178,6 +186,12 @@ def _agent(d: Daemon, effect: Fence) -> Steps:
         return StillAlive(Evidence(f"{node} answers again"))
     kind = host.agent
     began = world.now
+    world.happened("powering off", (host, d))
+    if kind == "late":
+        host.powers_off_at = began + 6.0
+        world.kernel.at(host.powers_off_at, _late_power_off, world, host)
+        yield 4.0
+        return ("its fence agent timed out", "")
     yield 6.0 if kind == "slow" else 1.0
     if kind == "broken":
         return ("its fence agent does not answer", "")
@@ -205,6 +219,12 @@ def _agent(d: Daemon, effect: Fence) -> Steps:
     said = Evidence(f"{node} is off")
     proved = Instant(asked_at)
     return FenceProof(ProofKind.POWERED_OFF, node, effect.epoch, proved, unknown, None, said)
+
+
+def _late_power_off(world: World, host: Host) -> None:
+    world.log(host.name, "is turned off by a fence agent that had timed out")
+    world.power_off(host)
+    world.kernel.after(5.0, world.power_on, host)
 
 
 RUNGS = {"stop": _stop, "agent": _agent, "dead_man": expiry}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from failoverd.core.facts.cluster import (
     Evidence,
@@ -69,6 +69,7 @@ def act_on(
     marker: int = 0,
     carried: tuple[int, ...] = (),
     automatic: bool = False,
+    **arguments: Any,
 ) -> Steps:
     act = Act(
         verb,
@@ -83,6 +84,7 @@ def act_on(
         carried,
         automatic=automatic,
         by=d.name,
+        **arguments,
     )
     if not d.may_act:
         return CallResult(Outcome.NOT_TRIED)
@@ -91,18 +93,27 @@ def act_on(
 
 
 def act_now(
-    d: Daemon, node: NodeName, verb: str, epoch: int, saved: SavedSettings | None = None
+    d: Daemon,
+    node: NodeName,
+    verb: str,
+    epoch: int,
+    saved: SavedSettings | None = None,
+    *,
+    timeout_s: float | None = None,
+    **arguments: Any,
 ) -> Steps:
-    limit = d.policy.limits.freeze_s
+    limit = timeout_s or d.policy.limits.freeze_s
     seen = just_seen(d, node)
     if seen is not None:
-        heard: CallResult = yield from act_on(d, node, verb, seen, epoch, limit, saved=saved)
+        heard: CallResult = yield from act_on(
+            d, node, verb, seen, epoch, limit, saved=saved, **arguments
+        )
         if heard.answer is None or heard.answer.status != EXPIRED:
             return heard
     heard, seen = yield from look_at(d, node)
     if seen is None:
         return heard
-    return (yield from act_on(d, node, verb, seen, epoch, limit, saved=saved))
+    return (yield from act_on(d, node, verb, seen, epoch, limit, saved=saved, **arguments))
 
 
 def serves(d: Daemon, node: NodeName) -> Steps:

@@ -159,6 +159,7 @@ def rejoin(d: Daemon, effect: Rejoin) -> Steps:
     whole = world.both_ways(effect.node, effect.primary) and host.runs and not host.disk_full
     if not whole or not source.serving(world.now) or source.recovery:
         return Rejoining(False, Evidence("its source does not answer"))
+    world.happened("rejoining", host)
     world.log(effect.node, f"is rewound by {d.name}, to follow {effect.primary}")
     world.die(server)
     server.wal, server.timeline, server.history = list(source.wal), source.timeline, source.history
@@ -166,4 +167,6 @@ def rejoin(d: Daemon, effect: Rejoin) -> Steps:
     server.slot, server.conninfo = "", effect.primary
     server.by_hand = server.powered_off = host.kept_down = False
     world.start(effect.node, by=d.name)
+    if not server.postmaster:
+        return failed(REJOIN_FAILED, "it did not start")
     return Rejoined(Evidence("it streams, or will"))

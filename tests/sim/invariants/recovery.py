@@ -1,0 +1,114 @@
+"""Checks the start gate, restarts and power-offs (rules 19, 20 and 22)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from failoverd.core.state.recovery import MAX_FAILED_STARTS
+
+from failoverd.core.facts.cluster import GateState, NodeName, ProofKind
+from failoverd.core.policy import Mode
+from failoverd.core.state.effects import Restart
+from failoverd.core.state.events import OperatorAcknowledges
+from failoverd.core.state.states import Electing, Paused, Reverting, Salvaging, Watching
+from failoverd.daemon.journaled_machine import StepDone
+from tests.sim.model.daemon import Daemon
+from tests.sim.model.host_request import Act
+from tests.sim.model.postgres import Host, Server
+from tests.sim.model.world import World
+
+GATE_SET_WITHIN_S = 35.0
+"""How long the gate of a reachable host may be in the wrong state, including one retry delay."""
+
+LOSS_REFUSALS = ("would lose too much", "may lose")
+
+
+@dataclass(slots=True)
+class RecoveryChecks:
+    world: World
+    fail: Callable[[str], None]
+    failed_starts: Counter[NodeName] = field(default_factory=Counter[NodeName])
+    """The consecutive starts by a daemon that have failed, for each node."""
+    wrong_gate_since: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
+
+    def started(self, server: Server) -> None:
+        """Hold a gated node responsible for its commits, even after a fence that left no guard."""
+        self.failed_starts.pop(server.name, None)
+        if self.world.hosts[server.name].is_protected:
+            server.powered_off = False
+
+    def fenced_from_outside(self, d: Daemon, host: Host) -> None:
+        """Excuse the gate of a host that the daemon has never seen."""
+        host.gate_excused |= host.name not in d.machine.gates
+
+    def starting(self, host: Host) -> None:
+        if host.powers_off_at > self.world.now:
+            self.fail(f"{host.name} is started while a power-off is in progress")
+
+    def restarting(self, host: Host, act: Act, promoted: NodeName | None) -> None:
+        """Check a restart at the moment when the host performs it."""
+        name = host.name
+        self.starting(host)
+        if act.as_primary and promoted not in (None, name) and not self.world.hands:
+            self.fail(f"{name} is restarted as the primary although {promoted} was promoted")
+        standbys = (other for other in self.world.servers() if other.recovery and other.postmaster)
+        for standby in standbys if act.as_primary else ():
+            same_history = (standby.system, standby.timeline) == (host.server.system, act.timeline)
+            ahead = standby.has_received and standby.received > len(host.server.wal)
+            if same_history and ahead and standby.conninfo == name:
+                self.fail(f"{name} is restarted with less WAL than {standby.name}")
+        if self.failed_starts[name] >= MAX_FAILED_STARTS and not self.world.slow:
+            self.fail(f"{name} is started again after {MAX_FAILED_STARTS} failed starts")
+        self.failed_starts[name] += host.starts_fail and not host.answers_lost
+
+    def restart_checked(self, d: Daemon, effect: Restart, began: float) -> None:
+        """Check a restart that has passed the daemon's last checks, which started at `began`."""
+        host = self.world.hosts[effect.node]
+        stopped_at = host.stopped_on_purpose_at
+        if stopped_at is not None and stopped_at < began - 1.5 and not host.start_requested:
+            self.fail(f"{d.name} restarts {host.name}, which was stopped deliberately")
+        if not effect.as_primary:
+            return
+        may_ignore = d.policy.restart_without_standbys or host.start_requested
+        may_ignore = may_ignore or host.server.processes or not host.up
+        if effect.unreachable and not may_ignore:
+            self.fail(f"{d.name} restarts {host.name} without {sorted(effect.unreachable)}")
+        for other in self.world.servers():
+            was_promoted = not other.standby_signal and other.promoted_at < began
+            if other is host.server or not was_promoted or d.machine.kept_out(other.name):
+                continue
+            if not (other.by_hand and other.name in effect.unreachable):
+                self.fail(f"{d.name} restarts {host.name} although {other.name} was promoted")
+
+    def stepped(self, d: Daemon, due: StepDone) -> None:
+        """Check that a power-off is not followed by a refusal that could have come before it."""
+        before, after = due.before.state, due.after.state
+        if isinstance(due.event, OperatorAcknowledges):
+            self.failed_starts.clear()
+        if not (isinstance(before, Electing | Salvaging) and isinstance(after, Reverting)):
+            return
+        all_frozen = due.after.frozen.keys() >= d.policy.nodes.keys() - {after.primary}
+        for_loss = any(words in after.why for words in LOSS_REFUSALS)
+        if before.proof.kind is ProofKind.POWERED_OFF and all_frozen and for_loss:
+            self.fail(f"{d.name} powered {after.primary} off and then refused: {after.why}")
+
+    def sample(self, d: Daemon) -> None:
+        """Check that gates are closed while failoverd watches, and let a paused primary start."""
+        state, primary = d.machine.state, d.machine.memory.primary
+        watches = isinstance(state, Watching) and d.policy.mode is not Mode.OBSERVE
+        for name, host in self.world.hosts.items():
+            if host.gate is GateState.OPEN:
+                is_wrong = watches and host.server.system == d.machine.memory.system_identifier
+            else:
+                is_paused = isinstance(state, Paused) and name == primary and not self.world.hands
+                is_wrong = is_paused and host.gate is GateState.CLOSED
+            reachable = host.runs and self.world.both_ways(d.name, name) and not host.ssh_broken
+            hindered = host.disk_full or host.slow_acts or self.world.slow or d.journal_fails
+            if not (is_wrong and reachable) or hindered:
+                self.wrong_gate_since.pop(name, None)
+                continue
+            since = self.wrong_gate_since.setdefault(name, self.world.now)
+            if self.world.now - since > GATE_SET_WITHIN_S:
+                self.fail(f"{d.name} leaves the start gate of {name} {host.gate}")

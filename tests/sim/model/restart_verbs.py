@@ -1,0 +1,95 @@
+"""The simulated verbs of host_program/gate.sh, restart.sh and start.sh."""
+
+from __future__ import annotations
+
+from failoverd.core.facts.cluster import FROZEN_SLOT, GateState, Guard
+from failoverd.core.state.results import NOT_STARTED
+from tests.sim.model.host_request import DONE, NOT_DONE, Act, Answer
+from tests.sim.model.kernel import Steps
+from tests.sim.model.postgres import Host, lsn
+from tests.sim.model.world import World
+
+PERMIT_S = 10.0
+NEW_VERBS = frozenset({"gate", "restart", "standby_status", "dead_man_marker"})
+"""The verbs that a host program from before the start gate refuses."""
+
+
+def set_gate(world: World, host: Host, act: Act) -> Steps:
+    """Open or close the gate. Closing it revokes any permit."""
+    yield 0.005
+    if host.gate is GateState.NONE or host.disk_full:
+        return Answer(NOT_DONE, "the gate cannot be written")
+    if act.closed:
+        host.permit_until = None
+    host.gate = GateState.CLOSED if act.closed else GateState.OPEN
+    world.log(host.name, f"its start gate is {host.gate}, by {act.owner}")
+    return Answer(DONE)
+
+
+def restart(world: World, host: Host, act: Act) -> Steps:
+    """Start the server in its old role, if its own disk allows that."""
+    server = host.server
+    if server.postmaster:
+        return Answer(DONE, "running")
+    refusal = _why_unsafe(host, act)
+    if refusal:
+        return Answer(NOT_DONE, refusal)
+    world.happened("restarting", (host, act))
+    was_waiting = act.as_primary and grant_permit(world, host)
+    host.locked = None  # A fence must not wait for the recovery.
+    return (yield from start_and_finish(world, host, act, was_waiting=was_waiting))
+
+
+def _why_unsafe(host: Host, act: Act) -> str:
+    server = host.server
+    if server.processes:
+        return "some of its processes are still running"
+    if server.guard is not (Guard.NONE if act.as_primary else Guard.FOREIGN):
+        return "it would not start in its old role"
+    if act.as_primary and server.timeline > act.timeline:
+        return "its disk shows a later timeline"
+    if act.until is not None and lsn(len(server.wal)) < act.until:
+        return "its WAL ends too early"
+    return "its unit is masked" if host.kept_down else ""
+
+
+def grant_permit(world: World, host: Host) -> bool:
+    """Write a permit if the gate is closed, and return whether a start is waiting for it."""
+    if host.gate is GateState.CLOSED:
+        host.permit_until = world.now + PERMIT_S
+    return host.start_waits_until > world.now
+
+
+def start_and_finish(world: World, host: Host, act: Act, *, was_waiting: bool) -> Steps:
+    """Start the unit or release a waiting start, then revoke the permit."""
+    boot = host.boot
+    yield 0.1
+    if host.boot != boot or not host.up:
+        return None
+    if not was_waiting:
+        world.start_service(host, by=act.owner)
+    host.permit_until = None
+    return Answer(DONE) if host.server.postmaster else Answer(NOT_DONE, NOT_STARTED)
+
+
+def standby_status(host: Host) -> Answer:
+    """Report what the server's disk shows about a promotion."""
+    server = host.server
+    fields: dict[str, object] = {
+        "guard": server.guard,
+        "timeline": server.timeline,
+        "frozen": server.slot.startswith(FROZEN_SLOT),
+        "position": lsn(server.received),
+    }
+    return Answer(DONE, fields=fields)
+
+
+def dead_man_marker(world: World, host: Host, act: Act) -> Answer:
+    """Report whether a standby has replayed all its WAL, and whether it shows the marker."""
+    server = host.server
+    if not server.lets_in(world.now):
+        return Answer(NOT_DONE, "it does not answer")
+    replayed = server.recovery and server.replayed >= len(server.wal) and not server.replay_paused
+    return Answer(
+        DONE, fields={"replayed": replayed, "marked": act.arming in world.markers(server)}
+    )

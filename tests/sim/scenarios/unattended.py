@@ -1,0 +1,191 @@
+"""Outages that a cluster configured by `failoverd setup` must survive without an operator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+from failoverd.core.policy import CooldownMode, OnCrash
+from tests.sim.faults.catalog import Fault
+from tests.sim.model.plan import NAMES, Plan, setup_policy
+
+Planned = Callable[..., Plan]
+AT = 10.0
+CRASH = Fault(AT, "crash", "writer")
+LOST = Fault(AT, "host lost", "writer")
+ISOLATED = Fault(AT, "isolated", "writer", 25.0, 0)
+"""Applications still reach the isolated primary."""
+STANDBYS = ("a standby", "another standby")
+
+
+def _off(whom: str, lasts: float, at: float = AT) -> Fault:
+    return Fault(at, "power loss", whom, lasts)
+
+
+def _monitor_off(lasts: float, at: float = AT) -> Fault:
+    return Fault(at, "monitor loses power", "writer", lasts)
+
+
+def outages() -> Iterator[tuple[str, tuple[Fault, ...], dict[str, object]]]:
+    """Yield the name, the faults and the plan's settings of each ordinary outage."""
+    standbys_off = tuple(_off(whom, 5.0) for whom in STANDBYS)
+    everything = (_off("writer", 5.0), *standbys_off, _monitor_off(5.0))
+    yield "the primary's host is lost", (LOST,), {"failovers": 1, "by": 21.0}
+    yield "the primary's host is lost under load", (LOST,), {"failovers": 1, "rate_s": 0.03}
+    yield "the primary's host boots after a while", (_off("writer", 20.0),), {"failovers": 1}
+    yield "the primary is isolated for a while", (ISOLATED,), {"failovers": 1, "by": 21.0}
+    yield "primary and monitor are lost", (LOST, _monitor_off(10.0)), {"failovers": 1}
+    yield "a power cut", everything, {}
+    yield "a power cut, no start at boot", everything, {"starts_at_boot": False}
+    stays_off = (LOST, *standbys_off, _monitor_off(5.0))
+    yield "a power cut, the primary stays off", stays_off, {"failovers": 1}
+    yield "a standby crashes", (Fault(AT, "crash", "a standby"),), {"failovers": 0}
+    alone = (*(Fault(AT, "host lost", whom) for whom in STANDBYS), replace(CRASH, at=AT + 3.0))
+    yield "the primary crashes without standbys", alone, {"failovers": 0}
+    again = (CRASH, replace(CRASH, at=25.0))
+    yield "the new primary crashes during the cooldown", again, {"failovers": 1}
+    yield "every server crashes", (Fault(AT, "all crash"),), {}
+    old_first = (
+        _off("writer", 17.0),
+        _off("writer", 17.0, 25.0),
+        _off("another standby", 17.0, 25.0),
+        _monitor_off(17.0, 25.0),
+    )
+    yield "a replaced primary boots first after a power cut", old_first, {"trouble_ends": 50.0}
+
+
+def unattended_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
+    def as_set_up(*faults: Fault, nodes: int = 2, **changes: object) -> Plan:
+        settings: dict[str, object] = {
+            "policy": setup_policy(NAMES[:nodes]),
+            "agents": ("",) * nodes,
+            "gates": ("attached",) * nodes,
+            "unattended": True,
+        }
+        return plan(*faults, **{**settings, **changes})
+
+    for name, faults, settings in outages():
+        yield f"unattended: {name}", as_set_up(*faults, **settings)
+        yield f"unattended, two standbys: {name}", as_set_up(*faults, nodes=3, **settings)
+        leased = {**settings, "daemons": 2, "lease_s": 5.0, "by": None}
+        yield f"unattended, two daemons: {name}", as_set_up(*faults, **leased)
+    yield from _power_cuts(as_set_up, every)
+    yield from _inherited_proofs(as_set_up, every)
+    yield from _restarts(as_set_up)
+    yield from _power_offs(as_set_up)
+
+
+def _power_cuts(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
+    for n in range(0, 24, every):
+        cut = Fault(AT, "power cut", "writer", (4.0, 12.0, 25.0)[n % 3], n)
+        settings = {"seed": n, "nodes": 2 + n // 12, "starts_at_boot": n % 4 < 2}
+        yield f"unattended: hosts boot in order {n}", plan(cut, **settings)
+        reboot = Fault(AT, "reboot", "writer", 0.5 + n)
+        yield (
+            f"unattended: the primary's host reboots in {reboot.lasts} s",
+            plan(reboot, **settings),
+        )
+
+
+def _inherited_proofs(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
+    for n in range(0, 12, every):
+        dies = Fault(round(AT - 1.0 + n * 0.9, 1), "daemon dies", "writer", 0.5, 1)
+        yield f"isolated, and the daemon restarts at {dies.at}", plan(ISOLATED, dies, seed=n)
+        deposed = replace(dies, kind="cut from etcd", lasts=9.0)
+        yield (
+            f"isolated, and the leader changes at {dies.at}",
+            plan(ISOLATED, deposed, seed=n, daemons=2, lease_s=5.0),
+        )
+    stops = Fault(AT - 1.0, "daemon stops", "writer", 8.0)
+    yield "the daemon is stopped, and a host is lost", plan(stops, LOST, failovers=1)
+    # In the following runs, the switch is not running when the primary is isolated.
+    isolated = replace(ISOLATED, at=78.0)
+    yield (
+        "the switch disarms itself, and the primary is isolated",
+        plan(_monitor_off(70.0), isolated, failovers=0, trouble_ends=110.0, rate_s=0.6),
+    )
+    killed = Fault(AT + 1.0, "watcher killed")
+    yield (
+        "the watcher is killed, and the primary is isolated",
+        plan(_monitor_off(5.0), killed, replace(ISOLATED, at=AT + 3.0), failovers=0),
+    )
+    yield (
+        "no gate, and the primary reboots in isolation while the daemon is away",
+        plan(
+            ISOLATED, _monitor_off(10.0), _off("writer", 1.0),
+            gates=("none", "none"), unattended=False, failovers=0,
+        ),
+    )  # fmt: skip
+    slow = replace(setup_policy(NAMES[:2]), max_unseen_writes_s=25.0)
+    slow = replace(slow, dead_man=slow.dead_man and replace(slow.dead_man, ttl_s=20.0))
+    restarts = Fault(AT, "daemon dies", "writer", 0.5, 1)
+    yield (
+        "isolated with a long TTL, and the daemon restarts",
+        plan(replace(ISOLATED, lasts=29.0), restarts, policy=slow, failovers=1),
+    )
+
+
+def _restarts(plan: Planned) -> Iterator[tuple[str, Plan]]:
+    policy = setup_policy(NAMES[:2])
+    prefers = replace(policy, on_crash=OnCrash.RESTART)
+    yield "on_crash is restart", plan(CRASH, policy=prefers, failovers=0)
+    fails = Fault(AT, "starts fail", "writer", 25.0)
+    yield "on_crash is restart, and starts fail", plan(fails, policy=prefers, failovers=1)
+    snapshot = Fault(AT, "restored from a snapshot")
+    yield "on_crash is restart, and WAL is missing", plan(snapshot, policy=prefers, failovers=1)
+    later = replace(LOST, at=30.0)
+    yield "a host is lost during the cooldown", plan(CRASH, later, failovers=2)
+    strict = replace(policy, cooldown_mode=CooldownMode.STRICT)
+    again = replace(CRASH, at=25.0)
+    yield "a crash during a strict cooldown", plan(CRASH, again, policy=strict, failovers=1)
+    hangs = [Fault(AT + 20.0 * n, "hang", "writer", 19.0) for n in range(5)]
+    once = replace(policy, max_per_day=1)
+    yield "every primary hangs", plan(*hangs, policy=once, failovers=3, trouble_ends=115.0)
+    pause = Fault(AT, "order", "pause", 45.0)
+    restarted = Fault(AT + 5.0, "crash and restart", "writer", 1.0)
+    yield "a restart during a pause", plan(pause, restarted, failovers=0, trouble_ends=60.0)
+
+    def attended(*faults: Fault, **changes: object) -> Plan:
+        return plan(*faults, unattended=False, **changes)
+
+    yield "a standby is stopped deliberately", attended(Fault(AT, "clean stop", "a standby", 20.0))
+    yield "a standby fails to start", attended(replace(fails, whom="a standby"))
+    away, cautious = _off("a standby", 20.0), replace(policy, restart_without_standbys=False)
+    yield (
+        "the primary crashes without its standby, and must wait",
+        attended(away, replace(CRASH, at=AT + 3.0), policy=cautious),
+    )
+    promoted = Fault(AT + 1.0, "promoted by hand", "a standby")
+    yield (
+        "a standby is promoted by hand and lost while the daemon is away",
+        attended(_monitor_off(5.0), CRASH, promoted, _off("writer", 20.0, AT + 2.0)),
+    )
+
+
+def _power_offs(plan: Planned) -> Iterator[tuple[str, Plan]]:
+    policy = replace(setup_policy(NAMES[:2]), dead_man=None, max_unseen_writes_s=20.0)
+
+    def with_agent(kind: str, *faults: Fault, **changes: object) -> Plan:
+        return plan(*faults, **{"policy": policy, "agents": (kind, kind), **changes})
+
+    yield "powered off, and boots unseen", with_agent(
+        "honest", ISOLATED, _off("the first node", 1.0, 22.0), failovers=1
+    )  # fmt: skip
+    brief = replace(policy, max_unseen_writes_s=8.0)
+    yield "a slow agent, and few unseen writes allowed", with_agent(
+        "slow", ISOLATED, policy=brief, failovers=0
+    )  # fmt: skip
+    for limit in (3000, 6000, 12000, 24000):
+        estimated = replace(policy, max_unseen_writes_s=None, max_data_loss_bytes=limit)
+        yield f"a slow agent, and at most {limit} bytes lost", with_agent(
+            "slow", ISOLATED, policy=estimated
+        )  # fmt: skip
+    for lasts in (5.0, 6.0, 7.0, 8.0):
+        yield f"a power-off takes effect late, and the host boots after {lasts} s", with_agent(
+            "late", _off("writer", lasts), gates=("none", "none"), starts_at_boot=False,
+            unattended=False,
+        )  # fmt: skip
+    pause = Fault(AT - 3.0, "order", "pause", 5.0)
+    yield "isolated while its gate is open", with_agent(
+        "honest", pause, ISOLATED, _off("the first node", 1.0, 26.0)
+    )  # fmt: skip
