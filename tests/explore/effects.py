@@ -35,7 +35,7 @@ from failoverd.core.state.results import (
     StillAlive,
     TargetClosed,
 )
-from tests.explore import standbys
+from tests.explore import restarts, standbys
 from tests.explore.fences import (
     armed_on,
     disarmed,
@@ -163,6 +163,8 @@ ON_HOSTS: dict[type, Callable[[World, Any], Done]] = {
     effects.KeepDown: kept_down,
     effects.Rejoin: standbys.rejoined,
     effects.DisarmDeadMan: disarmed,
+    effects.SetGate: restarts.set_gate,
+    effects.Restart: restarts.restart,
 }
 TIMED_ON_HOSTS: dict[type, Callable[[World, Any, Instant], Done]] = {
     effects.Fence: fenced,

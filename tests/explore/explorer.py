@@ -40,9 +40,10 @@ def explore(
     sample_every: int = 197,
     known: bool = True,
     agent: bool = False,
+    gated: bool = False,
 ) -> Findings:
     found = Findings()
-    start = first(policy, budget, standbys, known=known, agent=agent)
+    start = first(policy, budget, standbys, known=known, agent=agent, gated=gated)
     seen = {key(start)}
     queue = deque([(start, 0)])
     came_from: dict[int, tuple[int, str]] = {}

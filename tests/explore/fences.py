@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import ControlState, FenceProof, Instant, Lsn, NodeName, ProofKind
+from failoverd.core.facts.cluster import (
+    ControlState,
+    FenceProof,
+    GateState,
+    Instant,
+    Lsn,
+    NodeName,
+    ProofKind,
+)
 from failoverd.core.facts.dead_man import FIRED, Arming, HostClockReading, Phase, ServerRun
 from failoverd.core.state.effects import (
     ArmDeadMan,
@@ -55,7 +63,9 @@ def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
 
 
 def powered_off(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
-    """Power the host off. It has no guard, so it would boot as a primary."""
+    """Power the host off. It has no guard, so only its gate keeps it from booting as a primary."""
+    if effect.keep_power_on:
+        return world, FAILED
     off = replace(world[effect.node], process=DEAD)
     unknown = ControlState.UNKNOWN
     proof = FenceProof(
@@ -66,11 +76,13 @@ def powered_off(world: World, effect: Fence, now: Instant) -> tuple[World, Resul
 
 def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[World, Result]:
     """Wait for the dead-man switch, which fires once every named standby is frozen."""
-    counts = armed.phase is Phase.ARMED and armed.node == effect.node
+    counts = armed.can_prove and armed.node == effect.node
     if not counts:
         return world, EffectFailed(DEAD_MAN_VOID, EVIDENCE)
     named = [world[name] for name in armed.standbys]
     if not all(one.answers and one.recovery and one.frozen == effect.epoch for one in named):
+        return world, FAILED
+    if armed.phase is Phase.INHERITED and not all(one.marker for one in named):
         return world, FAILED
     if world[effect.node].dead_man:
         world = world.fires(effect.node)
@@ -112,15 +124,18 @@ def armed_on(world: World, effect: ArmDeadMan, now: Instant) -> tuple[World, Res
     if server.process != UP or server.recovery or server.guard:
         return world, FAILED
     armed = replace(server, dead_man=effect.epoch, fired=False)
-    life, reading = ServerRun("boot", 1, "1"), HostClockReading("boot", 1.0, now, now)
-    return world.having(node, armed), DeadManArmed(f"at {now}", life, reading, EVIDENCE)
+    boot, marked = f"boot {server.boot}", server.gate is GateState.CLOSED
+    life, reading = ServerRun(boot, 1, "1"), HostClockReading(boot, 1.0, now, now)
+    world = world.having(node, armed).with_marker(node, marker=marked)
+    return world, DeadManArmed("arming", life, reading, EVIDENCE, marked)
 
 
 def disarmed(world: World, effect: DisarmDeadMan) -> tuple[World, Result]:
     server = world[effect.node]
     if server.fired:
         return world, EffectFailed(FIRED, EVIDENCE)
-    return world.having(effect.node, replace(server, dead_man=0)), DeadManDisarmed(EVIDENCE)
+    world = world.having(effect.node, replace(server, dead_man=0))
+    return world.with_marker(effect.node, marker=False), DeadManDisarmed(EVIDENCE)
 
 
 def _everything_sent(world: World, name: NodeName) -> World:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import Instant, NodeName, WalLoss, WallTime
+from failoverd.core.facts.cluster import GateState, Instant, NodeName, WalLoss, WallTime
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import arming_to_renew
 from failoverd.core.state.effects import Fence, Salvage
@@ -41,6 +41,7 @@ from tests.explore.node import (
     stale,
     tick,
 )
+from tests.explore.restarts import boots, without_power
 from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, UP
 
 PATIENCE_S = 2.0
@@ -60,6 +61,7 @@ def moves(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
         yield "standbys seen", stale(node, policy)
     yield from replies(node, policy)
     yield from faults(node)
+    yield from power(node)
     yield from expiries(node)
     yield from orders(node, policy)
     if node.budget.kills:
@@ -125,7 +127,12 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
             spent = replace(budget, standbys_lost=budget.standbys_lost - 1)
             yield f"{name} is lost", to(spent, process=DEAD)
         ill = server.process != UP or not server.host
-        if ill and budget.restarts:
+        if server.process == DEAD and server.gate is not GateState.UNSUPPORTED and budget.restarts:
+            spent = replace(budget, restarts=budget.restarts - 1)
+            reachable = world.having(name, replace(server, host=True, off=False))
+            started = replace(node, world=reachable.started_by_unit(name), budget=spent)
+            yield f"{name} is started by its unit", started
+        elif ill and budget.restarts:
             spent = replace(budget, restarts=budget.restarts - 1)
             recovery = server.recovery or (bool(server.guard) and server.process != HUNG)
             back = to(spent, process=UP, host=True, recovery=recovery)
@@ -148,6 +155,17 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
             else:
                 by_hand = to(spent, recovery=True)
                 yield f"{name} is demoted by hand", replace(by_hand, changed_by_hand=True)
+
+
+def power(node: Node) -> Iterator[tuple[str, Node]]:
+    """Cut a host's power, or boot a host that is off."""
+    for what, world in boots(node.world):
+        yield what, replace(node, world=world)
+    for name in node.world.names if node.budget.power_cuts else ():
+        if not node.world[name].off:
+            budget = replace(node.budget, power_cuts=node.budget.power_cuts - 1)
+            world = without_power(node.world, name)
+            yield f"{name} loses power", replace(node, world=world, budget=budget)
 
 
 def expiries(node: Node) -> Iterator[tuple[str, Node]]:

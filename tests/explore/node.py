@@ -56,6 +56,8 @@ class Budget:
     orders: frozenset[str] = frozenset()
     pauses: int = 0
     """The daemon stalls for half a minute."""
+    power_cuts: int = 0
+    """A host loses power. It may boot again at any time."""
     hands: int = 0
     """A person promotes or demotes a node without failoverd."""
 
@@ -86,15 +88,26 @@ class Node:
 
 
 def first(
-    policy: Policy, budget: Budget, standbys: int, *, known: bool = True, agent: bool = False
+    policy: Policy,
+    budget: Budget,
+    standbys: int,
+    *,
+    known: bool = True,
+    agent: bool = False,
+    gated: bool = False,
 ) -> Node:
     """Return a healthy initial state, already probed and calibrated unless `known` is false."""
-    world = beginning(standbys, agent=agent)
+    world = beginning(standbys, agent=agent, gated=gated)
     node = Node(Machine(), world, world, BEGAN_AT, (), (), BEGAN_AT, budget, 1)
     if not known:
         return node
     for _ in range(3):
         _, node = tick(node, policy)
+        while gated and node.under_way:  # Close the gates and arm the dead-man switch.
+            visit, effect, _ = node.under_way[0]
+            world, result = performed(node.world, effect, Instant(node.now))
+            node = answer(replace(node, world=world), visit, effect)
+            node = happens(node, Replied(visit, effect, result), policy)
     assert isinstance(node.machine.state, Watching)
     return node
 

@@ -101,7 +101,7 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
     runs = server.process in (UP, HUNG)
     return HostFacts(
         seen_at=now,
-        boot_id="boot",
+        boot_id=f"boot {server.boot}",
         uptime_s=1.0,
         user="postgres",
         directory_identity="1:2",
@@ -110,13 +110,15 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
         control_timeline=Timeline(server.timeline),
         checkpoint_lsn=Lsn(server.position),
         processes=((1, "S"), (2, "S")) if runs else (),
-        postmaster_pid=1 if runs else None,
+        postmaster_pid=None if server.process == CLEAN else 1,
         postmaster_started="1",
         listener=runs,
         guard=Guard.OURS if server.guard else Guard.NONE,
         guard_epoch=Epoch(server.guard) if server.guard else None,
         epoch=Epoch(server.epoch),
         dead_man=FIRED if server.fired else "armed" if server.dead_man else "",
+        start_gate=server.gate,
+        start_requested=server.start_requested and not runs,
     )
 
 

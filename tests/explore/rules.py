@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import ProofKind
+from failoverd.core.facts.cluster import GateState, ProofKind
 from failoverd.core.policy import Policy
-from failoverd.core.state.effects import Effect, Fence, Promote
+from failoverd.core.state.effects import Effect, Fence, Promote, Restart
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.states import (
@@ -78,19 +78,27 @@ def asked_for(effect: Effect, node: Node) -> None:
             assert heard or m.incident is None or by_order or node.vouched or m.saved, (
                 "fenced with no standby that answers"
             )
+        case Restart(node=name, as_primary=True):
+            assert name == m.memory.primary, f"{name} is restarted, and is not the primary"
+            assert not m.promotion_requested, f"{name} is restarted after a promotion request"
+            assert m.dead_man is None, f"{name} is restarted while its switch counts as armed"
         case _:
             pass
 
 
 def healed(node: Node) -> Node:
-    """Return the state with every host and server running again, and no faults left."""
+    """Return the state with no faults left, and all hosts and ungated servers running again."""
     world = node.world
     for name in world.names:
         server = world[name]
         back = server.recovery or bool(server.guard)
         if server.process == HUNG:
             back = server.recovery
-        world = world.having(name, replace(server, process=UP, host=True, recovery=back))
+        if server.gate is not GateState.UNSUPPORTED and server.process not in (UP, HUNG):
+            booted = replace(server, host=True, off=False, boot=server.boot + server.off)
+            world = world.having(name, booted)  # failoverd must start the server.
+        else:
+            world = world.having(name, replace(server, process=UP, host=True, recovery=back))
     return replace(node, world=world, budget=Budget())
 
 

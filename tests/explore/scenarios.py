@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from failoverd.core.policy import DeadManPolicy, Mode, Policy
+from failoverd.core.policy import CooldownMode, DeadManPolicy, Mode, Policy
 from tests.explore.node import Budget
 from tests.explore.world import TARGET, policy_of
 
@@ -28,6 +28,8 @@ class Scenario:
 
     rejoin: bool = False
     """Whether an old primary rejoins automatically."""
+    gated: bool = False
+    """Whether the hosts have start gates, and the settings are those that `setup` writes."""
 
     @property
     def policy(self) -> Policy:
@@ -36,6 +38,14 @@ class Scenario:
         policy = policy_of(self.standbys, mode=self.mode, cooldown_s=self.cooldown_s)
         policy = replace(policy, can_rejoin=self.rejoin, rejoin_delay_s=2.0)
         nodes = {n: replace(node, has_service=self.service) for n, node in policy.nodes.items()}
+        if self.gated:
+            policy = replace(
+                policy,
+                cooldown_mode=CooldownMode.PREFER_RESTART,
+                max_unseen_writes_s=10.0,
+                restart_without_standbys=True,
+                fences_without_host=self.agent,
+            )
         return replace(policy, targets=targets, dead_man=on, nodes=nodes)
 
 
@@ -152,5 +162,19 @@ SCENARIOS = {
     ),
     "a crash within the cooldown": Scenario(
         Budget(crashes=2, restarts=1, orders=ORDERS({"ack"})), cooldown_s=40.0
+    ),
+    "gated: a power cut": Scenario(Budget(power_cuts=1), dead_man=True, gated=True),
+    "gated: a power cut, the daemon killed": Scenario(
+        Budget(power_cuts=1, kills=1), dead_man=True, gated=True
+    ),
+    "gated: two power cuts": Scenario(Budget(power_cuts=2), gated=True),
+    "gated: a host isolated, the daemon killed": Scenario(
+        Budget(losses=1, kills=1), dead_man=True, gated=True
+    ),
+    "gated: a host powered off and started again, a pause": Scenario(
+        Budget(losses=1, restarts=1, orders=ORDERS({"pause", "resume"})), agent=True, gated=True
+    ),
+    "gated: a crash, a standby lost, an answer lost": Scenario(
+        Budget(crashes=1, standbys_lost=1, lost_answers=1), gated=True
     ),
 }

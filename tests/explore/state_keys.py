@@ -13,6 +13,7 @@ from failoverd.core.facts.cluster import Lsn, SavedSettings
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.jobs import NodeJob, TargetJob
+from failoverd.core.state.recovery import Gate, PendingPowerOff, ServerRestart
 from tests.explore.node import LONG, Node, node_of
 
 SKIPPED = frozenset(
@@ -22,7 +23,7 @@ SKIPPED = frozenset(
         "looked_at", "primary_lsn_at", "frozen_at", "targets_seen", "number", "dead_man_number",
         "name", "reading", "armed_for", "failed",
         "stopping_since", "unproved_since", "off_since", "said", "plan_ended", "failures", "paused",
-        "freezes_from",
+        "freezes_from", "inherited_at", "keep_power_on",
     }
 )  # fmt: skip
 ENOUGH = 3
@@ -53,7 +54,7 @@ def daemon_key(node: Node, digits: int | None = None) -> Hashable:
 
 
 def repr_of(effect: Effect) -> str:
-    return f"{type(effect).__name__} {getattr(effect, 'mode', '')} {node_of(effect)}"
+    return f"{type(effect).__name__} {getattr(effect, 'mode', getattr(effect, 'closed', ''))} {node_of(effect)}"
 
 
 def shape(value: object, now: float, digits: int | None = None) -> Hashable:
@@ -100,6 +101,19 @@ def _node_job(value: NodeJob, now: float, digits: int | None) -> Hashable:
     return value.job, value.epoch, value.told, value.retry_at is not None
 
 
+def _gate(value: Gate, now: float, digits: int | None) -> Hashable:
+    return value.closed, value.confirmed, value.retry_at is not None
+
+
+def _restart(value: ServerRestart, now: float, digits: int | None) -> Hashable:
+    waits = value.retry_at is not None and value.retry_at > now
+    return value.phase, value.as_primary, len(value.failed_starts), value.request is None, waits
+
+
+def _power_off(value: PendingPowerOff, now: float, digits: int | None) -> Hashable:
+    return True
+
+
 def _counted(value: DivergenceCount, now: float, digits: int | None) -> Hashable:
     known = value.divergence
     return known is not None, known is not None and known.running, value.retry_at is not None
@@ -121,6 +135,9 @@ _BY_BASE: tuple[tuple[type, Shape], ...] = (
     (float, _moment),
     (Memory, _memory),
     (NodeJob, _node_job),
+    (Gate, _gate),
+    (ServerRestart, _restart),
+    (PendingPowerOff, _power_off),
     (DivergenceCount, _counted),
     (TargetJob, _target_job),
     (Mapping, _mapping),

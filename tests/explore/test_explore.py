@@ -33,6 +33,7 @@ def findings(name: str) -> Findings:
         standbys=scenario.standbys,
         known=scenario.known,
         agent=scenario.agent,
+        gated=scenario.gated,
     )
     print(f"\n{name}: {found.states} states, {found.steps} steps, {found.depth} deep")  # noqa: T201
     return found

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import (
     Evidence,
+    GateState,
     NodeName,
     SavedSettings,
     SystemIdentifier,
@@ -51,6 +52,14 @@ class Server:
     dead_man: int = 0
     """The epoch of the armed dead-man switch, or 0 if there is none."""
     fired: bool = False
+    gate: GateState = GateState.UNSUPPORTED
+    boot: int = 0
+    off: bool = False
+    """Whether the host has lost power."""
+    start_requested: bool = False
+    """Whether the gate is holding a start."""
+    marker: bool = False
+    """Whether the catalog has the marker of the most recent dead-man switch."""
 
     @property
     def answers(self) -> bool:
@@ -90,6 +99,22 @@ class World:
             name, replace(server, process=process, guard=guard, dead_man=0, fired=True)
         )
 
+    def with_marker(self, name: NodeName, *, marker: bool) -> World:
+        """Create or drop the marker on a running primary and on the standbys that stream."""
+        world = self
+        for other in self.names if self.upstream() == name else ():
+            if other == name or self.streams(other):
+                world = world.having(other, replace(world[other], marker=marker))
+        return world
+
+    def started_by_unit(self, name: NodeName) -> World:
+        """Start a server that is down through its unit, which a closed gate holds back."""
+        server = self[name]
+        recovery = server.recovery or bool(server.guard)
+        if server.gate is GateState.CLOSED and not recovery:
+            return self.having(name, replace(server, start_requested=True))
+        return self.having(name, replace(server, process=UP, recovery=recovery))
+
     def somebody_answers(self, name: NodeName) -> bool:
         """Return whether a standby streams from the node, which keeps its switch from firing."""
         return self.upstream() == name and any(self.streams(other) for other in self.names)
@@ -115,8 +140,9 @@ class World:
         )
 
 
-def beginning(standbys: int = 2, *, agent: bool = False) -> World:
-    return World((Server(recovery=False), *(Server() for _ in range(standbys))), agent)
+def beginning(standbys: int = 2, *, agent: bool = False, gated: bool = False) -> World:
+    standby = Server(gate=GateState.OPEN if gated else GateState.UNSUPPORTED)
+    return World((replace(standby, recovery=False), *(standby,) * standbys), agent)
 
 
 def policies(world: World) -> dict[NodeName, NodePolicy]:

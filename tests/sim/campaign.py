@@ -86,7 +86,7 @@ def explore_scenario(name: str) -> str:
     one, began = SCENARIOS[name], perf_counter()
     found = explore(
         one.policy, one.budget, invariants,
-        standbys=one.standbys, known=one.known, agent=one.agent,
+        standbys=one.standbys, known=one.known, agent=one.agent, gated=one.gated,
     )  # fmt: skip
     took = perf_counter() - began
     return (

@@ -19,6 +19,7 @@ from tests.sim.scenarios.catalog import plan, scenarios
 from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
+from tests.sim.scenarios.unattended import unattended_scenarios
 from tests.sim.simulation import run_plan
 
 MOST_STATES = 600
@@ -36,6 +37,7 @@ def runs(names: Iterable[str], every: int, seeds: Iterable[int]) -> Iterator[str
     targets = (*dead_man_and_target_scenarios(plan, every * 3), *lease_scenarios(plan, every * 3))
     all_of_them = [
         *names,
+        *(n for n, _ in unattended_scenarios(plan, every * 3)),
         *(n for n, _ in targets),
         *(n for n, _ in alone),
         *(n for n, _ in others),
@@ -60,7 +62,7 @@ def size(scenario: Scenario) -> int:
     budget = scenario.budget
     counts = (budget.crashes, budget.hangs, budget.cuts, budget.losses, budget.restarts,
               budget.standbys_lost, budget.lost_answers, budget.failures, budget.kills,
-              budget.pauses, budget.hands, len(budget.orders))  # fmt: skip
+              budget.pauses, budget.hands, budget.power_cuts, len(budget.orders))  # fmt: skip
     return sum(counts) * scenario.standbys
 
 
@@ -95,7 +97,8 @@ def _explored(scenario: Scenario) -> tuple[int, str | None]:
     """
     found = explored(
         scenario.policy, scenario.budget, explored_invariants, standbys=scenario.standbys,
-        known=scenario.known, agent=scenario.agent, limit=MOST_STATES, sample_every=59,
+        known=scenario.known, agent=scenario.agent, gated=scenario.gated, limit=MOST_STATES,
+        sample_every=59,
     )  # fmt: skip
     for node in found.sample:
         end = settles(healed(node), scenario.policy)

@@ -4,20 +4,29 @@ from __future__ import annotations
 
 import typing
 
+import pytest
+
 from failoverd.core.state.effects import Effect
 from tests.sim.model.effect_runner import HANDLERS
-from tests.sim.model.plan import NAMES, plan_of
+from tests.sim.model.plan import NAMES, RECOVERY_SEEDS, plan_of
 from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.catalog import CRASH, plan
+from tests.sim.scenarios.unattended import outages, unattended_scenarios
 from tests.sim.simulation import Simulation, run, run_plan
 from tests.sim.timeline import format_run, shrink
 
-FEW = range(1, 21)
+FEW = (*range(1, 9), *range(RECOVERY_SEEDS + 1, RECOVERY_SEEDS + 5))
+UNATTENDED = dict(unattended_scenarios(plan, 1))
 
 
 def test_first_seeds_violate_no_invariant():
     broken = [(seed, found) for seed in FEW if (found := run(seed).broken)]
     assert broken == []
+
+
+@pytest.mark.parametrize("name", [name for name, _, _ in outages()])
+def test_ordinary_outage_ends_without_an_operator(name):
+    assert run_plan(UNATTENDED[f"unattended: {name}"]).broken == ""
 
 
 def test_blocked_deadline_does_not_cause_a_busy_loop():

@@ -132,7 +132,8 @@ def draw_follower_faults(rng: random.Random, others: tuple[Fault, ...]) -> list[
     return found
 
 
-OUTAGES = (*BOOTS, "power cut", "crash", "crash", "power loss", "power loss", "isolated", "isolated",
+OUTAGES = (*BOOTS, "power cut",
+           "crash", "crash", "power loss", "power loss", "isolated", "isolated",
            "monitor loses power", "daemon dies", "daemon stops", "hang")  # fmt: skip
 
 

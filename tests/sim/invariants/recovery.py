@@ -6,12 +6,11 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from failoverd.core.state.recovery import MAX_FAILED_STARTS
-
 from failoverd.core.facts.cluster import GateState, NodeName, ProofKind
 from failoverd.core.policy import Mode
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.events import OperatorAcknowledges
+from failoverd.core.state.recovery import MAX_FAILED_STARTS
 from failoverd.core.state.states import Electing, Paused, Reverting, Salvaging, Watching
 from failoverd.daemon.journaled_machine import StepDone
 from tests.sim.model.daemon import Daemon

@@ -56,7 +56,7 @@ class Plan:
     by: float | None = None
     """The time by which those failovers must have happened."""
     gates: tuple[str, ...] = ()
-    """Each host's start gate: attached, detached, none, or old for an old host program (default)."""
+    """Each start gate: attached, detached, none, or old for an old host program (the default)."""
     starts_at_boot: bool = True
     unattended: bool = False
     """Whether the run must end with a primary and streaming standbys, without any operator."""

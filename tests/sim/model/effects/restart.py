@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from failoverd.effects.restart import HOST_CHECK_S, WAL_CHECK_S
-
 from failoverd.core.facts.cluster import Evidence, Guard, Lsn, NodeName, Outcome
 from failoverd.core.state.effects import Restart, SetGate
 from failoverd.core.state.results import NOT_STARTED, GateSet, Restarted
 from failoverd.effects.guard import START_GRACE_S
+from failoverd.effects.restart import HOST_CHECK_S, WAL_CHECK_S
 from tests.sim.model.connections import CallResult, call, session_outcome
 from tests.sim.model.effects.on_host import LAST_LOOK_S, act_now, failed, serves
 from tests.sim.model.host_request import Act
