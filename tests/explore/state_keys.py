@@ -54,7 +54,8 @@ def daemon_key(node: Node, digits: int | None = None) -> Hashable:
 
 
 def repr_of(effect: Effect) -> str:
-    return f"{type(effect).__name__} {getattr(effect, 'mode', getattr(effect, 'closed', ''))} {node_of(effect)}"
+    variant = getattr(effect, "mode", getattr(effect, "closed", ""))
+    return f"{type(effect).__name__} {variant} {node_of(effect)}"
 
 
 def shape(value: object, now: float, digits: int | None = None) -> Hashable:

@@ -12,8 +12,9 @@ from tests.sim.mutations.defects_in_decisions import DECISION, ELECTION, PROOF
 from tests.sim.mutations.defects_in_diagnosis import DIAGNOSIS, EVIDENCE, MEMORY
 from tests.sim.mutations.defects_in_jobs import OTHERS
 from tests.sim.mutations.defects_in_procedure import MACHINE, SITUATION, STEP
+from tests.sim.mutations.defects_in_recovery import RECOVERY
 
 MUTATIONS: tuple[Mutation, ...] = (
     *DECISION, *PROOF, *ELECTION, *MEMORY, *DIAGNOSIS, *EVIDENCE, *STEP, *MACHINE, *SITUATION,
-    *OTHERS, *DEAD_MAN, *TARGETS, *LEASES,
+    *OTHERS, *DEAD_MAN, *TARGETS, *LEASES, *RECOVERY,
 )  # fmt: skip

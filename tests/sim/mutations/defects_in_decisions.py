@@ -8,13 +8,13 @@ from tests.sim.mutations.defect import of
 DECISION = of(
     (
         "rules-not-asked",
-        "    if refused is not None and not (waits and election.candidate is None):\n        return refused\n",
+        "    if refused is not None and not (rate_limited and election.candidate is None):\n        return refused\n",
         "",
         "A failover begins whatever cooldown, daily limit and a primary never seen healthy say.",
     ),
     (
         "beside-a-writer",
-        "machine.other_writers\n    if writing:\n",
+        "machine.other_writers\n    if writers:\n",
         "machine.other_writers\n    if False:\n",
         "It begins although another node takes writes.",
     ),
@@ -85,15 +85,15 @@ PROOF = of(
      "A proof of an earlier incident is taken."),
     ("proof-for-ever", "return now.monotonic - proof.proved_at > PROOF_LIFETIME_S", "return False",
      "A proof never grows old."),
-    ("superseded-election", "    if machine.promoted_by_others:\n        return Starting()\n    writing",
-     "    writing", "An election goes on although somebody else was promoted on a later timeline."),
-    ("writer-in-election", "machine.unexpected_writers\n    if writing:\n", "machine.unexpected_writers\n    if False:\n",
+    ("superseded-election", "    if machine.promoted_by_others:\n        return Starting()\n    writers",
+     "    writers", "An election goes on although somebody else was promoted on a later timeline."),
+    ("writer-in-election", "machine.unexpected_writers\n    if writers:\n", "machine.unexpected_writers\n    if False:\n",
      "An election goes on beside another node that takes writes."),
     ("void-proof-kept", "old.writable and old.server is not None and", "False and",
      "The old primary, seen writable, does not void its proof."),
-    ("asked-forgotten", "sorted(machine.promotion_requested)\n    if not asked:\n", "sorted(machine.promotion_requested)\n    if True:\n",
+    ("asked-forgotten", "sorted(machine.promotion_requested)\n    if not requested:\n", "sorted(machine.promotion_requested)\n    if True:\n",
      "After a proof another node may be elected than the one that was asked to promote."),
-    ("superseded-by-the-asked", "found in self.promotion_requested or ", "",
+    ("superseded-by-the-asked", "writer in self.promotion_requested or ", "",
      "The node that we asked to promote counts as somebody else's primary."),
     ("older-primary-supersedes", "server.timeline > self.memory.timeline",
      "server.timeline != self.memory.timeline",
@@ -135,7 +135,7 @@ ELECTION = of(
     ),
     (
         "frozen-timeline",
-        "if found.timeline and found.timeline != memory.timeline:",
+        "if detached.timeline and detached.timeline != memory.timeline:",
         "if False:",
         "A standby that was found on another timeline when it was frozen may win.",
     ),
@@ -153,8 +153,8 @@ ELECTION = of(
     ),
     (
         "promise-off-by-one",
-        "max(1, of - requirement.count + 1)",
-        "max(1, of - requirement.count)",
+        "max(1, total - requirement.count + 1)",
+        "max(1, total - requirement.count)",
         "One synchronous standby too few is at hand.",
     ),
     (
@@ -177,8 +177,8 @@ ELECTION = of(
     ),
     (
         "estimate-is-proof",
-        "return WalLoss(lost, False, sentence if lost",
-        "return WalLoss(lost, True, sentence if lost",
+        '{detail}"\n    return WalLoss(lost, False, sentence)',
+        '{detail}"\n    return WalLoss(lost, True, sentence)',
         "An estimated loss is said to be proven.",
     ),
     (

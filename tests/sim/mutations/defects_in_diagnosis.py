@@ -8,14 +8,14 @@ from tests.sim.mutations.defect import of
 MEMORY = of(
     (
         "uncalibrated",
-        "return facts if known.is_of(facts) else None",
+        "return facts if calibration.is_of(facts) else None",
         "return facts",
         "A look of another boot, user or directory proves silence.",
     ),
     (
         "never-calibrated",
-        "    if known is None or facts.system_identifier != memory.system_identifier:\n        return None\n",
-        "    if known is None:\n        return facts\n",
+        "    if calibration is None or facts.system_identifier != memory.system_identifier:\n        return None\n",
+        "    if calibration is None:\n        return facts\n",
         "A look that was never calibrated proves silence.",
     ),
     (

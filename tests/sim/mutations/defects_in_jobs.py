@@ -9,8 +9,8 @@ OTHERS = [
     *of(
         (
             "promise-dropped",
-            "known = SyncGuarantee(names, synchronous, earlier=earlier, since=written)",
-            "known = SyncGuarantee(names, synchronous, since=written)",
+            "guarantee = SyncGuarantee(names, synchronous, earlier=earlier, since=written)",
+            "guarantee = SyncGuarantee(names, synchronous, since=written)",
             "A changed promise voids the one that was in force.",
         ),
     ),
@@ -23,7 +23,7 @@ OTHERS = [
         ),
     ),
     *of(
-        ("restart-believes-frozen", "        frozen={},\n", "        frozen=m.frozen,\n",
+        ("restart-believes-frozen", "        frozen={},\n", "        frozen=machine.frozen,\n",
          "After a restart standbys count as frozen as they were."),
         ("restart-forgets-the-promotion", "            state = Starting(resuming=machine.in_procedure)\n",
          '            state = Starting(resuming=machine.in_procedure and type(machine.state).__name__ != "Promoting")\n',
@@ -46,7 +46,7 @@ OTHERS = [
          "A host that was turned off is not guarded at the first contact."),
         ("thaw-forgotten", "            machine = _mark_attached(machine, node, now)\n            done", "            machine = replace(_mark_attached(machine, node, now), saved={})\n            done",
          "One thaw pays what is owed to all."),
-        ("follows-nobody", "over and not report.has_our_guard and streams_directly(report, primary, policy)", "over and not report.has_our_guard",
+        ("follows-nobody", "done and not report.has_our_guard and streams_directly(report, primary, policy)", "done and not report.has_our_guard",
          "An old primary that streams from anybody is a standby again."),
     ),
     *of(
@@ -56,11 +56,11 @@ OTHERS = [
          "Two writable nodes are no split brain."),
     ),
     *of(
-        ("vouched-while-heard", "    if machine.primary_report.heard or diagnosis in _HEARD:\n", "    if False:\n",
+        ("vouched-while-heard", "    if machine.primary_report.heard or diagnosis in _ALIVE_OR_BLIND:\n", "    if False:\n",
          "A word is taken against a primary that answers."),
         ("paused-in-procedure", "    return machine.state if machine.in_procedure or machine.is_redirecting else Paused(by)\n", "    return Paused(by)\n",
          "A pause ends a failover in the middle."),
-        ("order-in-procedure", "    if machine.in_procedure or isinstance(machine.state, Settling):\n        return _UNDER_WAY", "    if False:\n        return _UNDER_WAY",
+        ("order-in-procedure", "Settling):\n        return _IN_PROGRESS\n    if isinstance(machine.state, Paused):\n        return _paused_message(machine.state)\n", "Settling):\n        pass\n    if isinstance(machine.state, Paused):\n        return _paused_message(machine.state)\n",
          "A second failover is ordered in the middle of one."),
         ("order-against-partition", "    if diagnosis not in OVERRIDABLE:\n", "    if False:\n",
          "An order overrides that others reach the primary."),
@@ -70,11 +70,11 @@ OTHERS = [
          "Effects are asked for before the journal is written."),
         ("failed-write-goes-on", "            if error:\n                yield from", "            if False:\n                yield from",
          "A journal that cannot be written holds nothing back."),
-        ("asked-again-and-again", "            if (visit, effect) in self._asked or effect in self._in_line:\n                continue\n", "",
+        ("asked-again-and-again", "            if (visit, effect) in self._started or effect in self._queued:\n                continue\n", "",
          "What is under way is asked for again with each look."),
     ),
     *of(
-        ("not-journaled", "    if _CARRIED(before) != _CARRIED(after):\n        return True\n", "",
+        ("not-journaled", "    if _durable_machine_fields(before) != _durable_machine_fields(after):\n        return True\n", "",
          "What changes beside a transition is not journaled."),
     ),
     *of(
