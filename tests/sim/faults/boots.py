@@ -8,6 +8,7 @@ from collections.abc import Callable
 from failoverd.core.state.events import OperatorPause, OperatorResume
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.daemon import Daemon
+from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import Host
 
 
@@ -74,7 +75,22 @@ def _pauses_briefly(s: Stage, f: Fault, host: Host) -> None:
     for d in s.daemons:
         if d.alive:
             d.submit(OperatorPause("operator"))
-            s.world.kernel.after(f.lasts / 10, d.submit, OperatorResume("operator"))
+            s.world.kernel.spawn(_resume(s, f.lasts / 10))
+
+
+def _resume(s: Stage, after_s: float) -> Steps:
+    """Keep asking for a minute, since the daemon may be away."""
+    yield after_s
+    for _ in range(60):
+        for d in s.daemons:
+            d.submit(OperatorResume("operator"))
+        yield 1.0
+
+
+def _gate_overridden(s: Stage, f: Fault, host: Host) -> None:
+    """Run the command that a held start logs."""
+    host.permit_until = s.world.now + 60.0
+    s.world.start_service(host, by="an override")
 
 
 def _restored_from_snapshot(s: Stage, f: Fault, host: Host) -> None:
@@ -99,6 +115,7 @@ BOOTS: dict[str, Injector] = {
 }
 SCRIPTED_BOOTS: dict[str, Injector] = {
     "restored from a snapshot": _restored_from_snapshot,
+    "gate overridden": _gate_overridden,
     "watcher killed": _watcher_killed,
 }
 """Faults that failoverd survives only in the circumstances that scenarios set up."""

@@ -13,6 +13,7 @@ from failoverd.core.leadership import split_owner
 from failoverd.core.policy import Choice, Mode
 from failoverd.core.state.effects import (
     DisarmDeadMan,
+    Effect,
     MeasureDivergence,
     Promote,
     Restart,
@@ -51,6 +52,12 @@ HEARD_S = 3.0
 
 class Broken(AssertionError):  # noqa: N818  # reads better without the suffix
     """An invariant was violated. The message says which one and how."""
+
+
+def _is_journaled(effect: Effect, kept: Machine) -> bool:
+    if not isinstance(effect, SetGate):
+        return False
+    return effect.node in kept.gates and kept.gates[effect.node].closed == effect.closed
 
 
 class Invariants:
@@ -347,6 +354,8 @@ class Invariants:
         kept = None if d.journal is None else loads(Machine, d.journal)
         wanted = set(wanted_effects(d.machine, d.policy))
         written = kept is not None and self._durable(kept) == self._durable(d.machine)
+        # A restarted daemon may repeat a journaled change of a gate before it has written anything.
+        written = written or (kept is not None and all(_is_journaled(e, kept) for e in ask.effects))
         if not written or not wanted.issuperset(ask.effects):
             self.fail(f"{d.name} asks for {ask.effects} before the journal has it")
 

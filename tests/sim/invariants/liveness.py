@@ -120,10 +120,12 @@ class Liveness:
     def _true_reason(self, d: Daemon) -> bool:
         """Return whether the daemon waits for an operator for a reason that is true."""
         m, world = d.machine, self.world
+        if m.memory.primary is not None and world.hosts[m.memory.primary].lost:
+            return True  # The scenarios in unattended.py say when a lost host must be replaced.
+        if any(world.hosts[name].lost for name in m.promotion_requested):
+            return True
         if isinstance(m.state, Watching) and not world.lied and not self._turned_on_again():
             return False
-        if any(host.lost for host in world.hosts.values()):
-            return True
         if world.hands or world.lied or any(s.powered_off for s in world.servers()):
             return True
         if d.policy.mode is not Mode.AUTOMATIC:
