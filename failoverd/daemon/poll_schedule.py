@@ -166,8 +166,10 @@ DOWN_HOST_EVERY_S = 2.0
 
 
 def _may_be_down(machine: Machine, name: NodeName) -> bool:
-    is_expected = machine.kept_out(name) or name in machine.memory.maintenance
-    return not (machine.view.report(name).heard or is_expected)
+    """A fenced server is expected to be down, but it can rejoin only once its host is seen."""
+    report = machine.view.report(name)
+    is_fenced = machine.kept_out(name) and report.host.look.ok
+    return not (report.heard or is_fenced or name in machine.memory.maintenance)
 
 
 def _is_back(machine: Machine, name: NodeName) -> bool:

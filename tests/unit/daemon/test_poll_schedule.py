@@ -35,6 +35,7 @@ from tests.support.builders import (
     Daemon,
     cut_off,
     dead,
+    gone,
     healthy,
     look,
     streaming,
@@ -56,6 +57,23 @@ def test_write_check_of_healthy_primary_runs_at_its_own_interval():
     daemon, schedule = watching(), PollSchedule(PollBudget())
     tried = [at for at in range(25) if writes_are_checked(daemon, schedule, 100.0 + at)]
     assert tried == [0, 10, 20]
+
+
+@pytest.mark.parametrize(("node", "expected"), [(gone(), [0, 2, 4, 6, 8, 10]), (dead(), [0, 10])])
+def test_host_of_a_fenced_node_is_probed_often_only_until_it_responds(node, expected):
+    machine = watching().sees(healthy(), node).machine
+    machine, schedule = (
+        machine.with_job(PG2, NodeJob(Job.QUARANTINED, Epoch(1))),
+        PollSchedule(PollBudget()),
+    )
+    probed = [
+        after
+        for after in range(11)
+        if schedule.attention(
+            PG2, Instant(100.0 + after), machine, PAIR, doubt=False, primary_address=None
+        ).host
+    ]
+    assert probed == expected
 
 
 def test_new_connection_is_tried_every_second_on_primary_and_every_ten_on_standby():
