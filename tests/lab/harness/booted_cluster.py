@@ -416,10 +416,13 @@ class FailoverdSite(Site):
     def wait_until_protected(self, timeout_s: float = RECOVERY_S) -> None:
         def is_protected() -> bool:
             status = self.status()
+            switch = status["dead_man"]
+            # A switch that lacks a standby is about to be replaced, and proves nothing meanwhile.
+            standbys = [server.name for server in self.standbys if server in self.surviving]
             return (
                 status["state"] == "watching"
                 and status["primary"] == self.primary.name
-                and (status["dead_man"] is None or status["dead_man"]["armed"])
+                and (switch is None or (switch["armed"] and switch["standbys"] == standbys))
                 and self._is_recovered()
                 and (not self.is_synchronous or self.primary.sql(HAS_SYNCHRONOUS_STANDBY) == "t")
             )

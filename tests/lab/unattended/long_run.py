@@ -30,7 +30,7 @@ from pathlib import Path
 
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.lab import Lab
-from tests.lab.harness.powered import DebianServer
+from tests.lab.harness.powered import DebianServer, PgdgServer
 from tests.lab.harness.python_tree import CHECKOUT
 from tests.lab.unattended.scenarios import (
     SCENARIOS,
@@ -39,6 +39,8 @@ from tests.lab.unattended.scenarios import (
     Wait,
     survive_and_repair,
 )
+
+UNITS = {"debian": DebianServer, "pgdg": PgdgServer}
 
 
 @dataclass
@@ -49,6 +51,7 @@ class Progress:
     seed: int
     standbys: int
     synchronous: bool
+    unit: str
     outages_s: list[float] = field(default_factory=list)
     """The outage of each fault that the cluster has survived."""
 
@@ -81,7 +84,7 @@ def load_progress(saved: Path, fresh: Progress) -> Progress:
     if not file.exists():
         return fresh
     progress = Progress(**json.loads(file.read_text()))
-    for name in ("commit", "seed", "standbys", "synchronous"):
+    for name in ("commit", "seed", "standbys", "synchronous", "unit"):
         if getattr(progress, name) != getattr(fresh, name):
             sys.exit(
                 f"The saved run has {name} {getattr(progress, name)}, not {getattr(fresh, name)}."
@@ -94,8 +97,10 @@ def start_site(lab: Lab, progress: Progress, saved: Path) -> FailoverdSite:
     if not progress.outages_s:
         synchronous = {"synchronous": "managed"} if progress.synchronous else {}
         settings = {**SHORTENED_SETTINGS, **synchronous}
-        return FailoverdSite.build(lab, standbys=progress.standbys, settings=settings)
-    site = FailoverdSite(lab, progress.standbys, DebianServer)
+        return FailoverdSite.build(
+            lab, standbys=progress.standbys, kind=UNITS[progress.unit], settings=settings
+        )
+    site = FailoverdSite(lab, progress.standbys, UNITS[progress.unit])
     site.power_off(*site.hosts)
     for host in site.hosts:
         host.restore_disks(saved / host.name)
@@ -148,11 +153,14 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=float("inf"), help="stop after this long")
     parser.add_argument("--standbys", type=int, default=1)
     parser.add_argument("--synchronous", action="store_true", help="use synchronous: managed")
+    parser.add_argument("--unit", choices=UNITS, default="debian", help="pgdg starts faster")
     parser.add_argument("--directory", type=Path, help="where the run is saved and resumed from")
     options = parser.parse_args()
     logs = Path(tempfile.mkdtemp(prefix="failoverd-long-run-"))
     saved = (options.directory or logs).resolve() / "saved"
-    fresh = Progress(current_commit(), options.seed, options.standbys, options.synchronous)
+    fresh = Progress(
+        current_commit(), options.seed, options.standbys, options.synchronous, options.unit
+    )
     progress = load_progress(saved, fresh)
     report(f"Commit {progress.commit}, seed {progress.seed}, logs in {logs}")
     report(describe_shortening())

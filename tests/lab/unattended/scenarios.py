@@ -106,7 +106,7 @@ class Scenario:
     """Whether the primary's host is lost or isolated, so that unreplicated commits may be lost."""
 
 
-SHORTENED_SETTINGS = {"rejoin_delay": "1s"}
+SHORTENED_SETTINGS = {"rejoin_delay": "0s"}
 """The only setting that is changed to play many scenarios on one cluster."""
 POWER_CUT = (PowerOff(EVERY_HOST), Wait(5, 0))
 SCENARIOS = (
