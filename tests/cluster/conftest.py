@@ -9,15 +9,15 @@ from tests.cluster.harness.etcd import Store
 
 @pytest.fixture(scope="session")
 def grounds():
-    """One for each major version there is here, laid when it is first asked for."""
+    """Return a function that creates and caches the cluster template for a major version."""
     with contextlib.ExitStack() as places:
-        laid = {}
+        by_major = {}
 
         def ground(binaries):
-            if binaries.major not in laid:
+            if binaries.major not in by_major:
                 place = places.enter_context(servers.short_directory(servers.fast_place()))
-                laid[binaries.major] = servers.lay_ground(binaries, place)
-            return laid[binaries.major]
+                by_major[binaries.major] = servers.lay_ground(binaries, place)
+            return by_major[binaries.major]
 
         yield ground
 
@@ -29,14 +29,14 @@ def ground(grounds):
 
 @pytest.fixture
 def room():
-    """A directory for servers; whatever runs in it is ended."""
+    """Provide a temporary directory for servers."""
     with servers.short_directory(servers.fast_place()) as directory:
         yield directory
 
 
 @pytest.fixture
 def running(room):
-    """Give it each server that is started: it ends it."""
+    """Return a function that registers a started server to be killed at teardown."""
     with contextlib.ExitStack() as stack:
 
         def keep(server):
@@ -58,14 +58,14 @@ def standby(ground, room, running, primary):
 
 @pytest.fixture
 def pair():
-    """A primary and its synchronous standby, with the monitoring role, as the demo has them."""
+    """Provide the demo's primary and synchronous standby, with the monitoring role."""
     with running_pair() as (_, running):
         yield running
 
 
 @pytest.fixture
 def store(tmp_path):
-    made = Store(tmp_path)
-    made.wait()
-    yield made
-    made.end()
+    etcd = Store(tmp_path)
+    etcd.wait()
+    yield etcd
+    etcd.end()

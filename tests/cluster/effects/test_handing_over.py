@@ -1,4 +1,4 @@
-"""A standby that was asked to promote is stopped for good, and the names a commit waits for."""
+"""Retiring a standby whose promotion was requested, and setting synchronous_standby_names."""
 
 from __future__ import annotations
 
@@ -18,50 +18,52 @@ from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
 from tests.cluster.harness.worlds import world_of
 
-HANGS, PROMOTED, WELL, UNREAD = "pg2", "pg3", "pg4", "pg5"
+HANGS, PROMOTED, HEALTHY, UNREADABLE = "pg2", "pg3", "pg4", "pg5"
 EPOCH = Epoch(7)
 NAMES = "select setting from pg_settings where name = 'synchronous_standby_names';"
 
 
 @pytest.fixture(scope="module")
-def them(grounds):
-    """A primary, and a standby for each case."""
+def cluster(grounds):
+    """Provide a primary and one standby per test."""
     ground = grounds(servers.binaries_by_major()[0])
-    with servers.cluster(ground, HANGS, PROMOTED, WELL, UNREAD) as cluster:
-        yield cluster
+    with servers.cluster(ground, HANGS, PROMOTED, HEALTHY, UNREADABLE) as started:
+        yield started
 
 
-def asked(server):
+def retire(server):
     return Retire(NodeName(server.name), EPOCH, Timeline(1))
 
 
 async def calibrated(world, server):
     facts = await servers.ask_about(server).facts()
-    seen = Calibration(
+    calibration = Calibration(
         facts.boot_id,
         facts.user,
         facts.directory_identity,
         facts.postmaster_pid or 0,
         facts.postmaster_started,
     )
-    return replace(world, memory=replace(world.memory, calibrations={NodeName(server.name): seen}))
+    return replace(
+        world, memory=replace(world.memory, calibrations={NodeName(server.name): calibration})
+    )
 
 
 @pytest.mark.long
-async def test_a_standby_that_hangs_with_a_pending_promotion_is_stopped_and_starts_as_a_standby(
-    them,
+async def test_hung_standby_with_pending_promotion_is_stopped_and_restarts_as_standby(
+    cluster,
 ):
-    primary, standby = them.pg1, them[HANGS]
+    primary, standby = cluster.pg1, cluster[HANGS]
     world = await calibrated(world_of(primary, standby), standby)
     startup = "select pid from pg_stat_activity where backend_type = 'startup';"
     os.kill(int(postgres.sql(standby, startup)), signal.SIGSTOP)
     postgres.sql(standby, "select pg_promote(false);")
     with servers.history_of_a_test_server(standby):
-        done = await perform(asked(standby), world)
-    assert isinstance(done, Retired), done
+        result = await perform(retire(standby), world)
+    assert isinstance(result, Retired), result
     assert postgres.processes(standby) == ()
-    assert isinstance(await perform(asked(standby), world), Retired)
-    # Where nobody reaps what was killed, its number still looks taken.
+    assert isinstance(await perform(retire(standby), world), Retired)
+    # If init does not reap the killed postmaster, its PID still appears to be in use.
     (standby.data_dir / "postmaster.pid").unlink()
     (standby.socket_dir / f".s.PGSQL.{standby.port}.lock").unlink(missing_ok=True)
     servers.start(standby)
@@ -70,18 +72,18 @@ async def test_a_standby_that_hangs_with_a_pending_promotion_is_stopped_and_star
 
 
 @pytest.mark.long
-async def test_a_standby_that_was_promoted_after_all_is_stopped_guarded_and_told_so(them):
-    primary, standby = them.pg1, them[PROMOTED]
+async def test_retiring_an_already_promoted_standby_stops_it_and_reports_the_promotion(cluster):
+    primary, standby = cluster.pg1, cluster[PROMOTED]
     world = await calibrated(world_of(primary, standby), standby)
     postgres.sql(standby, "select pg_promote();")
     servers.wait_until(lambda: not servers.in_recovery(standby), "the promotion")
-    done = await perform(asked(standby), world)
-    assert isinstance(done, EffectFailed)
-    assert "as its disk shows (timeline 2)" in done.evidence.sentence
-    assert done.advice.startswith(f"start {PROMOTED}")
+    result = await perform(retire(standby), world)
+    assert isinstance(result, EffectFailed)
+    assert "as its disk shows (timeline 2)" in result.evidence.sentence
+    assert result.advice.startswith(f"start {PROMOTED}")
     assert postgres.processes(standby) == ()
     assert (standby.data_dir / "standby.signal").exists()
-    # Started as it is told, it can be asked again, and goes on from where it was.
+    # After being started as advised, it is a standby that can be promoted again.
     (standby.data_dir / "postmaster.pid").unlink(missing_ok=True)
     (standby.socket_dir / f".s.PGSQL.{standby.port}.lock").unlink(missing_ok=True)
     servers.start(standby)
@@ -91,55 +93,55 @@ async def test_a_standby_that_was_promoted_after_all_is_stopped_guarded_and_told
 
 
 @pytest.mark.long
-async def test_a_disk_that_tells_nothing_does_not_tell_that_it_was_never_promoted(them):
-    """Whoever was promoted, and whose WAL was lost with its disk, may have acknowledged commits."""
-    primary, standby = them.pg1, them[UNREAD]
+async def test_unreadable_pg_wal_does_not_prove_that_no_promotion_happened(cluster):
+    """A promoted node may have acknowledged commits even though its WAL is now missing."""
+    primary, standby = cluster.pg1, cluster[UNREADABLE]
     world = await calibrated(world_of(primary, standby), standby)
     postgres.stop(standby)
     wal, aside = standby.data_dir / "pg_wal", standby.data_dir / "aside"
     wal.rename(aside)
-    gone = await perform(asked(standby), world)
-    wal.mkdir()  # where a file system should be mounted
-    empty = await perform(asked(standby), world)
-    for done in (gone, empty):
-        assert isinstance(done, EffectFailed), done
-        assert "its pg_wal cannot be read" in done.evidence.sentence
-        assert done.advice.endswith(f'failoverd confirm-fenced {UNREAD} --reason "..."')
+    gone = await perform(retire(standby), world)
+    wal.mkdir()  # an empty mount point
+    empty = await perform(retire(standby), world)
+    for result in (gone, empty):
+        assert isinstance(result, EffectFailed), result
+        assert "its pg_wal cannot be read" in result.evidence.sentence
+        assert result.advice.endswith(f'failoverd confirm-fenced {UNREADABLE} --reason "..."')
     wal.rmdir()
     aside.rename(wal)
-    assert isinstance(await perform(asked(standby), world), Retired)
+    assert isinstance(await perform(retire(standby), world), Retired)
 
 
-async def test_a_host_that_was_never_seen_to_see_it_alive_proves_nothing(them):
-    primary, standby = them.pg1, them[WELL]
-    done = await perform(asked(standby), world_of(primary, standby))
-    assert isinstance(done, EffectFailed)
-    assert "never seen its PostgreSQL process" in done.evidence.sentence
+async def test_retire_fails_on_an_uncalibrated_host(cluster):
+    primary, standby = cluster.pg1, cluster[HEALTHY]
+    result = await perform(retire(standby), world_of(primary, standby))
+    assert isinstance(result, EffectFailed)
+    assert "never seen its PostgreSQL process" in result.evidence.sentence
     assert servers.in_recovery(standby)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("managed", [True, False], ids=["by its role", "by its host"])
-async def test_the_names_are_set_on_a_primary_and_on_a_hot_standby(them, managed):
-    primary, standby = them.pg1, them[WELL]
+async def test_synchronous_standby_names_are_set_on_primary_and_hot_standby(cluster, managed):
+    primary, standby = cluster.pg1, cluster[HEALTHY]
     role = f"watcher_{managed}".lower()
     postgres.sql(primary, grants(primary.binaries.major, role, managed=managed))
-    there = f"select count(*) from pg_roles where rolname = '{role}';"
-    servers.wait_until(lambda: postgres.sql(standby, there) == "1", "the role on pg2")
+    role_count = f"select count(*) from pg_roles where rolname = '{role}';"
+    servers.wait_until(lambda: postgres.sql(standby, role_count) == "1", "the role on pg2")
     world = world_of(primary, standby, role=role)
     names = 'ANY 1 ("p\'g2", "pg3")'
     for server in (standby, primary):
         change = SetSynchronous(NodeName(server.name), names, EPOCH)
-        done = await perform(change, world)
-        assert isinstance(done, SynchronousSet), done
+        result = await perform(change, world)
+        assert isinstance(result, SynchronousSet), result
         servers.wait_until(
             lambda s=server: postgres.sql(s, NAMES) == names, f"{server.name} to have the names"
         )
     for server in (standby, primary):
         refused = await perform(SetSynchronous(NodeName(server.name), "ANY 1 (", EPOCH), world)
         assert refused.evidence.sentence.startswith("ANY 1 (: ")
-        mistakes = "select count(*) from pg_file_settings where error is not null;"
-        assert postgres.sql(server, mistakes) == "0", "what it refuses does not stay in its file"
+        error_count = "select count(*) from pg_file_settings where error is not null;"
+        assert postgres.sql(server, error_count) == "0", "what it refuses does not stay in its file"
         postgres.sql(server, "alter system reset synchronous_standby_names;")
         postgres.sql(server, "select pg_reload_conf();")
         servers.wait_until(lambda s=server: postgres.sql(s, NAMES) == "", "commits to go on")

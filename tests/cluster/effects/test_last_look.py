@@ -1,4 +1,4 @@
-"""A fence in doubt asks the server once more after it has waited for the host."""
+"""The fence probes the primary once more before stopping it, in case it has recovered."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.cluster.harness.worlds import world_of
 
 
 @pytest.mark.long
-async def test_a_server_that_answers_by_the_time_its_host_does_is_left_alone(grounds):
+async def test_primary_that_answers_the_final_probe_is_not_stopped(grounds):
     with servers.cluster(grounds(servers.binaries_by_major()[0]), "pg2") as cluster:
         primary = cluster.pg1
         world, name = world_of(primary, cluster["pg2"]), NodeName(primary.name)
@@ -30,8 +30,8 @@ async def test_a_server_that_answers_by_the_time_its_host_does_is_left_alone(gro
 
 
 @pytest.mark.long
-async def test_a_primary_that_lets_nobody_in_is_seen_to_serve_in_the_session_that_is_held(grounds):
-    """Applications that hold all its slots are whom it serves."""
+async def test_primary_refusing_connections_is_seen_alive_through_the_open_session(grounds):
+    """A primary whose connection slots are all taken is still serving those applications."""
     with servers.cluster(grounds(servers.binaries_by_major()[0]), "pg2") as cluster:
         primary = cluster.pg1
         postgres.sql(primary, "create role watcher login connection limit 1")
@@ -44,6 +44,6 @@ async def test_a_primary_that_lets_nobody_in_is_seen_to_serve_in_the_session_tha
         narrowed = replace(world, nodes={**world.nodes, name: replace(node, address=narrow)})
         assert not await Attempt(narrowed, name, "").answers_as_primary()
         watched = replace(narrowed, held=lambda _: held)
-        for _ in range(2):  # and is left open
+        for _ in range(2):  # the second pass shows that the session stays open
             assert await Attempt(watched, name, "").answers_as_primary()
         await held.close()

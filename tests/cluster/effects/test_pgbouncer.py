@@ -1,4 +1,4 @@
-"""PgBouncer as it is run elsewhere: several processes, paused by hand, in the middle of work."""
+"""Redirecting a real PgBouncer that is multi-process, paused or in a transaction."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ pytestmark = pytest.mark.skipif(not PROGRAM.exists(), reason="no PgBouncer here"
 
 @pytest.fixture
 def pooled(room, primary, standby, monkeypatch):
-    """`pooled(processes)`: as a redirect target, led to pg1; transactions are pooled."""
+    """Return a factory for a transaction-mode PgBouncer redirect target that points at pg1."""
     monkeypatch.setenv("HOME", str(room))
     file = room / "databases.ini"
-    there = f"host=127.0.0.1 port={primary.port} dbname=postgres user=postgres"
-    file.write_text(f"{MARK}\n[databases]\napp = {there}\n")
+    conninfo = f"host=127.0.0.1 port={primary.port} dbname=postgres user=postgres"
+    file.write_text(f"{MARK}\n[databases]\napp = {conninfo}\n")
     file.chmod(0o644)
     running = []
 
@@ -51,62 +51,62 @@ def pooled(room, primary, standby, monkeypatch):
         pooler.__exit__(None, None, None)
 
 
-async def seen(way: PgBouncer):
-    report = await look_at(WAY, world(way))
+async def probe_target(target: PgBouncer):
+    report = await look_at(WAY, world(target))
     assert report is not None
     return report
 
 
-async def console(way: PgBouncer, command: str) -> None:
-    with closing(await connect_console(way.admin, 5)) as one:
-        assert (await one.run(command)).error == ""
+async def console(target: PgBouncer, command: str) -> None:
+    with closing(await connect_console(target.admin, 5)) as session:
+        assert (await session.run(command)).error == ""
 
 
-async def test_every_process_behind_the_port_is_led(pooled):
-    way = pooled(processes=3)
-    assert (await seen(way)).points_at == {PG1}
-    assert isinstance(await led(way), Redirected)
-    for _ in range(20):  # which of them takes a connection is chance
-        with closing(await connect_console(way.admin, 5)) as one:
-            (row,) = [r for r in (await one.run("SHOW DATABASES")).rows if r["name"] == "app"]
-            assert (row["port"], row["paused"]) == (str(way.addresses[PG2][1]), "0")
+async def test_every_process_sharing_the_port_is_redirected(pooled):
+    target = pooled(processes=3)
+    assert (await probe_target(target)).points_at == {PG1}
+    assert isinstance(await led(target), Redirected)
+    for _ in range(20):  # each connection reaches a random process
+        with closing(await connect_console(target.admin, 5)) as session:
+            (row,) = [r for r in (await session.run("SHOW DATABASES")).rows if r["name"] == "app"]
+            assert (row["port"], row["paused"]) == (str(target.addresses[PG2][1]), "0")
 
 
-async def test_a_pooler_that_somebody_has_paused_whole_lets_clients_go_on(pooled):
-    way = pooled()
-    await console(way, "PAUSE")
-    assert isinstance(await led(way), Redirected)
-    client = SqlAddress("127.0.0.1", way.admin.port, "postgres", "app", lambda: None, "disable")
-    look, session = await connect(client, monotonic, 5)
-    assert session is not None, look
+async def test_redirect_resumes_a_globally_paused_pgbouncer(pooled):
+    target = pooled()
+    await console(target, "PAUSE")
+    assert isinstance(await led(target), Redirected)
+    client = SqlAddress("127.0.0.1", target.admin.port, "postgres", "app", lambda: None, "disable")
+    probe, session = await connect(client, monotonic, 5)
+    assert session is not None, probe
     await session.close()
 
 
-async def test_a_transaction_that_does_not_end_holds_up_the_redirect_no_longer_than_it_may(pooled):
-    """The client is cut off, and comes back by itself, or never."""
-    way = pooled()
-    client = SqlAddress("127.0.0.1", way.admin.port, "postgres", "app", lambda: None, "disable")
-    look, session = await connect(client, monotonic, 5)
-    assert session is not None, look
+async def test_open_transaction_delays_the_redirect_only_until_the_pause_timeout(pooled):
+    """The redirect disconnects the client, which has to reconnect by itself."""
+    target = pooled()
+    client = SqlAddress("127.0.0.1", target.admin.port, "postgres", "app", lambda: None, "disable")
+    probe, session = await connect(client, monotonic, 5)
+    assert session is not None, probe
     assert (await session.run("begin; select 1", timeout_s=5)).ok
-    closed = await close_target(CloseTarget(PG1, WAY, Epoch(1)), world(way))
+    closed = await close_target(CloseTarget(PG1, WAY, Epoch(1)), world(target))
     assert not isinstance(closed, TargetClosed)
     assert "transactions of app did not end in time" in closed.evidence.sentence
     assert (await session.run("select 1", timeout_s=5)).ok
-    assert isinstance(await led(way), Redirected)
+    assert isinstance(await led(target), Redirected)
     assert (await session.run("select 1", timeout_s=5)).look.outcome is not Outcome.OK
 
 
-async def test_a_database_that_somebody_has_disabled_is_named(pooled):
-    way = pooled()
-    await console(way, "DISABLE app")
-    assert "disabled: app" in (await seen(way)).sentence
+async def test_disabled_database_is_reported(pooled):
+    target = pooled()
+    await console(target, "DISABLE app")
+    assert "disabled: app" in (await probe_target(target)).sentence
 
 
-async def test_a_file_that_will_not_be_written_is_told_before_it_is_needed(pooled):
-    way = pooled()
-    write_by_hand(Path(way.config.file))
-    report = await seen(way)
+async def test_file_not_managed_by_failoverd_is_reported_before_a_failover(pooled):
+    target = pooled()
+    write_by_hand(Path(target.config.file))
+    report = await probe_target(target)
     assert not report.look.ok
     assert "was not written by failoverd" in report.sentence
 

@@ -1,4 +1,4 @@
-"""A promotion that a reader, a pause or a lack of rights would hold up."""
+"""Promotion while a query or a replay pause blocks recovery, using an unprivileged role."""
 
 from __future__ import annotations
 
@@ -30,44 +30,44 @@ PAUSED = "pg4"
 
 
 @pytest.fixture(scope="module")
-def dying(grounds):
-    """A primary that has died; each standby of it is held up by something else."""
+def blocked_standbys(grounds):
+    """Provide a crashed primary and standbys whose replay is blocked in different ways."""
     ground = grounds(servers.binaries_by_major()[0])
-    with servers.cluster(ground, *READERS, PAUSED) as them, contextlib.ExitStack() as ends:
-        pg1 = them.pg1
+    with servers.cluster(ground, *READERS, PAUSED) as cluster, contextlib.ExitStack() as cleanup:
+        pg1 = cluster.pg1
         postgres.sql(pg1, "create table t as select generate_series(1, 1000) as n;")
         postgres.sql(pg1, "create role watcher login; grant pg_monitor to watcher;")
         postgres.sql(pg1, "grant select on t to watcher;")
         postgres.sql(pg1, "grant execute on function pg_promote(boolean, integer) to watcher;")
-        for standby in them.standbys.values():
-            has(standby, flushed(pg1), "replay")
+        for standby in cluster.standbys.values():
+            wait_for_lsn(standby, flushed(pg1), "replay")
         sessions = {}
         for name, role in READERS.items():
-            postgres.sql(them[name], "alter system set max_standby_streaming_delay = -1;")
-            postgres.sql(them[name], "select pg_reload_conf();")
-            sessions[name] = reads_for_long(them[name], role)
-            ends.callback(sessions[name].wait, 30)
-            ends.callback(sessions[name].kill)
-        conflicts(pg1, [them[name] for name in READERS])
-        postgres.sql(them[PAUSED], "select pg_wal_replay_pause();")
+            postgres.sql(cluster[name], "alter system set max_standby_streaming_delay = -1;")
+            postgres.sql(cluster[name], "select pg_reload_conf();")
+            sessions[name] = start_long_query(cluster[name], role)
+            cleanup.callback(sessions[name].wait, 30)
+            cleanup.callback(sessions[name].kill)
+        cause_recovery_conflict(pg1, [cluster[name] for name in READERS])
+        postgres.sql(cluster[PAUSED], "select pg_wal_replay_pause();")
         postgres.sql(pg1, "create table while_paused as select generate_series(1, 1000) as n;")
-        has(them[PAUSED], flushed(pg1), "receive")
+        wait_for_lsn(cluster[PAUSED], flushed(pg1), "receive")
         postgres.kill(pg1)
-        yield them, sessions
+        yield cluster, sessions
 
 
 def flushed(primary):
     return postgres.sql(primary, "select pg_current_wal_flush_lsn();")
 
 
-def has(standby, end, what):
-    there = f"select pg_last_wal_{what}_lsn() >= '{end}';"
+def wait_for_lsn(standby, end, what):
+    query = f"select pg_last_wal_{what}_lsn() >= '{end}';"
     servers.wait_until(
-        lambda: postgres.sql(standby, there) == "t", f"{standby.name} to {what} what there is"
+        lambda: postgres.sql(standby, query) == "t", f"{standby.name} to {what} what there is"
     )
 
 
-def asked(node, world):
+def promote_effect(node, world):
     proof = FenceProof(
         ProofKind.STOPPED, PG1, EPOCH, world.monotonic(), ControlState.IN_PRODUCTION, None,
         Evidence("it was killed"),
@@ -75,8 +75,8 @@ def asked(node, world):
     return Promote(NodeName(node), proof, Lsn(0), EPOCH)
 
 
-def reads_for_long(server, role):
-    """One session that holds a snapshot, and answers to nobody."""
+def start_long_query(server, role):
+    """Start a session that holds a snapshot for ten minutes."""
     psql = server.binaries.directory / "psql"
     command = [psql, "-X", "-q", "-h", "127.0.0.1", "-p", str(server.port), "-U", role]
     held = "begin isolation level repeatable read; select count(*) from t; select pg_sleep(600);"
@@ -91,8 +91,8 @@ def reads_for_long(server, role):
     return reader
 
 
-def conflicts(pg1, standbys):
-    """Replay waits for the reader, and for ever."""
+def cause_recovery_conflict(pg1, standbys):
+    """Make replay on the standbys wait indefinitely for the long query."""
     postgres.sql(pg1, "delete from t;")
     postgres.sql(pg1, "vacuum t;")
     waits = "select wait_event from pg_stat_activity where backend_type = 'startup';"
@@ -103,26 +103,26 @@ def conflicts(pg1, standbys):
         )
 
 
-async def promoted(them, name):
-    assert (await servers.ask_about(them[name]).act("freeze")).done
-    world = world_of(them[name], them.pg1, role="watcher")
-    done = await perform(asked(name, world), world)
-    assert isinstance(done, Promoted), done
-    assert not servers.in_recovery(them[name])
-    return done
+async def promote(cluster, name):
+    assert (await servers.ask_about(cluster[name]).act("freeze")).done
+    world = world_of(cluster[name], cluster.pg1, role="watcher")
+    result = await perform(promote_effect(name, world), world)
+    assert isinstance(result, Promoted), result
+    assert not servers.in_recovery(cluster[name])
+    return result
 
 
 @pytest.mark.parametrize("name", READERS, ids=["its own", "a superuser's"])
-async def test_a_reader_that_holds_replay_up_is_terminated_and_named(dying, name):
-    them, sessions = dying
-    done = await promoted(them, name)
+async def test_query_blocking_replay_is_terminated_and_reported(blocked_standbys, name):
+    cluster, sessions = blocked_standbys
+    result = await promote(cluster, name)
     assert sessions[name].wait(30) != 0
-    told = " ".join(f"{run.command} {run.output}" for run in done.evidence.runs)
-    assert f"({READERS[name]}, psql, for" in told
+    transcript = " ".join(f"{run.command} {run.output}" for run in result.evidence.runs)
+    assert f"({READERS[name]}, psql, for" in transcript
 
 
 @pytest.mark.long
-async def test_a_users_pause_is_ended_by_the_promotion_and_nothing_is_missing(dying):
-    them, _ = dying
-    await promoted(them, PAUSED)
-    assert postgres.sql(them[PAUSED], "select count(*) from while_paused;") == "1000"
+async def test_promotion_ends_a_replay_pause_without_losing_rows(blocked_standbys):
+    cluster, _ = blocked_standbys
+    await promote(cluster, PAUSED)
+    assert postgres.sql(cluster[PAUSED], "select count(*) from while_paused;") == "1000"

@@ -1,4 +1,4 @@
-"""WAL of a dead primary in its standby: all of it, at once, or nothing under its real name."""
+"""Copying a dead primary's WAL to a standby. Incomplete data never gets a segment's name."""
 
 import itertools
 import shutil
@@ -28,64 +28,67 @@ from tests.cluster.harness.salvaging import (
 )
 
 
-async def carried(s: Scene, megabytes: float) -> Salvaged:
-    return await taken_over(s.lag(megabytes))
+async def lag_and_salvage(s: Scene, megabytes: float) -> Salvaged:
+    return await salvage_and_promote(s.lag(megabytes))
 
 
-async def taken_over(s: Scene) -> Salvaged:
+async def salvage_and_promote(s: Scene) -> Salvaged:
     position = await s.freeze()
     assert rows(s.standby) < s.wanted
-    found = await s.salvage(position)
-    assert isinstance(found, Salvaged), found.evidence.sentence
-    nothing_lost(s, found)
-    return found
+    result = await s.salvage(position)
+    assert isinstance(result, Salvaged), result.evidence.sentence
+    assert_nothing_lost(s, result)
+    return result
 
 
-def nothing_lost(s: Scene, found: Salvaged) -> None:
-    """Every row is there, and the new timeline begins where the old primary's WAL ended."""
+def assert_nothing_lost(s: Scene, result: Salvaged) -> None:
+    """Promote, then check the row count and that the timeline forks at the end of the old WAL."""
     assert s.promoted() == s.wanted
-    assert s.switch_point() == found.end.end
+    assert s.switch_point() == result.end.end
 
 
 LAGS = {
     "archived": 40, "blind": 40, "whole": 40, "resumed": 40, "cut": 3, "wrong": 3, "packed": 3,
     "unpacked": 3, "unsent": 3, "before": 3, "page": 0.4, "free": 0.4, "late": 0, "ahead": 0,
 }  # fmt: skip
-"""A standby for each case, and what it lacks: megabytes, growing from the last to the first."""
+"""One standby per test, with its lag in megabytes, in descending order."""
 
 
 @pytest.fixture(scope="module")
 def dead(grounds):
-    """One primary that has died; none of the cases changes what is left of it."""
+    """Provide a crashed primary with lagging standbys. Tests must leave the primary unchanged."""
     ground = grounds(servers.binaries_by_major()[0])
     with (
-        servers.cluster(ground, *LAGS, autovacuum="off", **servers.RETRIES_SOON) as them,
+        servers.cluster(ground, *LAGS, autovacuum="off", **servers.RETRIES_SOON) as cluster,
         servers.short_directory() as archive,
     ):
-        write(them.pg1)
-        for standby in them.standbys.values():
-            has_all(them.pg1, standby)
+        write(cluster.pg1)
+        for standby in cluster.standbys.values():
+            wait_until_caught_up(cluster.pg1, standby)
         steps = sorted(set(LAGS.values()), reverse=True)
         for lag, less in itertools.pairwise(steps):
             if lag == LAGS["page"]:
-                to_the_middle_of_a_segment(them)
+                to_the_middle_of_a_segment(cluster)
             for name in (name for name in LAGS if LAGS[name] == lag):
-                hold_back(them[name])
-            write(them.pg1, lag - less)
+                hold_back(cluster[name])
+            write(cluster.pg1, lag - less)
             if lag == LAGS["archived"]:
-                lives_on(archive, them["archived"], them.pg1)
+                make_archive_only(archive, cluster["archived"], cluster.pg1)
         for name in ("late", "ahead"):
-            has_all(them.pg1, them[name])
-        wanted = Scene(them.pg1, them["late"]).crash().wanted
-        yield {name: Scene(them.pg1, them[name], (them["ahead"],), wanted=wanted) for name in LAGS}
+            wait_until_caught_up(cluster.pg1, cluster[name])
+        wanted = Scene(cluster.pg1, cluster["late"]).crash().wanted
+        yield {
+            name: Scene(cluster.pg1, cluster[name], (cluster["ahead"],), wanted=wanted)
+            for name in LAGS
+        }
 
 
-def has_all(primary, standby):
+def wait_until_caught_up(primary, standby):
     servers.wait_until(lambda: received(standby) >= flushed(primary), "it has all")
 
 
-def lives_on(archive, standby, primary):
-    """It has no segment of its own any more, and from there those that it had."""
+def make_archive_only(archive, standby, primary):
+    """Move the standby's WAL segments to an archive that it reads with restore_command."""
     archive.chmod(0o777)
     oldest = control(standby, "Latest checkpoint's REDO WAL file")
     latest = f"{1:08X}{0:08X}{received(standby).bytes // (16 * MEGABYTE):08X}"
@@ -102,58 +105,58 @@ def lives_on(archive, standby, primary):
 
 
 def segments(server):
-    found = sorted((server.data_dir / "pg_wal").iterdir())
-    return [file for file in found if len(file.name) == 24]
+    files = sorted((server.data_dir / "pg_wal").iterdir())
+    return [file for file in files if len(file.name) == 24]
 
 
-def to_the_middle_of_a_segment(them):
-    while not 1 < flushed(them.pg1).bytes / MEGABYTE % 16 < 14:
-        write(them.pg1, 1)
-    has_all(them.pg1, them["page"])
+def to_the_middle_of_a_segment(cluster):
+    while not 1 < flushed(cluster.pg1).bytes / MEGABYTE % 16 < 14:
+        write(cluster.pg1, 1)
+    wait_until_caught_up(cluster.pg1, cluster["page"])
 
 
 @pytest.mark.long
-async def test_a_standby_in_the_middle_of_the_same_segment_gets_the_pages_it_lacks(dead):
+async def test_standby_in_the_same_segment_gets_only_the_missing_pages(dead):
     segment = received(dead["page"].standby).bytes // (16 * MEGABYTE)
-    found = await taken_over(dead["page"])
-    assert found.end.end.bytes // (16 * MEGABYTE) == segment
-    assert found.carried_bytes < 1024 * 1024
-    assert "copied from pg1" in found.evidence.sentence
+    result = await salvage_and_promote(dead["page"])
+    assert result.end.end.bytes // (16 * MEGABYTE) == segment
+    assert result.carried_bytes < 1024 * 1024
+    assert "copied from pg1" in result.evidence.sentence
 
 
 @pytest.mark.long
-async def test_what_is_more_goes_segment_by_segment_and_is_told_of(dead):
+async def test_large_lag_is_copied_by_segment_and_complete_segments_are_marked_done(dead):
     s = dead["whole"]
     with servers.history_of_a_test_server(s.standby):
         position = await s.freeze()
-        found = await s.salvage(position)
-    assert isinstance(found, Salvaged), found.evidence.sentence
-    assert found.carried_bytes > 40 * 1024 * 1024
+        result = await s.salvage(position)
+    assert isinstance(result, Salvaged), result.evidence.sentence
+    assert result.carried_bytes > 40 * 1024 * 1024
     status = s.standby.data_dir / "pg_wal" / "archive_status"
-    first, last = (at.bytes // (16 * MEGABYTE) for at in (position, found.end.end))
+    first, last = (at.bytes // (16 * MEGABYTE) for at in (position, result.end.end))
     whole = {f"{1:08X}{0:08X}{number:08X}" for number in range(first, last)}
     assert {name for name in whole if (status / f"{name}.done").exists()} == whole
     assert not (status / f"{1:08X}{0:08X}{last:08X}.done").exists(), "it goes on"
-    nothing_lost(s, found)
+    assert_nothing_lost(s, result)
 
 
-async def test_wal_goes_compressed_by_a_program_that_both_hosts_have(dead):
+async def test_wal_is_compressed_with_a_program_that_both_hosts_have(dead):
     s = dead["packed"]
-    s.hosts["packed"] = to = Spoilt(local("packed"), packers="gzip")
-    found = await taken_over(s)
-    assert 1024 < to.passed < found.carried_bytes / 4
+    s.hosts["packed"] = host = Spoilt(local("packed"), packers="gzip")
+    result = await salvage_and_promote(s)
+    assert 1024 < host.passed < result.carried_bytes / 4
 
 
 @pytest.mark.long
-async def test_it_goes_as_it_is_where_such_a_program_does_not_work(dead):
+async def test_wal_is_sent_uncompressed_without_a_common_compression_program(dead):
     s = dead["unpacked"]
     s.hosts = {name: Spoilt(local(name), packers="none") for name in ("pg1", "unpacked")}
-    found = await taken_over(s)
-    assert s.hosts["unpacked"].passed > found.carried_bytes
+    result = await salvage_and_promote(s)
+    assert s.hosts["unpacked"].passed > result.carried_bytes
 
 
 @pytest.mark.long
-async def test_it_goes_as_it_is_where_the_old_primary_can_not_compress_after_all(dead, monkeypatch):
+async def test_wal_is_sent_uncompressed_if_compression_fails_on_the_old_primary(dead, monkeypatch):
     s = dead["unsent"]
     s.hosts = {name: Spoilt(local(name), packers="gzip") for name in ("pg1", "unsent")}
     text = b"gzip -1 -c"
@@ -161,83 +164,83 @@ async def test_it_goes_as_it_is_where_the_old_primary_can_not_compress_after_all
     monkeypatch.setattr(
         transport, "program", lambda sent: program(sent).replace(text, b"cannot_load_its_library")
     )
-    found = await taken_over(s)
-    assert s.hosts["unsent"].passed > found.carried_bytes
+    result = await salvage_and_promote(s)
+    assert s.hosts["unsent"].passed > result.carried_bytes
 
 
 @pytest.mark.long
-async def test_hosts_with_the_program_of_the_release_before_are_brought_from_and_to(dead):
+async def test_salvage_works_with_the_previous_release_of_the_host_program(dead):
     s = dead["before"]
-    s.hosts = {each.name: of_release_before(each) for each in (s.primary, s.standby)}
-    await taken_over(s)
+    s.hosts = {server.name: of_release_before(server) for server in (s.primary, s.standby)}
+    await salvage_and_promote(s)
 
 
-async def test_nothing_is_carried_where_nothing_is_missing(dead):
+async def test_nothing_is_copied_if_the_standby_has_all_wal(dead):
     s = dead["late"]
     position = await s.freeze()
-    found = await s.salvage(position)
-    assert isinstance(found, Salvaged)
-    assert (found.carried_bytes == 0) is (position >= found.end.end)
+    result = await s.salvage(position)
+    assert isinstance(result, Salvaged)
+    assert (result.carried_bytes == 0) is (position >= result.end.end)
     assert s.promoted() == s.wanted
 
 
-async def test_a_standby_that_is_not_frozen_by_this_epoch_takes_nothing(dead):
+async def test_standby_frozen_for_another_epoch_accepts_no_wal(dead):
     s = dead["free"]
     position = await s.freeze()
     before = sorted((s.standby.data_dir / "pg_wal").iterdir())
-    found = await s.salvage(position, epoch=8)
-    assert isinstance(found, NotSalvaged)
-    assert "not frozen for epoch 8" in found.evidence.sentence
-    assert found.end is not None, "what is lost is known all the same"
+    result = await s.salvage(position, epoch=8)
+    assert isinstance(result, NotSalvaged)
+    assert "not frozen for epoch 8" in result.evidence.sentence
+    assert result.end is not None, "what is lost is known all the same"
     assert sorted((s.standby.data_dir / "pg_wal").iterdir()) == before
 
 
-# Whatever the server is like.
+# Different server configurations and WAL positions.
 
 
 @pytest.mark.parametrize("megabytes", [1, pytest.param(64, marks=pytest.mark.campaign)])
-async def test_segments_of_another_size(ground, room, running, megabytes):
+async def test_salvage_with_non_default_segment_size(ground, room, running, megabytes):
     s = scene(with_segments_of(megabytes, ground, room), room, running)
-    found = await carried(s, 3)
-    assert found.carried_bytes > 3 * 1024 * 1024
+    result = await lag_and_salvage(s, 3)
+    assert result.carried_bytes > 3 * 1024 * 1024
 
 
 @pytest.mark.campaign
-async def test_compressed_wal_is_carried_as_well(ground, room, running):
+async def test_salvage_with_wal_compression(ground, room, running):
     s = scene(ground, room, running, wal_compression="on")
-    await carried(s, 5)
+    await lag_and_salvage(s, 5)
 
 
 @pytest.mark.campaign
-async def test_a_segment_that_ends_with_the_last_record(ground, room, running):
-    """After a switch of segments there is nothing behind the end, be it old or empty."""
+async def test_salvage_across_a_segment_switch(ground, room, running):
+    """After pg_switch_wal, the rest of the segment holds no records, only old data or zeros."""
     s = scene(ground, room, running)
     hold_back(s.standby)
     write(s.primary)
     postgres.sql(s.primary, "select pg_switch_wal();")
     write(s.primary)
     s.crash()
-    found = await s.salvage(await s.freeze())
-    assert isinstance(found, Salvaged), found.evidence.sentence
-    nothing_lost(s, found)
+    result = await s.salvage(await s.freeze())
+    assert isinstance(result, Salvaged), result.evidence.sentence
+    assert_nothing_lost(s, result)
 
 
-async def test_wal_that_ends_at_the_end_of_a_page(ground, room, running):
+async def test_salvage_of_wal_that_ends_on_a_page_boundary(ground, room, running):
     s = scene(ground, room, running)
     hold_back(s.standby)
     write(s.primary)
-    s.wanted = rows(s.primary)  # whose pages are written to by whoever reads them first
+    s.wanted = rows(s.primary)  # count now, because the first read of a page writes to it
     servers.silence(s.primary)
     end_at_page(s.primary)
     postgres.kill(s.primary)
-    found = await s.salvage(await s.freeze())
-    assert isinstance(found, Salvaged), found.evidence.sentence
-    assert found.end.end.bytes % 8192 == 0
-    nothing_lost(s, found)
+    result = await s.salvage(await s.freeze())
+    assert isinstance(result, Salvaged), result.evidence.sentence
+    assert result.end.end.bytes % 8192 == 0
+    assert_nothing_lost(s, result)
 
 
 def end_at_page(server):
-    """A commit whose last byte is the last of a page."""
+    """Commit so that the WAL ends exactly on a page boundary."""
     for _ in range(40):
         before = flushed(server).bytes
         postgres.sql(server, message(1000))
@@ -255,33 +258,33 @@ def message(size):
 
 
 @pytest.mark.campaign
-async def test_recycled_segments_of_the_standby_keep_their_old_content(ground, room, running):
+async def test_salvage_into_recycled_segments_with_old_content(ground, room, running):
     s = scene(ground, room, running, min_wal_size="96MB", max_wal_size="96MB", wal_keep_size="96MB")
     for _ in range(3):
         write(s.primary, 20)
         postgres.sql(s.primary, "checkpoint;")
         servers.wait_until(lambda: received(s.standby) >= flushed(s.primary), "it has all")
         postgres.sql(s.standby, "checkpoint;")
-    await carried(s, 30)
+    await lag_and_salvage(s, 30)
 
 
 @pytest.mark.campaign
-async def test_tables_in_a_tablespace_of_their_own(ground, room, running):
+async def test_salvage_with_a_table_in_another_tablespace(ground, room, running):
     s = scene(ground, room, running, allow_in_place_tablespaces="on")
     postgres.sql(
         s.primary, "set allow_in_place_tablespaces = on; create tablespace far location '';"
     )
     postgres.sql(s.primary, "alter table t set tablespace far;")
-    await carried(s, 3)
+    await lag_and_salvage(s, 3)
 
 
 @pytest.mark.long
-async def test_a_standby_that_lives_on_an_archive_alone(dead):
-    await taken_over(dead["archived"])
+async def test_salvage_to_a_standby_that_only_reads_an_archive(dead):
+    await salvage_and_promote(dead["archived"])
 
 
 @pytest.mark.long
-async def test_a_primary_on_a_later_timeline_that_began_in_this_segment(ground, room, running):
+async def test_salvage_on_a_timeline_that_began_in_the_current_segment(ground, room, running):
     s = scene(ground, room, running, "pg2", "pg3")
     third = s.others[0]
     first = s.primary
@@ -298,11 +301,11 @@ async def test_a_primary_on_a_later_timeline_that_began_in_this_segment(ground, 
     later = Scene(s.standby, third, timeline=2)
     write(later.primary)
     servers.wait_until(lambda: received(third) >= flushed(later.primary), "pg3 follows")
-    await carried(later, 0.4)
+    await lag_and_salvage(later, 0.4)
 
 
 @pytest.mark.long
-async def test_without_the_primarys_disk_the_most_advanced_standby_is_read(dead):
+async def test_most_advanced_standby_is_the_source_if_the_primary_disk_is_unreadable(dead):
     s = dead["blind"]
     wal = s.primary.data_dir / "pg_wal"
     await s.freeze(s.others[0])
@@ -312,14 +315,14 @@ async def test_without_the_primarys_disk_the_most_advanced_standby_is_read(dead)
         unreadable = await s.salvage(position)
         assert isinstance(unreadable, NotSalvaged)
         assert unreadable.end is None
-        found = await s.salvage(position, s.others[0])
+        result = await s.salvage(position, s.others[0])
     finally:
         wal.with_name("unreadable").rename(wal)
-    assert isinstance(found, Salvaged), found.evidence.sentence
-    nothing_lost(s, found)
+    assert isinstance(result, Salvaged), result.evidence.sentence
+    assert_nothing_lost(s, result)
 
 
-# When it fails in the middle.
+# Failures during the transfer.
 
 
 def cut_off_after(count):
@@ -350,47 +353,47 @@ async def one_bit_wrong(blocks):
     ],
     ids=["cut off", "one bit wrong"],
 )
-async def test_what_does_not_arrive_whole_leaves_the_standby_as_it_was(dead, name, spoil, why):
+async def test_truncated_or_corrupt_transfer_leaves_the_standby_unchanged(dead, name, spoil, why):
     s = dead[name]
     position = await s.freeze()
     before = whole_segments(s.standby)
     s.hosts[name] = Spoilt(local(name), spoil)
-    found = await s.salvage(position)
-    assert isinstance(found, NotSalvaged)
-    assert why in found.evidence.sentence
-    assert found.may_retry
-    assert found.end is not None, "the loss is known"
+    result = await s.salvage(position)
+    assert isinstance(result, NotSalvaged)
+    assert why in result.evidence.sentence
+    assert result.may_retry
+    assert result.end is not None, "the loss is known"
     assert whole_segments(s.standby) == before
     del s.hosts[name]
-    found = await s.salvage(position)
-    assert isinstance(found, Salvaged), found.evidence.sentence
-    nothing_lost(s, found)
+    result = await s.salvage(position)
+    assert isinstance(result, Salvaged), result.evidence.sentence
+    assert_nothing_lost(s, result)
 
 
-async def test_whoever_comes_after_a_cut_goes_on_behind_what_has_arrived(dead):
+async def test_retry_after_interruption_resumes_after_the_received_wal(dead):
     s = dead["resumed"]
     position = await s.freeze()
     s.hosts["resumed"] = Spoilt(local("resumed"), cut_off_after(2 * MEGABYTE))
     cut = await s.salvage(position)
     assert isinstance(cut, NotSalvaged)
     del s.hosts["resumed"]
-    found = await s.salvage(position)
-    assert isinstance(found, Salvaged), found.evidence.sentence
-    assert found.carried_bytes < found.end.end - position - 1024 * 1024
-    nothing_lost(s, found)
+    result = await s.salvage(position)
+    assert isinstance(result, Salvaged), result.evidence.sentence
+    assert result.carried_bytes < result.end.end - position - 1024 * 1024
+    assert_nothing_lost(s, result)
 
 
 @pytest.mark.campaign
-async def test_no_more_time_is_taken_than_it_may_take(ground, room, running):
+async def test_slow_salvage_stops_at_its_time_limit(ground, room, running):
     s = scene(ground, room, running)
     s.lag(40)
     s.limits = replace(s.limits, salvage_s=2.0, salvage_bytes_s=4 * 1024 * 1024)
     position = await s.freeze()
     began = servers.monotonic()
-    found = await s.salvage(position)
-    assert isinstance(found, NotSalvaged)
+    result = await s.salvage(position)
+    assert isinstance(result, NotSalvaged)
     assert servers.monotonic() - began < 30
-    assert found.end is not None
+    assert result.end is not None
 
 
 def whole_segments(server):
@@ -401,8 +404,8 @@ def whole_segments(server):
     }
 
 
-def has_replayed_and_removed(standby, position):
-    """As a restartpoint does while gigabytes come, since the standby replays them meanwhile."""
+def wait_until_segment_removed(standby, position):
+    """Force restartpoints until the segment is removed, as happens during a long salvage."""
     name = f"{1:08X}{0:08X}{position.bytes // MEGABYTE:08X}"
 
     def removed():
@@ -413,7 +416,7 @@ def has_replayed_and_removed(standby, position):
 
 
 @pytest.mark.long
-async def test_what_a_standby_has_replayed_and_removed_meanwhile_is_not_missed(
+async def test_retry_skips_segments_that_the_standby_has_replayed_and_removed(
     ground, room, running
 ):
     s = scene(with_segments_of(1, ground, room), room, running, wal_keep_size="64MB")
@@ -425,9 +428,9 @@ async def test_what_a_standby_has_replayed_and_removed_meanwhile_is_not_missed(
     position = await s.crash().freeze()
     s.hosts["pg2"] = Spoilt(local("pg2"), cut_off_after(MEGABYTE))
     assert isinstance(await s.salvage(position), NotSalvaged)
-    has_replayed_and_removed(s.standby, position)
+    wait_until_segment_removed(s.standby, position)
     del s.hosts["pg2"]
-    found = await s.salvage(position)
-    assert isinstance(found, Salvaged), found.evidence.sentence
-    assert found.carried_bytes < found.end.end - position - 3 * MEGABYTE
-    nothing_lost(s, found)
+    result = await s.salvage(position)
+    assert isinstance(result, Salvaged), result.evidence.sentence
+    assert result.carried_bytes < result.end.end - position - 3 * MEGABYTE
+    assert_nothing_lost(s, result)

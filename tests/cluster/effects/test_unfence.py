@@ -1,4 +1,4 @@
-"""Of an old primary that cannot take writes it is said at once: nobody waits for a promotion."""
+"""Unfence fails quickly if the old primary cannot accept writes, without awaiting promotion."""
 
 from __future__ import annotations
 
@@ -16,38 +16,38 @@ from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
 from tests.cluster.harness.worlds import world_of
 
-BACK = Unfence(NodeName("pg1"), Epoch(7))
+UNFENCE = Unfence(NodeName("pg1"), Epoch(7))
 
 
-async def test_what_outlived_its_postmaster_is_not_waited_for(primary, standby):
+async def test_unfence_fails_quickly_if_only_orphaned_backends_remain(primary, standby):
     world = world_of(primary, standby)
     client = servers.keeps_committing(primary)
     try:
         os.kill(postgres.postmaster_pid(primary), signal.SIGKILL)
         servers.wait_until(lambda: len(postgres.processes(primary)) == 1, "one orphan alone")
         began = time.monotonic()
-        answer = await perform(BACK, world)
-        took = time.monotonic() - began
+        answer = await perform(UNFENCE, world)
+        elapsed_s = time.monotonic() - began
     finally:
         client.kill()
         client.communicate()
     assert isinstance(answer, EffectFailed)
     assert answer.reason == "not_started"
     assert "processes of an earlier one do" in answer.evidence.sentence
-    assert took < world.limits.promote_s / 2
+    assert elapsed_s < world.limits.promote_s / 2
 
 
 @pytest.mark.long
-async def test_a_postmaster_that_was_stopped_by_a_signal_is_not_waited_for(primary, standby):
+async def test_unfence_fails_quickly_if_the_postmaster_is_suspended(primary, standby):
     world = world_of(primary, standby)
     postmaster = postgres.postmaster_pid(primary)
     os.kill(postmaster, signal.SIGSTOP)
     try:
         began = time.monotonic()
-        answer = await perform(BACK, world)
-        took = time.monotonic() - began
+        answer = await perform(UNFENCE, world)
+        elapsed_s = time.monotonic() - began
     finally:
         os.kill(postmaster, signal.SIGCONT)
     assert isinstance(answer, EffectFailed)
     assert answer.evidence.sentence.endswith(f"kill -CONT {postmaster}")
-    assert took < world.limits.promote_s / 2
+    assert elapsed_s < world.limits.promote_s / 2

@@ -1,4 +1,4 @@
-"""The pair of the demo, in a place of its own, with a configuration for a daemon beside it."""
+"""Run the demo's primary and standby in a temporary directory, optionally with a daemon."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.waiting import wait_until
 
 @contextlib.contextmanager
 def demo_pair() -> Iterator[tuple[Path, pairs.Pair, Path, int]]:
-    """The place, the pair, the configuration, and the port that it listens on."""
+    """Yield the directory, the pair, a daemon configuration file and the daemon's HTTP port."""
     with running_pair() as (place, pair):
         (port,) = postgres.free_ports(1)
         yield place, pair, pairs.write_configuration(pair, port), port
@@ -26,18 +26,18 @@ def demo_pair() -> Iterator[tuple[Path, pairs.Pair, Path, int]]:
 
 @contextlib.contextmanager
 def running_pair() -> Iterator[tuple[Path, pairs.Pair]]:
-    """The place and the pair."""
+    """Yield the directory and the running pair."""
     with contextlib.ExitStack() as stack:
-        # Short: the path of a Unix socket may have no more than 107 bytes.
+        # Keep the path short: a Unix socket path is limited to 107 bytes.
         place = Path(tempfile.mkdtemp(prefix="failoverd-", dir="/tmp"))
         stack.callback(shutil.rmtree, place, ignore_errors=True)
         place.chmod(0o755)
         pair = pairs.lay_out(place, binaries_by_major()[0])
         if become := as_another_user():
-            for theirs in (pair.passfile, *(server.directory for server in pair.servers)):
-                give_away(theirs)
-            one, two = (replace(server, become=become) for server in pair.servers)
-            pair = replace(pair, servers=(one, two))
+            for path in (pair.passfile, *(server.directory for server in pair.servers)):
+                give_away(path)
+            first, second = (replace(server, become=become) for server in pair.servers)
+            pair = replace(pair, servers=(first, second))
         stack.callback(pairs.take_down, pair)
         pairs.bring_up(pair)
         yield place, pair
@@ -45,7 +45,7 @@ def running_pair() -> Iterator[tuple[Path, pairs.Pair]]:
 
 @contextlib.contextmanager
 def demo_daemon() -> Iterator[tuple[watched.Daemon, pairs.Pair, Path]]:
-    """One that runs on such a pair, by that configuration, and is ready to fail it over."""
+    """Yield a daemon that is ready to fail over, with its pair and configuration file."""
     with demo_pair() as (place, pair, config, port):
         daemon = watched.start(config, port, place / "daemon.log")
         try:

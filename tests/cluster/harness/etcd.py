@@ -1,4 +1,4 @@
-"""A real etcd of one member on this machine."""
+"""Run a real single-member etcd on this machine."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ from tests.support.waiting import in_vain, wait_until
 
 
 def at(*urls: str, **more: object) -> Leadership:
-    """How these members are reached."""
+    """Return the leadership configuration for these etcd endpoints."""
     return Leadership.model_validate({"kind": "etcd", "endpoints": list(urls), **more})
 
 
 class Store:
-    """One member."""
+    """A running etcd member."""
 
     def __init__(self, directory: Path, *more: str, scheme: str = "http") -> None:
         client, peer = free_ports(2)
         self.url = f"{scheme}://127.0.0.1:{client}"
         peers = f"http://127.0.0.1:{peer}"
-        words = [
+        command = [
             "etcd", "--data-dir", str(directory / "etcd"), "--listen-client-urls", self.url,
             "--advertise-client-urls", self.url, "--listen-peer-urls", peers,
             "--initial-advertise-peer-urls", peers, "--initial-cluster", f"default={peers}",
             "--logger", "zap", "--log-level", "error", "--bcrypt-cost", "4", *more,
         ]  # fmt: skip
         with (directory / "etcd.log").open("ab") as log:
-            self.process = subprocess.Popen(words, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
     def wait(self) -> None:
-        """Until it takes writes."""
+        """Wait until etcd answers requests."""
         client = EtcdClient(
             at(
                 self.url,
@@ -50,14 +50,16 @@ class Store:
         asyncio.run(answers())
 
     def pause(self) -> None:
-        """Every thread stands still on return."""
+        """Suspend etcd and wait until all its threads have stopped."""
         self.process.send_signal(signal.SIGSTOP)
         threads = Path(f"/proc/{self.process.pid}/task")
 
-        def stand_still() -> bool:
-            return all("\nState:\tT" in (one / "status").read_text() for one in threads.iterdir())
+        def all_stopped() -> bool:
+            return all(
+                "\nState:\tT" in (thread / "status").read_text() for thread in threads.iterdir()
+            )
 
-        wait_until(stand_still, 20, "every thread of etcd stands still")
+        wait_until(all_stopped, 20, "every thread of etcd stands still")
 
     def end(self) -> None:
         self.process.send_signal(signal.SIGCONT)

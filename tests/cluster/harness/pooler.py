@@ -1,4 +1,4 @@
-"""A PgBouncer of the distribution on loopback, in front of real servers."""
+"""Run the system's PgBouncer on loopback in front of real servers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PROGRAM = Path("/usr/sbin/pgbouncer")
 
 @contextlib.contextmanager
 def pgbouncer(place: Path, databases: str, *more: str, processes: int = 1) -> Iterator[int]:
-    """Its port; everybody may administer it. Several processes share that port."""
+    """Start PgBouncer and yield its port, which all `processes` share. It needs no password."""
     (port,) = postgres.free_ports(1)
     settings = [
         *("listen_addr = 127.0.0.1", f"listen_port = {port}", "auth_type = any"),
@@ -28,14 +28,14 @@ def pgbouncer(place: Path, databases: str, *more: str, processes: int = 1) -> It
     running = []
     try:
         for number in range(processes):
-            own = place / f"pooler-{number}"
-            own.mkdir(mode=0o777)
-            own.chmod(0o777)
-            text = [databases, "[pgbouncer]", *settings, f"unix_socket_dir = {own}"]
-            (own / "ini").write_text("\n".join([*text, f"logfile = {own}/log", ""]))
-            as_somebody = ["-u", "nobody"] if os.getuid() == 0 else []
-            running.append(subprocess.Popen([PROGRAM, "-q", *as_somebody, own / "ini"]))
-            wait_until((own / f".s.PGSQL.{port}").exists, 20, "PgBouncer listens")
+            directory = place / f"pooler-{number}"
+            directory.mkdir(mode=0o777)
+            directory.chmod(0o777)
+            text = [databases, "[pgbouncer]", *settings, f"unix_socket_dir = {directory}"]
+            (directory / "ini").write_text("\n".join([*text, f"logfile = {directory}/log", ""]))
+            user_option = ["-u", "nobody"] if os.getuid() == 0 else []
+            running.append(subprocess.Popen([PROGRAM, "-q", *user_option, directory / "ini"]))
+            wait_until((directory / f".s.PGSQL.{port}").exists, 20, "PgBouncer listens")
         socket.create_connection(("127.0.0.1", port), 5).close()
         yield port
     finally:

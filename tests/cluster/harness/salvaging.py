@@ -1,4 +1,4 @@
-"""A primary that died with WAL that its standby lacks, and a salvage between the two."""
+"""Helpers for salvage tests: a crashed primary has WAL that its standby lacks."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ MEGABYTE = 1024 * 1024
 
 
 def write(server: Server, megabytes: float = 0.2, table: str = "t") -> None:
-    """Committed and flushed when this returns; about so much WAL."""
+    """Commit and flush rows that generate about `megabytes` of WAL."""
     rows = max(1, int(megabytes * 6500))
     postgres.sql(
         server,
@@ -55,14 +55,14 @@ def flushed(server: Server) -> Lsn:
 
 
 def received(server: Server) -> Lsn:
-    said = postgres.sql(
+    output = postgres.sql(
         server, "select greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn());"
     )
-    return Lsn.parse(said)
+    return Lsn.parse(output)
 
 
 def hold_back(standby: Server) -> None:
-    """It receives no more, as with a network that is slow; its position stands."""
+    """Disconnect the standby from the primary, so that its receive position stops advancing."""
     postgres.sql(standby, "alter system set primary_conninfo = '';")
     postgres.sql(standby, "select pg_reload_conf();")
     receivers = "select count(*) from pg_stat_wal_receiver;"
@@ -79,10 +79,10 @@ class Scene:
     hosts: dict[str, Host] = field(default_factory=dict)
     progress: list[tuple[int, int]] = field(default_factory=list)
     wanted: int = 0
-    """Rows that were acknowledged."""
+    """The number of rows that the primary acknowledged before it crashed."""
 
     def lag(self, megabytes: float) -> Scene:
-        """The standby is held back, the primary writes on, and dies."""
+        """Disconnect the standby, write `megabytes` of WAL on the primary, then crash it."""
         hold_back(self.standby)
         write(self.primary, megabytes)
         return self.crash()
@@ -98,10 +98,10 @@ class Scene:
         return Lsn.parse(answer.field("position"))
 
     def world(self) -> EffectContext:
-        everybody = (self.primary, self.standby, *self.others)
+        all_servers = (self.primary, self.standby, *self.others)
         identifier = control(self.primary, "Database system identifier")
         return EffectContext(
-            nodes={NodeName(server.name): self._node(server) for server in everybody},
+            nodes={NodeName(server.name): self._node(server) for server in all_servers},
             memory=Memory(system_identifier=SystemIdentifier(identifier)),
             view=ClusterView({}),
             limits=self.limits,
@@ -130,12 +130,12 @@ class Scene:
             Timeline(self.timeline),
             Epoch(epoch),
         )
-        found = await perform(effect, self.world())
-        assert isinstance(found, (Salvaged, NotSalvaged, NotConfigured))
-        return found
+        result = await perform(effect, self.world())
+        assert isinstance(result, (Salvaged, NotSalvaged, NotConfigured))
+        return result
 
     def promoted(self) -> int:
-        """How many rows the standby has as a primary; its timeline began where the WAL ended."""
+        """Promote the standby and return its row count."""
         postgres.sql(self.standby, "select pg_promote();")
         servers.wait_until(lambda: not servers.in_recovery(self.standby), "it takes writes")
         return rows(self.standby)
@@ -148,26 +148,26 @@ class Scene:
 
 def control(server: Server, field_name: str) -> str:
     program = server.binaries.directory / "pg_controldata"
-    said = subprocess.run(
+    output = subprocess.run(
         [program, "-D", server.data_dir], capture_output=True, text=True, check=True, timeout=20,
         env=postgres.clean_environment(),
     ).stdout  # fmt: skip
-    return next(line for line in said.splitlines() if line.startswith(field_name)).split()[-1]
+    return next(line for line in output.splitlines() if line.startswith(field_name)).split()[-1]
 
 
 def scene(ground: Ground, room: Path, running, *standbys: str, **settings: str) -> Scene:
     primary = running(servers.start_primary(ground, room, autovacuum="off", **settings))
     write(primary)
     names = standbys or ("pg2",)
-    each = [
+    started = [
         running(servers.start_standby(ground, room, primary, name, **RETRIES_SOON))
         for name in names
     ]
-    return Scene(primary, each[0], tuple(each[1:]))
+    return Scene(primary, started[0], tuple(started[1:]))
 
 
 def with_segments_of(megabytes: int, like: Ground, place: Path) -> Ground:
-    """An empty cluster whose WAL segments have that size."""
+    """Create a cluster template with the given WAL segment size."""
     directory = place / f"segments-of-{megabytes}"
     directory.mkdir(mode=0o755)
     ground = Ground(like.binaries, like.become, directory / "template" / "data")
@@ -183,7 +183,7 @@ def local(name: str) -> LocalHost:
 
 
 def of_release_before(server: Server) -> LocalHost:
-    """As an sshd runs the file that release 0.1.0 has made for a key's only command."""
+    """Return a host that runs the host program of release 0.1.0 as an SSH forced command."""
     file, sshd = server.directory / "failoverd-host", server.directory / "sshd"
     file.write_bytes(host_program_before(ask_about(server).arguments))
     sshd.write_text(
@@ -191,8 +191,8 @@ def of_release_before(server: Server) -> LocalHost:
         "os.environ['SSH_ORIGINAL_COMMAND'] = shlex.join(sys.argv[1:])\n"
         f"os.execv('{file}', ['{file}'])\n"
     )
-    for each in (file, sshd):
-        each.chmod(0o755)
+    for path in (file, sshd):
+        path.chmod(0o755)
     return LocalHost(NodeName(server.name), monotonic, become=(str(sshd),))
 
 
@@ -206,13 +206,13 @@ async def as_it_is(blocks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
 
 @dataclass
 class Spoilt:
-    """A host on the way to which data is spoilt, or which has other programs than this one."""
+    """A host wrapper that corrupts the data sent to it or reports other compression programs."""
 
     host: LocalHost
     spoil: Spoil = as_it_is
     packers: str | None = None
     passed: int = 0
-    """Bytes that went there."""
+    """The number of bytes sent to the host."""
 
     async def call(
         self,

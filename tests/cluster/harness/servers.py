@@ -1,7 +1,7 @@
-"""Real servers for tests: one data directory a major version, copied for each test.
+"""Real PostgreSQL servers for tests, copied from one template per major version.
 
-`Server` and what can be done with one are failoverd.demo.postgres; here is what only tests
-need: trust on loopback, standbys of a server, and a host on which to ask about it.
+`Server` and its basic operations are in failoverd.demo.postgres. This module adds what only tests
+need: trust authentication on loopback, standbys, and a client for the host program.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from failoverd.transport.local import LocalHost
 TRUST = "host all all 127.0.0.1/32 trust\nhost replication all 127.0.0.1/32 trust\n"
 CALL_LIMIT_S = 30.0
 A_MINUTE_EACH = {"fast_seconds": "60", "immediate_seconds": "60"}
-"""What a stop gives SIGINT and SIGQUIT: who waits for them has not answered by the limit."""
+"""Stop timeouts longer than CALL_LIMIT_S: a stop that waits for either signal fails the call."""
 CLONED_AT_ONCE = 3
 
 
@@ -45,7 +45,10 @@ ENOUGH_BYTES = 4 << 30
 
 
 def fast_place() -> Path:
-    """In memory where there is room: no machine is cut off here, and a sync may take a second."""
+    """Return /dev/shm if it has room, else /tmp.
+
+    These tests need no durability, and an fsync on disk can take a second.
+    """
     with contextlib.suppress(OSError):
         if os.access(MEMORY, os.W_OK | os.X_OK) and shutil.disk_usage(MEMORY).free > ENOUGH_BYTES:
             return MEMORY
@@ -54,7 +57,7 @@ def fast_place() -> Path:
 
 @contextlib.contextmanager
 def short_directory(below: Path = Path("/tmp")) -> Iterator[Path]:
-    """Open to everybody, and short: Unix sockets are made in it."""
+    """Yield a world-readable temporary directory whose path is short enough for Unix sockets."""
     with tempfile.TemporaryDirectory(prefix="fo-", dir=below) as directory:
         path = Path(directory)
         path.chmod(0o755)
@@ -63,7 +66,7 @@ def short_directory(below: Path = Path("/tmp")) -> Iterator[Path]:
 
 @contextlib.contextmanager
 def history_of_a_test_server(standby: Server) -> Iterator[None]:
-    """As it comes from an archive: a server that was restored from it has left a new timeline."""
+    """Add the timeline history file that an unrelated restore would leave in a shared archive."""
     file = standby.data_dir / "pg_wal" / "00000002.history"
     file.write_text("1\t0/1000000\tno recovery target specified\n")
     file.chmod(0o644)
@@ -73,14 +76,14 @@ def history_of_a_test_server(standby: Server) -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class Ground:
-    """Binaries of one major version, how to run them, and an empty cluster to copy."""
+    """The binaries of one major version, the prefix to run them with, and an empty cluster."""
 
     binaries: Binaries
     become: tuple[str, ...]
     template: Path
 
     def server(self, name: str, place: Path, **settings: str) -> Server:
-        """Not started, and without data."""
+        """Describe a server that has no data directory yet and is not started."""
         (port,) = postgres.free_ports(1)
         home = place / name
         home.mkdir(mode=0o755)
@@ -91,16 +94,17 @@ class Ground:
 
 @functools.cache
 def as_another_user() -> tuple[str, ...]:
-    """Before what refuses to run as root.
+    """Return the command prefix for programs that refuse to run as root.
 
-    Not in a user namespace: a demo in one of its own, which a test beside this one runs, takes
-    these servers for its own user's then, and may not look into them.
+    The prefix switches user instead of entering a user namespace. Otherwise a demo running in its
+    own namespace in a parallel test would treat these servers as its user's, but lack permission to
+    inspect them.
     """
     return unprivileged.prefixes()[-1] if unprivileged.needed() else ()
 
 
 def give_away(path: Path) -> None:
-    """To the user that `as_another_user` runs things as."""
+    """Make the user that `as_another_user` switches to the owner of `path`."""
     user = unprivileged.another_user()
     os.chown(path, user.pw_uid, user.pw_gid)
 
@@ -115,16 +119,17 @@ def lay_ground(binaries: Binaries, place: Path) -> Ground:
 
 
 def start(server: Server, *, timeout_s: int = 30) -> None:
-    """Again, after it has been killed."""
+    """Start a server again, first waiting until a killed postmaster has been reaped."""
     gone = f"the end of {server.name}'s dead postmaster"
     postgres.wait_for(lambda: not _unreaped(server), gone)
     postgres.start(server, timeout_s=timeout_s)
 
 
 def _unreaped(server: Server) -> bool:
-    """A lock file names a postmaster that is dead, and counts as alive: some init are slow.
+    """Return whether a lock file names a zombie postmaster, which PostgreSQL treats as alive.
 
-    Source: src/backend/utils/init/miscinit.c (CreateLockFile asks by kill(pid, 0)).
+    Some init processes are slow to reap. CreateLockFile in src/backend/utils/init/miscinit.c checks
+    with kill(pid, 0).
     """
     locks = (server.data_dir / "postmaster.pid", server.socket_dir / f".s.PGSQL.{server.port}.lock")
     for lock in locks:
@@ -148,14 +153,14 @@ def start_primary(ground: Ground, place: Path, name: str = "pg1", **settings: st
 def start_standby(
     ground: Ground, place: Path, primary: Server, name: str = "pg2", **settings: str
 ) -> Server:
-    """Streaming when this returns."""
+    """Create a standby of `primary` and wait until it streams."""
     server = ground.server(name, place, **settings)
     follow(primary, server, place)
     return server
 
 
 def follow(primary: Server, server: Server, place: Path) -> None:
-    """Make a server without data a standby; streaming when this returns."""
+    """Clone `primary` into `server`, start it and wait until it streams."""
     passfile = place / "pgpass"
     passfile.touch(mode=0o600)
     postgres.clone(primary, server, user=postgres.SUPERUSER, passfile=passfile)
@@ -165,17 +170,17 @@ def follow(primary: Server, server: Server, place: Path) -> None:
 
 @contextlib.contextmanager
 def cluster(ground: Ground, *standbys: str, **settings: str) -> Iterator[Cluster]:
-    """A primary pg1 and that many standbys, for all cases of a file; each takes its own."""
+    """Run a primary pg1 and the named standbys. Tests share it by each using one standby."""
     settings = {"max_wal_senders": "30", "wal_keep_size": "256MB", **settings}
-    with short_directory() as place, contextlib.ExitStack() as ends:
+    with short_directory() as place, contextlib.ExitStack() as cleanup:
         pg1 = start_primary(ground, place, **settings)
-        ends.callback(end, pg1)
-        them = {name: ground.server(name, place, **settings) for name in standbys}
-        for standby in them.values():
-            ends.callback(end, standby)
+        cleanup.callback(end, pg1)
+        by_name = {name: ground.server(name, place, **settings) for name in standbys}
+        for standby in by_name.values():
+            cleanup.callback(end, standby)
         with ThreadPoolExecutor(CLONED_AT_ONCE) as pool:
-            list(pool.map(lambda standby: follow(pg1, standby, place), them.values()))
-        yield Cluster(pg1, them)
+            list(pool.map(lambda standby: follow(pg1, standby, place), by_name.values()))
+        yield Cluster(pg1, by_name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +193,7 @@ class Cluster:
 
 
 RETRIES_SOON = {"wal_retrieve_retry_interval": "200ms"}
-"""For those who only wait until a standby goes on: 5 s by default."""
+"""Settings that make a standby retry WAL retrieval sooner than the default of 5 s."""
 
 
 def end(server: Server) -> None:
@@ -198,19 +203,19 @@ def end(server: Server) -> None:
 
 @functools.cache
 def binaries_by_major() -> list[Binaries]:
-    """First the same ones on every machine, then those of this one that are another major."""
-    own = of_this_machine()
+    """Return the pinned binaries first, then other major versions installed on this machine."""
+    installed = of_this_machine()
     try:
         pinned = of_conda_forge()
     except PostgresFailed:
-        if not own:
+        if not installed:
             raise
-        return list(own)
-    return [pinned, *(one for one in own if one.major != pinned.major)]
+        return list(installed)
+    return [pinned, *(binaries for binaries in installed if binaries.major != pinned.major)]
 
 
 def each_major() -> list[Any]:
-    """The newest each time, the others in CI."""
+    """Return one parameter per major version, with all but the first marked `long`."""
     newest, *older = binaries_by_major()
     later = [pytest.param(b, id=f"postgresql-{b.major}", marks=pytest.mark.long) for b in older]
     return [pytest.param(newest, id=f"postgresql-{newest.major}"), *later]
@@ -218,7 +223,10 @@ def each_major() -> list[Any]:
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """A server's host, and what it must be told about the server. `act` is with good right."""
+    """Calls the host program for one server.
+
+    `act` adds the identity, deadline and epoch arguments that state-changing verbs require.
+    """
 
     host: Host
     arguments: Mapping[str, str]
@@ -228,20 +236,20 @@ class Asked:
 
     async def facts(self) -> HostFacts:
         answer = await self.call("status", system_identifier="")
-        found = host_facts(answer, monotonic())
-        assert found is not None, answer.run.output
-        return found
+        facts = host_facts(answer, monotonic())
+        assert facts is not None, answer.run.output
+        return facts
 
     async def act(self, verb: str, **more: str) -> HostAnswer:
         facts = await self.facts()
-        right = {
+        authorization = {
             "system_identifier": facts.system_identifier,
             "boot_id": facts.boot_id,
             "expires": str(int((facts.uptime_s + CALL_LIMIT_S) * 100)),
             "epoch": "7",
             "incident": "7",
         }
-        return await self.call(verb, **{**right, **more})
+        return await self.call(verb, **{**authorization, **more})
 
     def over(self, host: Host) -> Asked:
         return replace(self, host=host)
@@ -261,7 +269,7 @@ def ask_about(server: Server, host: Host | None = None) -> Asked:
 
 
 def keeps_committing(server: Server) -> subprocess.Popen[bytes]:
-    """One backend that commits for as long as it lives, whatever becomes of its postmaster."""
+    """Start a session whose backend keeps committing even after its postmaster dies."""
     postgres.sql(server, "create table if not exists busy (n bigint);")
     psql = server.binaries.directory / "psql"
     client = subprocess.Popen(
@@ -274,7 +282,7 @@ def keeps_committing(server: Server) -> subprocess.Popen[bytes]:
     assert client.stdin is not None
     client.stdin.write(
         b"do $$ begin for n in 1..100000 loop insert into busy values (n);"
-        # Computes between its commits: asleep it would notice that its postmaster is gone.
+        # Compute between commits: a sleeping backend would notice the postmaster's death.
         b" commit; perform count(*) from generate_series(1, 100000); end loop; end $$;\n"
     )
     client.stdin.flush()
@@ -283,10 +291,10 @@ def keeps_committing(server: Server) -> subprocess.Popen[bytes]:
 
 
 def silence(server: Server) -> None:
-    """What PostgreSQL does by itself is stopped: from now on only sessions write WAL."""
-    alone = "('background writer', 'checkpointer', 'autovacuum launcher')"
-    asked = f"select pid from pg_stat_activity where backend_type in {alone};"
-    for pid in postgres.sql(server, asked).split():
+    """Suspend the background processes, so that only client sessions write WAL."""
+    background = "('background writer', 'checkpointer', 'autovacuum launcher')"
+    query = f"select pid from pg_stat_activity where backend_type in {background};"
+    for pid in postgres.sql(server, query).split():
         os.kill(int(pid), signal.SIGSTOP)
 
 
@@ -307,7 +315,7 @@ def state_letter(pid: int) -> str:
 
 
 def certify(server: Server, passphrase: str = "") -> None:
-    """It has a certificate of its own, and a key with that passphrase."""
+    """Give the server a self-signed certificate, with the key protected by `passphrase`."""
     key, certificate = server.data_dir / "server.key", server.data_dir / "server.crt"
     secret = ["-passout", f"pass:{passphrase}"] if passphrase else ["-nodes"]
     command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", *secret, "-subj", "/CN=x"]

@@ -1,4 +1,4 @@
-"""Real servers of one cluster as the effects see them: a world to perform one in."""
+"""Build the context in which effects run against real local servers."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from failoverd.transport.postgres import SqlAddress
 from tests.cluster.harness.servers import ask_about, monotonic
 
 
-def world_of(*all_of_them: Server, role: str = postgres.SUPERUSER) -> EffectContext:
-    """Their hosts are this one; `role` is whom the effects connect as."""
+def world_of(*servers: Server, role: str = postgres.SUPERUSER) -> EffectContext:
+    """Return a context with the first server as primary. Effects connect as `role`."""
     nodes = {}
-    for server in all_of_them:
-        asked = ask_about(server)
+    for server in servers:
+        client = ask_about(server)
         name = NodeName(server.name)
         address = SqlAddress("127.0.0.1", server.port, role, "postgres", lambda: None, "disable")
-        nodes[name] = Node(name, asked.host, address, asked.arguments)
-    one = next(server for server in all_of_them if postgres.postmaster_pid(server))
-    system = postgres.sql(one, "select system_identifier from pg_control_system();")
+        nodes[name] = Node(name, client.host, address, client.arguments)
+    running = next(server for server in servers if postgres.postmaster_pid(server))
+    system = postgres.sql(running, "select system_identifier from pg_control_system();")
     memory = Memory(
-        primary=NodeName(all_of_them[0].name),
+        primary=NodeName(servers[0].name),
         system_identifier=SystemIdentifier(system),
         timeline=Timeline(1),
     )
