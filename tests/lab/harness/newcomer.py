@@ -1,4 +1,4 @@
-"""Two fresh hosts, and somebody who has root's login there, the README, and nothing else."""
+"""Simulates a first-time user who has two new hosts, root access to them and the README."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ THERE = re.compile(r"on (?P<host>\w+) as (?P<user>root|postgres)\b")
 
 
 class FreshHost(DatabaseHost):
-    """It knows nothing of failoverd; an administrator may log in as root."""
+    """A host with nothing prepared for failoverd, on which root may log in over SSH."""
 
     def start_sshd(self, public_key: str) -> None:
         self.let_in("root", public_key)
@@ -50,16 +50,16 @@ class FreshHost(DatabaseHost):
 
 @dataclass(frozen=True)
 class Fix:
-    """A line that `failoverd check` has printed, and where it says to paste it."""
+    """A fix that `failoverd check` has printed, with the host and user to run it as."""
 
     words: str
     host: str
-    """Empty: where the check was made."""
+    """The host's name, or empty for the host on which the check ran."""
     user: str
 
 
 def fixes(said: str, word: str) -> list[Fix]:
-    """Those of the checks that came to `word` (FAIL, warn)."""
+    """Return the distinct fixes of the checks whose verdict is `word` (FAIL or warn)."""
     found, wanted = [], False
     for line in said.splitlines():
         fix = FIX.match(line)
@@ -73,12 +73,12 @@ def fixes(said: str, word: str) -> list[Fix]:
 
 
 class Newcomer:
-    """Root at a shell of the monitoring host, who may log in as root on the others."""
+    """A root user on the monitor's host who can also log in as root on the database hosts."""
 
     def __init__(
         self, lab: Lab, kind: type[Monitor] = Monitor, hosts: type[FreshHost] = FreshHost
     ) -> None:
-        """`kind`: of the monitoring host."""
+        """Create the hosts. `kind` is the class of the monitor's host."""
         self.lab = lab
         self.monitor = lab.watched_from(kind)
         lab.database_host("pg1", "192.0.2.11", hosts)
@@ -98,7 +98,7 @@ class Newcomer:
         pg2.clone_from(pg1)
 
     def _only_roots_own_login_is_there(self) -> None:
-        """What the lab has prepared for failoverd is gone."""
+        """Give root the SSH key, and remove the files that the lab prepared for failoverd."""
         etc = self.monitor.etc
         script = "umask 077; mkdir -p /root/.ssh; cat >/root/.ssh/$0"
         for name in ("id_ed25519", "known_hosts"):
@@ -111,13 +111,13 @@ class Newcomer:
     def types(
         self, text: str, on: Host | None = None, user: str = "root"
     ) -> subprocess.CompletedProcess[str]:
-        """Commands as they are written, in a shell that ends at the first failure."""
+        """Run the commands verbatim in a shell that exits at the first failure."""
         return (on or self.monitor).run(
             ["sh", "-ec", text], user=user, check=False, env=self._environment, timeout_s=100
         )
 
     def answers(self, text: str, *answers: str) -> subprocess.CompletedProcess[str]:
-        """A command at a terminal, which asks and is answered."""
+        """Run a command in a terminal and answer its prompts."""
         command = ["script", "-qefc", text, "/dev/null"]
         typed = "".join(f"{answer}\n" for answer in answers)
         return self.monitor.run(
@@ -125,7 +125,7 @@ class Newcomer:
         )
 
     def sees(self, predicate: Callable[[], object], what: str) -> None:
-        """Within a minute; else what the lab shows is told."""
+        """Wait up to a minute for `predicate`, and show the lab's evidence on timeout."""
         wait_until(predicate, 60, what, evidence=self.lab.evidence, interval_s=0.1)
 
     @property
@@ -137,5 +137,5 @@ class Newcomer:
 
 
 def written(directory: Path, name: str, text: str) -> None:
-    """For whoever wants to show it."""
+    """Save a command's output in the test's directory for later inspection."""
     (directory / name).write_text(text)
