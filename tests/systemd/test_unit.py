@@ -142,7 +142,7 @@ def _details_of_nodes(machine):
         pairs = [(n["detail"], n["host_detail"]) for n in statuses[-1]["nodes"].values()]
         return pairs if all(sql and host for sql, host in pairs) else []
 
-    what = "each node was looked at"
+    what = "every node has been probed"
     return wait_until(details, 60, what, evidence=lambda: str(statuses[-1]), interval_s=0.2)
 
 

@@ -60,15 +60,15 @@ def test_page_shows_failover_live(lab):
     w = watched(lab)
     with browsing(lab.monitor) as browser:
         browser.open(URL)
-        w.wait(lambda: "pg1 is the primary" in browser.words, 15, "the page is there")
+        w.wait(lambda: "pg1 is the primary" in browser.words, 15, "the page has loaded")
         w.wait(lambda: "live" in browser.words, 15, "the page listens")
         browser.run("window.neverLoadedAgain = true")
         browser.run("document.querySelector('#log').open = true")
         w.pg1.kill9_postmaster()
         w.wait(lambda: "pg1 crashed, pg2 took over" in browser.words, 30, "the page shows it")
         w.wait(lambda: browser.run(CROSSED_OUT) == ["pg1"], 30, "pg1 is crossed out")
-        w.wait(lambda: "pg2 is now the primary" in browser.words, 10, "its log, too")
-        w.wait(lambda: "pg2 accepts writes" in browser.words, 15, "the incident is told")
+        w.wait(lambda: "pg2 is now the primary" in browser.words, 10, "the page's log shows it")
+        w.wait(lambda: "pg2 accepts writes" in browser.words, 15, "the page shows the incident")
         browser.run("document.querySelector('#log').open = false")
         photograph(browser, "status-page", 850)
         browser.run("document.querySelector('#log').open = true")
@@ -78,7 +78,11 @@ def test_page_shows_failover_live(lab):
         w.wait(lambda: browser.run(CROSSED_OUT) == [], 30, "pg1 is back on the page")
         assert browser.run("return document.querySelector('#log').open") is True
         w.daemon.stop()
-        w.wait(lambda: "no answer" in browser.words or "lost" in browser.words, 15, "it says so")
+        w.wait(
+            lambda: "no answer" in browser.words or "lost" in browser.words,
+            15,
+            "the page shows the disconnection",
+        )
         w.restart()
         w.wait(lambda: "live" in browser.words.split("Skip")[0], 30, "it is live again")
 
@@ -89,7 +93,7 @@ def test_page_is_accessible_on_phone_with_keyboard_and_screen_reader(lab, dark):
     with browsing(lab.monitor, dark=dark) as browser:
         browser.as_a_telephone()
         browser.open(URL)
-        w.wait(lambda: "pg1 is the primary" in browser.words, 15, "it is there")
+        w.wait(lambda: "pg1 is the primary" in browser.words, 15, "the page has loaded")
         assert browser.run("return window.innerWidth") == 360
         assert browser.run(WIDER) <= 0
         assert browser.run(UNNAMED) == []
@@ -107,11 +111,11 @@ def test_page_refreshes_and_works_by_keyboard_without_javascript(lab):
     with browsing(lab.monitor, dark=True) as browser:
         browser.without_javascript()
         browser.open(URL)
-        w.wait(lambda: "pg1 is the primary" in browser.words, 15, "it is there")
+        w.wait(lambda: "pg1 is the primary" in browser.words, 15, "the page has loaded")
         assert "live" not in browser.words.split("main")[0]
         w.pg1.kill9_postmaster()
         w.wait_until_failed_over()
-        w.wait(lambda: "pg2 accepts writes" in browser.words, 30, "it has come anew")
+        w.wait(lambda: "pg2 accepts writes" in browser.words, 30, "the page has refreshed")
         # Use only the keyboard: skip the header, move to the incident and open it.
         browser.open(URL)
         browser.press(TAB)

@@ -60,7 +60,7 @@ def test_failover_is_not_slowed_by_large_journal_or_full_disk(lab):
     grow(state)
     w.restart()
     log = state / "journal.sqlite3-wal"
-    has_room = "the journal has its place on the disk"
+    has_room = "the journal has reserved its disk space"
     w.wait(lambda: log.exists() and log.stat().st_size >= LOG_BYTES, 60, has_room)
     (state / "loud").touch()
     filled = lab.monitor.run(["dd", "if=/dev/zero", f"of={STATE_DIR}/rest", "bs=4k"], check=False)
@@ -79,5 +79,5 @@ def test_failover_is_not_slowed_by_large_journal_or_full_disk(lab):
     account = w.ledger.check(w.pg1, enough=100)
     assert account.lost == ()
     first, last = account.outages_ms
-    sys.stdout.write(f"nobody wrote for {first:.0f} ms on the first day, for {last:.0f} ms now\n")
+    sys.stdout.write(f"writes paused for {first:.0f} ms on the first day, for {last:.0f} ms now\n")
     assert last < 2 * first + 3000

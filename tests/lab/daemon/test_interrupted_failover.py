@@ -101,7 +101,7 @@ def test_guard_removal_is_retried_after_lost_reply(lab):
     w.pg1.run(["touch", "/opt/own/answer_is_lost"])
     w.pg1.sigcont_all()
     wait_until_pg1_is_primary(w)
-    w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "ok", 30, "nothing is owed any more")
+    w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "ok", 30, "no job is pending")
     assert unguarded(w.pg1)
     message = "Could not allow pg1 to start as a primary again: its host did not respond (lost)"
     assert message in w.daemon.log_text
@@ -124,7 +124,7 @@ def test_pending_guard_removal_survives_daemon_restart(lab):
     assert w.status()["nodes"]["pg1"]["job"] == "owed_unguard"
     assert guarded(w.pg1)
     lab.heal()
-    w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "ok", 40, "nothing is owed any more")
+    w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "ok", 40, "no job is pending")
     assert unguarded(w.pg1)
     assert_nothing_lost_on(w, w.pg1)
 
@@ -242,20 +242,20 @@ def test_candidate_with_pending_promotion_is_fenced_before_next_is_promoted(lab)
     assert blocked["blocked"]["reason"] in ("promotion_pending", "no_fence_proof")
     assert pg3.in_recovery
     w.pg2.kill9_all()
-    w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 20, "pg2 is out of sight")
+    w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 20, "pg2 is unreachable")
     # The command is refused while the promotion is being retried, so repeat it.
     confirm_fenced = (
         "confirm-fenced",
         "pg2",
         "--reason",
-        "its plug is pulled",
+        "it is powered off",
         "--yes",
         "--no-wait",
     )
     lab.monitor.wait_until(
         lambda: lab.monitor.failoverd(*confirm_fenced, check=False).returncode == 0,
         60,
-        "the word is taken",
+        "confirm-fenced is accepted",
     )
     w.wait(
         lambda: (s := w.status())["primary"] == "pg3" and s["state"] == "watching",

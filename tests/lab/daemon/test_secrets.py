@@ -95,7 +95,7 @@ def test_no_secret_is_in_any_output(lab):
         outputs[" ".join(words)] = result.stdout + result.stderr
     for path in PATHS:
         outputs[path] = lab.monitor.fetch(path)[1]
-    w.wait((lab.monitor.state / "told").exists, 15, "the command was told")
+    w.wait((lab.monitor.state / "told").exists, 15, "the notify command has run")
     # A wrong password makes the server return an authentication error.
     lab.monitor.private_file("password", "wrong\n")
     lab.monitor.failoverd("reload")

@@ -57,7 +57,7 @@ def test_sighup_rejects_invalid_configuration_and_applies_valid_one(lab):
     w = watched(lab)
     lab.monitor.write_config([w.pg1, w.pg2], detection={"failures": 1, "intervall": "1s"})
     w.daemon.signal(signal.SIGHUP)
-    w.wait(lambda: "did you mean interval?" in w.daemon.log_text, 10, "the mistake is named")
+    w.wait(lambda: "did you mean interval?" in w.daemon.log_text, 10, "the error is logged")
     assert "config.yaml:" in w.daemon.log_text
     assert lab.monitor.metric("failoverd_config_reloads_total", outcome="refused") == 1
     lab.monitor.write_config([w.pg1, w.pg2], failover={"mode": "manual"})
@@ -65,7 +65,11 @@ def test_sighup_rejects_invalid_configuration_and_applies_valid_one(lab):
     w.wait(lambda: w.status().get("mode") == "manual", 10, "the new mode is in force")
     w.pg1.kill9_postmaster()
     lab.monitor.wait_for_state("suspect", 15)
-    w.wait(lambda: lab.monitor.metric("failoverd_consecutive_failures") >= 6, 30, "long beyond it")
+    w.wait(
+        lambda: lab.monitor.metric("failoverd_consecutive_failures") >= 6,
+        30,
+        "six probes have failed",
+    )
     assert w.failovers_begun() == 0
     assert w.status()["state"] == "suspect"
 
@@ -126,7 +130,9 @@ def test_sighup_during_failover_applies_after_it(lab):
     w = held_in_a_failover(lab)
     lab.monitor.write_config([w.pg1, w.pg2], failover={"mode": "observe"})
     w.daemon.signal(signal.SIGHUP)
-    w.wait(lambda: "the configuration was reloaded" in w.daemon.log_text, 15, "it is taken")
+    w.wait(
+        lambda: "the configuration was reloaded" in w.daemon.log_text, 15, "the reload is accepted"
+    )
     assert w.status()["mode"] == "automatic"
     w.pg2.sigcont_all()
     w.wait_until_failed_over()

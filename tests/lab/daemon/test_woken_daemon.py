@@ -55,7 +55,7 @@ def test_resumed_daemon_follows_failover_finished_by_another_daemon(lab, step):
     lab.monitor.wait_until(
         lambda: len(writable()) == 1 or any(text in other.log_text for text in refusals),
         60,
-        "the other has ended it, or not",
+        "the other daemon finishes or refuses",
     )
     w.daemon.signal(signal.SIGCONT)
 
@@ -66,7 +66,7 @@ def test_resumed_daemon_follows_failover_finished_by_another_daemon(lab, step):
     def awaits_confirmation() -> bool:
         return re.search("another failoverd has .* acted on", w.status()["sentence"]) is not None
 
-    w.wait(lambda: follows() or awaits_confirmation(), 90, "the sleeper has seen what was done")
+    w.wait(lambda: follows() or awaits_confirmation(), 90, "the resumed daemon has noticed")
     if not follows():
         # Each daemon sees that the other has changed the standbys, so neither promotes without an
         # operator's confirmation.
@@ -74,7 +74,7 @@ def test_resumed_daemon_follows_failover_finished_by_another_daemon(lab, step):
         lab.monitor.failoverd(
             "confirm-fenced", "pg1", "--reason", "killed and guarded", "--yes", "--no-wait"
         )
-        w.wait(follows, 90, "the sleeper watches the only primary")
+        w.wait(follows, 90, "the resumed daemon monitors the only primary")
     assert other.exit_status is None
     if writable() != ["pg3"]:  # the application does not connect to pg3
         w.ledger.wait_for_node(writable()[0], 20)
@@ -95,7 +95,7 @@ def test_resumed_daemon_follows_failover_finished_by_operator(lab):
     w.wait(
         lambda: (s := w.status())["state"] == "watching" and s["primary"] == "pg3",
         60,
-        "the sleeper watches pg3",
+        "the resumed daemon monitors pg3",
     )
     assert w.pg2.in_recovery
     assert w.pg1.postmaster is None

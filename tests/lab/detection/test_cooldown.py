@@ -35,7 +35,7 @@ def test_cooldown_blocks_second_failover(lab):
             >= (before or 0) + 9
         ),
         60,
-        "nine more looks at pg2",
+        "pg2 is probed 9 more times",
     )
     assert w.status()["state"] == "blocked"
     assert w.status()["primary"] == "pg2"

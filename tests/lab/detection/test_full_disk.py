@@ -22,7 +22,7 @@ def test_failover_waits_until_journal_is_writable(lab):
     w.wait(lambda: "all actions are suspended" in w.daemon.log_text, 15, "the log says so")
     w.wait(lambda: w.status()["journal_failing"], 15, "the status says so")
     before = probe_count(lab)
-    w.wait(lambda: probe_count(lab) >= before + 9, 60, "nine more looks at pg1")
+    w.wait(lambda: probe_count(lab) >= before + 9, 60, "pg1 is probed 9 more times")
     status = w.status()
     assert "journal cannot be written" in status["journal_failing"]
     assert status["diagnosis"] == "blind"
@@ -43,6 +43,6 @@ def test_command_is_refused_while_journal_is_full(lab):
     assert w.status()["state"] == "watching"
     assert w.status()["diagnosis"] == "blind"
     make_room(w)
-    w.wait(lambda: w.status()["journal_failing"] == "", 15, "it is tried again by itself")
+    w.wait(lambda: w.status()["journal_failing"] == "", 15, "the journal is writable again")
     lab.monitor.failoverd("pause")
     assert w.status()["state"] == "paused"

@@ -28,7 +28,7 @@ def test_daemon_out_of_memory_keeps_probing_or_exits(lab):
     w.wait(
         lambda: w.daemon.exit_status is not None or probe_count(lab) >= before + 20,
         60,
-        "it has ended, or looked twenty times",
+        "the daemon exits or probes 20 times",
     )
     assert w.daemon.exit_status != 0
     w.ledger.wait_for(100)

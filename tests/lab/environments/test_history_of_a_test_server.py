@@ -48,7 +48,9 @@ def test_foreign_history_file_does_not_make_hung_candidate_look_promoted(lab, le
         leave_history(pg2)
         # A standby searches for newer timelines whenever its stream ends.
         pg1.sql("select pg_terminate_backend(pid) from pg_stat_replication")
-        lab.monitor.wait_until((pg2.data / "pg_wal/00000002.history").exists, 30, "it is found")
+        lab.monitor.wait_until(
+            (pg2.data / "pg_wal/00000002.history").exists, 30, "pg2 has fetched the history file"
+        )
         streaming = "select count(*) from pg_stat_replication where state = 'streaming'"
         pg1.wait_for_sql(streaming, "2")
     ledger.wait_for(50)

@@ -41,7 +41,9 @@ def test_haproxy_session_survives_with_uppercase_ipv6_addresses(lab):
         command = ["psql", "-XAtq", "-d", url, "-c", statement]
         return lab.app.run(command, check=False, env=password, timeout_s=60)
 
-    lab.monitor.wait_until(lambda: query("select 1").returncode == 0, 30, "it is led there")
+    lab.monitor.wait_until(
+        lambda: query("select 1").returncode == 0, 30, "HAProxy routes to the primary"
+    )
     result = query("select pg_sleep(40)")
     assert result.returncode == 0, f"the session was cut: {result.stderr}\n{daemon.tail()}"
     (haproxy,) = lab.monitor.status()["targets"].values()

@@ -48,7 +48,7 @@ def fails_over_without_loss(w: Watched, major: str) -> tuple[DatabaseHost, Accou
     w.wait(
         lambda: (s := w.status()).get("primary") in ("pg2", "pg3") and s["state"] == "watching",
         60,
-        "another one is the primary",
+        "a standby is promoted",
     )
     primary = next(s for s in w.lab.servers if s.name == w.status()["primary"])
     assert switch_point(primary) == true_end(w.pg1, 1)
@@ -76,7 +76,7 @@ def test_diverged_primary_is_rewound(lab, major):
     hold_back(w.pg1, *lab.servers[1:])
     w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
     w.pg1.kill9_all()
-    w.wait(lambda: w.status()["primary"] != "pg1", 60, "another one is the primary")
+    w.wait(lambda: w.status()["primary"] != "pg1", 60, "a standby is promoted")
     wait_until_all_stream(w, 180)
     assert "pg1 is a standby" in w.daemon.log_text
     assert "it was rewound" in w.daemon.log_text

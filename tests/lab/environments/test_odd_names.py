@@ -61,7 +61,7 @@ def test_failover_works_with_special_characters_in_names(lab):
         redirect=[{"command": {"argv": ["/etc/failoverd/redirect", "<i>", "$x"]}}],
     )
     pg1.wait_for_sql("select sync_state in ('sync', 'quorum') from pg_stat_replication", "t")
-    w.wait(lambda: w.status()["dead_man"]["armed"], 30, "the dead-man is armed")
+    w.wait(lambda: w.status()["dead_man"]["armed"], 30, "the dead-man switch is armed")
     w.pg1.kill9_all()
     w.wait_until_failed_over()
     wait_until_all_stream(w)

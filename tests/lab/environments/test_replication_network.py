@@ -28,7 +28,7 @@ def test_check_suggests_replication_host_addresses(lab):
         checks = json.loads(result.stdout)["clusters"][CLUSTER]["checks"]
         return [check for check in checks if "replication_host" in str(check)]
 
-    (check,) = lab.monitor.wait_until(findings, 60, "check tells it")
+    (check,) = lab.monitor.wait_until(findings, 60, "`check` reports the problem")
     wanted = "{pg1: {replication_host: 198.51.100.11}, pg2: {replication_host: 198.51.100.12}}"
     assert check["verdict"] == "warn"
     assert wanted in str(check)

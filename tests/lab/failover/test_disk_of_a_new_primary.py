@@ -68,7 +68,9 @@ def test_failed_rejoin_does_not_fill_new_primary(lab):
     w.wait_until_failed_over()
     lab.monitor.failoverd("rejoin", "pg1", "--yes", "--no-wait", check=False)
     given_up = "could not rejoin and remains stopped"
-    w.wait(lambda: given_up in w.status()["nodes"]["pg1"]["job_detail"], 240, "it is given up")
+    w.wait(
+        lambda: given_up in w.status()["nodes"]["pg1"]["job_detail"], 240, "the rejoin has failed"
+    )
     for _ in range(14):
         fill(pg2, 50)
         pg2.sql("checkpoint")

@@ -133,7 +133,7 @@ def test_primary_that_recovers_before_threshold_is_not_fenced(lab):
     w.pg1.sigcont_all()
     lab.monitor.wait_for_state("watching", 10)
     lab.monitor.wait_until(
-        lambda: lab.monitor.metric("failoverd_consecutive_failures") == 0, 5, "it is heard"
+        lambda: lab.monitor.metric("failoverd_consecutive_failures") == 0, 5, "pg1 responds again"
     )
     w.ledger.wait_for(600)
     assert w.failovers_begun() == 0
@@ -170,7 +170,7 @@ def test_primary_is_not_fenced_without_candidate(lab):
             (s := w.status())["state"] == "blocked" and s["blocked"]["reason"] == "no_candidate"
         ),
         15,
-        "nobody can take over",
+        "the failover is blocked",
     )
     assert not (w.pg1.data / "standby.signal").exists()
     w.pg2.start()

@@ -110,7 +110,7 @@ def campaign(lab: Lab, standbys: int, rounds: Sequence[Round]) -> None:
         assert lab.monitor.metric("failoverd_wal_lost_exact") == 1, label
         sys.stdout.write(
             f"{standbys} standbys, {label}: {account.acknowledged} commits, none lost;"
-            f" nobody wrote for {account.outage_ms:.0f} ms\n"
+            f" writes paused for {account.outage_ms:.0f} ms\n"
         )
 
 

@@ -21,7 +21,7 @@ def test_observe_mode_reports_intended_failover_and_follows_external_promotion(l
     w = watched(lab, synchronous=False, failover={"mode": "observe"})
     w.pg1.kill9_postmaster()
     (observed,) = lab.monitor.wait_until(
-        lambda: observed_incidents(lab), 15, "it says what it would have done"
+        lambda: observed_incidents(lab), 15, "the intended failover is recorded"
     )
     report = lab.monitor.failoverd("report", observed["id"], "--full").stdout
     assert "failoverd would fail over from pg1 to pg2" in report

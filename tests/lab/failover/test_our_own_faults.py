@@ -23,7 +23,7 @@ def test_hung_standby_does_not_delay_probes_of_primary(lab):
     w.wait(
         lambda: probe_count(lab, "pg2") >= before[1] + 4,
         30,
-        "pg2 was looked at in vain, four times",
+        "four probes of pg2 have failed",
     )
     assert probe_count(lab, "pg1") >= before[0] + 3
     assert w.status()["diagnosis"] == "healthy"
@@ -39,7 +39,7 @@ def test_suspended_daemon_does_not_fence_healthy_primary(lab):
         lambda: "event loop" in w.daemon.log_text or lab.monitor.status(), 15, "it is back"
     )  # fmt: skip
     before = probe_count(lab, "pg1")
-    w.wait(lambda: probe_count(lab, "pg1") >= before + 4, 20, "it looked four times again")
+    w.wait(lambda: probe_count(lab, "pg1") >= before + 4, 20, "pg1 is probed 4 more times")
     assert w.failovers_begun() == 0
     assert w.status()["state"] == "watching"
     assert not (w.pg1.data / "standby.signal").exists()
@@ -60,7 +60,7 @@ def test_readiness_does_not_flap_under_cpu_load(lab):
     lab.monitor.wait_until(
         lambda: samples.append(ready()) or probe_count(lab, "pg1") >= before + 60,
         200,
-        "60 looks at pg1",
+        "pg1 is probed 60 times",
     )
     lab.monitor.run(["pkill", "-KILL", "-f", "while :"])
     for process in busy:

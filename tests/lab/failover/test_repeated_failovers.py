@@ -32,7 +32,9 @@ def trio_behind_haproxy_and_pgbouncer(lab):
     lab.monitor.write_config(lab.servers, redirect=targets, replication=REPLICATION, **EXTRA)
     daemon = lab.monitor.start_daemon()
     wait_until_it_would_work(lab)
-    lab.monitor.wait_until(lambda: all_lead_to(lab, "pg1"), 15, "every way leads to pg1")
+    lab.monitor.wait_until(
+        lambda: all_lead_to(lab, "pg1"), 15, "every redirect target points at pg1"
+    )
     ledgers = [
         lab.app.start_ledger([Way(name, address)], rate=50)  # type: ignore[list-item]
         for name, address in (("proxy", balancer.ADDRESS), ("pooler", pooler.ADDRESS))
@@ -47,7 +49,7 @@ def print_outages(route: str, account: Account) -> None:
         ("switchovers", account.outages_ms[1::2]),
     ):
         sys.stdout.write(
-            f"{route}, {len(outages)} {kind}: nobody wrote for {statistics.median(outages):.0f} ms"
+            f"{route}, {len(outages)} {kind}: writes paused for {statistics.median(outages):.0f} ms"
             f" (median), {max(outages):.0f} ms (longest); {account.acknowledged} commits in all\n"
         )
 

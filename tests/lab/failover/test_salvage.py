@@ -34,7 +34,7 @@ def salvage_has_progressed(w: Watched) -> bool:
 def test_salvage_resumes_after_daemon_is_killed(lab):
     w = lagging_pair(lab, 60, salvage_rate="3MB")
     w.pg1.kill9_all()
-    w.wait(lambda: salvage_has_progressed(w), 30, "some of it has arrived")
+    w.wait(lambda: salvage_has_progressed(w), 30, "salvage is in progress")
     w.daemon.kill()
     w.restart()
     assert_nothing_lost(w)
@@ -44,7 +44,7 @@ def test_salvage_resumes_after_daemon_is_killed(lab):
 def test_salvage_reconnects_after_ssh_connection_is_reset(lab):
     w = lagging_pair(lab, 60, salvage_rate="3MB")
     w.pg1.kill9_all()
-    w.wait(lambda: salvage_has_progressed(w), 30, "some of it has arrived")
+    w.wait(lambda: salvage_has_progressed(w), 30, "salvage is in progress")
     lab.network.cut_sessions(lab.monitor, w.pg2, 22)
     assert_nothing_lost(w)
     assert "is missing WAL up to" in lab.monitor.failoverd("report", "--full").stdout
@@ -63,7 +63,7 @@ def test_estimated_loss_becomes_exact_when_wal_is_readable_again(lab):
     assert "Estimated (in bytes of WAL" in report
     assert "could not be read" in report
     away.rename(wal)
-    w.wait(lambda: lab.monitor.metric("failoverd_wal_lost_exact") == 1, 40, "it is measured")
+    w.wait(lambda: lab.monitor.metric("failoverd_wal_lost_exact") == 1, 40, "the loss is exact")
     lost = true_end(w.pg1, 1) - switch_point(w.pg2)
     assert 3_000_000 < lost <= estimated
     assert lab.monitor.metric("failoverd_wal_lost_bytes") == lost
@@ -85,7 +85,7 @@ def test_zero_max_data_loss_blocks_promotion_while_wal_is_unreadable(lab):
     )
     assert w.pg2.in_recovery
     (w.pg1.data / "pg_wal.away").rename(w.pg1.data / "pg_wal")
-    w.wait(lambda: w.status()["state"] == "watching", 60, "somebody is the primary")
+    w.wait(lambda: w.status()["state"] == "watching", 60, "the cluster has a primary")
     ledger = w.ledger
     ledger.wait_for(50, 30)
     primary = w.pg1 if w.pg2.in_recovery else w.pg2

@@ -24,7 +24,7 @@ def wait_for_probes(lab, w, *, times):
         )
 
     before = probe_count()
-    w.wait(lambda: probe_count() >= before + times, 20, f"it was looked at {times} times more")
+    w.wait(lambda: probe_count() >= before + times, 20, f"pg1 is probed {times} more times")
 
 
 def isolate_pg1_and_promote_pg2(lab, **sections):
@@ -65,7 +65,7 @@ def read_report(lab):
 def test_returning_isolated_primary_raises_alert_and_diverged_commits_are_counted(lab):
     w = isolate_pg1_and_promote_pg2(lab)
     commits(w.pg1, LOST)
-    w.wait(lambda: w.status()["nodes"]["pg1"]["up"] is False, 10, "pg1 is out of sight")
+    w.wait(lambda: w.status()["nodes"]["pg1"]["up"] is False, 10, "pg1 is unreachable")
     only_there = commits_beyond_the_fork(w)
     assert len(only_there) >= LOST
     node = w.status()["nodes"]["pg1"]
@@ -80,7 +80,9 @@ def test_returning_isolated_primary_raises_alert_and_diverged_commits_are_counte
     assert lab.monitor.metric("failoverd_split_brains_total") == 1
     errors = [line for line in w.daemon.log_text.splitlines() if '"level": "error"' in line]
     assert any("pg1 (timeline 1) and pg2 (timeline 2) are accepting" in line for line in errors)
-    divergence = w.wait(lambda: w.status()["nodes"]["pg1"]["divergence"], 20, "it is counted")
+    divergence = w.wait(
+        lambda: w.status()["nodes"]["pg1"]["divergence"], 20, "diverged commits are counted"
+    )
     assert divergence["commits"] == len(only_there)
     assert divergence["complete"]
     assert divergence["running"]
@@ -103,7 +105,7 @@ def test_returning_isolated_primary_raises_alert_and_diverged_commits_are_counte
     final = w.wait(
         lambda: (d := w.status()["nodes"]["pg1"]["divergence"]) and not d["running"] and d,
         30,
-        "it is counted once more",
+        "the count is final",
     )
     assert final["commits"] == len(only_there)
     assert w.pg2.postmaster is not None
@@ -123,7 +125,7 @@ def test_fence_policy_stops_superseded_primary_and_counts_its_commits(lab):
     final = w.wait(
         lambda: (d := w.status()["nodes"]["pg1"]["divergence"]) and not d["running"] and d,
         40,
-        "it is counted when it is over",
+        "the count is final",
     )
     assert final["commits"] == len(only_there)
     w.wait(lambda: w.status()["state"] == "watching", 20, "pg2 is watched")
@@ -138,7 +140,7 @@ def test_fence_policy_stops_neither_primary_without_journal_record(lab):
     w.pg2.pg_ctl("promote", "-w")
     status = lab.monitor.wait_for_state("blocked", 10)
     assert status["blocked"]["reason"] == "split_brain"
-    w.wait(lambda: w.status()["nodes"]["pg1"]["divergence"], 20, "it is counted")
+    w.wait(lambda: w.status()["nodes"]["pg1"]["divergence"], 20, "diverged commits are counted")
     wait_for_probes(lab, w, times=5)
     for host in (w.pg1, w.pg2):
         assert host.postmaster is not None

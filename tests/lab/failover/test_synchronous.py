@@ -83,7 +83,7 @@ def test_crash_while_asynchronous_blocks_until_operator_accepts_loss(lab):
             and "max_data_loss is 0" in s["blocked"]["why"]
         ),
         60,
-        "nobody may take over",
+        "the failover is blocked",
     )
     assert pg2.in_recovery
     assert not (pg1.data / "standby.signal").exists()

@@ -71,7 +71,7 @@ def test_isolated_primary_is_stopped_and_commits_nothing_afterwards(
     assert dead_man.renewed_s + TTL_S < fired.number("fired_at_uptime") < deadline_s
     assert fired.number("fired_all_gone_at_uptime") < deadline_s
     refused = application.refused
-    wait_until(lambda: application.refused > refused + 20, 30, "it has tried again")
+    wait_until(lambda: application.refused > refused + 20, 30, "the client has retried")
     assert dead_man.renewed_s + TTL_S < application.answered_s[-1] < deadline_s
     assert set(application.since_it_was_gone) == {"gone"}
     status = dead_man.call("status")
@@ -120,7 +120,7 @@ def test_renewed_switch_neither_probes_standby_nor_fires(lab, pair, dead_man):
 def test_switch_fires_within_proof_delay_after_standby_is_frozen(pair, dead_man):
     host, standby = pair
     dead_man.arm(ttl_s=1)
-    wait_until(lambda: dead_man.asked() > 5, 30, "it asks, and is answered")
+    wait_until(lambda: dead_man.asked() > 5, 30, "the standby responds to the switch")
     standby.sql("alter system set primary_conninfo = ''")
     standby.sql("select pg_reload_conf()")
     standby.wait_for_sql("select count(*) from pg_stat_wal_receiver", "0")
@@ -197,7 +197,7 @@ def test_switch_suspended_beyond_ttl_probes_standby_before_firing(pair, dead_man
     dead_man.wait_until_past(uptime_s() + 2.5)
     assert dead_man.asked() == 0
     dead_man.signal(signal.SIGCONT)
-    wait_until(lambda: dead_man.asked() > 5, 20, "it asks")
+    wait_until(lambda: dead_man.asked() > 5, 20, "the switch probes the standby")
     dead_man.wait_until_over()
     assert dead_man.status().verdict == "disarmed"
     assert is_up(host)
@@ -306,7 +306,7 @@ def test_switch_kills_server_and_retries_guard_if_directory_is_read_only(lab, pa
     assert fired.fields["fired_guard"] == "not_laid"
     assert not (host.data / "standby.signal").exists()
     host.data.chmod(0o700)
-    wait_until((host.data / "standby.signal").exists, 20, "it is laid when it can be")
+    wait_until((host.data / "standby.signal").exists, 20, "the guard is written")
     dead_man.wait_until_over()
     host.start()
     assert host.in_recovery

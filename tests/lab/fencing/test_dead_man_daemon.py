@@ -28,7 +28,7 @@ def armed(lab, **more):
 
 
 def until_armed(w, node="pg1"):
-    w.wait(lambda: is_armed(w, node), 30, "a dead-man is armed")
+    w.wait(lambda: is_armed(w, node), 30, "the dead-man switch is armed")
 
 
 def is_armed(w, node="pg1"):
@@ -97,7 +97,9 @@ def test_restarted_daemon_rearms_switch_and_fails_over_with_it(lab):
     assert second != first
     dead_man.signal(signal.SIGKILL)
     wait_until(
-        lambda: dead_man.status().fields.get("arming") != second, 20, "it is armed anew, once lost"
+        lambda: dead_man.status().fields.get("arming") != second,
+        20,
+        "the lost switch is armed again",
     )
     until_armed(w)
     assert "The dead-man switch on pg1 was lost" in w.daemon.log_text

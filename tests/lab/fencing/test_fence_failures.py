@@ -195,7 +195,9 @@ def test_different_cluster_in_data_directory_is_not_fenced(lab):
     replace_with_another_cluster(w)
     w.wait(lambda: w.status()["diagnosis"] == "unclear", 30, "it is unclear")
     before = w.status()["consecutive_failures"]
-    w.wait(lambda: w.status()["consecutive_failures"] >= before + 5, 30, "it was looked at again")
+    w.wait(
+        lambda: w.status()["consecutive_failures"] >= before + 5, 30, "five more probes have failed"
+    )
     assert w.failovers_begun() == 0
     assert w.pg2.in_recovery
     assert not (w.pg1.data / "standby.signal").exists()
@@ -249,7 +251,9 @@ def test_unfence_abandons_failover_without_fence_proof(lab):
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.kill9_all()
     w.wait(
-        lambda: (w.status().get("blocked") or {}).get("retry_in_s", 0) > 6, 90, "it waits for long"
+        lambda: (w.status().get("blocked") or {}).get("retry_in_s", 0) > 6,
+        90,
+        "the next retry is over 6 s away",
     )
     lab.heal()
     lab.monitor.failoverd("unfence", "pg1", "--yes")

@@ -40,7 +40,7 @@ class WithoutMask(SystemdHost):
 
 
 def assert_kept_down(w, how):
-    w.wait(lambda: "pg1 is kept down (" in w.daemon.log_text, 30, "pg1 was told to stay down")
+    w.wait(lambda: "pg1 is kept down (" in w.daemon.log_text, 30, "pg1 is kept down")
     log = w.daemon.log_text
     assert f"pg1 is kept down ({how})" in log
     # Keeping the service down must not delay the promotion.
@@ -132,7 +132,7 @@ def test_suggested_commands_fence_always_restarting_unit(lab):
     w.wait(
         lambda: lab.monitor.failoverd(*confirm_fenced, check=False).returncode == 0,
         40,
-        "it is seen that pg1 does not answer any more",
+        "confirm-fenced is accepted",
     )
     w.wait_until_failed_over(40)
     w.pg1.start()

@@ -179,7 +179,7 @@ def ready(s: Stage) -> None:
     def could_begin() -> bool:
         return all_stream(s.w) and would_work(s.w.lab) and not s.w.status()["switchover_obstacles"]
 
-    s.w.wait(could_begin, 120, "another one could begin")
+    s.w.wait(could_begin, 120, "another procedure could start")
 
 
 def begin(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
@@ -281,10 +281,10 @@ def dead_or_over(w: Watched, injection: str, over: Callable[[], bool]) -> bool:
     if injection == BEFORE:
         w.wait(
             lambda: w.daemon.exit_status is not None or over(),
-            120, "the daemon was killed, or is through",
+            120, "the daemon is killed or the procedure ends",
         )  # fmt: skip
         return w.daemon.exit_status == -signal.SIGKILL
-    w.wait(lambda: held(w) or over(), 120, "a write is held, or the daemon is through")
+    w.wait(lambda: held(w) or over(), 120, "a write is held or the procedure ends")
     if not held(w):
         return False
     w.daemon.signal(signal.SIGKILL)

@@ -607,7 +607,7 @@ def holds(lab: Lab, installation: Installation) -> None:
     strike = DIMENSIONS["fault"][installation["fault"]].strike
     assert strike is not None
     strike(w)
-    w.wait(lambda: w.status().get("primary") != "pg1", EACH_S, "another one is the primary")
+    w.wait(lambda: w.status().get("primary") != "pg1", EACH_S, "a standby is promoted")
     mend(w)
     wait_until_all_are_back(w)
     w.ledger.wait_for(50, EACH_S)

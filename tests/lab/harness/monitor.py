@@ -87,7 +87,7 @@ class Daemon:
             wait_until(
                 lambda: stat.read_text().rpartition(") ")[2][0] in "Tt",
                 20,
-                "failoverd stands still",
+                "failoverd is suspended",
             )
         if number is signal.SIGCONT:
             # nsenter stops itself when the program that it waits for is stopped.

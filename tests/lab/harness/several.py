@@ -107,7 +107,7 @@ class Several:
         """Cut the daemon off from etcd and wait until it has given up the leadership."""
         for member in self.members:
             self.lab.part(monitor, member)
-        self.wait(lambda: not self.leads(monitor), LEASE_S + 15, "it has stopped by itself")
+        self.wait(lambda: not self.leads(monitor), LEASE_S + 15, "the daemon steps down")
 
     def next_leader_fails_over(self, after: Monitor) -> Monitor:
         """Wait until another daemon is the leader and has finished the failover.

@@ -36,7 +36,7 @@ def new_primary(lab: Lab, timeout_s: float = 30):
     lab.monitor.wait_until(
         lambda: (s := lab.monitor.status())["state"] == "watching" and s["primary"] != "pg1",
         timeout_s,
-        "another one is the primary",
+        "a standby is promoted",
     )
     name = lab.monitor.status()["primary"]
     return next(server for server in lab.servers if server.name == name)
@@ -60,5 +60,5 @@ def wait_until_all_follow(lab: Lab, primary, gone=("pg1",)):
     lab.monitor.wait_until(
         lambda: all(lab.monitor.status()["nodes"][s.name]["job"] == "ok" for s in others),
         20,
-        "nothing is owed to them any more",
+        "no job is pending",
     )

@@ -35,7 +35,9 @@ def coming_by(
     lab.monitor.write_config(lab.servers, redirect=targets, **sections)
     daemon = lab.monitor.start_daemon()
     wait_until_it_would_work(lab)
-    lab.monitor.wait_until(lambda: all_lead_to(lab, "pg1"), 15, "every way leads to pg1")
+    lab.monitor.wait_until(
+        lambda: all_lead_to(lab, "pg1"), 15, "every redirect target points at pg1"
+    )
     ledger = lab.app.start_ledger([way], connect_timeout_s=connect_timeout_s)  # type: ignore[list-item]
     ledger.wait_for(300, 30)
     return Watched(lab, pg1, pg2, daemon, ledger)

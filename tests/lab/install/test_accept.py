@@ -50,7 +50,9 @@ def test_reinstalled_standby_is_unused_until_accepted(lab):
     move_data(pg2)
     replace_host_key(pg2)
     monitor.wait_until(
-        lambda: "host_key" in monitor.status()["nodes"]["pg2"]["changed"], 60, "it was seen"
+        lambda: "host_key" in monitor.status()["nodes"]["pg2"]["changed"],
+        60,
+        "the change is detected",
     )
     assert "failoverd accept pg2" in monitor.failoverd("status").stdout
     assert "fix: failoverd accept pg2" in monitor.failoverd("check", check=False).stdout
@@ -67,7 +69,7 @@ def test_reinstalled_standby_is_unused_until_accepted(lab):
     monitor.wait_until(
         lambda: (node := monitor.status()["nodes"]["pg2"])["calibrated"] and node["host"] == "ok",
         60,
-        "its host shows its server again",
+        "the host probe finds the server",
     )
     wait_until_it_would_work(lab)
 
@@ -78,7 +80,7 @@ def test_setup_regenerates_host_program_after_accept(lab):
     assert operator.types("failoverd setup pg1 pg2 --applications direct --yes").returncode == 0
     operator.sees(lambda: would_work(lab), "a failover would work")
     move_data(operator.host("pg2"))
-    operator.sees(lambda: lab.monitor.status()["nodes"]["pg2"]["changed"], "it was seen")
+    operator.sees(lambda: lab.monitor.status()["nodes"]["pg2"]["changed"], "the change is detected")
     assert operator.types("failoverd accept pg2 --yes").returncode == 0
     refused = operator.types("failoverd check").stdout
     assert "fix: failoverd setup " in refused, refused
@@ -88,6 +90,6 @@ def test_setup_regenerates_host_program_after_accept(lab):
         lambda: (
             (node := lab.monitor.status()["nodes"]["pg2"])["host"] == "ok" and node["calibrated"]
         ),
-        "its host shows its server again",
+        "the host probe finds the server",
     )
     assert operator.types("failoverd check").returncode == 0

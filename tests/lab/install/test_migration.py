@@ -91,8 +91,10 @@ def test_failoverd_observes_patroni_and_then_replaces_it(lab):
         (host.home / "patroni.yml").write_text(text)
         operator.monitor.run(["sh", "-c", f"cat >/root/{host.name}.yml"], input=text)
         host.start_patroni()
-        operator.sees(lambda: "running" in pg1.patronictl("list"), "Patroni has taken it up")
-    operator.sees(lambda: "streaming" in pg1.patronictl("list"), "Patroni has both")
+        operator.sees(lambda: "running" in pg1.patronictl("list"), "Patroni manages the server")
+    operator.sees(
+        lambda: "streaming" in pg1.patronictl("list"), "Patroni shows a streaming standby"
+    )
 
     set_up_in_observe_mode(operator, "patroni", "pg1.yml", "pg2.yml")
     pg1.patronictl("switchover", "--leader", "pg1", "--candidate", "pg2", "--force")
@@ -164,7 +166,7 @@ def set_up_in_observe_mode(operator, tool, *files):
     written(operator.lab.directory, "setup.txt", result.stdout + result.stderr)
     assert f"{tool} stays in control, and failoverd only observes" in result.stdout
     status = operator.lab.monitor.status
-    operator.sees(lambda: status().get("primary") == "pg1", "it watches")
+    operator.sees(lambda: status().get("primary") == "pg1", "failoverd monitors pg1")
     assert status()["mode"] == "observe"
 
 

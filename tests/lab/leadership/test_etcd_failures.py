@@ -22,7 +22,7 @@ def test_failover_works_with_one_etcd_member_killed(lab):
 def test_failover_works_with_one_etcd_member_suspended(lab):
     w = several(lab)
     w.members[0].pause()
-    w.wait(lambda: sum(map(w.leads, w.monitors)) == 1, 30, "one leads, the same or another")
+    w.wait(lambda: sum(map(w.leads, w.monitors)) == 1, 30, "one daemon is the leader")
     w.crash()
     w.wait_until_failed_over(w.monitors[0])
     w.members[0].wake()
@@ -33,7 +33,7 @@ def test_etcd_outage_keeps_postgresql_running_and_defers_failover(lab):
     w = several(lab)
     for member in w.members:
         member.kill()
-    w.wait(lambda: not any(map(w.leads, w.monitors)), LEASE_S + 10, "all hold back")
+    w.wait(lambda: not any(map(w.leads, w.monitors)), LEASE_S + 10, "no daemon is the leader")
     for monitor in w.monitors:
         sentence = monitor.status()["leadership"]["sentence"]
         assert "etcd is unavailable" in sentence
@@ -48,7 +48,7 @@ def test_etcd_outage_keeps_postgresql_running_and_defers_failover(lab):
     w.crash()
     w.wait(
         lambda: all(monitor.status().get("diagnosis") == "crashed" for monitor in w.monitors),
-        30, "all see it",
+        30, "all daemons see the crash",
     )  # fmt: skip
     for _ in range(100):
         assert w.pg2.in_recovery

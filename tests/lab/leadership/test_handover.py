@@ -28,11 +28,11 @@ def armed(monitor):
 def test_next_leader_rearms_dead_man_switch_and_fails_over_with_it(lab):
     w = several(lab, fencing=LADDER)
     leader = w.leader()
-    w.wait(lambda: armed(leader), 30, "a dead-man is armed")
+    w.wait(lambda: armed(leader), 30, "the dead-man switch is armed")
     assert not any(armed(monitor) for monitor in w.others(leader))
     w.daemon_of(leader).kill()
     next_leader = w.leader(w.others(leader))
-    w.wait(lambda: armed(next_leader), 40, "the next leader has armed it anew")
+    w.wait(lambda: armed(next_leader), 40, "the next leader has armed the switch")
     w.ledger.wait_for(100)
     assert w.writable() == [w.pg1]
     lab.link_down(w.pg1)
@@ -48,7 +48,9 @@ def test_next_leader_finishes_rejoin(lab):
     daemon = w.daemon_of(leader)
     w.pg1.kill9_postmaster()
     w.wait(
-        lambda: "rejoining" in str(leader.status()["nodes"]["pg1"]["job"]), 60, "it is under way"
+        lambda: "rejoining" in str(leader.status()["nodes"]["pg1"]["job"]),
+        60,
+        "the rejoin has started",
     )
     daemon.kill()
     next_leader = w.leader(w.others(leader))
@@ -85,7 +87,7 @@ def test_pause_survives_leader_change(lab):
     w.wait(
         lambda: all(monitor.status()["state"] == "paused" for monitor in w.monitors),
         15,
-        "all show it",
+        "all daemons show the pause",
     )
     w.daemon_of(leader).kill()
     next_leader = w.leader(w.others(leader))

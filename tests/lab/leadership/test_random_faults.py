@@ -38,7 +38,7 @@ def test_failover_finishes_despite_random_daemon_and_etcd_faults(lab, seed):
             daemon.signal(signal.SIGCONT)
         else:
             monitor.start_daemon()
-    w.wait(lambda: len(w.writable()) == 1, 90, "somebody was promoted")
+    w.wait(lambda: len(w.writable()) == 1, 90, "a standby is promoted")
     leader = w.leader()
     w.wait(
         lambda: (s := leader.status()).get("state") == "watching"

@@ -56,5 +56,5 @@ def test_standby_with_matching_collation_is_preferred(lab):
     w.ledger.stop()  # so that both standbys have the same WAL
     w.wait(lambda: w.status()["nodes"]["pg3"]["receiver"] == "streaming", 20, "pg3 is seen")
     w.pg1.kill9_postmaster()
-    w.wait(lambda: w.status().get("primary") != "pg1", 60, "another one is the primary")
+    w.wait(lambda: w.status().get("primary") != "pg1", 60, "a standby is promoted")
     assert w.status()["primary"] == "pg3"

@@ -38,4 +38,4 @@ def test_restore_command_that_cannot_run_is_reported(lab, command):
             if check["verdict"] != "pass" and "restore_command" in str(check)
         ]
 
-    lab.monitor.wait_until(findings, 60, "check tells it")
+    lab.monitor.wait_until(findings, 60, "`check` reports the problem")

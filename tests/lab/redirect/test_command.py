@@ -58,11 +58,11 @@ def test_command_gets_primary_on_stdin_and_in_environment_and_is_retried(lab):
     w.wait(
         lambda: redirected_to(lab) == w.pg1.address,
         15,
-        "applications are led to pg1 at first sight",
+        "applications are directed to pg1 at startup",
     )
     w.pg1.kill9_all()
     w.wait_until_failed_over()
-    w.wait(lambda: redirected_to(lab) == w.pg2.address, 15, "they are led to pg2")
+    w.wait(lambda: redirected_to(lab) == w.pg2.address, 15, "applications are redirected to pg2")
     tries = [
         (document, environment)
         for _, document, environment in calls(lab)

@@ -83,7 +83,7 @@ def test_haproxy_keeps_routing_while_daemon_is_down(lab):
     w.ledger.wait_for(1000)
     w.restart()
     lab.monitor.wait_ready()
-    w.wait(lambda: all_lead_to(lab, "pg1"), 15, "haproxy leads to pg1")
+    w.wait(lambda: all_lead_to(lab, "pg1"), 15, "haproxy points at pg1")
     w.pg1.kill9_postmaster()
     wait_for_timeline(w.ledger, 2, w)
     wait_for_new_primary(w)
@@ -98,5 +98,5 @@ def test_briefly_hung_primary_is_not_left_in_maintenance(lab):
     w.wait(lambda: w.status()["state"] == "suspect", 10, "it is suspected")
     w.pg1.sigcont_all()
     w.ledger.wait_for(300)
-    w.wait(lambda: all_lead_to(lab, "pg1"), 15, "haproxy leads to pg1")
+    w.wait(lambda: all_lead_to(lab, "pg1"), 15, "haproxy points at pg1")
     assert w.pg2.in_recovery

@@ -75,7 +75,7 @@ def test_pgbouncer_down_during_failover_starts_with_new_primary(lab):
     assert lab.monitor.metric("failoverd_redirect_leads_to_primary", target="pgbouncer") == 0
     pooler.start()
     wait_for_timeline(w.ledger, 2, w)
-    w.wait(lambda: all_lead_to(lab, "pg2"), 45, "pgbouncer leads to pg2")
+    w.wait(lambda: all_lead_to(lab, "pg2"), 45, "pgbouncer points at pg2")
     went_on(w)
 
 

@@ -93,11 +93,11 @@ def test_address_is_added_only_when_unreachable_old_host_stops_answering_arp(lab
     )
     assert not has_address(w.pg2)
     lab.link_down(w.pg1)
-    wait_until(lambda: has_address(w.pg2), 60, "nobody answers to it any more")
+    wait_until(lambda: has_address(w.pg2), 60, "pg2 has the address")
     wait_for_timeline(w.ledger, 2, w, 40)
     assert has_address(w.pg1)
     lab.heal()
-    wait_until(lambda: not has_address(w.pg1), 15, "pg1 has lost it as soon as it was back")
+    wait_until(lambda: not has_address(w.pg1), 15, "the address is removed from pg1")
     assert has_address(w.pg2)
     w.ledger.wait_for(300)
     assert w.ledger.check(w.pg2, enough=500).lost == ()
@@ -107,9 +107,9 @@ def test_address_is_added_only_when_unreachable_old_host_stops_answering_arp(lab
 def test_removed_address_is_restored(lab):
     w = through_virtual_ip(lab)
     w.pg1.run_in_network(["ip", "addr", "del", f"{ADDRESS}/24", "dev", "eth0"])
-    w.wait(lambda: has_address(w.pg1), 45, "it is put back")
+    w.wait(lambda: has_address(w.pg1), 45, "the address is restored")
     assert "no longer points at pg1: 192.0.2.100/24 is on no host" in w.daemon.log_text
-    w.wait(lambda: all_lead_to(lab, "pg1"), 15, "it leads to pg1")
+    w.wait(lambda: all_lead_to(lab, "pg1"), 15, "the target points at pg1")
     w.ledger.wait_for(100)
 
 
@@ -119,7 +119,7 @@ def test_address_with_other_prefix_length_is_removed_from_old_host(lab):
     w = through_virtual_ip(lab, there_already=f"{ADDRESS}/32", rights=rights)
     w.pg1.kill9_postmaster()
     wait_for_new_primary(w)
-    w.wait(lambda: all_lead_to(lab, "pg2"), 60, "it leads to pg2")
+    w.wait(lambda: all_lead_to(lab, "pg2"), 60, "the target points at pg2")
     assert not has_address(w.pg1)
     output = lab.monitor.run(["arping", "-c", "5", "-b", "-I", "eth0", ADDRESS], check=False).stdout
     assert len(set(re.findall(r"\[([0-9A-Fa-f:]+)\]", output))) == 1, output

@@ -15,7 +15,7 @@ def test_standby_streams_again_after_its_wal_was_recycled(lab, command):
     pg3.sql("select pg_reload_conf()")
     w = planned(lab, servers=servers)
     lab.link_down(pg3)
-    w.wait(lambda: not w.status()["nodes"]["pg3"]["up"], 15, "pg3 is seen to be away")
+    w.wait(lambda: not w.status()["nodes"]["pg3"]["up"], 15, "pg3 is unreachable")
     fill(pg1, 100)
     end = pg1.sql("checkpoint; select pg_current_wal_flush_lsn()")
     pg2.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")

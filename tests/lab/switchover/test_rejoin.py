@@ -50,7 +50,7 @@ def ahead_of_the_new_primary(w):
     end = w.pg1.sql("select pg_current_wal_flush_lsn()")
     pg3.wait_for_sql(f"select pg_last_wal_receive_lsn() >= '{end}'", "t")
     w.lab.link_down(pg3)
-    w.wait(lambda: not w.status()["nodes"]["pg3"]["up"], 15, "pg3 is seen to be away")
+    w.wait(lambda: not w.status()["nodes"]["pg3"]["up"], 15, "pg3 is unreachable")
     w.pg1.kill9_all()
     w.wait_until_failed_over(60)
     w.lab.link_up(pg3)
@@ -102,7 +102,7 @@ def test_failed_rejoin_leaves_node_fenced_and_reports_why(lab):
     w.wait(
         lambda: (n := w.status()["nodes"]["pg1"])["job"] == "quarantined" and n["job_detail"],
         60,
-        "it is given up",
+        "the rejoin has failed",
     )
     assert "could not rejoin and remains stopped" in w.status()["nodes"]["pg1"]["job_detail"]
     assert (w.pg1.data / "standby.signal").exists()

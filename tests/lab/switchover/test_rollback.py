@@ -153,7 +153,7 @@ def test_failure_before_promotion_reverts_to_old_primary_without_loss(lab):
 def test_failure_after_promotion_request_promotes_another_standby(lab):
     w = planned(lab, trio=True, limits=LIMITS)
     delay_shutdown(w.pg1)
-    w.wait(lambda: request_switchover(w), 60, "it is begun")
+    w.wait(lambda: request_switchover(w), 60, "the switchover is accepted")
     during_shutdown(lambda w: w.pg2.sigstop_replay())(w)
     w.wait(
         lambda: (s := w.status()).get("primary") == "pg3" and s["state"] == "watching",

@@ -26,7 +26,7 @@ def test_switchover_loses_nothing_and_old_primary_rejoins(lab):
     lab.monitor.failoverd("switchover", "--to", "pg3", "--yes", timeout_s=120)
     pg3 = w.lab.servers[2]
     wait_until_all_stream(w)
-    w.wait(lambda: status_shows_fresh_check(lab), 40, "it has been checked anew")
+    w.wait(lambda: status_shows_fresh_check(lab), 40, "the readiness checks have run again")
     assert w.status()["primary"] == "pg3"
     assert w.pg1.in_recovery and w.pg2.in_recovery and not pg3.in_recovery
     w.ledger.wait_for(100)
