@@ -309,3 +309,53 @@ tests:
       - {series: 'failoverd_leader{cluster="main",instance="b"}', values: '1x60'}
     alert_rule_test:
       - {eval_time: 1m, alertname: FailoverdLeaseLost}
+  - name: coverage alerts only where it is configured and has lapsed outside maintenance
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_covered{cluster="main",fault="crash"}', values: '1x30'}
+      - {series: 'failoverd_coverage_configured{cluster="main",fault="crash"}', values: '1x30'}
+      - {series: 'failoverd_covered{cluster="main",fault="host_loss"}', values: '1x6 0x24'}
+      - {series: 'failoverd_coverage_configured{cluster="main",fault="host_loss"}', values: '1x30'}
+      - {series: 'failoverd_ready{cluster="main"}', values: '1x30'}
+      - {series: 'failoverd_ready_but_for_maintenance{cluster="main"}', values: '1x30'}
+      - {series: 'failoverd_covered{cluster="plain",fault="host_loss"}', values: '0x30'}
+      - {series: 'failoverd_coverage_configured{cluster="plain",fault="host_loss"}', values: '0x30'}
+      - {series: 'failoverd_covered{cluster="planned",fault="host_loss"}', values: '0x30'}
+      - {series: 'failoverd_coverage_configured{cluster="planned",fault="host_loss"}', values: '1x30'}
+      - {series: 'failoverd_ready{cluster="planned"}', values: '0x30'}
+      - {series: 'failoverd_ready_but_for_maintenance{cluster="planned"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 100s, alertname: FailoverdCoverageLapsed}
+      - eval_time: 3m
+        alertname: FailoverdCoverageLapsed
+        exp_alerts:
+          - exp_labels: {"severity": "warning", "cluster": "main", "fault": "host_loss"}
+            exp_annotations:
+              summary: "main: a host_loss of the primary would need an operator"
+              description: "failoverd is configured to recover from this fault on its own, but cannot at the moment. The second line of `failoverd status` gives the reason."
+              runbook_url: "docs/recovery.md#failoverdcoveragelapsed"
+  - name: a restarted primary and a server that does not start alert, a restarted standby does not
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_restart_given_up{cluster="main",node="pg2"}', values: '0x6 1x12'}
+      - {series: 'failoverd_restarts_total{cluster="main",node="pg1",role="primary"}', values: '0x6 1x12'}
+      - {series: 'failoverd_restarts_total{cluster="main",node="pg2",role="standby"}', values: '0x2 1x16'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: FailoverdRestartFailed}
+      - {eval_time: 1m, alertname: FailoverdPrimaryRestarted}
+      - eval_time: 2m
+        alertname: FailoverdRestartFailed
+        exp_alerts:
+          - exp_labels: {"severity": "critical", "cluster": "main", "node": "pg2"}
+            exp_annotations:
+              summary: "main: pg2 does not start"
+              description: "The server failed to start three times in ten minutes, and failoverd has stopped trying. `failoverd status` quotes its log. Fix the cause, then run `failoverd ack`."
+              runbook_url: "docs/recovery.md#failoverdrestartfailed"
+      - eval_time: 2m
+        alertname: FailoverdPrimaryRestarted
+        exp_alerts:
+          - exp_labels: {"severity": "warning", "cluster": "main", "node": "pg1", "role": "primary"}
+            exp_annotations:
+              summary: "main: the primary pg1 was restarted"
+              description: "The primary was down, and failoverd started it again. Run `failoverd report`, and look for the cause in the server's log."
+              runbook_url: "docs/recovery.md#failoverdprimaryrestarted"

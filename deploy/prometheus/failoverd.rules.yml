@@ -85,6 +85,42 @@ groups:
             `failoverd check` for the cause and the fix.
           runbook_url: docs/recovery.md#failoverdnotready
 
+      - alert: FailoverdCoverageLapsed
+        expr: >-
+          failoverd_covered == 0 and failoverd_coverage_configured == 1
+          unless on (instance, job, cluster) failoverd_maintenance_end_timestamp_seconds{node=""}
+          unless on (instance, job, cluster) failoverd_ready_but_for_maintenance > failoverd_ready
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }}: a {{ $labels.fault }} of the primary would need an operator"
+          description: >-
+            failoverd is configured to recover from this fault on its own, but cannot at the moment.
+            The second line of `failoverd status` gives the reason.
+          runbook_url: docs/recovery.md#failoverdcoveragelapsed
+
+      - alert: FailoverdRestartFailed
+        expr: >-
+          failoverd_restart_given_up == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.cluster }}: {{ $labels.node }} does not start"
+          description: >-
+            The server failed to start three times in ten minutes, and failoverd has stopped trying.
+            `failoverd status` quotes its log. Fix the cause, then run `failoverd ack`.
+          runbook_url: docs/recovery.md#failoverdrestartfailed
+
+      - alert: FailoverdPrimaryRestarted
+        expr: >-
+          increase(failoverd_restarts_total{role="primary"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }}: the primary {{ $labels.node }} was restarted"
+          description: >-
+            The primary was down, and failoverd started it again. Run `failoverd report`, and look
+            for the cause in the server's log.
+          runbook_url: docs/recovery.md#failoverdprimaryrestarted
+
       - alert: FailoverdNoStandby
         expr: >-
           max by (instance, job, cluster) (failoverd_node_role{role="standby"}

@@ -36,6 +36,7 @@ from failoverd.observability.headline import (
     is_in_trouble,
     is_well,
     node_lag,
+    node_notes,
     node_row,
     node_state,
     what_happened,
@@ -364,7 +365,8 @@ def _overview(clusters: Sequence[ClusterOnPage]) -> str:
 def _in_short(status: Status, *, drawn: bool) -> str:
     name = escape(status["cluster"])
     now, forecast = map(escape, status["headline"])
-    more = "" if is_well(status) else f" {forecast}"
+    covered = all(fault["action"] != "wait" for fault in status["coverage"].values())
+    more = "" if is_well(status) and covered else f" {forecast}"
     return (
         f'<li>{_mark(status)}<h3><a id="to-{name}" href="{_address(status["cluster"])}">{name}</a>'
         f"</h3><p>{now}{more}</p>{topology(status) if drawn else ''}</li>"
@@ -383,6 +385,7 @@ def _cluster(cluster: ClusterOnPage) -> str:
             f'<h2 id="heading-{name}">{_mark(status)}<span>{now}</span></h2><p>{forecast}</p>',
             *_leadership(status.get("leadership")),
             *_trouble(status),
+            *(f"<p>{_with_commands(note)}</p>" for note in node_notes(status)),
             f'<div class="pictures"><figure>{topology(status)}</figure>',
             f"{_last_hours(cluster)}</div>",
             *_last_incident(cluster),

@@ -20,7 +20,7 @@ import click
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import Context
 from failoverd.observability.documents import BlockedStatus, Readiness, Status
-from failoverd.observability.headline import NODES, WELL, node_row
+from failoverd.observability.headline import NODES, WELL, node_notes, node_row
 from failoverd.text import shell_word, visible
 
 
@@ -32,15 +32,10 @@ def status_screen(status: Status) -> str:
     nodes = table([NODES, *(node_row(*item) for item in status["nodes"].items())])
     lines = [f"{status['cluster']}: {now}", *([then] if then else [])]
     lines += ["", *(f"  {line}" for line in nodes)]
-    details = [node["job_detail"] for node in status["nodes"].values()]
-    lines += [
-        *_changed(status),
-        *(f"  {detail}" for detail in details if detail),
-        *_targets(status),
-    ]
+    lines += [*_changed(status), *(f"  {note}" for note in node_notes(status)), *_targets(status)]
     lines += [*_trouble(status), *_planned(status)]
     dead_man = status["dead_man"]
-    if dead_man and not dead_man["armed"]:
+    if dead_man and not dead_man["armed"] and dead_man["why"] not in then:
         lines.append(f"The dead-man switch is not armed: {dead_man['why']}.")
     lines += _readiness(status.get("readiness"))
     return visible("\n".join([*lines, leadership] if leadership else lines))

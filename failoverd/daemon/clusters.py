@@ -49,7 +49,7 @@ from failoverd.daemon.dead_man_renewal import RenewalResult
 from failoverd.daemon.dry_run import dry_run_document
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.leadership import LeadershipSetup, leadership_document
-from failoverd.daemon.notifications import Notifications, notice
+from failoverd.daemon.notifications import Notifications, notice, restart_notices
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
 from failoverd.daemon.readiness import ReadinessMonitor
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
@@ -414,6 +414,8 @@ class Clusters:
         if entry is not None and entry.is_news:
             number, at = incident_of_step(before, event, after), clock.wall()
             self.live.stepped(cluster, entry, number, at)
+            for restart_notice in restart_notices(cluster, after, entry, number, at):
+                self._notifications.note(restart_notice)
             notification = notice(cluster, before, after, entry, number, at, policy)
             if notification is not None:
                 self._notifications.note(notification)

@@ -14,7 +14,7 @@ import functools
 import hashlib
 import hmac
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -99,6 +99,10 @@ class NoticeKind(enum.StrEnum):
     BLOCKED = "blocked"
     """The failover has stopped and is waiting for proof of fencing or for an operator."""
     SPLIT_BRAIN = "split_brain"
+    RESTARTED = "restarted"
+    """The primary was restarted in place, and serves again."""
+    RESTART_FAILED = "restart_failed"
+    """A server does not start, and failoverd has stopped trying."""
 
 
 def notice(
@@ -117,11 +121,33 @@ def notice(
     kind = _kind(before, after, entry)
     if kind is None:
         return None
-    advice = advice_to_unblock(after, policy)
     # Take the loss from the promotion, because the entry describes only this step.
     loss = before.state.loss.sentence if isinstance(before.state, Confirming) else ""
+    sentence = f"{entry.sentence} {as_sentence(capital(loss))}"
+    advice = advice_to_unblock(after, policy)
+    return _message(kind, sentence, advice) | _context(cluster, after, entry, incident, at)
+
+
+def restart_notices(
+    cluster: str, after: Machine, entry: JournalEntry, incident: Epoch | None, at: WallTime
+) -> Iterator[dict[str, Any]]:
+    """Yield a notification for a restarted primary, and for each server that does not start."""
+    for result in entry.restarts:
+        if result.gave_up or result.as_primary:
+            kind = NoticeKind.RESTART_FAILED if result.gave_up else NoticeKind.RESTARTED
+            advice = "fix the cause, then: failoverd ack" if result.gave_up else ""
+            context = _context(cluster, after, entry, incident, at)
+            yield _message(kind, result.sentence, advice) | context
+
+
+def _message(kind: NoticeKind, sentence: str, advice: str) -> dict[str, Any]:
+    return {"kind": str(kind), "sentence": on_one_line(sentence), "advice": advice or None}
+
+
+def _context(
+    cluster: str, after: Machine, entry: JournalEntry, incident: Epoch | None, at: WallTime
+) -> dict[str, Any]:
     return {
-        "kind": str(kind),
         "cluster": cluster,
         "at": clock.iso_time(at),
         "state": str(name_of(after.state)),
@@ -129,8 +155,6 @@ def notice(
         "trigger": str(entry.trigger),
         "primary": after.memory.primary,
         "incident": incident,
-        "sentence": on_one_line(f"{entry.sentence} {as_sentence(capital(loss))}"),
-        "advice": advice or None,
         "report": None if incident is None else f"failoverd report {incident} --cluster {cluster}",
     }
 

@@ -76,7 +76,8 @@ class FalseAlarm:
 def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[FalseAlarm, ...]:
     """Group (ID, is part of an incident, entry) tuples into false alarms, oldest first.
 
-    A suspicion that led to an incident belongs to that incident and is skipped.
+    Refusals and restarts are listed in the same way. A suspicion that led to an incident belongs to
+    that incident and is skipped.
     """
     alarms: list[FalseAlarm] = []
     first, suspected = 0, tuple[TimedEntry, ...]()
@@ -87,7 +88,7 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
         first = first if suspected else number
         if timed.entry.to_state is StateName.SUSPECT:
             suspected = (*suspected, timed)
-        elif suspected or timed.entry.outcome is not None:
+        elif suspected or timed.entry.outcome is not None or timed.entry.restarts:
             alarms.append(FalseAlarm(first, (*suspected, timed)))
             suspected = ()
     return (*alarms, *([FalseAlarm(first, suspected)] if suspected else []))

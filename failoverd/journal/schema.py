@@ -563,8 +563,9 @@ def insert_taken(db: sqlite3.Connection, items: Sequence[Encoded]) -> MachineRow
 
 
 def _is_suspicion(entry: JournalEntry) -> bool:
-    """Return whether the entry belongs to something that could have become an incident."""
-    return StateName.SUSPECT in (entry.from_state, entry.to_state) or entry.outcome is not None
+    """Return whether the entry belongs to a suspicion, a refusal or a restart."""
+    is_result = entry.outcome is not None or bool(entry.restarts)
+    return is_result or StateName.SUSPECT in (entry.from_state, entry.to_state)
 
 
 def may_repeat(record: Record) -> bool:
@@ -715,5 +716,6 @@ _SELECT_ENTRIES = "SELECT id, version, at, epoch, entry FROM records WHERE clust
 
 _DOUBTFUL = (
     "(json_extract(entry, '$.from_state') = 'suspect' OR json_extract(entry, '$.to_state') ="
-    " 'suspect' OR (epoch = 0 AND json_extract(entry, '$.outcome') IS NOT NULL))"
+    " 'suspect' OR (epoch = 0 AND coalesce(json_extract(entry, '$.outcome'),"
+    " json_extract(entry, '$.restarts')) IS NOT NULL))"
 )

@@ -46,7 +46,9 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Fencing": frozenset({"confirmed"}),
     "HostFacts": frozenset({"postmaster_status", "start_gate", "start_requested", "unit_crashed"}),
     "Incident": frozenset({"keep_power_on", "not_salvaged", "overrule_synchronous"}),
-    "JournalEntry": frozenset({"old_primary", "repeated", "repeated_until"}),
+    "JournalEntry": frozenset(
+        {"old_primary", "old_primary_hold", "repeated", "repeated_until", "restarts"}
+    ),
     "Look": frozenset({"code"}),
     "Machine": frozenset({"gates", "powering_off", "restarts", "unproved_since"}),
     "Memory": frozenset({"installations", "maintenance", "moved"}),

@@ -61,6 +61,8 @@ class IncidentSummary(Takeover):
     ended: str
     duration_s: float
     sentence: str
+    restarted: list[str]
+    """The nodes that failoverd restarted or, in a `restart_failed`, gave up on."""
     statement: str
     """`sentence` without the advice that applied at the time."""
 
@@ -113,6 +115,25 @@ class Outlook(TypedDict):
     obstacles: Sequence[str]
     candidate: str | None
     expected: str
+
+
+class FaultCoverage(TypedDict):
+    """How failoverd would respond to one kind of fault."""
+
+    action: str
+    """`failover`, `restart`, or `wait` if writes would stay down."""
+    node: str | None
+    why: str
+    configured: bool
+    """Whether the configuration is meant to cover the fault."""
+
+
+class RestartStatus(TypedDict):
+    """What failoverd is doing about a server that is down."""
+
+    phase: str
+    why: str
+    failed_starts: int
 
 
 class DeadManStatus(TypedDict):
@@ -188,6 +209,13 @@ class NodeStatus(TypedDict):
     rejoin_in_s: float | None
     divergence: DivergenceStatus | None
     maintenance: MaintenanceStatus | None
+    restart: RestartStatus | None
+    start_gate: str | None
+    """`closed`, `open` or `none`, as last seen; None if it is unknown."""
+    held_by: str | None
+    """For a replaced primary: `standby_signal`, `start_gate` or `nothing`."""
+    boot_warning: str
+    """What happens if the host of a replaced primary boots before failoverd has stopped it."""
     changed: Mapping[str, str]
     """A description of each part of the node's identity that has changed."""
 
@@ -247,6 +275,8 @@ class Status(TypedDict):
     plan_ended: str
     switchover_obstacles: list[str]
     outlook: Outlook
+    coverage: dict[str, FaultCoverage]
+    """The responses to `crash` and to `host_loss`."""
     dead_man: DeadManStatus | None
     nodes: dict[str, NodeStatus]
     targets: dict[str, TargetStatus]

@@ -5,11 +5,12 @@ They are built from the API's documents for a cluster and its incidents.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import datetime
 
 from failoverd.core.facts.cluster import WallTime
-from failoverd.observability.documents import IncidentSummary, NodeStatus, Status
-from failoverd.text import as_sentence, size, span
+from failoverd.observability.documents import FaultCoverage, IncidentSummary, NodeStatus, Status
+from failoverd.text import as_sentence, listed, size, span
 
 WELL = "healthy"
 RECENT_S = 7 * 86400.0
@@ -19,7 +20,39 @@ RECENT_S = 7 * 86400.0
 def headline(status: Status, now: WallTime) -> tuple[str, str]:
     """Return two lines: the current situation, and what would happen if the primary failed now."""
     last = "" if status["split_brain"] else _last_failover(status.get("last_incident"), now)
-    return f"{_situation(status, now)} {last}".rstrip(), _forecast(status)
+    parts = (_situation(status, now), *_node_problems(status), last)
+    return " ".join(filter(None, parts)), _forecast(status)
+
+
+def _node_problems(status: Status) -> Iterator[str]:
+    """Yield a sentence for each node that is being restarted, or that failoverd gave up on."""
+    for name, node in status["nodes"].items():
+        restart = node["restart"]
+        if restart is not None and restart["phase"] == "gave_up":
+            yield f"{name} does not start, and failoverd has stopped trying."
+        elif restart is not None and restart["phase"] != "refused":
+            yield f"{name} is being restarted."
+
+
+def node_notes(status: Status) -> Iterator[str]:
+    """Yield the explanations that belong below the table of nodes."""
+    for name, node in status["nodes"].items():
+        restart, window = node.get("restart"), node.get("maintenance")
+        notes = [node["job_detail"], node.get("boot_warning", "")]
+        if restart is not None:
+            notes.append(_RESTART_NOTES[restart["phase"]].format(node=name, why=restart["why"]))
+        if window and window["reason"]:
+            notes.append(f"{window['by']} put {name} into maintenance: {window['reason']}")
+        yield from filter(None, notes)
+
+
+_RESTART_NOTES = {
+    "requested": "Starting {node}, because {why}.",
+    "started": "{node} was restarted, because {why}. Checking that it stays up.",
+    "failed": "{node} failed to start and will be tried again: {why}",
+    "refused": "{node} is not restarted: {why}",
+    "gave_up": "{why}. Fix the cause, then: failoverd ack",
+}
 
 
 def _situation(status: Status, now: WallTime) -> str:
@@ -111,9 +144,13 @@ def _lost(incident: IncidentSummary) -> str:
 
 
 def is_well(status: Status) -> bool:
-    """Return whether the primary is healthy, a failover is possible and no check fails."""
+    """Return whether every node is healthy, no coverage has lapsed and no check fails."""
     watched = status["state"] == "watching" and status["diagnosis"] == WELL
-    return watched and not status["outlook"]["obstacles"] and not _fails(status)
+    lapsed = any(
+        fault["configured"] and fault["action"] == "wait" for fault in status["coverage"].values()
+    )
+    flawed = status["outlook"]["obstacles"] or lapsed or any(_node_problems(status))
+    return watched and not flawed and not _fails(status)
 
 
 def _fails(status: Status) -> bool:
@@ -122,7 +159,9 @@ def _fails(status: Status) -> bool:
 
 def is_in_trouble(status: Status) -> bool:
     """Return whether the cluster needs an operator."""
-    return bool(status["blocked"] or status["split_brain"])
+    restarts = (node["restart"] for node in status["nodes"].values())
+    gave_up = any(restart is not None and restart["phase"] == "gave_up" for restart in restarts)
+    return bool(status["blocked"] or status["split_brain"] or gave_up)
 
 
 RUNNING = "running"
@@ -159,6 +198,9 @@ def node_state(node: NodeStatus) -> str:
         return "also accepts writes"
     if (rejoin_in_s := node.get("rejoin_in_s")) is not None:
         return f"rejoins in {span(rejoin_in_s)}"
+    restart = node.get("restart")
+    if restart and not node["up"] and restart["phase"] != "refused":
+        return "does not start" if restart["phase"] == "gave_up" else "restarting"
     silent = node.get("fresh") not in ("ok", None) or node.get("being_replaced")
     if node["job"] != "ok" and not (silent and node["job"] in _WAITING_JOBS):
         return job_state(node["job"])
@@ -208,6 +250,9 @@ _ENDED = {
     "refused": "no failover was possible: {cause}",
     "observed": "only observed: {cause}",
     "false_alarm": "false alarm about {old}",
+    "restarted": "{nodes} restarted as the primary",
+    "standby_restarted": "{nodes} restarted as a standby",
+    "restart_failed": "gave up restarting {nodes}",
     "split_brain": "two primaries: {old} also accepted writes",
 }
 
@@ -217,7 +262,9 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     new = incident["new_primary"]
     old = incident["old_primary"] or ("the old primary" if new else "the primary")
     ended = _ENDED.get(str(incident["outcome"]), str(incident["outcome"]))
-    happened = ended.format(old=old, cause=cause(incident))
+    happened = ended.format(
+        old=old, cause=cause(incident), nodes=listed(incident.get("restarted", ()))
+    )
     if incident["trigger"] == "switchover":
         happened = "switchover" if new else f"switchover: {happened}"
     outage = incident["outage_s"]
@@ -251,6 +298,17 @@ def _forecast(status: Status) -> str:
     if outlook["expected"]:
         return str(outlook["expected"])
     primary = status["primary"] or "the primary"
-    if outlook["obstacles"]:
-        return f"If {primary} failed now, no standby would take over: {outlook['obstacles'][0]}."
-    return f"If {primary} failed now, {outlook['candidate']} would take over."
+    crash, host_loss = (_response(status["coverage"][fault]) for fault in ("crash", "host_loss"))
+    if crash == host_loss:
+        return f"If {primary} crashed or its host were lost, {crash}."
+    return f"If {primary} crashed, {crash}. If its host were lost, {host_loss}."
+
+
+def _response(coverage: FaultCoverage) -> str:
+    match coverage["action"]:
+        case "failover":
+            return f"{coverage['node']} would take over"
+        case "restart":
+            return "it would be restarted"
+        case _:
+            return f"no standby would take over: {coverage['why']}"

@@ -17,6 +17,7 @@ from failoverd.core.facts.cluster import CommandRun, NodeName, WalLoss, WallTime
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.failover.election import Election
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
+from failoverd.core.reporting.recovery import RestartResult, hold_text
 from failoverd.core.state import results
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS, Fenced, Result
@@ -228,6 +229,8 @@ def server_log(records: Told) -> tuple[list[str], str]:
 
 FALSE_ALARM = "false_alarm"
 UNDER_WAY = "under_way"
+RESTARTED, STANDBY_RESTARTED, RESTART_FAILED = "restarted", "standby_restarted", "restart_failed"
+RESTARTS = frozenset({RESTARTED, STANDBY_RESTARTED, RESTART_FAILED})
 
 ACKNOWLEDGE = (
     "Automatic failover is off until `failover.cooldown` has passed. To allow it sooner, run"
@@ -257,6 +260,10 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
             return [f"No action is needed: all changes were undone, and {old} was not replaced."]
         case IncidentOutcome.REVERTED | IncidentOutcome.REFUSED | IncidentOutcome.OBSERVED:
             return [f"If {old} is still down, run `failoverd status` for the command to use."]
+        case outcome if outcome == RESTART_FAILED:
+            return ["Fix the cause that the server logged. To try again, run `failoverd ack`."]
+        case outcome if outcome in RESTARTS:
+            return [f"Look for the cause in the server log of {listed(head['restarted'])}."]
         case outcome if outcome == FALSE_ALARM:
             return [
                 "failoverd took no action. If this happens often, see the full report for the"
@@ -295,11 +302,14 @@ def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
 
 
 def _boot_warning(records: Told, old: str) -> str:
-    """Warn that an old primary without a guard accepts writes when it starts.
+    """Say what happens if the old primary's host boots.
 
-    Only the `stop` fence writes `standby.signal`, and the entries do not record which fence
-    succeeded. The warning is therefore conditional, unless an operator confirmed the fence.
+    An earlier release did not record that. The warning is then conditional, unless an operator
+    confirmed the fence.
     """
+    hold = next((entry.old_primary_hold for _, entry in records if entry.old_primary_hold), None)
+    if hold is not None:
+        return hold_text(old, hold, past=True)
     risk = "it can start as a second primary when its host boots"
     remedy = "keep PostgreSQL from starting there"
     if _confirmations(records):
@@ -356,7 +366,9 @@ def course(records: Told, old: str | None, new: str | None) -> list[Milestone]:
 
 def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iterator[str]:
     moved = entry.from_state is not entry.to_state
-    if first and entry.to_state is StateName.SUSPECT:
+    if entry.restarts:
+        yield from (on_one_line(result.sentence) for result in entry.restarts)
+    elif first and entry.to_state is StateName.SUSPECT:
         yield f"{old} does not respond normally"
     elif first or (moved and entry.to_state in _STATES_WITH_REASON):
         yield on_one_line(entry.statement)
@@ -386,19 +398,26 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
 Number = int | str
 """An incident's ID: its epoch or, if no failover started, `s` and its first record's number."""
 
-WITHOUT_PROCEDURE = frozenset({FALSE_ALARM, SPLIT_BRAIN, "observed", "refused"})
+WITHOUT_PROCEDURE = frozenset({FALSE_ALARM, SPLIT_BRAIN, "observed", "refused", *RESTARTS})
 
 COMMANDS = 50
 """How many commands the report shows from the start, and from the end, of a long incident."""
 
-_TITLES = {"switchover": "Switchover", "false_alarm": "False alarm", "refused": "Refusal"}
+_TITLES = {
+    "switchover": "Switchover",
+    "false_alarm": "False alarm",
+    "refused": "Refusal",
+    RESTARTED: "Restart",
+    STANDBY_RESTARTED: "Restart",
+    RESTART_FAILED: "Failed restart",
+}
 
 
 def outcome(records: Told) -> str:
     """Return how the incident ended, or `under_way` if it has not.
 
     Besides the values of `IncidentOutcome`, this can be `split_brain`, for two primaries that no
-    failover of ours caused, or `false_alarm`, for a suspicion that passed.
+    failover of ours caused, one of `RESTARTS`, or `false_alarm`, for a suspicion that passed.
     """
     if is_split(records):
         return SPLIT_BRAIN
@@ -406,13 +425,29 @@ def outcome(records: Told) -> str:
     if ends:
         return str(ends[-1])
     begun = any(entry.to_state is StateName.FENCING for _, entry in records)
-    return UNDER_WAY if begun or records[-1][1].to_state is StateName.SUSPECT else FALSE_ALARM
+    restarts = [] if begun else _restarts(records)
+    if restarts and restarts[-1].gave_up:
+        return RESTART_FAILED
+    if begun or records[-1][1].to_state is StateName.SUSPECT:
+        return UNDER_WAY
+    if restarts:
+        return RESTARTED if restarts[-1].as_primary else STANDBY_RESTARTED
+    return FALSE_ALARM
+
+
+def _restarts(records: Told) -> list[RestartResult]:
+    """Return the primary's last restart or, if it had none, the standbys' last ones."""
+    steps = [entry.restarts for _, entry in records if entry.restarts]
+    of_primary = [result for step in steps for result in step if result.as_primary]
+    return of_primary[-1:] or list(steps[-1] if steps else ())
 
 
 def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
     """Return the incident's row in `failoverd history`. Times are UTC, durations are seconds."""
     decided_at, decided = _decided(records)
     ended_at, ended = _ended(records)
+    restarts = _restarts(records) if outcome(records) in RESTARTS else []
+    restart_text = " ".join(result.sentence for result in restarts)
     return {
         "id": number,
         "cluster": cluster,
@@ -423,8 +458,9 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
         "began": iso_time(decided_at),
         "ended": iso_time(ended_at),
         "duration_s": round(ended_at - records[0][0], 3),
-        "sentence": on_one_line(ended.sentence),
-        "statement": on_one_line(ended.statement),
+        "sentence": on_one_line(restart_text or ended.sentence),
+        "restarted": [result.node for result in restarts],
+        "statement": on_one_line(restart_text or ended.statement),
         **_takeover(records),
     }
 

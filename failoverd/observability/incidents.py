@@ -87,7 +87,7 @@ class Incidents:
         self.changed(cluster)
         if number is None:
             doubted = isinstance(before.state, Suspect) and not isinstance(after.state, Suspect)
-            if doubted or entry.outcome is not None:
+            if doubted or entry.outcome is not None or entry.restarts:
                 self.write_soon(cluster, None, say=True)
             return
         if entry.of_incident is not None:

@@ -313,7 +313,7 @@ def _needs_operator(before: Machine, after: Machine) -> bool:
 def _is_calm(event: Event, after: Machine, entry: JournalEntry) -> bool:
     """Return whether the entry reports nothing that has become worse."""
     match entry.kind:
-        case EntryKind.TARGET | EntryKind.KNOWLEDGE:
+        case EntryKind.TARGET | EntryKind.KNOWLEDGE | EntryKind.RESTART:
             return False
         case EntryKind.DEAD_MAN:
             phase = None if after.dead_man is None else after.dead_man.phase
@@ -357,7 +357,8 @@ def step_logged(
         del fields["trigger"]
     late = moved and isinstance(before.state, Settling) and after.targets_to_redirect
     failed = isinstance(event, Replied) and isinstance(event.result, EffectFailed)
-    if late or _needs_operator(before, after):
+    gave_up = any(result.gave_up for result in entry.restarts)
+    if late or gave_up or _needs_operator(before, after):
         level = logging.ERROR
     elif failed or (moved and entry.to_state in _ALERTING):
         level = logging.WARNING

@@ -48,12 +48,15 @@ from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import NAMES, failing
 from failoverd.core.readiness.recovery_time import Fault, Objective
 from failoverd.core.readiness.survey import Check, Verdict
+from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reporting.journal_entry import IncidentOutcome, loss_of, outcome_of, trigger_of
+from failoverd.core.reporting.recovery import restart_results
 from failoverd.core.state import states
 from failoverd.core.state.effects import Fence, MeasureLoss, Redirect, Salvage
 from failoverd.core.state.events import Event, Replied, Trigger
 from failoverd.core.state.jobs import Job, TargetJob, leads_to_primary
 from failoverd.core.state.machine import Machine
+from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import EffectFailed, LossMeasured, Salvaged
 from failoverd.core.state.states import Blocked, BlockReason, State, StateName, name_of
 from failoverd.core.transitions import declared_transitions
@@ -150,6 +153,8 @@ class ClusterMetrics:
     """Counts by redirect target and outcome."""
     renewals: Counter[str] = field(default_factory=Counter)
     """Renewals of the dead-man switch, by outcome."""
+    restarts: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """Completed restarts by node and role."""
 
     _began: Instant | None = None
     """The start of the failover in progress."""
@@ -181,6 +186,9 @@ class ClusterMetrics:
             if (step := STEPS.get(type(before.state))) is not None:
                 self.step_took[step].observe(max(0.0, now.monotonic - before.entered_at))
         self._count_failover(before, event, after)
+        for result in restart_results(before, after):
+            role = "primary" if result.as_primary else "standby"
+            self.restarts[result.node, role] += not result.gave_up
         if isinstance(event, Replied):
             self._count_result(event)
 
@@ -462,6 +470,17 @@ def _blocked(cluster: ClusterMetrics) -> Samples:
     return _one_of(BlockReason, state.reason if isinstance(state, Blocked) else None)
 
 
+def _covered(cluster: ClusterMetrics) -> Samples:
+    responses = coverage(cluster.machine, cluster.now, cluster.policy, cluster.preview).by_fault
+    return (((fault,), response.is_covered) for fault, response in responses.items())
+
+
+def _given_up(cluster: ClusterMetrics) -> Samples:
+    for node in cluster.policy.nodes:
+        restart = cluster.machine.restarts.get(node)
+        yield (node,), restart is not None and restart.phase is RestartPhase.GAVE_UP
+
+
 def _dead_man_armed(cluster: ClusterMetrics) -> bool:
     dead_man = cluster.machine.dead_man
     return dead_man is not None and dead_man.phase is Phase.ARMED
@@ -509,6 +528,18 @@ METRICS = (
         "failoverd_ready_but_for_maintenance", "gauge", (),
         "1 if a failover would work now, or is prevented only by standbys in maintenance.",
         lambda cluster: _single(_ready_but_for_maintenance(cluster)),
+    ),
+    Metric(
+        "failoverd_covered", "gauge", ("fault",),
+        "1 if a `crash` of the primary, or its `host_loss`, would now end in a failover or a"
+        " restart without an operator.",
+        _covered,
+    ),
+    Metric(
+        "failoverd_coverage_configured", "gauge", ("fault",),
+        "1 if the configuration is meant to cover this fault. If `failoverd_covered` is 0 then, the"
+        " coverage has lapsed.",
+        lambda cluster: (((fault,), on) for fault, on in is_configured(cluster.policy).items()),
     ),
     Metric(
         "failoverd_paused", "gauge", (),
@@ -628,6 +659,16 @@ METRICS = (
         "failoverd_node_job", "gauge", ("node", "job"),
         "1 for the node's pending job (docs/recovery.md); `ok` if it has none.",
         _jobs,
+    ),
+    Metric(
+        "failoverd_restarts_total", "counter", ("node", "role"),
+        "Servers that failoverd has restarted, as `primary` or as `standby`.",
+        lambda cluster: _counted(cluster.restarts, cluster.policy.nodes, ("primary", "standby")),
+    ),
+    Metric(
+        "failoverd_restart_given_up", "gauge", ("node",),
+        "1 if the server failed to start three times, and failoverd has stopped trying.",
+        _given_up,
     ),
     Metric(
         "failoverd_probe_duration_seconds", "histogram", ("node", "kind"),

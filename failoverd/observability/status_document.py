@@ -6,14 +6,23 @@ from collections.abc import Sequence
 
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, diagnose, fault_text
 from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
-from failoverd.core.facts.cluster import NodeName, NodeReport, Now, ServerFacts, TargetName
+from failoverd.core.facts.cluster import (
+    GateState,
+    NodeName,
+    NodeReport,
+    Now,
+    ServerFacts,
+    TargetName,
+)
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.failover.preconditions import cooldown_remaining_s, preview_failover
+from failoverd.core.failover.restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.switchover import obstacles
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import failing
 from failoverd.core.readiness.recovery_time import Objective
 from failoverd.core.readiness.survey import Check, Verdict
+from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reconcile.dead_man import why_not_armed
 from failoverd.core.reporting.advice import (
     advice_to_unblock,
@@ -24,9 +33,11 @@ from failoverd.core.reporting.advice import (
     why_not_to_stop_yet,
 )
 from failoverd.core.reporting.health import is_synchronous
+from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
 from failoverd.core.state.jobs import NodeJob
 from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import Blocked, Suspect, Watching, name_of
 from failoverd.observability.documents import (
     ActiveIncident,
@@ -37,6 +48,7 @@ from failoverd.observability.documents import (
     MaintenanceStatus,
     NodeStatus,
     Readiness,
+    RestartStatus,
     ScheduledSwitchover,
     Status,
     TargetStatus,
@@ -136,6 +148,15 @@ def status_document(
             "obstacles": preview.obstacles,
             "candidate": preview.candidate,
             "expected": expectation(machine, preview, policy),
+        },
+        "coverage": {
+            fault: {
+                "action": str(response.action),
+                "node": response.node,
+                "why": response.why,
+                "configured": is_configured(policy)[fault],
+            }
+            for fault, response in coverage(machine, now, policy, preview).by_fault.items()
         },
         "dead_man": _dead_man(machine, now, policy),
         "nodes": {n: _node(n, machine, now, policy) for n in sorted(policy.nodes)},
@@ -240,7 +261,8 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
     server, position = report.server, None
     if server is not None:
         position = server.received_lsn if server.in_recovery else server.written_lsn
-    job = machine.jobs.get(name)
+    job, hold = machine.jobs.get(name), hold_of(machine, name)
+    may_boot = hold is not None and hold is not Hold.STANDBY_SIGNAL and not report.heard
     return {
         "address": f"{policy.nodes[name].host}:{policy.nodes[name].port}",
         "up": report.heard,
@@ -281,8 +303,34 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "rejoin_in_s": _rejoin_in_s(job, machine, now),
         "divergence": _divergence(machine, name),
         "maintenance": _maintenance(name, machine, policy),
+        "restart": _restart(name, machine, policy),
+        "start_gate": _start_gate(name, machine),
+        "held_by": None if hold is None else str(hold),
+        "boot_warning": hold_text(name, hold) if hold is not None and may_boot else "",
         "changed": changed_identity(machine.memory, report),
     }
+
+
+def _restart(node: NodeName, machine: Machine, policy: Policy) -> RestartStatus | None:
+    """Return the restart in progress, or the reason why a server that is down is not restarted."""
+    restart = machine.restarts.get(node)
+    if restart is not None and restart.phase is not RestartPhase.RUNNING:
+        is_pending = restart.phase in (RestartPhase.REQUESTED, RestartPhase.STARTED)
+        failed = max(0, len(restart.failed_starts) - is_pending)
+        return {"phase": str(restart.phase), "why": restart.why, "failed_starts": failed}
+    is_expected = machine.kept_out(node) or node in machine.memory.maintenance
+    if is_expected or machine.in_procedure or down_facts(machine, node) is None:
+        return None
+    why = why_not_restart(machine, node, policy)
+    return {"phase": str(RestartPhase.REFUSED), "why": why, "failed_starts": 0} if why else None
+
+
+def _start_gate(node: NodeName, machine: Machine) -> str | None:
+    """Return the gate's last known state, which outlasts the loss of its host."""
+    gate, facts = machine.gates.get(node), machine.view.report(node).host.facts
+    if gate is not None and gate.confirmed:
+        return str(GateState.CLOSED if gate.closed else GateState.OPEN)
+    return None if facts is None else str(facts.start_gate or GateState.NONE)
 
 
 def _rejoin_in_s(job: NodeJob | None, machine: Machine, now: Now) -> float | None:

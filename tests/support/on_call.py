@@ -68,7 +68,7 @@ class Watched(Daemon):
             (at, bool(number), entries[at])
             for at, (number, record) in enumerate(self.journal)
             if "suspect" in (record.entry.from_state, record.entry.to_state)
-            or (not number and record.entry.outcome is not None)
+            or (not number and (record.entry.outcome is not None or record.entry.restarts))
         ]
         for alarm in false_alarms(doubtful):
             indexes = [at for at, entry in enumerate(entries) if entry in alarm.told]

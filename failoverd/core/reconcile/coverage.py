@@ -8,12 +8,13 @@ from dataclasses import dataclass
 from failoverd.core.facts.cluster import NodeName, Now
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
+    FailoverPreview,
     preview_failover,
     trial_election,
     why_restart_instead,
 )
 from failoverd.core.failover.restart_safety import why_not_restart_if_down
-from failoverd.core.policy import OnCrash, Policy
+from failoverd.core.policy import Mode, OnCrash, Policy
 from failoverd.core.reconcile.dead_man import why_not_to_count_on
 from failoverd.core.state.machine import Machine
 
@@ -45,10 +46,23 @@ class Coverage:
     crash: Response
     host_loss: Response
 
+    @property
+    def by_fault(self) -> dict[str, Response]:
+        return {"crash": self.crash, "host_loss": self.host_loss}
 
-def coverage(machine: Machine, now: Now, policy: Policy) -> Coverage:
-    """Return the responses to both failures, given the latest probes."""
-    primary, preview = machine.memory.primary, preview_failover(machine, now, policy)
+
+def is_configured(policy: Policy) -> dict[str, bool]:
+    """Return, for each field of `Coverage`, whether the configuration is meant to cover it."""
+    automatic = policy.mode is Mode.AUTOMATIC
+    needs_no_host = policy.dead_man is not None or policy.fences_without_host
+    return {"crash": automatic, "host_loss": automatic and needs_no_host}
+
+
+def coverage(
+    machine: Machine, now: Now, policy: Policy, preview: FailoverPreview | None = None
+) -> Coverage:
+    """Return the responses to both failures. A caller that has the `preview` may pass it."""
+    primary, preview = machine.memory.primary, preview or preview_failover(machine, now, policy)
     failover = Response(Action.FAILOVER, preview.candidate)
     if preview.obstacles:
         failover = Response(Action.WAIT, why=preview.obstacles[0])

@@ -29,6 +29,7 @@ from failoverd.core.reconcile.dead_man import dead_man_change_text
 from failoverd.core.reconcile.restarts import restart_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
+from failoverd.core.reporting.recovery import Hold, RestartResult, hold_of, restart_results
 from failoverd.core.reporting.sentences import (
     ADVICE_SEPARATOR,
     diagnosis_text,
@@ -165,6 +166,10 @@ class JournalEntry:
 
     In a split brain it is the stale primary.
     """
+    old_primary_hold: Hold | None = None
+    """What keeps the old primary from starting as a primary, if this step confirmed a failover."""
+    restarts: tuple[RestartResult, ...] = ()
+    """The restarts that this step completed or gave up."""
 
     @property
     def statement(self) -> str:
@@ -222,6 +227,7 @@ def journal_entry(
     target = effect.target if isinstance(effect, (effects.Redirect, effects.CloseTarget)) else ""
     number = incident_of_step(before, event, after)
     outcome = outcome_of(before, event, after)
+    succeeded = outcome is IncidentOutcome.SUCCEEDED
     return JournalEntry(
         kind=_kind(before, event, after),
         from_state=name_of(before.state),
@@ -244,6 +250,8 @@ def journal_entry(
         divergence=result.divergence if isinstance(result, results.DivergenceMeasured) else None,
         observations=_observation_lines(before, after),
         old_primary=_old_primary(before, after, outcome),
+        old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
+        restarts=restart_results(before, after),
     )
 
 

@@ -49,7 +49,7 @@ def test_status_shows_what_it_sees_and_what_it_would_do(running):
 
     wait_until(is_well, 60, "all is well", interval_s=1)
     shown = running.failoverd("status")
-    assert "If pg1 died now, pg2 would take over." in shown.stdout
+    assert "If pg1 crashed, pg2 would take over." in shown.stdout
     document = json.loads(running.failoverd("status", "--json").stdout)
     assert document["primary"] == "pg1"
     assert document["nodes"]["pg2"]["role"] == "standby"

@@ -23,7 +23,7 @@ def test_standby_in_maintenance_is_promoted_only_after_maintenance_off(lab):
     w = planned(lab, failover={"restart": False})
     output = lab.monitor.failoverd("maintenance", "on", "pg2", "--reason", "a new kernel").stdout
     assert "pg2 may be stopped or rebooted now" in output
-    assert "If pg1 failed now, no standby would take over" in output
+    assert "host were lost, no standby would take over" in output
     assert "maintenance until" in lab.monitor.failoverd("status").stdout
     crash_and_end_maintenance(w, w.pg1, "pg2")
 

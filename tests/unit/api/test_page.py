@@ -78,7 +78,7 @@ def blocked(evidence="no answer from pg1"):
 def test_page_names_primary_and_standbys():
     words = parsed(shown(Story().all_well())).words
     assert "All is well: pg1 is the primary." in words
-    assert "If pg1 failed now, pg2 would take over." in words
+    assert "If pg1 crashed, pg2 would take over. If its host were lost, no standby" in words
     assert "pg1 primary 192.0.2.11:5432" in words
     assert "up to date pg2 standby 192.0.2.12:5432" in words
 

@@ -195,7 +195,7 @@ def a_burst_of_wal():
 
 QUESTIONS = [
     (all_is_well, "who is the primary?", "status", "All is well: pg1 is the primary."),
-    (all_is_well, "is it safe now?", "status", "If pg1 failed now, pg2 would take over."),
+    (all_is_well, "is it safe now?", "status", "If pg1 crashed, pg2 would take over."),
     (failed_over, "what happened?", "status", "pg1 crashed, pg2 took over in 1.0 s"),
     (failed_over, "is data lost?", "notice", "The amount of data lost is unknown, since"),
     (failed_over, "is data lost?", "status", "no data is known to be lost"),
@@ -243,7 +243,7 @@ QUESTIONS = [
     (died_again, "why didn't it fail over?", "status", "pg2 has crashed; the last failover was"),
     (died_again, "what must I type?", "status", "\nTo do: failoverd ack"),
     (standby_is_rebooted, "why is pg2 away?", "status", "maintenance until"),
-    (standby_is_rebooted, "may I reboot pg1?", "status", "If pg1 failed now, no standby"),
+    (standby_is_rebooted, "may I reboot pg1?", "status", "host were lost, no standby"),
     (only_we_are_cut_off, "is the database down?", "status", "pg1 is alive: others can reach it"),
     (only_we_are_cut_off, "what must I do?", "check", "ping 192.0.2.11"),
     (a_burst_of_wal, "why is it off?", "status", "not armed: at the recent peak WAL rate of pg1"),
@@ -251,7 +251,7 @@ QUESTIONS = [
     (a_burst_of_wal, "how does it stay on?", "check", "failover: {max_unseen_writes: 10s"),
 ]  # fmt: skip
 FORECAST = (
-    r"If pg\d failed now|If this|To do: |There will be no automatic failover|This alone"
+    r"If pg\d crashed|If this|To do: |There will be no automatic failover|This alone"
     r"|A failover is not possible now"
 )
 SITUATIONS = dict.fromkeys(case[0] for case in QUESTIONS)

@@ -21,7 +21,7 @@ def headline_of(story, *, after_s=0.0):
 def test_healthy_headline_names_primary_and_candidate():
     now, forecast = headline_of(Story().all_well())
     assert now == "All is well: pg1 is the primary."
-    assert forecast == "If pg1 failed now, pg2 would take over."
+    assert forecast.startswith("If pg1 crashed, pg2 would take over. If its host were lost, no ")
 
 
 def test_headline_after_failover_gives_its_age_and_data_loss():

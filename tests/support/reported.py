@@ -1,0 +1,62 @@
+"""A cluster as `setup` leaves it, with everything that the daemon reports about it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from failoverd.core.facts.cluster import Evidence, GateState
+from failoverd.core.state.effects import ArmDeadMan, Confirm, Fence, Promote, Salvage
+from failoverd.core.state.results import Fenced, NotConfigured, Promoted
+from failoverd.journal.store import Journal
+from failoverd.observability.metrics import Metrics
+from failoverd.observability.status_document import status_document
+from failoverd.values import replace
+from tests.support.builders import HERE, PG2, WORDS, proof
+from tests.support.dead_man import armed_by
+from tests.support.failover_stages import CONFIRMED
+from tests.support.metrics import served
+from tests.support.on_call import Watched
+from tests.support.unattended import UNATTENDED, Cluster, primary, standby
+
+
+@dataclass
+class Reported(Cluster, Watched):
+    metrics: Metrics = field(default_factory=Metrics)
+
+    def happens(self, event):
+        before = self.machine
+        super().happens(event)
+        counters = self.metrics.clusters.get("main") or self.metrics.add("main", self.policy)
+        counters.stepped(before, event, self.machine, self.now, self.policy)
+        return self
+
+    def metric(self, name, **labels):
+        key = frozenset({"cluster": "main", **labels}.items())
+        return served(self.metrics)[f"failoverd_{name}", key]
+
+    def status(self):
+        return status_document("main", self.machine, self.now, self.policy)
+
+    def promotes_pg2(self, confirmed=CONFIRMED, **fence):
+        """Complete the failover that has begun. `fence` overrides fields of the fence proof."""
+        self.answered(Fence, Fenced(replace(proof(self.at, epoch=self.machine.epoch), **fence)))
+        self.froze({PG2: HERE})
+        if self.asked(Salvage):
+            self.answered(Salvage, NotConfigured(Evidence("")))
+        return self.answered(Promote, Promoted(WORDS)).answered(Confirm, confirmed)
+
+    async def written_to(self, directory):
+        """Return a real journal with all steps so far."""
+        journal = Journal(directory)
+        for number, record in self.journal:
+            await journal.append(replace(record, epoch=number or 0))
+        return journal
+
+
+def reported(policy=UNATTENDED, gate=GateState.CLOSED):
+    cluster = Reported(policy)
+    for _ in range(3):
+        cluster.sees(primary(gate), standby(gate)).set_gates()
+    if cluster.asked(ArmDeadMan):
+        cluster.answered(ArmDeadMan, replace(armed_by(), marked=True))
+    return cluster

@@ -1,0 +1,135 @@
+"""Coverage, restarts and start gates in the status, history, metrics and notifications."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import Evidence, GateState, ProofKind
+from failoverd.core.policy import OnCrash
+from failoverd.core.state.effects import Restart
+from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
+from failoverd.daemon.notifications import restart_notices
+from failoverd.observability.incidents import Incidents
+from tests.support.builders import PAIR, WORDS
+from tests.support.reported import reported
+from tests.support.unattended import (
+    UNATTENDED,
+    detached_standby,
+    down_primary,
+    down_standby,
+    primary,
+    standby,
+)
+
+FATAL = "FATAL: could not access the lock file"
+
+
+def notices(cluster):
+    return [
+        document
+        for _, record in cluster.journal
+        for document in restart_notices("main", record.machine, record.entry, None, record.at)
+    ]
+
+
+def test_cluster_as_installed_covers_both_faults():
+    cluster = reported()
+    assert cluster.status()["headline"] == (
+        "All is well: pg1 is the primary.",
+        "If pg1 crashed or its host were lost, pg2 would take over.",
+    )
+    assert cluster.metric("covered", fault="host_loss") == 1
+    assert cluster.status()["nodes"]["pg1"]["start_gate"] == "closed"
+
+
+def test_host_loss_that_was_never_covered_is_named_but_has_not_lapsed():
+    cluster = reported(PAIR)
+    now, forecast = cluster.status()["headline"]
+    assert now.startswith("All is well")
+    assert forecast.endswith("fencing.ladder has no dead-man switch or fence agent.")
+    assert cluster.metric("covered", fault="host_loss") == 0
+    assert cluster.metric("coverage_configured", fault="host_loss") == 0
+
+
+def test_lapsed_dead_man_switch_is_not_all_well():
+    cluster = reported(replace(UNATTENDED, max_unseen_writes_s=0.5))
+    status = cluster.status()
+    assert "All is well" not in status["headline"][0]
+    assert "the dead-man switch is not armed" in status["headline"][1]
+    assert [fault["action"] for fault in status["coverage"].values()] == ["failover", "wait"]
+    assert cluster.metric("covered", fault="host_loss") == 0
+    assert cluster.metric("coverage_configured", fault="host_loss") == 1
+
+
+async def test_restarted_standby_is_shown_counted_and_listed(tmp_path):
+    cluster = reported(PAIR).sees(primary(), down_standby())
+    assert "pg2 is being restarted." in cluster.status()["headline"][0]
+    assert "Starting pg2, because it crashed." in cluster.reads()["status"]
+    cluster.answered(Restart, Restarted(evidence=WORDS)).sees(primary(), standby())
+    journal = await cluster.written_to(tmp_path)
+    (row,) = Incidents(journal).listed("main")
+    journal.close()
+    assert (row["outcome"], row["restarted"]) == ("standby_restarted", ["pg2"])
+    assert cluster.metric("restarts_total", node="pg2", role="standby") == 1
+    assert notices(cluster) == []
+
+
+@pytest.mark.parametrize("host_replies_first", [True, False])
+def test_restarted_primary_is_not_a_false_alarm(host_replies_first):
+    cluster = reported(replace(PAIR, on_crash=OnCrash.RESTART))
+    assert cluster.status()["headline"][1].startswith("If pg1 crashed, it would be restarted.")
+    for _ in range(2):
+        cluster.sees(down_primary(), detached_standby(), after=0.25)
+    if host_replies_first:
+        cluster.answered(Restart, Restarted(evidence=WORDS))
+    cluster.sees(primary(), standby())
+    _, row = cluster.reads()["history"].splitlines()
+    assert "pg1 restarted as the primary" in row
+    assert [document["kind"] for document in notices(cluster)] == ["restarted"]
+    assert cluster.metric("restarts_total", node="pg1", role="primary") == 1
+
+
+def test_refused_restart_gives_the_reason():
+    cluster = reported(replace(PAIR, restart=False)).sees(primary(), down_standby())
+    assert "pg2 is not restarted: failover.restart is false" in cluster.reads()["status"]
+
+
+def test_giving_up_quotes_the_server_log_everywhere():
+    cluster = reported(PAIR)
+    for _ in range(3):
+        assert cluster.metric("restart_given_up", node="pg2") == 0
+        cluster.sees(primary(), down_standby(), after=1.5)
+        cluster.answered(Restart, EffectFailed(NOT_STARTED, Evidence(FATAL)))
+    output, (notice,) = cluster.reads(), notices(cluster)
+    assert "pg2 does not start" in output["status"].splitlines()[0]
+    assert "gave up restarting pg2" in output["history"]
+    assert all(FATAL in text for text in (output["status"], output["report"], notice["sentence"]))
+    assert notice["kind"] == "restart_failed"
+    assert cluster.metric("restart_given_up", node="pg2") == 1
+    assert cluster.metric("restarts_total", node="pg2", role="standby") == 0
+
+
+@pytest.mark.parametrize(
+    ("gate", "held_by", "warning"),
+    [
+        (GateState.CLOSED, "start_gate", "its start gate was last seen closed"),
+        (GateState.NONE, "nothing", "it can start as a second primary when its host boots"),
+    ],
+)
+def test_powered_off_primary_is_held_only_by_a_closed_gate(gate, held_by, warning):
+    cluster = reported(PAIR, gate).loses_primary_host().promotes_pg2(kind=ProofKind.POWERED_OFF)
+    output = cluster.reads()
+    assert cluster.status()["nodes"]["pg1"]["held_by"] == held_by
+    assert warning in output["status"]
+    assert warning in output["report"]
+
+
+def test_stopped_primary_is_held_by_its_standby_signal():
+    cluster = reported(PAIR, GateState.NONE)
+    for _ in range(2):
+        cluster.sees(down_primary(GateState.NONE), detached_standby(GateState.NONE), after=0.25)
+    output = cluster.promotes_pg2().reads()
+    assert "can only start as a standby" in output["report"]
+    assert "second primary" not in output["status"] + output["report"]
