@@ -55,9 +55,16 @@ def down_facts(machine: Machine, node: NodeName) -> HostFacts | None:
     return facts if same_user and same_cluster else None
 
 
+def has_primary_role(machine: Machine, node: NodeName) -> bool:
+    """Return whether the node is the primary, or was promoted and has not been confirmed yet."""
+    facts = machine.view.report(node).host.facts
+    was_promoted = facts is not None and facts.guard is Guard.NONE
+    return node == machine.memory.primary or (node in machine.promotion_requested and was_promoted)
+
+
 def down_cause(machine: Machine, node: NodeName, facts: HostFacts) -> DownCause | None:
     """Return why the server should be running, or None if it was stopped deliberately."""
-    is_primary = node == machine.memory.primary
+    is_primary = has_primary_role(machine, node)
     if facts.start_requested and is_primary:
         return DownCause.REQUESTED
     calibration = machine.memory.calibrations.get(node)
@@ -85,7 +92,7 @@ def why_not_restart(machine: Machine, node: NodeName, policy: Policy) -> str:
     restart = machine.restarts.get(node)
     if restart is not None and restart.phase is RestartPhase.GAVE_UP:
         return restart.why
-    is_primary = node == machine.memory.primary
+    is_primary = has_primary_role(machine, node)
     if facts.guard is not (Guard.NONE if is_primary else Guard.FOREIGN):
         return f"{node} would not start in its old role"
     return why_not_restart_if_down(machine, node, policy, requested=cause is DownCause.REQUESTED)
@@ -100,8 +107,10 @@ def why_not_restart_if_down(
     not an action of failoverd's own, so the keys that control restarts do not apply.
     """
     reason = _why_not_allowed(machine, node, policy, requested=requested)
-    if reason or node != machine.memory.primary:
+    if reason or not has_primary_role(machine, node):
         return reason
+    if node != machine.memory.primary:
+        return _why_not_restart_promoted(machine, node, policy)
     if not (machine.memory.seen_healthy or requested):
         return f"failoverd has never seen {node} healthy"
     replaced_by = sorted(
@@ -121,6 +130,21 @@ def why_not_restart_if_down(
     if unseen and not may_ignore:
         return f"{they(unseen, 'is', 'are')} unreachable and may have been promoted"
     return ""
+
+
+def _why_not_restart_promoted(machine: Machine, node: NodeName, policy: Policy) -> str:
+    """Return what forbids starting a node that went down between promotion and confirmation.
+
+    It may hold acknowledged commits, so no other node can take its place.
+    """
+    old = machine.primary_report
+    facts, gate = _recent_facts(old), machine.gates.get(old.name)
+    is_guarded = facts is not None and facts.guard is Guard.OURS
+    if old.writable or not (is_guarded or (gate is not None and gate.holds)):
+        return f"{old.name} could still be a primary"
+    rivals = {*machine.other_writers, *machine.on_later_timeline, *unseen_nodes(machine, policy)}
+    rivals = {*rivals, *machine.frozen_elsewhere} - {node}
+    return f"{listed(sorted(rivals))} may have been promoted" if rivals else ""
 
 
 def unseen_nodes(machine: Machine, policy: Policy) -> list[NodeName]:
@@ -189,7 +213,8 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
     if node in machine.powering_off:
         return f"a power-off of {node} may still be in progress"
     given_up = () if machine.incident is None else machine.incident.given_up
-    if node in machine.promotion_requested or node in given_up:
+    is_pending = node in machine.promotion_requested and not has_primary_role(machine, node)
+    if is_pending or node in given_up:
         return f"{node} was asked to promote"
     if job is not None and job.job not in _JOBS_OF_A_RUNNING_SERVER:
         return f"{node} must first rejoin as a standby"

@@ -10,12 +10,13 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis
-from failoverd.core.facts.cluster import Epoch, NodeName, Now, in_seconds
+from failoverd.core.facts.cluster import Epoch, NodeName, Now, Timeline, in_seconds
 from failoverd.core.failover.preconditions import why_restart_instead
 from failoverd.core.failover.restart_safety import (
     DownCause,
     down_cause,
     down_facts,
+    has_primary_role,
     required_position,
     unseen_nodes,
     why_not_restart,
@@ -149,9 +150,20 @@ def _why_restart(machine: Machine, node: NodeName, now: Now, policy: Policy) -> 
 
 def _request(machine: Machine, node: NodeName, why: str, now: Now, policy: Policy) -> Machine:
     machine, old = with_epoch(machine), machine.restarts.get(node)
-    as_primary, number = node == machine.memory.primary, 0 if old is None else old.number + 1
+    as_primary, number = has_primary_role(machine, node), 0 if old is None else old.number + 1
     request = effects.Restart(node, Epoch(machine.epoch), machine.memory.timeline, attempt=number)
-    if as_primary:
+    if as_primary and node != machine.memory.primary:
+        # It was promoted, so its timeline is the next one, and the old primary is fenced.
+        request = replace(
+            request,
+            timeline=Timeline(request.timeline + 1),
+            as_primary=True,
+            fenced=frozenset(filter(machine.kept_out, policy.nodes))
+            | {machine.primary_report.name},
+            frozen=frozenset(machine.saved),
+            off_timeline=frozenset(policy.nodes),
+        )
+    elif as_primary:
         request = replace(
             request,
             as_primary=True,
@@ -176,7 +188,7 @@ def _request(machine: Machine, node: NodeName, why: str, now: Now, policy: Polic
 def _track(machine: Machine, node: NodeName, now: Now, policy: Policy) -> ServerRestart | None:
     """Return the node's record as the latest probe leaves it, or None if it is obsolete."""
     restart, report = machine.restarts[node], machine.view.report(node)
-    changed_role = restart.as_primary != (node == machine.memory.primary)
+    changed_role = restart.as_primary != has_primary_role(machine, node)
     if node not in policy.nodes or changed_role or machine.kept_out(node):
         return None
     if restart.phase is RestartPhase.REQUESTED:

@@ -6,12 +6,13 @@ import pytest
 
 from failoverd.core.facts.cluster import ControlState, Evidence, GateState, Guard, Lsn, WallTime
 from failoverd.core.policy import CooldownMode, Mode, OnCrash
-from failoverd.core.state.effects import Fence, Restart
+from failoverd.core.state.effects import Fence, Promote, Restart, Salvage
 from failoverd.core.state.events import OperatorAcknowledges, OperatorMaintains, OperatorPause
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Suspect, Watching
 from tests.support.builders import HERE, PAIR, PG1, PG2, WORDS, gone, healthy
+from tests.support.failover_stages import NOTHING
 from tests.support.unattended import (
     UNATTENDED,
     detached_standby,
@@ -233,3 +234,27 @@ def test_primary_that_cannot_start_is_replaced_once_more_per_node(failovers, sta
     nodes = down_primary(), detached_standby()
     fail_three_starts(cluster.sees(*nodes), nodes)
     assert isinstance(crash(cluster).state, state)
+
+
+def promotion_without_a_reply():
+    cluster = crash(healthy_cluster(PAIR)).fenced().froze({PG2: HERE}).answered(Salvage, NOTHING)
+    return cluster.answered(Promote, EffectFailed("no_answer", WORDS))
+
+
+def test_node_that_went_down_right_after_its_promotion_is_started_as_the_primary():
+    cluster = promotion_without_a_reply()
+    cluster.sees(down_primary(guard=Guard.OURS), down_primary(start_requested=True), after=0.2)
+    assert restarted_nodes(cluster) == [(PG2, True)]
+    assert cluster.asked(Restart)[0].timeline == cluster.machine.memory.timeline + 1
+
+
+def test_node_that_went_down_before_its_promotion_is_not_started():
+    cluster = promotion_without_a_reply()
+    cluster.sees(down_primary(guard=Guard.OURS), down_standby(), after=0.2)
+    assert restarted_nodes(cluster) == []
+
+
+def test_promoted_node_is_not_started_while_the_old_primary_could_be_running():
+    cluster = promotion_without_a_reply()
+    cluster.machine = replace(cluster.machine, gates={})
+    assert restarted_nodes(cluster.sees(gone(), down_primary(), after=0.2)) == []
