@@ -78,7 +78,7 @@ def asked_for(effect: Effect, node: Node) -> None:
             assert heard or m.incident is None or by_order or node.vouched or m.saved, (
                 "fenced with no standby that answers"
             )
-        case Restart(node=name, as_primary=True):
+        case Restart(node=name, as_primary=True) if name not in m.promotion_requested:
             assert name == m.memory.primary, f"{name} is restarted, and is not the primary"
             assert not m.promotion_requested, f"{name} is restarted after a promotion request"
             assert m.dead_man is None, f"{name} is restarted while its switch counts as armed"

@@ -114,16 +114,22 @@ class Liveness:
             self.fail(f"after {BOUND_S:.0f} s without trouble: {waits}")
         for d in self.daemons:
             why = self.unsettled(d)
-            if why is not None and (self.unattended or not self._true_reason(d)):
+            if why is not None and (
+                self.unattended or not (self._is_lost(d) or self._true_reason(d))
+            ):
                 self.fail(f"after {BOUND_S:.0f} s without trouble: {why}")
+
+    def _is_lost(self, d: Daemon) -> bool:
+        """Return whether the primary or its successor is gone for good.
+
+        The unattended scenarios say when such a host must be replaced.
+        """
+        needed = {d.machine.memory.primary, *d.machine.promotion_requested}
+        return any(host.lost for name, host in self.world.hosts.items() if name in needed)
 
     def _true_reason(self, d: Daemon) -> bool:
         """Return whether the daemon waits for an operator for a reason that is true."""
         m, world = d.machine, self.world
-        if m.memory.primary is not None and world.hosts[m.memory.primary].lost:
-            return True  # The scenarios in unattended.py say when a lost host must be replaced.
-        if any(world.hosts[name].lost for name in m.promotion_requested):
-            return True
         if isinstance(m.state, Watching) and not world.lied and not self._turned_on_again():
             return False
         if world.hands or world.lied or any(s.powered_off for s in world.servers()):

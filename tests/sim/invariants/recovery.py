@@ -78,6 +78,8 @@ class RecoveryChecks:
             was_promoted = not other.standby_signal and other.promoted_at < began
             if other is host.server or not was_promoted or d.machine.kept_out(other.name):
                 continue
+            if other.name == d.machine.memory.primary and not other.may_commit():
+                continue  # This is the fenced predecessor of a node that was promoted.
             if not (other.by_hand and other.name in effect.unreachable):
                 self.fail(f"{d.name} restarts {host.name} although {other.name} was promoted")
 

@@ -80,6 +80,11 @@ def _power_cuts(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         cut = Fault(AT, "power cut", "writer", (4.0, 12.0, 25.0)[n % 3], n)
         settings = {"seed": n, "nodes": 2 + n // 12, "starts_at_boot": n % 4 < 2}
         yield f"unattended: hosts boot in order {n}", plan(cut, **settings)
+        during = Fault(round(AT + 0.16 + n * 0.015, 3), "power cut", "writer", 4.0, n)
+        yield (
+            f"unattended: a power cut during a failover, at {during.at}",
+            plan(CRASH, during, promotes_in=0.02, **settings),
+        )
         reboot = Fault(AT, "reboot", "writer", 0.5 + n)
         yield (
             f"unattended: the primary's host reboots in {reboot.lasts} s",
@@ -103,6 +108,11 @@ def _inherited_proofs(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     yield (
         "the switch disarms itself, and the primary is isolated",
         plan(_monitor_off(70.0), isolated, failovers=0, trouble_ends=110.0, rate_s=0.6),
+    )
+    overridden = Fault(AT + 6.0, "gate overridden", "the first node")
+    yield (
+        "the gate is overridden, and the primary is isolated after the daemon has seen it",
+        plan(_monitor_off(10.0), _off("writer", 1.0), overridden, replace(ISOLATED, at=25.0)),
     )
     killed = Fault(AT + 1.0, "watcher killed")
     yield (
