@@ -1,4 +1,4 @@
-"""A zone's name server, asked and told as a redirect target does, against BIND on this machine."""
+"""DNS queries and dynamic updates against a local BIND."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _key(monkeypatch):
 
 
 def zone_at(server: str, port: int, record: str = "primary") -> Dns:
-    """Whatever the name is: a configuration with one that there cannot be would be refused."""
+    """Return a zone configuration, bypassing validation so that invalid names can be tested."""
     key = {"name": "k", "secret": {"env": "KEY_OF_THE_ZONE"}}
     zone = Dns(server="ns", port=port, zone="db.test", record="primary", key=key)
     return zone.model_copy(update={"server": server, "record": record})
@@ -38,7 +38,7 @@ def zone_at(server: str, port: int, record: str = "primary") -> Dns:
 
 @pytest.fixture
 def name_server(room):
-    """Its port."""
+    """Start BIND and yield its port."""
     named = shutil.which("named", path="/usr/sbin:/usr/bin")
     if named is None:
         pytest.skip("no BIND here")
@@ -61,7 +61,7 @@ def name_server(room):
 
 @pytest.mark.parametrize("server", ["127.0.0.1", "localhost"])
 @pytest.mark.parametrize("record", ["primary", "@"])
-async def test_a_name_leads_where_it_was_told_to(name_server, server, record):
+async def test_record_resolves_to_the_updated_address(name_server, server, record):
     zone = zone_at(server, name_server, record)
     for address in ("192.0.2.11", "2001:db8::12"):
         await lead(zone, address)
@@ -69,7 +69,7 @@ async def test_a_name_leads_where_it_was_told_to(name_server, server, record):
 
 
 @pytest.mark.parametrize("record", ["primary.", "a..b", "x" * 64])
-async def test_a_name_that_there_cannot_be_is_a_failure_of_that_target_alone(record):
+async def test_invalid_record_name_raises_dns_failed(record):
     zone = zone_at("127.0.0.1", free_ports(1)[0], record)
     with pytest.raises(DnsFailed):
         await addresses(zone)
@@ -77,13 +77,13 @@ async def test_a_name_that_there_cannot_be_is_a_failure_of_that_target_alone(rec
         await lead(zone, "192.0.2.1")
 
 
-async def test_a_name_server_that_there_cannot_be_is_one_too():
+async def test_invalid_server_name_raises_dns_failed():
     with pytest.raises(DnsFailed):
         await addresses(zone_at("ns..test", 53))
 
 
 @pytest.mark.parametrize(
-    ("written", "told"),
+    ("overrides", "message"),
     [
         ({"record": "primary."}, "ends with a dot; write the name within the zone alone"),
         ({"record": "a..b"}, "has two dots in a row"),
@@ -92,7 +92,8 @@ async def test_a_name_server_that_there_cannot_be_is_one_too():
         ({"server": "ns..test"}, "has two dots in a row"),
     ],
 )
-def test_it_is_refused_as_soon_as_it_is_read(written, told):
+def test_invalid_name_is_a_configuration_error(overrides, message):
     key = {"name": "k", "secret": {"env": "SECRET"}}
-    with pytest.raises(ValueError, match=told):
-        Dns.model_validate({"server": "ns", "zone": "db.test", "record": "p", "key": key} | written)
+    valid = {"server": "ns", "zone": "db.test", "record": "p", "key": key}
+    with pytest.raises(ValueError, match=message):
+        Dns.model_validate(valid | overrides)

@@ -1,4 +1,4 @@
-"""The client of etcd alone, against a real one on this machine."""
+"""The etcd client against a real local etcd."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from tests.cluster.harness.etcd import Store, at, until_answered
 from tests.support.certificates import issue, written
 from tests.support.waiting import in_vain
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(90)]  # needs etcd, and no root
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(90)]  # needs etcd, but not root
 
 
-async def test_a_member_that_is_gone_or_stopped_is_passed_over(store, tmp_path):
+async def test_unreachable_or_hung_member_is_skipped(store, tmp_path):
     (tmp_path / "other").mkdir()
     other = Store(tmp_path / "other")
     await asyncio.to_thread(other.wait)
@@ -28,14 +28,14 @@ async def test_a_member_that_is_gone_or_stopped_is_passed_over(store, tmp_path):
         client = EtcdClient(at(gone, other.url, store.url))
         assert await client.read("/t/", 20.0) == {}
         other.pause()
-        # Whoever waited for the one that is stopped would wait for all of this.
+        # Waiting for the suspended member would use up the whole timeout.
         assert await client.read("/t/", 20.0) == {}
         await client.close()
     finally:
         other.end()
 
 
-async def test_a_renewal_of_what_has_ended_is_none(store, tmp_path):
+async def test_renewing_a_revoked_lease_returns_zero(store, tmp_path):
     client = EtcdClient(
         at(
             store.url,
@@ -55,7 +55,7 @@ def as_root(place: Path, url: str, password: str) -> Leadership:
     return at(url, user="root", password_file=str(file))
 
 
-async def test_with_user_and_password_a_wrong_one_is_told_and_never_shown(store, tmp_path):
+async def test_password_login_works_and_a_wrong_password_is_reported_but_not_shown(store, tmp_path):
     admin = EtcdClient(
         at(
             store.url,
@@ -69,8 +69,8 @@ async def test_with_user_and_password_a_wrong_one_is_told_and_never_shown(store,
         ("auth/enable", {}),
     ):
         async with aiohttp.ClientSession() as session:
-            answered = await session.post(f"{store.url}/v3/{path}", json=body)
-            assert answered.status == 200, await answered.text()
+            response = await session.post(f"{store.url}/v3/{path}", json=body)
+            assert response.status == 200, await response.text()
     with pytest.raises(EtcdFailed):
         await admin.read("/t/", 10.0)
     await admin.close()
@@ -87,32 +87,35 @@ async def test_with_user_and_password_a_wrong_one_is_told_and_never_shown(store,
     await wrong.close()
 
 
-async def _tell(url: str, path: str, body: dict[str, object], token: str = "") -> dict[str, str]:
+async def _post(url: str, path: str, body: dict[str, object], token: str = "") -> dict[str, str]:
     headers = {"Authorization": token} if token else {}
     async with aiohttp.ClientSession(headers=headers) as session:
-        answered = await session.post(f"{url}/v3/{path}", json=body)
-        assert answered.status == 200, await answered.text()
-        return await answered.json()
+        response = await session.post(f"{url}/v3/{path}", json=body)
+        assert response.status == 200, await response.text()
+        return await response.json()
 
 
-async def test_with_jwt_a_change_of_any_user_is_followed_by_a_new_login(tmp_path):
+async def test_client_logs_in_again_after_a_user_change_invalidates_its_jwt(tmp_path):
     key, public = tmp_path / "key", tmp_path / "public"
-    for words in (["genrsa", "-out", key, "2048"], ["rsa", "-in", key, "-pubout", "-out", public]):
-        made = await asyncio.create_subprocess_exec("openssl", *map(str, words), stderr=-3)
-        assert await made.wait() == 0
+    for arguments in (
+        ["genrsa", "-out", key, "2048"],
+        ["rsa", "-in", key, "-pubout", "-out", public],
+    ):
+        process = await asyncio.create_subprocess_exec("openssl", *map(str, arguments), stderr=-3)
+        assert await process.wait() == 0
     token = f"jwt,pub-key={public},priv-key={key},sign-method=RS256,ttl=5m"
     store = Store(tmp_path, "--auth-token", token)
     try:
         await asyncio.to_thread(store.wait)
         root = {"name": "root", "password": "r00t"}
-        await _tell(store.url, "auth/user/add", root)
-        await _tell(store.url, "auth/role/add", {"name": "root"})
-        await _tell(store.url, "auth/user/grant", {"user": "root", "role": "root"})
-        await _tell(store.url, "auth/enable", {})
+        await _post(store.url, "auth/user/add", root)
+        await _post(store.url, "auth/role/add", {"name": "root"})
+        await _post(store.url, "auth/user/grant", {"user": "root", "role": "root"})
+        await _post(store.url, "auth/enable", {})
         client = EtcdClient(as_root(tmp_path, store.url, "r00t"))
         await client.put("/t/x", "1", 0, 10.0)
-        admin = (await _tell(store.url, "auth/authenticate", root))["token"]
-        await _tell(store.url, "auth/user/add", {"name": "new", "password": "x"}, admin)
+        admin = (await _post(store.url, "auth/authenticate", root))["token"]
+        await _post(store.url, "auth/user/add", {"name": "new", "password": "x"}, admin)
         await client.put("/t/x", "2", 0, 10.0)
         assert (await client.read("/t/", 10.0))["/t/x"].value == "2"
         await client.close()
@@ -120,7 +123,7 @@ async def test_with_jwt_a_change_of_any_user_is_followed_by_a_new_login(tmp_path
         store.end()
 
 
-async def test_a_certificate_of_somebody_else_is_not_believed_and_one_that_is_wanted_is_shown(
+async def test_tls_verifies_the_server_and_presents_the_client_certificate(
     tmp_path,
 ):
     authority = issue("the store's authority")
@@ -129,12 +132,12 @@ async def test_a_certificate_of_somebody_else_is_not_believed_and_one_that_is_wa
     chain = written(tmp_path, "store.example", issue("store.example", authority))
     expired = written(tmp_path, "expired", issue("store.example", authority, days_left=-1))
 
-    def seen_with(root: Path, shown: Path | None = chain) -> dict[str, str]:
+    def tls_options(root: Path, shown: Path | None = chain) -> dict[str, str]:
         own = {} if shown is None else {"cert_file": str(shown), "key_file": str(shown)}
         return {"ca_file": str(root), **own}
 
-    async def refused(url: str, known: dict[str, str]) -> str:
-        client = EtcdClient(at(url, **known))
+    async def refused(url: str, options: dict[str, str]) -> str:
+        client = EtcdClient(at(url, **options))
         try:
             with pytest.raises(EtcdFailed) as failed:
                 await client.read("/t/", 3.0)
@@ -142,33 +145,33 @@ async def test_a_certificate_of_somebody_else_is_not_believed_and_one_that_is_wa
         finally:
             await client.close()
 
-    async def told(url: str, known: dict[str, str], word: str) -> None:
-        """Once it listens at all: etcd takes connections before it answers them."""
+    async def wait_for_error(url: str, options: dict[str, str], word: str) -> None:
+        """Retry until the error contains `word`, as etcd may still be starting."""
         deadline = clock.monotonic() + 30
-        while word not in (last := await refused(url, known)):
+        while word not in (last := await refused(url, options)):
             if clock.monotonic() > deadline:
                 raise in_vain(30, f"{word!r} is told", last)
             await asyncio.sleep(0.05)
 
-    def begin(certificate: Path, below: str) -> Store:
-        (tmp_path / below).mkdir()
+    def start_store(certificate: Path, subdirectory: str) -> Store:
+        (tmp_path / subdirectory).mkdir()
         return Store(
-            tmp_path / below, "--cert-file", str(certificate), "--key-file", str(certificate),
+            tmp_path / subdirectory, "--cert-file", str(certificate), "--key-file", str(certificate),
             "--trusted-ca-file", str(ours.with_suffix(".crt")), "--client-cert-auth",
             scheme="https",
         )  # fmt: skip
 
-    store, late = begin(chain, "good"), begin(expired, "late")
+    store, late = start_store(chain, "good"), start_store(expired, "late")
     try:
-        known = EtcdClient(at(store.url, **seen_with(ours)))
-        await until_answered(known)
-        await known.close()
-        await told(store.url, seen_with(stranger), "certificate")
-        await told(late.url, seen_with(ours), "certificate")
+        trusting = EtcdClient(at(store.url, **tls_options(ours)))
+        await until_answered(trusting)
+        await trusting.close()
+        await wait_for_error(store.url, tls_options(stranger), "certificate")
+        await wait_for_error(late.url, tls_options(ours), "certificate")
         elsewhere = store.url.replace("127.0.0.1", "localhost")
-        await told(elsewhere, seen_with(ours), "certificate")
-        await refused(store.url, seen_with(ours, None))  # etcd wants to see one
-        await refused(store.url.replace("https", "http"), seen_with(ours))
+        await wait_for_error(elsewhere, tls_options(ours), "certificate")
+        await refused(store.url, tls_options(ours, None))  # etcd requires a client certificate
+        await refused(store.url.replace("https", "http"), tls_options(ours))
     finally:
         store.end()
         late.end()

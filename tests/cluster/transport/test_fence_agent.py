@@ -1,4 +1,4 @@
-"""What a fence agent reads, by the library that the agents of Linux distributions share."""
+"""Passing options to a fence agent, parsed by the standard fence-agents library."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ print([options["--username"], options["--password"]])
 
 @pytest.mark.skipif(not LIBRARY.exists(), reason="no fence agents here")
 @pytest.mark.parametrize("word", ["plain", '"quoted"', "with blanks  ", '"', '""', 'a="b" '])
-async def test_every_value_arrives_as_it_was_written(tmp_path, monkeypatch, word):
+async def test_option_values_reach_the_agent_unchanged(tmp_path, monkeypatch, word):
     program = tmp_path / "agent"
     program.write_text(AGENT)
     program.chmod(0o755)
@@ -35,7 +35,7 @@ async def test_every_value_arrives_as_it_was_written(tmp_path, monkeypatch, word
     assert run.output == str([word, "***"])
 
 
-async def test_a_secret_that_is_gone_is_told_and_the_agent_is_not_run(tmp_path):
+async def test_missing_secret_file_is_reported_and_the_agent_is_not_run(tmp_path):
     secrets = {"password": {"file": str(tmp_path / "gone")}}
     agent = Agent(path="/bin/true", secrets=secrets)
     run = await act(agent, "off", NodeName("pg1"), monotonic)

@@ -1,7 +1,6 @@
-"""A password that PostgreSQL takes lets the daemon in, by whatever way the server asks for it.
+"""The daemon can log in with any password that PostgreSQL accepts, by every password method.
 
-What cannot be sent must say so at once: no answer in time
-is what a server that hangs looks like.
+A password problem must not cause a timeout, which would look like a hung server.
 """
 
 import pytest
@@ -26,27 +25,27 @@ PASSWORDS = {
 
 @pytest.mark.parametrize("method", ["scram-sha-256", "md5", "password"])
 @pytest.mark.parametrize("name", ["watch", "wä\"tch 'er"])
-async def test_it_lets_the_daemon_in(primary, method, name):
+async def test_login_succeeds_with_unusual_passwords(primary, method, name):
     hba = primary.data_dir / "pg_hba.conf"
     user = '"' + name.replace('"', '""') + '"'
     hba.write_text(f"local all all trust\nhost all all 127.0.0.1/32 {method}\n")
-    kept = "md5" if method == "md5" else "scram-sha-256"
+    encryption = "md5" if method == "md5" else "scram-sha-256"
     postgres.sql(primary, f"create role {user} login; select pg_reload_conf();")
-    wrong = {}
-    for what, password in PASSWORDS.items():
+    failures = {}
+    for label, password in PASSWORDS.items():
         postgres.sql(
             primary,
-            f"set password_encryption = '{kept}'; set standard_conforming_strings = on;"
+            f"set password_encryption = '{encryption}'; set standard_conforming_strings = on;"
             f" alter role {user} password {sql_literal(password)};",
         )
         address = SqlAddress(
             "127.0.0.1", primary.port, name, "postgres", lambda p=password: p, "disable"
         )
-        look, session = await connect(address, monotonic, 2.0)
+        probe, session = await connect(address, monotonic, 2.0)
         if session is not None:
             await session.close()
         else:
-            wrong[what] = (
-                f"{look.outcome} after {look.ended_at - look.began_at:.1f} s: {look.detail}"
+            failures[label] = (
+                f"{probe.outcome} after {probe.ended_at - probe.began_at:.1f} s: {probe.detail}"
             )
-    assert wrong == {}
+    assert failures == {}

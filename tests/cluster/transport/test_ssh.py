@@ -1,4 +1,4 @@
-"""The SSH transport against a real sshd of our own, else against asyncssh's server."""
+"""The SSH transport against a private sshd, or against asyncssh's server."""
 
 import asyncio
 import contextlib
@@ -46,10 +46,13 @@ class Keys:
 
     def address(self, port: int, known_key: Path | None = None) -> SshAddress:
         public = (known_key or self.of_host).with_suffix(".pub").read_text()
-        known = self.directory / "known_hosts"
-        known.write_text(f"[127.0.0.1]:{port} {public}")
+        known_hosts = self.directory / "known_hosts"
+        known_hosts.write_text(f"[127.0.0.1]:{port} {public}")
         ssh = Ssh(
-            port=port, user=getpass.getuser(), key_file=str(self.of_client), known_hosts=str(known)
+            port=port,
+            user=getpass.getuser(),
+            key_file=str(self.of_client),
+            known_hosts=str(known_hosts),
         )
         return SshAddress("127.0.0.1", ssh)
 
@@ -75,7 +78,7 @@ class Sshd:
     port: int
 
     def sessions(self) -> list[int]:
-        """PIDs of the sshd processes that serve connections."""
+        """Return the PIDs of the sshd processes that serve connections."""
         return [pid for pid in descendants(self.process.pid) if name_of(pid).startswith("sshd")]
 
     def signal(self, number: signal.Signals, *, listener: bool = False) -> None:
@@ -96,7 +99,9 @@ def descendants(pid: int) -> list[int]:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     except OSError:
         return []
-    return [each for child in map(int, children) for each in [child, *descendants(child)]]
+    return [
+        process_id for child in map(int, children) for process_id in [child, *descendants(child)]
+    ]
 
 
 def start_sshd(keys: Keys, also: str = "") -> Sshd:
@@ -109,7 +114,7 @@ def start_sshd(keys: Keys, also: str = "") -> Sshd:
         f"{also}\n"
     )
     if os.geteuid() == 0:
-        Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)  # where it shuts its children up
+        Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)  # privilege separation directory
     assert SSHD is not None
     process = subprocess.Popen(
         [SSHD, "-D", "-E", keys.directory / "sshd.log", "-f", config],
@@ -134,7 +139,7 @@ def stop_sshd(sshd: Sshd) -> None:
 
 
 def may_log_in() -> bool:
-    """A locked account is refused by an sshd without PAM."""
+    """Return whether this account is unlocked. Without PAM, sshd refuses locked accounts."""
     shadow = Path("/etc/shadow")
     if not os.access(shadow, os.R_OK):
         return True
@@ -159,14 +164,14 @@ def sshd(keys):
 
 @pytest.fixture
 async def connect():
-    """Makes hosts and closes them; afterwards no task of theirs is left."""
+    """Return a factory for SSH hosts. At teardown, close them and check that no task is left."""
     before = other_tasks()
     async with contextlib.AsyncExitStack() as hosts:
 
         def host(address: SshAddress) -> SshHost:
-            made = SshHost(NodeName("pg1"), address, servers.monotonic)
-            hosts.push_async_callback(made.close)
-            return made
+            ssh_host = SshHost(NodeName("pg1"), address, servers.monotonic)
+            hosts.push_async_callback(ssh_host.close)
+            return ssh_host
 
         yield host
     await until(lambda: other_tasks() <= before, "what asyncio closes in its next rounds is closed")
@@ -181,7 +186,7 @@ def open_descriptors() -> int:
 
 
 def data_directory(directory: Path) -> dict[str, str]:
-    """Nothing runs there; what looks at it never ends, and writes its PID to `pid`."""
+    """Create a fake installation whose programs write their PID to `pid` and then hang."""
     data, programs = directory / "data", directory / "bin"
     data.mkdir()
     programs.mkdir()
@@ -198,52 +203,52 @@ def pid_in(file: Path) -> int:
 
 
 REACH = {"bin_dir": "/nowhere", "port": "5432"}
-"""Answered at once, with exit status 16."""
+"""Arguments for `reach` that fail immediately with exit status 16."""
 
 
 @needs_sshd
-async def test_a_host_answers_over_one_warm_connection(sshd, keys, connect, primary):
+async def test_concurrent_calls_share_one_connection(sshd, keys, connect, primary):
     host = connect(keys.address(sshd.port))
-    asked = servers.ask_about(primary, host)
-    answers = await asyncio.gather(*(asked.call("status") for _ in range(8)))
+    client = servers.ask_about(primary, host)
+    answers = await asyncio.gather(*(client.call("status") for _ in range(8)))
     assert all(answer.done for answer in answers)
     assert answers[0].field("directory_identity")
-    # Whoever looked whether it listens is about to be gone.
+    # The connection that checked whether sshd listens may not have closed yet.
     servers.wait_until(lambda: len(connections(sshd)) == 1, "one connection")
-    stopped = await asked.act("stop", mode="immediate")
+    stopped = await client.act("stop", mode="immediate")
     assert stopped.done
     assert postgres.processes(primary) == ()
-    started = await asked.act("start")
+    started = await client.act("start")
     assert started.done
     assert postgres.postmaster_pid(primary)
 
 
 def connections(sshd: Sshd) -> list[int]:
-    """The processes that its listener has begun."""
+    """Return the PIDs of the listener's direct children, one per connection."""
     listener = sshd.process.pid
     children = Path(f"/proc/{listener}/task/{listener}/children").read_text().split()
     return [int(pid) for pid in children if name_of(int(pid)).startswith("sshd")]
 
 
 @needs_sshd
-async def test_a_calm_look_leaves_an_old_connection_for_one_by_the_files_of_today(
+async def test_readiness_call_renews_an_old_connection_with_the_current_key_files(
     sshd, keys, connect, monkeypatch
 ):
     address = keys.address(sshd.port)
     host = connect(address)
     assert (await host.call("reach", REACH, timeout_s=10)).exit_status == 16
-    known = address.ssh.host_keys.read_text()
+    known_hosts = address.ssh.host_keys.read_text()
     address.ssh.host_keys.write_text("")
     assert (await host.call("readiness", REACH, timeout_s=10)).outcome is Outcome.OK
     monkeypatch.setattr(ssh, "RENEWED_AFTER_S", 0.0)
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
     assert (await host.call("readiness", REACH, timeout_s=10)).outcome is Outcome.MISCONFIGURED
-    address.ssh.host_keys.write_text(known)
+    address.ssh.host_keys.write_text(known_hosts)
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
 
 
 @needs_sshd
-async def test_a_host_with_another_key_is_not_spoken_to(sshd, keys, connect):
+async def test_wrong_host_key_is_rejected(sshd, keys, connect):
     host = connect(keys.address(sshd.port, known_key=keys.of_client))
     answer = await host.call("reach", REACH, timeout_s=10)
     assert (answer.outcome, answer.done) == (Outcome.MISCONFIGURED, False)
@@ -251,7 +256,7 @@ async def test_a_host_with_another_key_is_not_spoken_to(sshd, keys, connect):
 
 
 @needs_sshd
-async def test_a_host_that_is_not_known_at_all_is_not_spoken_to(sshd, keys, connect):
+async def test_unknown_host_is_rejected(sshd, keys, connect):
     address = keys.address(sshd.port)
     address.ssh.host_keys.write_text("")
     answer = await connect(address).call("reach", REACH, timeout_s=10)
@@ -259,7 +264,7 @@ async def test_a_host_that_is_not_known_at_all_is_not_spoken_to(sshd, keys, conn
 
 
 @needs_sshd
-async def test_a_login_that_is_refused_is_a_mistake_of_ours(sshd, keys, connect):
+async def test_refused_login_is_reported_as_misconfiguration(sshd, keys, connect):
     keys.authorized.write_text("")
     answer = await connect(keys.address(sshd.port)).call("reach", REACH, timeout_s=10)
     assert answer.outcome is Outcome.MISCONFIGURED
@@ -267,7 +272,7 @@ async def test_a_login_that_is_refused_is_a_mistake_of_ours(sshd, keys, connect)
 
 
 @needs_sshd
-async def test_files_of_ours_that_cannot_be_read_are_no_silence_of_a_host(sshd, keys, connect):
+async def test_unreadable_key_files_are_not_reported_as_a_host_failure(sshd, keys, connect):
     address = keys.address(sshd.port)
     garbage = keys.directory / "garbage"
     garbage.write_text("not a key")
@@ -283,7 +288,7 @@ async def test_files_of_ours_that_cannot_be_read_are_no_silence_of_a_host(sshd, 
 @pytest.mark.long
 @needs_sshd
 @pytest.mark.parametrize("most", [1, 2])
-async def test_a_host_that_allows_few_sessions_is_asked_over_more_connections(keys, connect, most):
+async def test_low_max_sessions_is_handled_with_more_connections(keys, connect, most):
     sshd = start_sshd(keys, f"MaxSessions {most}")
     host = connect(keys.address(sshd.port))
     try:
@@ -311,7 +316,7 @@ BANNERS = {
 
 @needs_sshd
 @pytest.mark.parametrize("what", BANNERS)
-async def test_a_host_is_reached_whatever_it_shows_before_a_login(keys, connect, what):
+async def test_login_works_with_any_banner(keys, connect, what):
     banner = keys.directory / "banner"
     banner.write_bytes(BANNERS[what])
     sshd = start_sshd(keys, f"Banner {banner}")
@@ -321,35 +326,35 @@ async def test_a_host_is_reached_whatever_it_shows_before_a_login(keys, connect,
 
 
 @needs_sshd
-async def test_a_line_of_known_hosts_that_is_malformed_is_passed_over(sshd, keys, connect):
+async def test_malformed_known_hosts_lines_are_skipped(sshd, keys, connect):
     address = keys.address(sshd.port)
-    known = address.ssh.host_keys.read_bytes()
+    known_hosts = address.ssh.host_keys.read_bytes()
     malformed = (
         b"db9.example ssh-ed25519\ndb8.example ssh-rsa AAAA!\n# B\xfcro\n|1|x ssh-rsa AAAA\n"
     )
-    address.ssh.host_keys.write_bytes(malformed + known)
+    address.ssh.host_keys.write_bytes(malformed + known_hosts)
     answer = await connect(address).call("reach", REACH, timeout_s=20)
     assert answer.outcome is Outcome.OK, answer.run.output
 
 
 @pytest.mark.long
 @needs_sshd
-async def test_a_host_that_prints_much_before_its_answer_takes_no_memory(keys, connect):
+async def test_large_output_before_the_answer_uses_bounded_memory(keys, connect):
     noise = "head -c 100000000 /dev/zero | tr '\\0' R; echo"
     sshd = start_sshd(keys, f'ForceCommand {noise}; eval "$SSH_ORIGINAL_COMMAND"')
     tracemalloc.start()
     try:
         answer = await connect(keys.address(sshd.port)).call("status", {}, timeout_s=60)
-        _, most = tracemalloc.get_traced_memory()
+        _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
         stop_sshd(sshd)
     assert answer.outcome is Outcome.OK, answer.run.output
-    assert most < 50_000_000
+    assert peak_bytes < 50_000_000
 
 
 @needs_sshd
-async def test_a_connection_that_dies_under_a_command_leaves_it_unknown(sshd, keys, connect):
+async def test_connection_loss_during_a_call_is_reported_as_lost(sshd, keys, connect):
     host = connect(keys.address(sshd.port))
     arguments = data_directory(keys.directory)
     call = asyncio.create_task(host.call("status", arguments, timeout_s=20))
@@ -364,25 +369,29 @@ async def test_a_connection_that_dies_under_a_command_leaves_it_unknown(sshd, ke
 
 
 @needs_sshd
-async def test_a_program_that_is_killed_is_unknown(sshd, keys, connect):
+async def test_killed_program_is_not_reported_as_done(sshd, keys, connect):
     host = connect(keys.address(sshd.port))
     arguments = data_directory(keys.directory)
     call = asyncio.create_task(host.call("status", arguments, timeout_s=20))
     pid = await asyncio.to_thread(pid_in, keys.directory / "pid")
-    for each in [*shells(sshd), pid]:
+    for process_id in [*shells(sshd), pid]:
         with contextlib.suppress(ProcessLookupError):
-            os.kill(each, signal.SIGKILL)
+            os.kill(process_id, signal.SIGKILL)
     answer = await call
     assert answer.outcome in {Outcome.LOST, Outcome.TIMED_OUT}
     assert not answer.done
 
 
 def shells(sshd: Sshd) -> list[int]:
-    return [each for each in descendants(sshd.process.pid) if name_of(each).strip() == "sh"]
+    return [
+        process_id
+        for process_id in descendants(sshd.process.pid)
+        if name_of(process_id).strip() == "sh"
+    ]
 
 
 @needs_sshd
-async def test_a_shell_that_was_opened_ahead_does_the_next_call_with_its_limit(
+async def test_preopened_shell_serves_the_next_call_with_a_matching_timeout(
     sshd, keys, connect, monkeypatch
 ):
     monkeypatch.setattr(ssh, "WAITS_S", 15.0)
@@ -400,9 +409,7 @@ async def test_a_shell_that_was_opened_ahead_does_the_next_call_with_its_limit(
 
 
 @needs_sshd
-async def test_a_shell_that_was_opened_ahead_in_vain_ends_by_itself(
-    sshd, keys, connect, monkeypatch
-):
+async def test_unused_preopened_shell_exits(sshd, keys, connect, monkeypatch):
     monkeypatch.setattr(ssh, "WAITS_S", 2.0)
     host = connect(keys.address(sshd.port))
     host.open_ahead(20)
@@ -413,7 +420,7 @@ async def test_a_shell_that_was_opened_ahead_in_vain_ends_by_itself(
 
 
 @needs_sshd
-async def test_a_shell_that_cannot_be_opened_ahead_is_given_up(sshd, keys, connect):
+async def test_preopening_a_shell_on_a_hung_host_times_out(sshd, keys, connect):
     host = connect(keys.address(sshd.port))
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
     sshd.signal(signal.SIGSTOP)
@@ -423,7 +430,7 @@ async def test_a_shell_that_cannot_be_opened_ahead_is_given_up(sshd, keys, conne
 
 
 @needs_sshd
-async def test_a_shell_that_is_just_being_given_up_is_passed_by(sshd, keys, connect):
+async def test_cancelled_preopened_shell_is_not_used(sshd, keys, connect):
     host = connect(keys.address(sshd.port))
     host.open_ahead(10)
     (shell,) = host._ahead.values()
@@ -432,14 +439,14 @@ async def test_a_shell_that_is_just_being_given_up_is_passed_by(sshd, keys, conn
 
 
 @needs_sshd
-async def test_a_host_that_hangs_times_out_and_is_asked_anew_when_it_is_back(sshd, keys, connect):
+async def test_hung_host_times_out_and_is_reconnected_after_it_recovers(sshd, keys, connect):
     host = connect(keys.address(sshd.port))
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
     sshd.signal(signal.SIGSTOP)
     warm = await host.call("reach", REACH, timeout_s=0.5)
     assert (warm.outcome, warm.exit_status) == (Outcome.TIMED_OUT, None)
     assert 0.4 < warm.run.duration_s < 5
-    # The listener still lives, so that a fresh connection gets through where the warm one hung.
+    # The listener is not suspended, so a new connection succeeds.
     fresh = await host.call("reach", REACH, timeout_s=10)
     assert fresh.outcome is Outcome.OK
     sshd.signal(signal.SIGSTOP, listener=True)
@@ -451,7 +458,7 @@ async def test_a_host_that_hangs_times_out_and_is_asked_anew_when_it_is_back(ssh
 
 @pytest.mark.long
 @needs_sshd
-async def test_a_call_that_times_out_does_not_cut_off_the_others(sshd, keys, connect):
+async def test_timeout_of_one_call_does_not_abort_other_calls(sshd, keys, connect):
     host = connect(keys.address(sshd.port))
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
     arguments = {**data_directory(keys.directory), "host": "127.0.0.1", "seconds": "600"}
@@ -466,7 +473,7 @@ async def test_a_call_that_times_out_does_not_cut_off_the_others(sshd, keys, con
     os.kill(pid_in(keys.directory / "pid"), signal.SIGKILL)
 
 
-async def test_a_port_that_accepts_and_says_nothing_times_out(keys, connect):
+async def test_port_that_accepts_but_never_responds_times_out(keys, connect):
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
@@ -476,8 +483,8 @@ async def test_a_port_that_accepts_and_says_nothing_times_out(keys, connect):
         assert answer.run.duration_s < 30
 
 
-async def test_a_login_slower_than_one_look_is_there_for_the_next(keys, connect):
-    """Each look is short, but what they wait for goes on between them."""
+async def test_slow_login_continues_after_a_call_times_out(keys, connect):
+    """The login goes on in the background, so the next call can use the connection."""
     release = asyncio.Event()
 
     class SlowServer(asyncssh.SSHServer):
@@ -503,11 +510,11 @@ async def test_a_login_slower_than_one_look_is_there_for_the_next(keys, connect)
         assert first.outcome is Outcome.TIMED_OUT
         release.set()
         second = await host.call("reach", REACH, timeout_s=20)
-        # It logged in, and what came back was not our program's answer.
+        # The login succeeded, but this server does not run the host program.
         assert (second.outcome, second.exit_status) == (Outcome.LOST, 0)
 
 
-async def test_fifty_failures_leave_nothing_behind(keys, connect):
+async def test_repeated_connection_failures_leak_nothing(keys, connect):
     (port,) = postgres.free_ports(1)
     host = connect(keys.address(port))
     hang_up = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
@@ -522,27 +529,27 @@ async def test_fifty_failures_leave_nothing_behind(keys, connect):
             assert refused.outcome is Outcome.REFUSED
             lost = await other.call("reach", REACH, timeout_s=5)
             assert lost.outcome is Outcome.LOST
-        await nothing_is_left_of_more_than(tasks, descriptors)
+        await wait_for_no_leaks(tasks, descriptors)
 
 
-async def nothing_is_left_of_more_than(tasks: int, descriptors: int) -> None:
+async def wait_for_no_leaks(tasks: int, descriptors: int) -> None:
     await until(lambda: len(asyncio.all_tasks()) <= tasks, "every task has ended")
     await until(lambda: open_descriptors() <= descriptors, "every descriptor is closed")
 
 
 @needs_sshd
-async def test_refusals_of_a_real_host_leave_nothing_behind(sshd, keys, connect):
+async def test_repeated_host_key_rejections_leak_nothing(sshd, keys, connect):
     host = connect(keys.address(sshd.port, known_key=keys.of_client))
     await host.call("reach", REACH, timeout_s=10)
     tasks, descriptors = len(asyncio.all_tasks()), open_descriptors()
     for _ in range(10):
         answer = await host.call("reach", REACH, timeout_s=10)
         assert answer.outcome is Outcome.MISCONFIGURED
-    await nothing_is_left_of_more_than(tasks, descriptors)
+    await wait_for_no_leaks(tasks, descriptors)
 
 
 @needs_sshd
-async def test_a_closed_host_has_no_connection(sshd, keys, connect):
+async def test_close_ends_the_connection(sshd, keys, connect):
     host = connect(keys.address(sshd.port))
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
     await host.close()
