@@ -1,4 +1,4 @@
-"""Wherever a server's configuration lies: its host finds it, and guards and starts it with that."""
+"""The host program finds a server's configuration in any layout, and fences and starts it."""
 
 import shutil
 
@@ -15,8 +15,8 @@ recovery_target_action = 'promote'
 """
 
 
-def beside(server):
-    """A folder of its owner's, outside the data directory."""
+def make_config_directory(server):
+    """Create a directory outside the data directory, owned by the server's user."""
     folder = server.directory / "etc of this server"
     postgres.run([*server.become, "mkdir", "-m", "700", folder])
     return folder
@@ -27,7 +27,7 @@ def move(server, folder, *names):
         postgres.run([*server.become, "mv", server.data_dir / name, folder / name])
 
 
-def in_a_file_that_is_included(server, line="include_dir 'of any name'", name="of any name"):
+def included_directory(server, line="include_dir 'of any name'", name="of any name"):
     with (server.data_dir / "postgresql.conf").open("a") as file:
         file.write(f"{line}\n")
     folder = server.data_dir / name
@@ -36,94 +36,94 @@ def in_a_file_that_is_included(server, line="include_dir 'of any name'", name="o
     return folder / "restored.conf", ["-D", server.data_dir]
 
 
-def where_debian_has_it(server):
-    return in_a_file_that_is_included(server, "include_dir = 'conf.d'  # as Debian", "conf.d")
+def debian_conf_d(server):
+    return included_directory(server, "include_dir = 'conf.d'  # as Debian", "conf.d")
 
 
-def in_a_file_that_is_named(server):
-    """The one that initdb has made stays where it is, and says nothing any more."""
-    file = beside(server) / "main.conf"
+def config_file_option(server):
+    """Use a file given by config_file. The one from initdb stays in place but is ignored."""
+    file = make_config_directory(server) / "main.conf"
     shutil.copy(server.data_dir / "postgresql.conf", file)
     file.chmod(0o644)
     named = f"-c config_file='{file}' -c hba_file='{server.data_dir}/pg_hba.conf'"
     return file, ["-D", server.data_dir, "-o", named]
 
 
-def in_a_folder_that_is_named(server):
-    """`-D` names the configuration, and that the data."""
-    folder = beside(server)
+def separate_config_directory(server):
+    """Point `-D` at a configuration directory whose postgresql.conf sets data_directory."""
+    folder = make_config_directory(server)
     move(server, folder, "postgresql.conf", "pg_hba.conf", "pg_ident.conf")
     with (folder / "postgresql.conf").open("a") as file:
         file.write(f"data_directory = '{server.data_dir}'\n")
     return folder / "postgresql.conf", ["-D", folder]
 
 
-PLACES = (
-    in_a_file_that_is_included,
-    where_debian_has_it,
-    in_a_file_that_is_named,
-    in_a_folder_that_is_named,
+LAYOUTS = (
+    included_directory,
+    debian_conf_d,
+    config_file_option,
+    separate_config_directory,
 )
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("lies", PLACES, ids=lambda lies: lies.__name__)
-async def test_what_is_guarded_pauses_at_a_target_that_was_left_there(primary, lies):
-    """Else it would promote itself once it is started: two primaries."""
+@pytest.mark.parametrize("lies", LAYOUTS, ids=lambda layout: layout.__name__)
+async def test_fenced_server_pauses_at_a_leftover_recovery_target(primary, layout):
+    """Otherwise it would promote itself when started and become a second primary."""
     postgres.stop(primary)
-    file, options = lies(primary)
+    file, options = layout(primary)
     with file.open("a") as text:
         text.write(LEFT_BY_A_RESTORE)
     file.chmod(0o644)
     pg_ctl = [*primary.become, primary.binaries.directory / "pg_ctl", "-w", "-l", primary.log]
     postgres.run([*pg_ctl, *options, "start"])
     shown = postgres.sql(primary, "show config_file;")
-    asked = ask_about(primary)
-    assert (await asked.act("stop", mode="fast")).done
-    started = await asked.act("start")
+    client = ask_about(primary)
+    assert (await client.act("stop", mode="fast")).done
+    started = await client.act("start")
     assert started.done, started.run.output
     assert postgres.sql(primary, "show config_file;") == shown
     assert postgres.sql(primary, "show recovery_target_action;") == "pause"
     assert servers.in_recovery(primary)
 
 
-async def test_settings_without_a_target_are_left_as_they_are(primary):
+async def test_stop_leaves_settings_unchanged_without_a_recovery_target(primary):
     before = (primary.data_dir / "postgresql.auto.conf").read_text()
     assert (await ask_about(primary).act("stop", mode="fast")).done
     assert (primary.data_dir / "postgresql.auto.conf").read_text() == before
 
 
-async def test_a_mistake_in_its_files_is_told_with_its_place(primary):
+async def test_configuration_error_is_reported_with_file_and_line(primary):
     file = primary.data_dir / "postgresql.conf"
-    asked = ask_about(primary)
-    assert "mistake" not in (await asked.call("readiness")).fields
+    client = ask_about(primary)
+    assert "mistake" not in (await client.call("readiness")).fields
     with file.open("a") as text:
         text.write("wal_keep_segments = 5\n# the end\n")
-    told = await asked.call("readiness")
-    assert told.field("mistake") == "unrecognized configuration parameter", told.run.output
-    assert told.field("mistake_at") == f"{file}:{len(file.read_text().splitlines()) - 1}"
+    answer = await client.call("readiness")
+    assert answer.field("mistake") == "unrecognized configuration parameter", answer.run.output
+    assert answer.field("mistake_at") == f"{file}:{len(file.read_text().splitlines()) - 1}"
 
 
 @pytest.mark.parametrize(
     ("command", "ends"), [("/gone/get %f %p", "127"), ("cp '/nowhere/%f' \"%p\"", "1")]
 )
-async def test_a_restore_command_is_tried_before_it_is_needed(standby, command, ends):
+async def test_readiness_reports_the_exit_status_of_restore_command(standby, command, ends):
     quoted = sql_literal(command)
     postgres.sql(standby, f"alter system set restore_command = {quoted};")
     postgres.sql(standby, "select pg_reload_conf();")
-    asked = ask_about(standby)
+    client = ask_about(standby)
     servers.wait_until(
         lambda: postgres.sql(standby, "show restore_command;") == command, "it is in force"
     )
-    told = await asked.call("readiness")
-    assert told.field("restore_command_ends") == ends, told.run.output
-    assert told.field("local_sql") == ""
+    answer = await client.call("readiness")
+    assert answer.field("restore_command_ends") == ends, answer.run.output
+    assert answer.field("local_sql") == ""
 
 
-async def test_a_file_that_the_server_cannot_read_is_told(primary):
-    asked = ask_about(primary)
-    assert "unreadable" not in (await asked.call("readiness")).fields
+async def test_readiness_reports_a_file_that_the_server_cannot_read(primary):
+    client = ask_about(primary)
+    assert "unreadable" not in (await client.call("readiness")).fields
     file = primary.data_dir / "postgresql.conf of root"
     file.touch(mode=0)
-    told = await asked.call("readiness")
-    assert told.fields["unreadable"] == (str(file),), told.run.output
+    answer = await client.call("readiness")
+    assert answer.fields["unreadable"] == (str(file),), answer.run.output

@@ -1,4 +1,4 @@
-"""What a server wrote after the fork, counted on its own disk, on every major version here."""
+"""Counting the commits that a server wrote after the timeline fork, from its own WAL."""
 
 import dataclasses
 
@@ -10,8 +10,8 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.servers import ask_about
 
 
-def part(ground, room, running):
-    """Two primaries of one origin: pg2 was promoted beside pg1."""
+def split_brain(ground, room, running):
+    """Return two primaries of one cluster, by promoting pg2 while pg1 is running."""
     primary = running(servers.start_primary(ground, room, autovacuum="off"))
     postgres.sql(primary, "create table t (n bigint);")
     standby = running(servers.start_standby(ground, room, primary))
@@ -21,37 +21,37 @@ def part(ground, room, running):
 
 
 @pytest.fixture
-def parted(ground, room, running):
-    return part(ground, room, running)
+def diverged(ground, room, running):
+    return split_brain(ground, room, running)
 
 
 @pytest.fixture(params=servers.each_major())
-def parted_each(request, grounds, room, running):
-    return part(grounds(request.param), room, running)
+def diverged_each_major(request, grounds, room, running):
+    return split_brain(grounds(request.param), room, running)
 
 
-async def asked_about(server):
-    asked = ask_about(server)
-    identifier = (await asked.facts()).system_identifier
+async def client_for(server):
+    client = ask_about(server)
+    identifier = (await client.facts()).system_identifier
     return dataclasses.replace(
-        asked, arguments={**asked.arguments, "system_identifier": identifier, "seconds": "10"}
+        client, arguments={**client.arguments, "system_identifier": identifier, "seconds": "10"}
     )
 
 
 async def fork_of(server):
-    answer = await (await asked_about(server)).call("history", timeline="2")
+    answer = await (await client_for(server)).call("history", timeline="2")
     assert answer.done, answer.run.output
     (parent,) = answer.fields["parent"]
     assert parent.startswith("1 ")
     return parent.removeprefix("1 ")
 
 
-async def counted_while_nobody_writes(server, fork):
-    """The count, and where its WAL stood before and after it: PostgreSQL itself writes at times."""
+async def count_while_idle(server, fork):
+    """Return the count and the WAL position, retrying if PostgreSQL wrote WAL in the meantime."""
     where = "select pg_current_wal_lsn();"
     for _ in range(10):
         before = postgres.sql(server, where)
-        counted = await (await asked_about(server)).call("diverged", timeline="1", start=fork)
+        counted = await (await client_for(server)).call("diverged", timeline="1", start=fork)
         if postgres.sql(server, where) == before:
             return counted, before
     raise AssertionError("not within ten counts: one in which nobody wrote")
@@ -62,54 +62,54 @@ def commits(server, count):
         postgres.sql(server, f"insert into t values ({number});")
 
 
-async def test_every_commit_after_the_fork_is_counted_to_the_true_end(parted_each):
-    primary, standby = parted_each
+async def test_commits_after_the_fork_are_counted_to_the_end_of_wal(diverged_each_major):
+    primary, standby = diverged_each_major
     fork = await fork_of(standby)
     commits(primary, 7)
     commits(standby, 3)
-    here = await asked_about(primary)
-    running, end = await counted_while_nobody_writes(primary, fork)
+    client = await client_for(primary)
+    running, end = await count_while_idle(primary, fork)
     assert (running.field("commits"), running.field("complete")) == ("7", "yes"), running.run
     assert Lsn.parse(running.field("end")) == Lsn.parse(end)
     postgres.sql(primary, "insert into t select generate_series(1, 100000);")
     postgres.sql(primary, "begin; insert into t values (0); rollback;")
     end = postgres.sql(primary, "select pg_current_wal_lsn();")
     postgres.kill(primary)
-    dead = await here.call("diverged", timeline="1", start=fork)
+    dead = await client.call("diverged", timeline="1", start=fork)
     assert (dead.field("commits"), dead.field("complete")) == ("8", "yes"), dead.run
-    # Nothing but its last flush, which may have come after our question, lies beyond.
+    # Only a final flush after our query can extend past that position.
     assert 0 <= Lsn.parse(dead.field("end")) - Lsn.parse(end) < 8192
-    told = dead.field("command")
-    assert told.endswith(f"--timeline=1 --start={fork} --rmgr=Transaction")
-    assert f"--path={primary.data_dir}/pg_wal" in told
+    command = dead.field("command")
+    assert command.endswith(f"--timeline=1 --start={fork} --rmgr=Transaction")
+    assert f"--path={primary.data_dir}/pg_wal" in command
 
 
-async def test_whoever_wrote_nothing_after_the_fork_has_nothing_to_lose(parted):
-    primary, standby = parted
+async def test_server_without_writes_after_the_fork_has_no_commits_to_lose(diverged):
+    primary, standby = diverged
     fork = await fork_of(standby)
     postgres.kill(primary)
-    answer = await (await asked_about(primary)).call("diverged", timeline="1", start=fork)
+    answer = await (await client_for(primary)).call("diverged", timeline="1", start=fork)
     assert answer.done
     assert (answer.field("commits"), answer.field("complete")) == ("0", "yes"), answer.run
     assert Lsn.parse(answer.field("end")) - Lsn.parse(fork) < 8192
 
 
-async def test_wal_that_was_removed_makes_the_count_incomplete(parted):
-    primary, standby = parted
+async def test_removed_wal_makes_the_count_incomplete(diverged):
+    primary, standby = diverged
     fork = await fork_of(standby)
     commits(primary, 2)
     postgres.sql(primary, "select pg_switch_wal();")
     commits(primary, 4)
     postgres.kill(primary)
-    here = await asked_about(primary)
+    client = await client_for(primary)
     segment = Lsn.parse(fork).bytes // (16 * 1024 * 1024)
     (primary.data_dir / "pg_wal" / f"{1:08X}{0:08X}{segment:08X}").unlink()
-    answer = await here.call("diverged", timeline="1", start=fork)
+    answer = await client.call("diverged", timeline="1", start=fork)
     assert (answer.field("commits"), answer.field("complete")) == ("4", "no"), answer.run
 
 
 @pytest.mark.long
-async def test_segments_of_another_size_are_found_by_their_own_names(grounds, room, running):
+async def test_count_works_with_a_non_default_segment_size(grounds, room, running):
     ground = grounds(servers.binaries_by_major()[-1])
     server = ground.server("pg1", room, autovacuum="off")
     postgres.initdb(server, "--wal-segsize=1")
@@ -120,21 +120,21 @@ async def test_segments_of_another_size_are_found_by_their_own_names(grounds, ro
         commits(server, 2)
         postgres.sql(server, "select pg_switch_wal();")
     postgres.kill(server)
-    answer = await (await asked_about(server)).call("diverged", timeline="1", start=start)
+    answer = await (await client_for(server)).call("diverged", timeline="1", start=start)
     assert (answer.field("commits"), answer.field("complete")) == ("6", "yes"), answer.run
 
 
-async def test_another_clusters_wal_is_not_read(parted):
-    asked = ask_about(parted[0])
+async def test_wal_of_another_cluster_is_not_read(diverged):
+    client = ask_about(diverged[0])
     for verb in ("history", "diverged"):
         more = {"timeline": "1", "start": "0/1", "system_identifier": "1"}
-        answer = await asked.call(verb, **more)
+        answer = await client.call(verb, **more)
         assert answer.field("verdict") == "wrong_cluster"
 
 
-async def test_a_history_that_is_gone_is_said(parted):
-    _, standby = parted
+async def test_missing_history_file_is_reported(diverged):
+    _, standby = diverged
     (standby.data_dir / "pg_wal" / "00000002.history").unlink()
-    answer = await (await asked_about(standby)).call("history", timeline="2")
+    answer = await (await client_for(standby)).call("history", timeline="2")
     assert not answer.done
     assert "00000002.history is missing" in answer.field("reason")

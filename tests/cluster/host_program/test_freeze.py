@@ -1,4 +1,4 @@
-"""Freezing, thawing and promoting a real standby through its host, on every major version here."""
+"""Freezing, thawing and promoting a real standby through the host program."""
 
 import asyncio
 import os
@@ -27,7 +27,7 @@ SETTINGS = (
 
 
 def auto_conf(server):
-    """The settings in force in postgresql.auto.conf, as the last line for each says."""
+    """Return the settings in postgresql.auto.conf. The last line for each setting wins."""
     lines = (server.data_dir / "postgresql.auto.conf").read_text().splitlines()
     pairs = (line.partition(" = ") for line in lines if " = " in line)
     return {name: value for name, _, value in pairs}
@@ -44,14 +44,14 @@ def restoring(saved):
     return {f"restore_{name.removeprefix('saved_')}": values[0] for name, values in saved.items()}
 
 
-async def settings_of(asked):
-    answer = await asked.act("settings")
+async def settings_of(client):
+    answer = await client.act("settings")
     assert answer.done, answer.run.output
     return {name: values for name, values in answer.fields.items() if name.startswith("saved_")}
 
 
 @pytest.mark.long
-async def test_a_standby_whose_settings_cannot_be_written_is_not_taken_for_frozen(pair):
+async def test_freeze_fails_if_the_settings_cannot_be_written(pair):
     primary, standby = pair
     before = auto_conf(standby)
     (standby.data_dir / "postgresql.auto.conf.failoverd").mkdir()
@@ -62,13 +62,13 @@ async def test_a_standby_whose_settings_cannot_be_written_is_not_taken_for_froze
     postgres.wait_until_streaming(primary, standby)
 
 
-async def test_a_frozen_standby_stands_still_and_a_thawed_one_streams_again(pair):
+async def test_frozen_standby_receives_no_wal_and_streams_again_after_thaw(pair):
     primary, standby = pair
     postgres.sql(standby, "alter system set max_standby_streaming_delay = '17s';")
     postgres.sql(standby, "alter system set primary_slot_name = '';")
     before = auto_conf(standby)
-    asked = ask_about(standby)
-    saved = await settings_of(asked)
+    client = ask_about(standby)
+    saved = await settings_of(client)
     assert set(saved) == {
         "saved_primary_conninfo_b64",
         "saved_primary_slot_name_b64",
@@ -77,7 +77,7 @@ async def test_a_frozen_standby_stands_still_and_a_thawed_one_streams_again(pair
     }
     assert auto_conf(standby) == before
 
-    frozen = await asked.act("freeze")
+    frozen = await client.act("freeze")
     assert frozen.done, frozen.run.output
     assert frozen.field("timeline") == "1"
     postgres.sql(primary, "create table later ();")
@@ -89,56 +89,56 @@ async def test_a_frozen_standby_stands_still_and_a_thawed_one_streams_again(pair
     )
     assert postgres.sql(standby, shown) == "0|0||failoverd_frozen_7"
 
-    again = await asked.act("freeze")
+    again = await client.act("freeze")
     assert again.field("position") == frozen.field("position")
-    taken_up = await asked.act("freeze", owner="test.9")
-    assert taken_up.field("position") == frozen.field("position")
+    resumed = await client.act("freeze", owner="test.9")
+    assert resumed.field("position") == frozen.field("position")
     assert postgres.sql(standby, shown) == "0|0||failoverd_frozen_7_9"
-    unknown = await asked.act("settings")
+    unknown = await client.act("settings")
     assert (unknown.exit_status, unknown.field("already_frozen")) == (11, "yes")
 
-    short = await asked.act("thaw", restore_primary_conninfo_b64="")
+    short = await client.act("thaw", restore_primary_conninfo_b64="")
     assert short.exit_status == 16
-    thawed = await asked.act("thaw", **restoring(saved))
+    thawed = await client.act("thaw", **restoring(saved))
     assert (thawed.exit_status, thawed.field("verdict")) == (0, "thawed")
     assert auto_conf(standby) == before
     postgres.wait_until_streaming(primary, standby)
 
 
 def statements_with_the_secret(server):
-    """Aside from what every reload writes: that a parameter has changed, and to what."""
+    """Return log lines with the secret, except the parameter changes that every reload logs."""
     lines = server.log.read_text().splitlines()
     return [line for line in lines if "secret" in line and "changed to" not in line]
 
 
-async def test_settings_with_quotes_come_back_as_they_were_and_are_never_told(pair):
+async def test_quoted_settings_are_restored_exactly_and_never_logged(pair):
     _, standby = pair
     conninfo = "host=127.0.0.1 password='it''s \\\\ a \"secret\"' application_name=pg2"
     postgres.sql(standby, f"alter system set primary_conninfo = {sql_literal(conninfo)};")
     postgres.sql(standby, "alter system set log_statement = 'all'; select pg_reload_conf();")
     before = auto_conf(standby)
-    asked = ask_about(standby)
-    saved = await settings_of(asked)
-    assert (await asked.act("freeze")).done
-    told_before = statements_with_the_secret(standby)
-    thawed = await asked.act("thaw", **restoring(saved))
+    client = ask_about(standby)
+    saved = await settings_of(client)
+    assert (await client.act("freeze")).done
+    logged_before = statements_with_the_secret(standby)
+    thawed = await client.act("thaw", **restoring(saved))
     assert thawed.done
     assert auto_conf(standby) == before
-    assert statements_with_the_secret(standby) == told_before
+    assert statements_with_the_secret(standby) == logged_before
     assert saved["saved_primary_conninfo_b64"][0] not in repr(thawed) + thawed.run.command
 
 
-async def test_a_freeze_that_was_cut_off_half_way_is_undone(standby):
-    asked = ask_about(standby)
+async def test_thaw_undoes_an_interrupted_freeze(standby):
+    client = ask_about(standby)
     before = auto_conf(standby)
-    saved = await settings_of(asked)
+    saved = await settings_of(client)
     postgres.sql(standby, "alter system set primary_slot_name = 'failoverd_frozen_6';")
     postgres.sql(standby, "alter system set primary_conninfo = '';")
-    assert (await asked.act("thaw", **restoring(saved))).field("verdict") == "thawed"
+    assert (await client.act("thaw", **restoring(saved))).field("verdict") == "thawed"
     assert auto_conf(standby) == before
 
 
-async def test_thawing_what_is_not_frozen_changes_nothing(standby):
+async def test_thaw_of_an_unfrozen_standby_changes_nothing(standby):
     before = auto_conf(standby)
     unset = {f"restore_{name}_unset": "yes" for name in SETTINGS}
     answer = await ask_about(standby).act("thaw", **unset)
@@ -147,7 +147,7 @@ async def test_thawing_what_is_not_frozen_changes_nothing(standby):
 
 
 @pytest.mark.long
-async def test_a_standby_of_another_cluster_on_the_port_that_was_configured_is_left_alone(
+async def test_freeze_refuses_a_standby_of_another_cluster_on_the_configured_port(
     ground, room, standby, running
 ):
     other = ground.server("other", room)
@@ -160,14 +160,14 @@ async def test_a_standby_of_another_cluster_on_the_port_that_was_configured_is_l
     os.chown(signal_file, owner.st_uid, owner.st_gid)
     servers.start(other)
     before = auto_conf(other)
-    there = {"port": str(other.port), "socket_dir": str(other.socket_dir)}
-    frozen = await ask_about(standby).act("freeze", **there)
+    other_address = {"port": str(other.port), "socket_dir": str(other.socket_dir)}
+    frozen = await ask_about(standby).act("freeze", **other_address)
     assert "another cluster" in frozen.field("reason")
     assert not frozen.done
     assert auto_conf(other) == before
 
 
-async def test_a_primary_is_never_frozen(primary):
+async def test_primary_is_never_frozen(primary):
     before = auto_conf(primary)
     answer = await ask_about(primary).act("freeze")
     assert (answer.exit_status, answer.field("verdict")) == (11, "not_frozen")
@@ -177,27 +177,27 @@ async def test_a_primary_is_never_frozen(primary):
 READY = "database system is ready to accept connections"
 
 
-async def test_only_a_standby_frozen_for_this_epoch_is_promoted_and_its_log_tells(standby):
-    asked = ask_about(standby)
-    refused = await asked.act("promote")
+async def test_promote_requires_a_freeze_for_this_epoch_and_appears_in_the_log(standby):
+    client = ask_about(standby)
+    refused = await client.act("promote")
     assert (refused.exit_status, refused.field("verdict")) == (11, "not_promoted")
-    assert (await asked.act("freeze")).done
-    size = (await asked.call("log", server_log=str(standby.log))).field("size")
-    assert (await asked.act("promote", epoch="8")).exit_status == 11
-    assert (await asked.act("promote", epoch="8", incident="8")).exit_status == 11
-    assert (await asked.act("freeze", epoch="8")).done
-    assert (await asked.act("promote", epoch="8")).field("verdict") == "asked"
+    assert (await client.act("freeze")).done
+    size = (await client.call("log", server_log=str(standby.log))).field("size")
+    assert (await client.act("promote", epoch="8")).exit_status == 11
+    assert (await client.act("promote", epoch="8", incident="8")).exit_status == 11
+    assert (await client.act("freeze", epoch="8")).done
+    assert (await client.act("promote", epoch="8")).field("verdict") == "asked"
     servers.wait_until(lambda: not servers.in_recovery(standby), "the promotion")
     servers.wait_until(lambda: READY in standby.log.read_text(), "the last line of a promotion")
-    log = await asked.call("log", server_log=str(standby.log), since=size)
+    log = await client.call("log", server_log=str(standby.log), since=size)
     assert 2 <= len(log.fields["line_b64"]) <= 20
-    rest = await asked.call("log", server_log=str(standby.log), since=log.field("size"))
+    rest = await client.call("log", server_log=str(standby.log), since=log.field("size"))
     assert "line_b64" not in rest.fields
-    rotated = await asked.call("log", server_log=str(standby.log), since="999999999")
+    rotated = await client.call("log", server_log=str(standby.log), since="999999999")
     assert rotated.fields["line_b64"] == log.fields["line_b64"]
-    unreadable = await asked.call("log", server_log="/nowhere/log")
+    unreadable = await client.call("log", server_log="/nowhere/log")
     assert (unreadable.done, unreadable.field("readable")) == (True, "no")
-    nameless = await asked.call("log")
+    nameless = await client.call("log")
     assert (nameless.done, nameless.field("readable")) == (True, "no")
 
 
@@ -210,8 +210,8 @@ def delayed(primary, standby):
     postgres.sql(standby, "select pg_reload_conf();")
 
 
-def mistaken(line):
-    """Every reload is ignored as a whole while that line stands in its configuration."""
+def with_invalid_line(line):
+    """Return a setup step that adds a line which makes PostgreSQL ignore every reload."""
 
     def prepare(primary, standby):
         file = standby.data_dir / "postgresql.conf"
@@ -226,23 +226,25 @@ def mistaken(line):
 STATES = {
     "its replay is paused": paused,
     "its replay is delayed": delayed,
-    "its configuration has an old name": mistaken("wal_keep_segments = 5"),
-    "its configuration includes what is gone": mistaken("include 'gone.conf'"),
-    "its configuration has half a line": mistaken("work_mem = '4MB"),
+    "its configuration has an old name": with_invalid_line("wal_keep_segments = 5"),
+    "its configuration includes what is gone": with_invalid_line("include 'gone.conf'"),
+    "its configuration has half a line": with_invalid_line("work_mem = '4MB"),
 }
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("state", STATES)
-async def test_a_standby_is_frozen_and_thawed_in_whatever_state_it_is(primary, standby, state):
+async def test_freeze_and_thaw_work_with_stalled_replay_or_invalid_configuration(
+    primary, standby, state
+):
     postgres.sql(standby, "alter system set work_mem = '7MB'; select pg_reload_conf();")
     STATES[state](primary, standby)
     postgres.sql(primary, "create table more as select generate_series(1, 10000);")
-    asked = ask_about(standby)
+    client = ask_about(standby)
     configuration = (standby.data_dir / "postgresql.conf").read_bytes()
     before = auto_conf(standby)
-    saved = await settings_of(asked)
-    frozen = await asked.act("freeze")
+    saved = await settings_of(client)
+    frozen = await client.act("freeze")
     assert frozen.done, frozen.run.output
     assert (standby.data_dir / "postgresql.conf").read_bytes() == configuration
     assert postgres.sql(standby, "show primary_slot_name;") == "failoverd_frozen_7"
@@ -251,7 +253,7 @@ async def test_a_standby_is_frozen_and_thawed_in_whatever_state_it_is(primary, s
     postgres.sql(primary, "create table later ();")
     where = "select pg_last_wal_receive_lsn(), (select count(*) from pg_stat_wal_receiver);"
     assert postgres.sql(standby, where) == f"{frozen.field('position')}|0"
-    thawed = await asked.act("thaw", **restoring(saved))
+    thawed = await client.act("thaw", **restoring(saved))
     assert thawed.field("verdict") == "thawed", thawed.run.output
     assert auto_conf(standby) == before
     postgres.sql(standby, "select pg_wal_replay_resume();")
@@ -260,25 +262,27 @@ async def test_a_standby_is_frozen_and_thawed_in_whatever_state_it_is(primary, s
 
 
 @pytest.mark.long
-async def test_its_own_configuration_comes_back_also_where_a_freeze_is_killed(primary, standby):
-    mistaken("wal_keep_segments = 5")(primary, standby)
+async def test_original_configuration_is_restored_if_the_freeze_is_killed(primary, standby):
+    with_invalid_line("wal_keep_segments = 5")(primary, standby)
     file = standby.data_dir / "postgresql.conf"
     aside = file.with_suffix(".conf.failoverd")
-    own = file.read_bytes()
+    original = file.read_bytes()
     freezing = asyncio.create_task(ask_about(standby).act("freeze"))
-    await until(lambda: aside.exists() and file.read_bytes() != own, "another one is in its place")
+    await until(
+        lambda: aside.exists() and file.read_bytes() != original, "another one is in its place"
+    )
     freezing.cancel()
     await until(lambda: not aside.exists(), "its own is back")
-    assert file.read_bytes() == own
+    assert file.read_bytes() == original
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("encoding", ["UTF8", "LATIN1", "SQL_ASCII"])
-async def test_a_password_of_any_bytes_comes_back(primary, standby, encoding):
-    """The file has the bytes that `pg_basebackup -R` was given, whatever the encoding is."""
-    made = f"create database postgres encoding '{encoding}' template template0 locale 'C';"
+async def test_thaw_restores_a_password_with_arbitrary_bytes(primary, standby, encoding):
+    """`pg_basebackup -R` writes the password's bytes as given, whatever the database encoding."""
+    create = f"create database postgres encoding '{encoding}' template template0 locale 'C';"
     postgres.sql(primary, "alter database postgres rename to before;", database="template1")
-    postgres.sql(primary, made, database="template1")
+    postgres.sql(primary, create, database="template1")
     postgres.wait_until_streaming(primary, standby)
     conf = standby.data_dir / "postgresql.auto.conf"
     password = "pässword".encode() + "pässword".encode("latin1")

@@ -1,4 +1,4 @@
-"""The host program as a text for any shell, and as a process that is bounded and never leaks."""
+"""The host program runs in any POSIX shell, obeys its timeout and leaves no process behind."""
 
 import asyncio
 import os
@@ -26,32 +26,36 @@ def _shell(command, text):
 
 @pytest.mark.long
 @pytest.mark.parametrize("shell", SHELLS)
-async def test_every_shell_says_the_same(primary, shell):
-    asked = ask_about(primary)
-    facts = await asked.facts()
+async def test_program_behaves_the_same_in_every_shell(primary, shell):
+    client = ask_about(primary)
+    facts = await client.facts()
     command = [shell, *(["sh"] if shell == "busybox" else []), "-s"]
 
     def run(**arguments):
-        text = program({**asked.arguments, **arguments, "nonce": "n"})
-        said = _shell(command, text)
-        assert said.stdout.decode().endswith("\nnonce=n\n"), said
-        return said.returncode, said.stdout.decode()
+        text = program({**client.arguments, **arguments, "nonce": "n"})
+        result = _shell(command, text)
+        assert result.stdout.decode().endswith("\nnonce=n\n"), result
+        return result.returncode, result.stdout.decode()
 
-    status, said = run(verb="status")
+    status, output = run(verb="status")
     assert status == 0
-    assert said.count("\nprocess=") == len(facts.processes)
-    right = {"system_identifier": facts.system_identifier, "boot_id": facts.boot_id, "epoch": "7"}
+    assert output.count("\nprocess=") == len(facts.processes)
+    authorization = {
+        "system_identifier": facts.system_identifier,
+        "boot_id": facts.boot_id,
+        "epoch": "7",
+    }
     expires = str(int((facts.uptime_s + 60) * 100))
-    assert run(verb="stop", mode="dead_only", **right, expires=expires)[0] == 13
-    assert run(verb="stop", mode="fast", **right, expires=expires)[0] == 0
+    assert run(verb="stop", mode="dead_only", **authorization, expires=expires)[0] == 13
+    assert run(verb="stop", mode="fast", **authorization, expires=expires)[0] == 0
     assert postgres.processes(primary) == ()
-    assert run(verb="unguard", **right, expires=expires)[0] == 0
+    assert run(verb="unguard", **authorization, expires=expires)[0] == 0
 
 
-async def test_a_program_that_arrives_in_part_does_nothing(primary):
-    asked = ask_about(primary)
-    facts = await asked.facts()
-    right = {
+async def test_truncated_program_does_nothing(primary):
+    client = ask_about(primary)
+    facts = await client.facts()
+    authorization = {
         "verb": "stop",
         "mode": "immediate",
         "system_identifier": facts.system_identifier,
@@ -60,7 +64,7 @@ async def test_a_program_that_arrives_in_part_does_nothing(primary):
         "expires": str(int((facts.uptime_s + 600) * 100)),
         "nonce": "n",
     }
-    text = program({**asked.arguments, **right})
+    text = program({**client.arguments, **authorization})
     cuts = [len(text) - n for n in (2, 8, 20, 60, 150, 400, 1500, 4000, 9000)]
     for cut in cuts:
         assert b"nonce=n" not in _shell(["sh", "-s"], text[:cut]).stdout
@@ -69,7 +73,7 @@ async def test_a_program_that_arrives_in_part_does_nothing(primary):
 
 
 def hanging_binaries(room):
-    """A bin_dir whose programs say who they are and then never end."""
+    """Create a bin_dir whose programs write their PID to a file and then hang."""
     folder = room / "hanging"
     folder.mkdir()
     for name in ("pg_controldata", "pg_isready"):
@@ -100,22 +104,22 @@ def is_gone(pid):
 
 
 @pytest.mark.long
-async def test_a_call_ends_in_time_and_leaves_no_process(primary, room):
-    asked = ask_about(primary)
+async def test_call_times_out_and_leaves_no_process(primary, room):
+    client = ask_about(primary)
     folder = hanging_binaries(room)
-    arguments = {**asked.arguments, "bin_dir": str(folder), "seconds": "600"}
+    arguments = {**client.arguments, "bin_dir": str(folder), "seconds": "600"}
     descriptors = open_descriptors()
-    answer = await asked.host.call("reach", arguments, timeout_s=5)
+    answer = await client.host.call("reach", arguments, timeout_s=5)
     assert (answer.outcome, answer.exit_status, answer.done) == (Outcome.TIMED_OUT, None, False)
     pid = pid_of(room / "pid")
     servers.wait_until(lambda: is_gone(pid), "the end of what was started")
     await until(lambda: open_descriptors() == descriptors, "every descriptor is closed")
 
 
-async def test_a_cancelled_call_leaves_no_process(primary, room):
-    asked = ask_about(primary)
-    arguments = {**asked.arguments, "bin_dir": str(hanging_binaries(room))}
-    call = asyncio.create_task(asked.host.call("status", arguments, timeout_s=20))
+async def test_cancelled_call_leaves_no_process(primary, room):
+    client = ask_about(primary)
+    arguments = {**client.arguments, "bin_dir": str(hanging_binaries(room))}
+    call = asyncio.create_task(client.host.call("status", arguments, timeout_s=20))
     pid = await asyncio.to_thread(pid_of, room / "pid")
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -123,10 +127,10 @@ async def test_a_cancelled_call_leaves_no_process(primary, room):
     servers.wait_until(lambda: is_gone(pid), "the end of what was started")
 
 
-async def test_a_program_that_is_killed_is_lost_and_never_done(primary, room):
-    asked = ask_about(primary)
-    arguments = {**asked.arguments, "bin_dir": str(hanging_binaries(room))}
-    call = asyncio.create_task(asked.host.call("status", arguments, timeout_s=20))
+async def test_killed_program_is_reported_as_lost(primary, room):
+    client = ask_about(primary)
+    arguments = {**client.arguments, "bin_dir": str(hanging_binaries(room))}
+    call = asyncio.create_task(client.host.call("status", arguments, timeout_s=20))
     pid = await asyncio.to_thread(pid_of, room / "pid")
     os.killpg(session_of(pid), signal.SIGKILL)
     answer = await call
@@ -134,7 +138,7 @@ async def test_a_program_that_is_killed_is_lost_and_never_done(primary, room):
     os.kill(pid, signal.SIGKILL)
 
 
-async def test_without_a_shell_it_is_our_own_fault(primary, room, monkeypatch):
+async def test_missing_shell_is_reported_as_a_local_fault(primary, room, monkeypatch):
     monkeypatch.setenv("PATH", str(room))
     answer = await LocalHost(NodeName("pg1"), servers.monotonic).call("status", {}, timeout_s=5)
     assert (answer.outcome, answer.exit_status) == (Outcome.OUR_FAULT, None)

@@ -1,6 +1,6 @@
-"""A server is started on its own data directory, whatever that is called, or has moved to.
+"""Starting a server whose data directory was moved to a path with special characters.
 
-pg_ctl would put what `-D` and `-l` say between double quotes of a shell.
+pg_ctl passes the values of `-D` and `-l` to a shell inside double quotes.
 """
 
 import pytest
@@ -13,15 +13,15 @@ from tests.cluster.harness.servers import ask_about
 @pytest.mark.parametrize(
     "name", ["with blank", "o'brien", "ümlaut", "back\\slash", "$HOME", 'quo"te', "`id`"]
 )
-async def test_it_starts(primary, name):
+async def test_server_starts_and_stops_with_special_characters_in_its_path(primary, name):
     postgres.stop(primary)
     place = primary.data_dir.parent / name
     primary.data_dir.rename(place)
-    asked = ask_about(primary)
+    client = ask_about(primary)
     try:
-        facts = await asked.call("status", data_dir=str(place), system_identifier="")
+        facts = await client.call("status", data_dir=str(place), system_identifier="")
         assert facts.done, facts.run.output
-        right = {
+        arguments = {
             "data_dir": str(place),
             "system_identifier": facts.field("system_identifier"),
             "boot_id": facts.field("boot_id"),
@@ -29,9 +29,9 @@ async def test_it_starts(primary, name):
             "epoch": "7",
             "incident": "7",
         }
-        answer = await asked.call("start", **right)
+        answer = await client.call("start", **arguments)
         assert answer.field("verdict") == "started", answer.run.output
-        stopped = await asked.call("stop", mode="fast", **right)
+        stopped = await client.call("stop", mode="fast", **arguments)
         assert stopped.field("verdict") == "stopped", stopped.run.output
     finally:
         place.rename(primary.data_dir)

@@ -1,4 +1,4 @@
-"""The program that a database host runs, against real servers and real processes."""
+"""The host program against real servers and processes."""
 
 import asyncio
 import fcntl
@@ -19,20 +19,20 @@ from tests.cluster.harness.servers import A_MINUTE_EACH, ask_about
 
 
 def child_of(server):
-    """The PID of some process of the server that is not the postmaster."""
+    """Return the PID of a server process other than the postmaster."""
     return next(pid for pid in postgres.processes(server) if pid != postgres.postmaster_pid(server))
 
 
 @pytest.fixture
-def stranger(room):
-    """A live process named `postgres`, in a directory of its own."""
+def unrelated_process(room):
+    """Provide an unrelated process named `postgres` that runs in another directory."""
     with _sleeper(room, room) as process:
         yield process
         process.kill()
 
 
 def _sleeper(room, directory):
-    """Reaped only when left: until then, once killed, a zombie."""
+    """Start a process named `postgres`. If killed, it stays a zombie until its context exits."""
     program_file = room / "postgres"
     if not program_file.exists():
         shutil.copy(shutil.which("sleep"), program_file)
@@ -43,7 +43,7 @@ def _program(sleeper, directory):
     return subprocess.Popen([sleeper, "600"], cwd=directory)
 
 
-async def test_a_look_agrees_with_what_sql_says_of_the_same_server(primary):
+async def test_status_agrees_with_sql(primary):
     facts = await ask_about(primary).facts()
     backend, started, identifier = postgres.sql(
         primary,
@@ -55,15 +55,15 @@ async def test_a_look_agrees_with_what_sql_says_of_the_same_server(primary):
     assert {pid for pid, _ in facts.processes} >= {facts.postmaster_pid, child_of(primary)}
     assert abs(int(facts.postmaster_started) - int(started)) <= 1
     assert facts.system_identifier == identifier
-    where = primary.data_dir.stat()
-    assert facts.directory_identity == f"{where.st_dev}:{where.st_ino}"
+    stat = primary.data_dir.stat()
+    assert facts.directory_identity == f"{stat.st_dev}:{stat.st_ino}"
     assert facts.control_state is ControlState.IN_PRODUCTION
     assert (facts.control_timeline, facts.listener, facts.guard) == (1, True, Guard.NONE)
     assert (facts.epoch, facts.guard_epoch) == (0, None)
     assert facts.checkpoint_lsn is not None
 
 
-async def test_the_backend_that_sql_names_is_among_the_processes(primary):
+async def test_status_lists_a_client_backend_among_the_processes(primary):
     client = servers.keeps_committing(primary)
     try:
         pid = postgres.sql(primary, "select pid from pg_stat_activity where query like 'do %';")
@@ -74,53 +74,55 @@ async def test_the_backend_that_sql_names_is_among_the_processes(primary):
         client.communicate()
 
 
-async def test_a_stopped_server_is_seen_as_shut_down_without_processes_or_listener(primary):
+async def test_stopped_server_is_shut_down_without_processes_or_listener(primary):
     postgres.stop(primary)
     facts = await ask_about(primary).facts()
     assert (facts.processes, facts.listener, facts.postmaster_pid) == ((), False, None)
     assert facts.control_state is ControlState.SHUT_DOWN
 
 
-async def test_a_data_directory_behind_a_symbolic_link_is_looked_at_all_the_same(primary):
+async def test_status_follows_a_symlinked_data_directory(primary):
     link = primary.directory / "link"
     link.symlink_to(primary.data_dir)
     answer = await ask_about(primary).call("status", data_dir=str(link))
     assert len(answer.fields["process"]) == len(postgres.processes(primary))
 
 
-async def test_a_zombie_is_nobody_and_a_shell_in_the_directory_is_not_a_server(primary, room):
+async def test_zombies_and_other_programs_in_the_data_directory_are_not_server_processes(
+    primary, room
+):
     postgres.stop(primary)
-    asked = ask_about(primary)
+    client = ask_about(primary)
     with _program("sleep", primary.data_dir) as visitor:
         try:
-            assert (await asked.facts()).processes == ()
+            assert (await client.facts()).processes == ()
         finally:
             visitor.kill()
     with _sleeper(room, primary.data_dir) as process:
         servers.wait_until(lambda: postgres.processes(primary) == (process.pid,), "the process")
-        assert [pid for pid, _ in (await asked.facts()).processes] == [process.pid]
+        assert [pid for pid, _ in (await client.facts()).processes] == [process.pid]
         process.kill()
         servers.wait_until(lambda: servers.state_letter(process.pid) == "Z", "a zombie")
-        assert (await asked.facts()).processes == ()
+        assert (await client.facts()).processes == ()
 
 
-async def test_what_is_missing_is_named_and_nothing_is_made_up(primary):
-    asked = ask_about(primary)
-    nowhere = await asked.call("status", data_dir="/nowhere/data")
+async def test_missing_directories_and_invalid_arguments_are_errors(primary):
+    client = ask_about(primary)
+    nowhere = await client.call("status", data_dir="/nowhere/data")
     assert (nowhere.exit_status, nowhere.field("verdict")) == (12, "no_data_dir")
-    no_tools = await asked.call("status", bin_dir="/nowhere/bin")
+    no_tools = await client.call("status", bin_dir="/nowhere/bin")
     assert (no_tools.exit_status, no_tools.done) == (16, False)
-    unknown = await asked.call("format")
+    unknown = await client.call("format")
     assert unknown.exit_status == 16
-    no_port = await asked.call("status", port="")
+    no_port = await client.call("status", port="")
     assert no_port.exit_status == 16
-    no_shell = await asked.act("stop", mode="")
+    no_shell = await client.act("stop", mode="")
     assert no_shell.exit_status == 16
     assert postgres.postmaster_pid(primary)
 
 
-async def test_a_server_whose_directory_was_removed_and_made_anew_is_still_there(primary, room):
-    """By its name; and one that runs elsewhere is none of it."""
+async def test_process_is_found_after_its_data_directory_was_recreated(primary, room):
+    """It is matched by the directory's path. A process in another directory does not match."""
     data = room / "data"
 
     def make():
@@ -133,8 +135,8 @@ async def test_a_server_whose_directory_was_removed_and_made_anew_is_still_there
         try:
             shutil.rmtree(data)
             make()
-            found = await ask_about(primary).call("status", data_dir=str(data))
-            assert found.fields["process"] == (f"{process.pid} S",)
+            answer = await ask_about(primary).call("status", data_dir=str(data))
+            assert answer.fields["process"] == (f"{process.pid} S",)
         finally:
             process.kill()
             other.kill()
@@ -143,10 +145,8 @@ async def test_a_server_whose_directory_was_removed_and_made_anew_is_still_there
 @pytest.mark.parametrize(
     "unread", [b" /proc/[0-9]*/stat", b' "/proc/$$/stat"', b" /proc/self/cwd 2>"]
 )
-async def test_processes_that_were_not_all_read_are_not_taken_for_gone(
-    primary, stranger, monkeypatch, unread
-):
-    assert stranger.poll() is None
+async def test_incomplete_process_scan_is_an_error(primary, unrelated_process, monkeypatch, unread):
+    assert unrelated_process.poll() is None
 
     def blind(sent):
         assert program(sent).count(unread) == 1
@@ -157,14 +157,14 @@ async def test_processes_that_were_not_all_read_are_not_taken_for_gone(
     assert (answer.exit_status, answer.field("verdict")) == (16, "cannot")
 
 
-async def test_where_a_postmaster_lives_dead_only_touches_nothing(primary):
+async def test_dead_only_stop_leaves_a_live_server_untouched(primary):
     answer = await ask_about(primary).act("stop", mode="dead_only")
     assert (answer.exit_status, answer.field("verdict")) == (13, "alive")
     assert not (primary.data_dir / "standby.signal").exists()
     assert postgres.sql(primary, "select 1;") == "1"
 
 
-async def test_a_postmaster_without_its_pid_file_is_alive(primary):
+async def test_postmaster_without_pid_file_counts_as_alive(primary):
     pid_file = primary.data_dir / "postmaster.pid"
     pid_file.rename(primary.directory / "kept")
     answer = await ask_about(primary).act("stop", mode="dead_only")
@@ -174,30 +174,30 @@ async def test_a_postmaster_without_its_pid_file_is_alive(primary):
 
 
 @pytest.mark.long
-async def test_after_a_crash_an_orphan_that_goes_on_committing_is_ended(primary):
+async def test_stop_kills_an_orphaned_backend_that_keeps_committing(primary):
     client = servers.keeps_committing(primary)
-    asked = ask_about(primary)
+    client = ask_about(primary)
     postmaster = postgres.postmaster_pid(primary)
     try:
         os.kill(postmaster, signal.SIGKILL)
         servers.wait_until(lambda: len(postgres.processes(primary)) == 1, "one orphan alone")
-        before = await asked.facts()
+        before = await client.facts()
         assert [pid for pid, _ in before.processes] == list(postgres.processes(primary))
-        answer = await asked.act("stop", mode="dead_only")
+        answer = await client.act("stop", mode="dead_only")
         assert (answer.exit_status, answer.field("verdict")) == (0, "stopped")
         assert "process" not in answer.fields
         assert postgres.processes(primary) == ()
     finally:
         client.kill()
         client.communicate()
-    facts = await asked.facts()
+    facts = await client.facts()
     assert (facts.guard, facts.guard_epoch, facts.listener) == (Guard.OURS, 7, False)
     assert facts.control_state is ControlState.IN_PRODUCTION
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("mode", ["immediate", "fast"])
-async def test_a_server_all_of_whose_processes_are_stopped_is_killed_at_once(primary, mode):
+async def test_fully_suspended_server_is_killed_without_waiting(primary, mode):
     postgres.signal_all(primary, signal.SIGSTOP)
     answer = await ask_about(primary).act("stop", mode=mode, **A_MINUTE_EACH)
     assert answer.done
@@ -205,7 +205,7 @@ async def test_a_server_all_of_whose_processes_are_stopped_is_killed_at_once(pri
     assert postgres.processes(primary) == ()
 
 
-async def test_a_postmaster_alone_that_is_stopped_does_not_keep_its_children(primary):
+async def test_stop_of_a_suspended_postmaster_also_ends_its_children(primary):
     os.kill(postgres.postmaster_pid(primary), signal.SIGSTOP)
     answer = await ask_about(primary).act("stop", mode="immediate")
     assert answer.done
@@ -213,28 +213,28 @@ async def test_a_postmaster_alone_that_is_stopped_does_not_keep_its_children(pri
 
 
 @pytest.mark.long
-async def test_a_fast_stop_shuts_down_and_an_immediate_one_does_not(primary):
-    asked = ask_about(primary)
-    immediate = await asked.act("stop", mode="immediate")
+async def test_only_a_fast_stop_shuts_down_cleanly(primary):
+    client = ask_about(primary)
+    immediate = await client.act("stop", mode="immediate")
     assert immediate.field("control_state") == "in production"
     (primary.data_dir / "standby.signal").unlink()
     servers.start(primary)
-    fast = await asked.act("stop", mode="fast")
+    fast = await client.act("stop", mode="fast")
     assert fast.done
     assert fast.field("control_state") == "shut down"
 
 
 @pytest.mark.long
-async def test_a_server_that_somebody_stopped_is_guarded_and_stopping_again_does_no_harm(primary):
+async def test_stop_guards_an_already_stopped_server_and_is_idempotent(primary):
     postgres.stop(primary)
-    asked = ask_about(primary)
+    client = ask_about(primary)
     for _ in range(2):
-        answer = await asked.act("stop", mode="dead_only")
+        answer = await client.act("stop", mode="dead_only")
         assert answer.done
         assert (answer.field("control_state"), answer.field("guard")) == ("shut down", "ours")
 
 
-async def test_something_else_on_the_port_is_no_proof(primary):
+async def test_stop_fails_while_another_program_listens_on_the_port(primary):
     postgres.stop(primary)
     other = await asyncio.start_server(lambda r, w: w.close(), "127.0.0.1", primary.port)
     async with other:
@@ -242,244 +242,246 @@ async def test_something_else_on_the_port_is_no_proof(primary):
         assert (answer.exit_status, answer.field("listener")) == (11, "yes")
 
 
-async def test_a_stranger_named_in_a_stale_pid_file_is_left_alone(primary, stranger):
+async def test_unrelated_process_named_in_a_stale_pid_file_is_not_killed(
+    primary, unrelated_process
+):
     postgres.stop(primary)
-    (primary.data_dir / "postmaster.pid").write_text(f"{stranger.pid}\n/\n1700000000\n")
+    (primary.data_dir / "postmaster.pid").write_text(f"{unrelated_process.pid}\n/\n1700000000\n")
     answer = await ask_about(primary).act("stop", mode="immediate")
     assert answer.done
-    assert stranger.poll() is None
+    assert unrelated_process.poll() is None
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("verb", ["guard", "unguard", "stop", "start", "freeze", "thaw", "promote"])
-async def test_no_act_without_identity_epoch_and_time(primary, verb):
-    asked = ask_about(primary)
+async def test_actions_require_system_identifier_epoch_and_deadline(primary, verb):
+    client = ask_about(primary)
     more = {"mode": "immediate"}
-    wrong = await asked.act(verb, **more, system_identifier="1234567890123456789")
+    wrong = await client.act(verb, **more, system_identifier="1234567890123456789")
     assert (wrong.exit_status, wrong.field("verdict")) == (10, "wrong_cluster")
-    unnamed = await asked.act(verb, **more, system_identifier="")
+    unnamed = await client.act(verb, **more, system_identifier="")
     assert unnamed.exit_status == 10
-    late = await asked.act(verb, **more, expires="1")
+    late = await client.act(verb, **more, expires="1")
     assert (late.exit_status, late.field("verdict")) == (15, "expired")
-    for_ever = await asked.act(verb, **more, expires="")
+    for_ever = await client.act(verb, **more, expires="")
     assert for_ever.exit_status == 15
-    booted = await asked.act(verb, **more, boot_id="00000000-0000-0000-0000-000000000000")
+    booted = await client.act(verb, **more, boot_id="00000000-0000-0000-0000-000000000000")
     assert booted.exit_status == 15
-    nameless = await asked.act(verb, **more, epoch="")
+    nameless = await client.act(verb, **more, epoch="")
     assert nameless.exit_status == 14
     assert not (primary.data_dir / "standby.signal").exists()
     assert postgres.sql(primary, "select pg_is_in_recovery();") == "f"
     assert not list((primary.directory / "host-state").glob("*.epoch"))
 
 
-async def test_a_host_keeps_the_highest_epoch_and_refuses_older_ones(primary):
-    asked = ask_about(primary)
-    assert (await asked.act("unguard", epoch="9")).done
-    older = await asked.act("stop", mode="immediate", epoch="8")
+async def test_host_keeps_the_highest_epoch_and_refuses_older_ones(primary):
+    client = ask_about(primary)
+    assert (await client.act("unguard", epoch="9")).done
+    older = await client.act("stop", mode="immediate", epoch="8")
     assert (older.exit_status, older.field("verdict")) == (14, "stale_epoch")
     assert postgres.sql(primary, "select 1;") == "1"
-    assert (await asked.act("unguard", epoch="9")).done
-    assert (await asked.facts()).epoch == 9
+    assert (await client.act("unguard", epoch="9")).done
+    assert (await client.facts()).epoch == 9
 
 
-async def test_the_epoch_of_another_daemon_is_refused_even_where_the_number_is_the_same(primary):
-    asked = ask_about(primary)
-    assert (await asked.act("guard", epoch="9", owner="one")).done
-    assert (await asked.act("guard", epoch="9", owner="one")).done
-    refused = await asked.act("guard", epoch="9", owner="other")
+async def test_same_epoch_from_another_daemon_is_refused(primary):
+    client = ask_about(primary)
+    assert (await client.act("guard", epoch="9", owner="one")).done
+    assert (await client.act("guard", epoch="9", owner="one")).done
+    refused = await client.act("guard", epoch="9", owner="other")
     assert (refused.exit_status, refused.field("verdict")) == (14, "stale_epoch")
     assert "another failoverd has acted there" in refused.field("reason")
-    assert (await asked.act("guard", epoch="10", owner="other")).done
+    assert (await client.act("guard", epoch="10", owner="other")).done
 
 
 @pytest.mark.long
-async def test_an_incident_is_taken_up_under_its_number_by_the_next_holder_of_the_lease(primary):
-    asked = ask_about(primary)
-    assert (await asked.act("guard", epoch="9", owner="c0ffee.7")).done
-    assert (await asked.act("guard", epoch="9", owner="c0ffee.1000000000001")).done
+async def test_next_leader_may_continue_with_the_same_epoch(primary):
+    client = ask_about(primary)
+    assert (await client.act("guard", epoch="9", owner="c0ffee.7")).done
+    assert (await client.act("guard", epoch="9", owner="c0ffee.1000000000001")).done
     for earlier in ("c0ffee.7", "c0ffee.8", "c0ffee", "decade.1000000000002"):
-        refused = await asked.act("guard", epoch="9", owner=earlier)
+        refused = await client.act("guard", epoch="9", owner=earlier)
         assert (refused.exit_status, refused.field("verdict")) == (14, "stale_epoch"), earlier
-    assert (await asked.act("guard", epoch="9", owner="c0ffee.1000000000001")).done
+    assert (await client.act("guard", epoch="9", owner="c0ffee.1000000000001")).done
 
 
-async def test_a_daemon_that_was_alone_hands_its_epoch_on_to_those_that_share_a_lease(primary):
-    asked = ask_about(primary)
-    assert (await asked.act("guard", epoch="9", owner="c0ffee")).done
-    assert (await asked.act("guard", epoch="9", owner="c0ffee.7")).done
-    refused = await asked.act("guard", epoch="9", owner="c0ffee")
+async def test_epoch_of_a_standalone_daemon_passes_to_its_etcd_group(primary):
+    client = ask_about(primary)
+    assert (await client.act("guard", epoch="9", owner="c0ffee")).done
+    assert (await client.act("guard", epoch="9", owner="c0ffee.7")).done
+    refused = await client.act("guard", epoch="9", owner="c0ffee")
     assert refused.field("verdict") == "stale_epoch"
 
 
-async def test_an_epoch_that_cannot_be_read_is_not_taken_for_none(primary):
-    asked = ask_about(primary)
-    await asked.act("unguard", epoch="9")
+async def test_unreadable_epoch_file_is_an_error(primary):
+    client = ask_about(primary)
+    await client.act("unguard", epoch="9")
     (file,) = (primary.directory / "host-state").glob("*.epoch")
     file.write_text("")
-    answer = await asked.call("status")
+    answer = await client.call("status")
     assert answer.exit_status == 16
     file.write_text("9\n")
-    assert (await asked.facts()).epoch == 9
+    assert (await client.facts()).epoch == 9
 
 
 @pytest.mark.long
-async def test_one_act_at_a_time_and_looks_meanwhile(primary):
-    asked = ask_about(primary)
+async def test_lock_blocks_a_second_action_but_not_status(primary):
+    client = ask_about(primary)
     directory = os.open(primary.data_dir, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)
-        answer = await asked.act("guard")
+        answer = await client.act("guard")
         assert (answer.exit_status, answer.field("verdict")) == (11, "busy")
-        assert (await asked.facts()).guard is Guard.NONE
+        assert (await client.facts()).guard is Guard.NONE
     finally:
         os.close(directory)
-    assert (await asked.act("guard")).done
+    assert (await client.act("guard")).done
 
 
-async def test_a_standby_by_right_is_neither_guarded_nor_stopped_nor_unguarded(standby):
-    asked = ask_about(standby)
-    assert (await asked.facts()).guard is Guard.FOREIGN
+async def test_regular_standby_is_not_guarded_stopped_or_unguarded(standby):
+    client = ask_about(standby)
+    assert (await client.facts()).guard is Guard.FOREIGN
     for verb in ("guard", "stop", "unguard"):
-        answer = await asked.act(verb, mode="immediate")
+        answer = await client.act(verb, mode="immediate")
         assert (answer.exit_status, answer.field("verdict")) == (17, "foreign_guard")
     assert servers.in_recovery(standby)
     assert not (standby.data_dir / "failoverd.guard").exists()
 
 
-async def test_whoever_starts_a_guarded_server_gets_a_standby_and_that_is_proof(primary):
-    asked = ask_about(primary)
-    assert (await asked.act("stop", mode="immediate")).done
-    laid = int(time.time())
-    servers.wait_until(lambda: time.time() > laid + 1.05, "a later second")
+async def test_guarded_server_starts_as_a_standby_and_counts_as_fenced(primary):
+    client = ask_about(primary)
+    assert (await client.act("stop", mode="immediate")).done
+    guarded_at = int(time.time())
+    servers.wait_until(lambda: time.time() > guarded_at + 1.05, "a later second")
     servers.start(primary)
     assert servers.in_recovery(primary)
     for epoch in ("7", "8"):
-        again = await asked.act("stop", mode="dead_only", epoch=epoch)
+        again = await client.act("stop", mode="dead_only", epoch=epoch)
         assert (again.exit_status, again.field("in_recovery_under_guard")) == (0, "yes")
         assert again.field("guard_epoch") == epoch
     assert servers.in_recovery(primary)
 
 
-async def test_the_files_of_the_guard_belong_to_the_owner_of_the_data_directory(primary):
+async def test_guard_files_belong_to_the_owner_of_the_data_directory(primary):
     await ask_about(primary).act("guard")
     owner = primary.data_dir.stat()
     for name in ("standby.signal", "failoverd.guard"):
-        found = (primary.data_dir / name).stat()
-        assert (found.st_uid, found.st_gid) == (owner.st_uid, owner.st_gid)
+        stat = (primary.data_dir / name).stat()
+        assert (stat.st_uid, stat.st_gid) == (owner.st_uid, owner.st_gid)
 
 
 @pytest.mark.long
-async def test_a_guard_goes_only_by_its_incident_and_not_under_a_server_in_recovery(primary):
-    asked = ask_about(primary)
-    assert (await asked.act("stop", mode="immediate", incident="41")).done
-    other = await asked.act("unguard", incident="42")
+async def test_unguard_requires_the_same_incident_and_no_server_in_recovery(primary):
+    client = ask_about(primary)
+    assert (await client.act("stop", mode="immediate", incident="41")).done
+    other = await client.act("unguard", incident="42")
     assert (other.exit_status, other.field("verdict")) == (17, "foreign_guard")
     servers.start(primary)
-    recovering = await asked.act("unguard", incident="41")
+    recovering = await client.act("unguard", incident="41")
     assert (recovering.exit_status, recovering.field("verdict")) == (13, "alive")
     postgres.stop(primary)
-    assert (await asked.act("unguard", incident="41")).done
-    assert (await asked.facts()).guard is Guard.NONE
+    assert (await client.act("unguard", incident="41")).done
+    assert (await client.facts()).guard is Guard.NONE
     assert not (primary.data_dir / "failoverd.guard").exists()
-    started = await asked.act("start")
+    started = await client.act("start")
     assert started.done
     assert not servers.in_recovery(primary)
 
 
 @pytest.mark.long
-async def test_what_was_started_under_the_guard_is_stopped_where_it_is_to_be_primary_again(primary):
-    asked = ask_about(primary)
-    assert (await asked.act("stop", mode="immediate", incident="41")).done
-    laid = int(time.time())
-    servers.wait_until(lambda: time.time() > laid + 1.05, "a later second")
+async def test_unguard_with_a_stop_mode_stops_a_server_started_under_the_guard(primary):
+    client = ask_about(primary)
+    assert (await client.act("stop", mode="immediate", incident="41")).done
+    guarded_at = int(time.time())
+    servers.wait_until(lambda: time.time() > guarded_at + 1.05, "a later second")
     servers.start(primary)
     assert servers.in_recovery(primary)
-    assert (await asked.act("unguard", incident="41", mode="fast")).done
-    assert (await asked.facts()).guard is Guard.NONE
-    assert (await asked.act("start")).done
+    assert (await client.act("unguard", incident="41", mode="fast")).done
+    assert (await client.facts()).guard is Guard.NONE
+    assert (await client.act("start")).done
     assert not servers.in_recovery(primary)
 
 
-async def test_a_guard_laid_on_a_running_primary_is_taken_back_without_touching_it(primary):
-    asked = ask_about(primary)
-    assert (await asked.act("guard")).done
+async def test_unguard_leaves_a_running_primary_untouched(primary):
+    client = ask_about(primary)
+    assert (await client.act("guard")).done
     pid = postgres.postmaster_pid(primary)
-    assert (await asked.act("unguard", incident="")).done
-    assert (await asked.facts()).guard is Guard.NONE
+    assert (await client.act("unguard", incident="")).done
+    assert (await client.facts()).guard is Guard.NONE
     assert postgres.postmaster_pid(primary) == pid
 
 
-async def test_a_signal_without_our_marker_is_foreign_and_a_marker_without_signal_is_none(primary):
-    asked = ask_about(primary)
-    await asked.act("guard")
+async def test_signal_without_marker_is_foreign_and_marker_without_signal_is_no_guard(primary):
+    client = ask_about(primary)
+    await client.act("guard")
     (primary.data_dir / "standby.signal").unlink()
-    assert (await asked.facts()).guard is Guard.NONE
+    assert (await client.facts()).guard is Guard.NONE
     (primary.data_dir / "standby.signal").touch()
     (primary.data_dir / "failoverd.guard").unlink()
-    assert (await asked.facts()).guard is Guard.FOREIGN
+    assert (await client.facts()).guard is Guard.FOREIGN
 
 
 @pytest.mark.long
-async def test_a_server_that_was_started_outlives_its_session_and_holds_no_lock(primary):
+async def test_started_server_outlives_the_call_and_holds_no_lock(primary):
     postgres.stop(primary)
-    asked = ask_about(primary)
-    answer = await asked.act("start")
+    client = ask_about(primary)
+    answer = await client.act("start")
     assert (answer.exit_status, answer.field("verdict")) == (0, "started")
     assert postgres.sql(primary, "select 1;") == "1"
-    assert (await asked.act("start")).done
-    assert (await asked.act("unguard")).done
+    assert (await client.act("start")).done
+    assert (await client.act("unguard")).done
 
 
-async def test_a_server_whose_log_cannot_be_written_starts_all_the_same(primary):
+async def test_server_starts_even_if_its_log_cannot_be_written(primary):
     postgres.stop(primary)
     answer = await ask_about(primary).act("start", server_log="/nowhere/postgresql.log")
     assert (answer.exit_status, answer.field("verdict")) == (0, "started")
 
 
-async def test_a_server_that_does_not_start_is_said_not_to(primary):
+async def test_failed_start_is_reported(primary):
     postgres.stop(primary)
     (primary.data_dir / "postgresql.conf").write_text("no_such_setting = 1\n")
     answer = await ask_about(primary).act("start")
     assert (answer.exit_status, answer.field("verdict")) == (11, "not_started")
 
 
-async def test_a_host_says_whether_a_server_answers_there(primary):
-    asked = ask_about(primary)
-    assert (await asked.call("reach", host="127.0.0.1")).field("answer") == "accepting"
-    assert (await asked.call("reach", host="")).field("answer") == "accepting"
+async def test_reach_reports_whether_the_server_answers(primary):
+    client = ask_about(primary)
+    assert (await client.call("reach", host="127.0.0.1")).field("answer") == "accepting"
+    assert (await client.call("reach", host="")).field("answer") == "accepting"
     postgres.signal_all(primary, signal.SIGSTOP)
-    assert (await asked.call("reach", host="127.0.0.1")).field("answer") == "no_response"
+    assert (await client.call("reach", host="127.0.0.1")).field("answer") == "no_response"
 
 
 LISTEN = "import socket,sys,time; s=socket.create_server(('127.0.0.2',{})); time.sleep(600)"
 
 
-async def test_another_program_on_its_port_at_another_address_is_not_it(primary):
-    """A pooler, a balancer, a virtual IP: each may have the same port there."""
-    asked = ask_about(primary)
+async def test_listener_on_the_same_port_at_another_address_is_ignored(primary):
+    """A pooler or load balancer may use the same port on another address, such as a virtual IP."""
+    client = ask_about(primary)
     other = await asyncio.start_server(lambda r, w: w.close(), "127.0.0.2", primary.port)
     async with other:
-        assert (await asked.facts()).listener
-        stopped = await asked.act("stop", mode="fast")
+        assert (await client.facts()).listener
+        stopped = await client.act("stop", mode="fast")
         assert stopped.done, stopped.run.output
-        assert not (await asked.facts()).listener
+        assert not (await client.facts()).listener
 
 
 @pytest.mark.parametrize("binaries", servers.each_major())
-async def test_a_damaged_control_file_tells_nothing(grounds, room, running, binaries):
+async def test_corrupt_control_file_is_an_error(grounds, room, running, binaries):
     server = running(servers.start_primary(grounds(binaries), room))
     postgres.stop(server)
     file = server.data_dir / "global" / "pg_control"
-    whole = file.read_bytes()
-    file.write_bytes(whole[:60] + bytes([whole[60] ^ 1]) + whole[61:])
+    original = file.read_bytes()
+    file.write_bytes(original[:60] + bytes([original[60] ^ 1]) + original[61:])
     answer = await ask_about(server).call("status", system_identifier="")
     assert answer.exit_status == 16, answer.run.output
     assert "CRC" in answer.field("reason")
 
 
 @pytest.mark.long
-async def test_a_server_that_was_slow_to_start_is_known_by_the_time_that_it_tells(primary):
-    """It writes postmaster.pid, and then waits: for a name server, say, or here for a reader."""
+async def test_start_time_matches_sql_after_a_slow_start(primary):
+    """The server writes postmaster.pid, then blocks on a FIFO as it might on a DNS lookup."""
     pipe = primary.data_dir / "waits"
     postgres.run([*primary.become, "mkfifo", pipe])
     with (primary.data_dir / "postgresql.conf").open("a") as text:
@@ -488,8 +490,8 @@ async def test_a_server_that_was_slow_to_start_is_known_by_the_time_that_it_tell
     reader = await asyncio.create_subprocess_shell(f"sleep 3; cat {pipe} >/dev/null")
     servers.start(primary)
     await reader.wait()
-    told = "select floor(extract(epoch from pg_postmaster_start_time()));"
-    started = postgres.sql(primary, told)
+    query = "select floor(extract(epoch from pg_postmaster_start_time()));"
+    started = postgres.sql(primary, query)
     written = int((primary.data_dir / "postmaster.pid").read_text().splitlines()[2])
     assert int(started) - written >= 2
     assert (await ask_about(primary).facts()).postmaster_started == started

@@ -1,4 +1,4 @@
-"""An old primary comes back as a standby: rewound, copied or merely started."""
+"""Rejoining an old primary as a standby by rewinding, copying or just starting it."""
 
 import asyncio
 import contextlib
@@ -25,15 +25,15 @@ from tests.cluster.harness.servers import ask_about, give_away
 from tests.cluster.harness.worlds import world_of
 from tests.support.waiting import in_vain, wait_until
 
-OVER = ("started", "failed")
+FINAL_PHASES = ("started", "failed")
 ROLE = "replicator"
-"""It may do what is granted to it, and no more."""
+"""A role with only the privileges from `replication_grants`."""
 
 NEWEST, *OLDER = servers.binaries_by_major()
 
 
-def named(found):
-    return f"postgresql-{found.major}"
+def named(binaries):
+    return f"postgresql-{binaries.major}"
 
 
 @pytest.fixture(params=servers.each_major())
@@ -42,7 +42,7 @@ def ground_of_each(request, grounds):
 
 
 @pytest.fixture(
-    params=[NEWEST, *(pytest.param(found, marks=pytest.mark.campaign) for found in OLDER)],
+    params=[NEWEST, *(pytest.param(binaries, marks=pytest.mark.campaign) for binaries in OLDER)],
     ids=named,
 )
 def ground_of_newest(request, grounds):
@@ -50,7 +50,7 @@ def ground_of_newest(request, grounds):
 
 
 class Pair:
-    """An old primary that is down and guarded, and a new one, which has gone on."""
+    """Two servers for a failover: `old` is the primary and `new` is the standby to promote."""
 
     def __init__(self, ground, room, running, **settings):
         self.old = running(servers.start_primary(ground, room, wal_log_hints="on", **settings))
@@ -60,16 +60,16 @@ class Pair:
         self.wait_until_received()
 
     def about_old(self):
-        """Its host, as whoever logs in there: its owner, who may not do what root may."""
+        """Return a client that runs the host program as the server's owner instead of root."""
         owner = LocalHost(NodeName("pg1"), servers.monotonic, self.old.become)
-        asked = ask_about(self.old, owner)
-        own = {
+        client = ask_about(self.old, owner)
+        overrides = {
             "become": "",
             "state_dir": str(self.old.directory / "state-of-its-owner"),
-            # A copy has no such folder yet.
+            # This directory does not exist in a fresh copy.
             "server_log": str(self.old.data_dir / "log" / "postgresql.log"),
         }
-        return replace(asked, arguments={**asked.arguments, **own})
+        return replace(client, arguments={**client.arguments, **overrides})
 
     def wait_until_received(self):
         end = postgres.sql(self.old, "select pg_current_wal_lsn();")
@@ -81,11 +81,11 @@ class Pair:
         postgres.sql(self.new, "insert into kept values (2);")
 
     def diverge(self):
-        """The standby is detached, and the old primary commits on."""
+        """Disconnect the standby, then commit more on the old primary."""
         postgres.sql(self.new, "alter system set primary_conninfo = '';")
         postgres.sql(self.new, "select pg_reload_conf();")
-        nobody = "select count(*) from pg_stat_wal_receiver;"
-        postgres.wait_for(lambda: postgres.sql(self.new, nobody) == "0", "it is detached")
+        receiver_count = "select count(*) from pg_stat_wal_receiver;"
+        postgres.wait_for(lambda: postgres.sql(self.new, receiver_count) == "0", "it is detached")
         postgres.sql(self.old, "create table lost as select generate_series(1, 5000) n;")
 
     async def source(self):
@@ -96,7 +96,7 @@ class Pair:
     async def arguments(self, method="auto"):
         source = await self.source()
         conninfo = f"host=127.0.0.1 port={self.new.port} user={ROLE} dbname=postgres"
-        ours = self.about_old()
+        client = self.about_old()
         return {
             "method": method,
             "source": "pg2",
@@ -110,12 +110,12 @@ class Pair:
             f" port={self.new.port} user={ROLE} application_name=pg1'\nprimary_slot_name = 'pg1'",
             "slot": "pg1",
             "limit": "60",
-            "forward": " ".join(ours.arguments),
+            "forward": " ".join(client.arguments),
         }
 
-    async def start(self, method="auto", **right):
+    async def start(self, method="auto", **authorization):
         arguments = await self.arguments(method)
-        answer = await self.about_old().act("rejoin_start", **arguments, **right)
+        answer = await self.about_old().act("rejoin_start", **arguments, **authorization)
         assert answer.done, answer.run.output
         return answer
 
@@ -123,25 +123,27 @@ class Pair:
         return await self.about_old().call("rejoin_status")
 
     async def until_over(self):
-        return await answered(self.state, lambda state: state.field("phase") in OVER)
+        return await poll_until(self.state, lambda state: state.field("phase") in FINAL_PHASES)
 
     def catch_in(self, phase):
-        """Looks at the file itself, since some phases are over before a verb has answered."""
+        """Wait for a phase by reading the state file, as some phases end before a call returns."""
         state = self.old.directory / "data.failoverd" / "state"
 
-        def seen():
-            found = state.read_text().partition("\n")[0].removeprefix("phase=")
-            assert found not in OVER, f"not within {phase}: it was over before it was looked at"
-            return found == phase
+        def reached():
+            current = state.read_text().partition("\n")[0].removeprefix("phase=")
+            assert current not in FINAL_PHASES, (
+                f"not within {phase}: it was over before it was looked at"
+            )
+            return current == phase
 
-        wait_until(seen, 60, f"it is {phase}", evidence=state.read_text, interval_s=0.001)
+        wait_until(reached, 60, f"it is {phase}", evidence=state.read_text, interval_s=0.001)
 
-    async def comes_back(self, method="auto", **right):
-        await self.start(method, **right)
+    async def comes_back(self, method="auto", **authorization):
+        await self.start(method, **authorization)
         state = await self.until_over()
         assert state.field("phase") == "started", state.run.output
         postgres.wait_until_streaming(self.new, self.old)
-        finished = await self.about_old().act("rejoin_finish", **right)
+        finished = await self.about_old().act("rejoin_finish", **authorization)
         assert finished.done, finished.run.output
         postgres.sql(self.new, "insert into kept values (3);")
         count = "select count(*) from kept;"
@@ -153,11 +155,11 @@ class Pair:
         return finished
 
 
-async def answered(ask, accepted, timeout_s=90):
-    """The first answer that is accepted; else the last one is told."""
-    until = time.monotonic() + timeout_s
+async def poll_until(ask, accepted, timeout_s=90):
+    """Call `ask` until an answer is accepted and return it. A timeout reports the last answer."""
+    deadline = time.monotonic() + timeout_s
     while not accepted(answer := await ask()):
-        if time.monotonic() > until:
+        if time.monotonic() > deadline:
             raise in_vain(timeout_s, "it is at its end", str(answer))
         await asyncio.sleep(0.1)
     return answer
@@ -168,40 +170,40 @@ def pair(ground, room, running):
     return Pair(ground, room, running)
 
 
-async def guarded(server):
+async def fence(server):
     answer = await ask_about(server).act("stop", mode="dead_only")
     assert answer.done, answer.run.output
 
 
 @pytest.mark.long
-async def test_what_was_shut_down_and_received_whole_is_started_and_follows(pair):
+async def test_cleanly_stopped_primary_without_extra_wal_just_follows(pair):
     postgres.stop(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     assert (await pair.comes_back()).field("method") == "follow"
 
 
 def restored_to_a_point_in_time(server):
-    """What a restore leaves in the settings; of the next start on it counts."""
+    """Add the settings that a point-in-time restore leaves behind. They apply at the next start."""
     postgres.sql(server, "alter system set recovery_target_time = '2020-01-01';")
     postgres.sql(server, "alter system set recovery_target_action = 'promote';")
 
 
 @pytest.mark.long
-async def test_what_was_once_restored_to_a_point_in_time_does_not_promote_itself(pair):
+async def test_rejoined_server_with_a_leftover_recovery_target_does_not_promote_itself(pair):
     restored_to_a_point_in_time(pair.old)
     postgres.stop(pair.old)
     pair.promote()
-    await guarded(pair.old)
+    await fence(pair.old)
     await pair.comes_back()
     assert servers.in_recovery(pair.old)
 
 
 @pytest.mark.long
-async def test_under_the_guard_a_recovery_target_that_was_left_over_promotes_nobody(pair):
+async def test_guarded_server_with_a_leftover_recovery_target_pauses_instead_of_promoting(pair):
     restored_to_a_point_in_time(pair.old)
-    led = f"host=127.0.0.1 port={pair.new.port} user=postgres"
-    postgres.sql(pair.old, f"alter system set primary_conninfo = '{led}';")
+    conninfo = f"host=127.0.0.1 port={pair.new.port} user=postgres"
+    postgres.sql(pair.old, f"alter system set primary_conninfo = '{conninfo}';")
     assert (await ask_about(pair.old).act("stop", mode="fast")).done
     pair.promote()
     servers.start(pair.old)
@@ -211,7 +213,7 @@ async def test_under_the_guard_a_recovery_target_that_was_left_over_promotes_nob
 
 
 @pytest.mark.long
-async def test_what_was_replaced_by_hand_comes_back_where_no_incident_ever_was(pair):
+async def test_manually_replaced_primary_rejoins_without_an_incident(pair):
     postgres.stop(pair.old)
     pair.promote()
     finished = await pair.comes_back(epoch="0", owner="the only daemon")
@@ -219,29 +221,29 @@ async def test_what_was_replaced_by_hand_comes_back_where_no_incident_ever_was(p
 
 
 @pytest.mark.long
-async def test_what_crashed_and_had_nothing_more_is_recovered_as_a_standby_and_follows(pair):
+async def test_crashed_primary_without_extra_wal_just_follows(pair):
     postgres.kill(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     assert (await pair.comes_back()).field("method") == "follow"
 
 
 @pytest.mark.long
-async def test_a_dead_postmaster_that_nobody_reaps_keeps_nobody_from_starting_it(pair):
+async def test_zombie_postmaster_does_not_block_the_rejoin(pair):
     postgres.kill(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
-    with of_its_owner(pair.old, "true") as zombie:
+    with run_as_owner(pair.old, "true") as zombie:
         servers.wait_until(lambda: servers.state_letter(zombie.pid) == "Z", "it is a zombie")
         socket_lock(pair.old).write_text(f"{zombie.pid}\n{pair.old.data_dir}\n")
         await pair.comes_back()
 
 
-async def test_what_crashed_with_commits_of_its_own_is_rewound(ground_of_each, room, running):
+async def test_diverged_primary_is_rewound(ground_of_each, room, running):
     pair = Pair(ground_of_each, room, running)
     pair.diverge()
     postgres.kill(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     (pair.old.data_dir / "own.conf").write_text("# of this node alone\n")
     finished = await pair.comes_back()
@@ -253,13 +255,11 @@ async def test_what_crashed_with_commits_of_its_own_is_rewound(ground_of_each, r
 
 
 @pytest.mark.long
-async def test_what_cannot_be_rewound_is_copied_and_the_old_directory_is_kept(
-    ground_of_newest, room, running
-):
+async def test_rejoin_by_copy_keeps_the_old_data_directory(ground_of_newest, room, running):
     pair = Pair(ground_of_newest, room, running)
     pair.diverge()
     postgres.kill(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     finished = await pair.comes_back("copy")
     assert finished.field("method") == "copy"
@@ -270,7 +270,7 @@ async def test_what_cannot_be_rewound_is_copied_and_the_old_directory_is_kept(
 
 
 def with_files_of_its_own(server):
-    """As they are found: a certificate, settings in a folder, and what its owner may not touch."""
+    """Add node-specific directories and files that the server's owner cannot read or write."""
     folder = server.data_dir / "of this node"
     folder.mkdir()
     (folder / "name").write_text(server.name)
@@ -286,13 +286,13 @@ def with_files_of_its_own(server):
 
 @pytest.mark.long
 @pytest.mark.parametrize("method", ["auto", "copy"])
-async def test_what_is_a_nodes_own_stays_its_own(pair, method):
+async def test_rejoin_preserves_node_specific_files(pair, method):
     for server in (pair.old, pair.new):
         with_files_of_its_own(server)
-    (pair.new.data_dir / "backup").chmod(0o444)  # else nobody could copy from there
+    (pair.new.data_dir / "backup").chmod(0o444)  # the source must be readable
     pair.diverge()
     postgres.kill(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     finished = await pair.comes_back(method)
     assert finished.field("method") == {"auto": "rewind", "copy": "copy"}[method]
@@ -306,10 +306,10 @@ async def test_what_is_a_nodes_own_stays_its_own(pair, method):
 
 
 @pytest.mark.long
-async def test_a_server_that_does_not_start_again_is_told_with_its_last_words(pair):
+async def test_failed_start_is_reported_with_the_server_error(pair):
     pair.diverge()
     postgres.kill(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     with (pair.old.data_dir / "postgresql.conf").open("a") as text:
         text.write("max_connections = 30\n")
@@ -322,9 +322,9 @@ async def test_a_server_that_does_not_start_again_is_told_with_its_last_words(pa
 
 
 @pytest.mark.long
-async def test_without_room_for_a_copy_nothing_is_copied_and_it_stays_fenced(pair):
+async def test_copy_without_enough_disk_space_fails_and_the_node_stays_fenced(pair):
     postgres.kill(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     too_much = {**await pair.arguments("copy"), "total": str(1 << 50)}
     started = await pair.about_old().act("rejoin_start", **too_much)
@@ -337,7 +337,7 @@ async def test_without_room_for_a_copy_nothing_is_copied_and_it_stays_fenced(pai
     assert not postgres.processes(pair.old)
 
 
-def of_its_owner(server, *command):
+def run_as_owner(server, *command):
     return subprocess.Popen([*server.become, *command])
 
 
@@ -346,28 +346,28 @@ def socket_lock(server):
 
 
 def runners_of(server):
-    """The PIDs of the process that rejoins this server, and of its children."""
-    said = subprocess.run(
+    """Return the PIDs of the rejoin process and its children."""
+    result = subprocess.run(
         ["fuser", str(server.directory / "data.failoverd" / "lock")],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
-    return [int(word) for word in said.stdout.split()]
+    return [int(word) for word in result.stdout.split()]
 
 
-def forget_the_dead(server):
-    """What would keep anybody from starting it while its last postmaster is not reaped."""
+def remove_lock_files(server):
+    """Remove the lock files that block a start while the old postmaster is a zombie."""
     (server.data_dir / "postmaster.pid").unlink(missing_ok=True)
     socket_lock(server).unlink(missing_ok=True)
 
 
 def starts_read_write(server):
-    """Whether somebody who starts it now has a primary."""
-    forget_the_dead(server)
+    """Start the server and return whether it came up as a primary."""
+    remove_lock_files(server)
     try:
         servers.start(server, timeout_s=10)
         return not servers.in_recovery(server)
     except postgres.PostgresFailed:
-        # Its own configuration may lie aside.
+        # The rejoin may have moved the server's configuration files aside.
         why = "has invalid permissions|could not access the server configuration file"
         assert re.search(why, server.log.read_text())
         return False
@@ -376,10 +376,10 @@ def starts_read_write(server):
 
 
 async def killed_in(pair, phase, method):
-    """The process that rejoins, its children and the server, all at once, in that phase."""
+    """Start a rejoin, then kill its processes and the server in the given phase."""
     pair.diverge()
     postgres.kill(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     await pair.start(method)
     first = runners_of(pair.old)
@@ -408,9 +408,7 @@ PHASES = (
 
 @pytest.mark.long
 @pytest.mark.parametrize(("phase", "method"), PHASES)
-async def test_killed_in_any_phase_it_cannot_start_read_write_and_is_taken_up_again(
-    pair, phase, method
-):
+async def test_killed_rejoin_leaves_the_node_unwritable_and_can_be_resumed(pair, phase, method):
     await killed_in(pair, phase, method)
     assert not starts_read_write(pair.old)
     finished = await pair.comes_back()
@@ -418,24 +416,24 @@ async def test_killed_in_any_phase_it_cannot_start_read_write_and_is_taken_up_ag
 
 
 def cut_off_between_two_renames(server):
-    """What it replaces lies aside, and the copy is not yet in its place."""
+    """Simulate an interruption after the old directory was moved but before the copy was."""
     postgres.kill(server)
-    forget_the_dead(server)
+    remove_lock_files(server)
     work = server.directory / "data.failoverd"
     server.data_dir.rename(work / "new")
     state = work / "state"
     state.write_text(state.read_text().replace("phase=started", "phase=swapping"))
 
 
-def world_with_credentials(*them):
-    world = world_of(*them)
+def context_with_credentials(*members):
+    world = world_of(*members)
     replication = Replication(user=postgres.SUPERUSER, sslmode="disable")
     nodes = {name: replace(node, replication=replication) for name, node in world.nodes.items()}
     return replace(world, nodes=nodes)
 
 
 def behind_a_link(world, server):
-    """Its data directory is configured by the name of a symbolic link to it."""
+    """Return a context that refers to the server's data directory through a symlink."""
     link = server.directory / "link"
     link.symlink_to(server.data_dir)
     node = world.nodes[NodeName(server.name)]
@@ -444,17 +442,17 @@ def behind_a_link(world, server):
 
 
 @pytest.mark.long
-async def test_cut_off_before_the_copy_is_in_place_it_is_put_there_and_streams(pair):
+async def test_rejoin_interrupted_during_the_directory_swap_is_completed(pair):
     postgres.stop(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     await pair.start("copy")
     assert (await pair.until_over()).field("phase") == "started"
     cut_off_between_two_renames(pair.old)
-    world = behind_a_link(world_with_credentials(pair.new, pair.old), pair.old)
-    asked = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True)
-    answer = await answered(
-        lambda: perform(asked, world), lambda answer: not isinstance(answer, Rejoining)
+    world = behind_a_link(context_with_credentials(pair.new, pair.old), pair.old)
+    rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True)
+    answer = await poll_until(
+        lambda: perform(rejoin, world), lambda answer: not isinstance(answer, Rejoining)
     )
     assert isinstance(answer, Rejoined), answer
     assert servers.in_recovery(pair.old)
@@ -463,24 +461,24 @@ async def test_cut_off_before_the_copy_is_in_place_it_is_put_there_and_streams(p
 
 @pytest.mark.long
 @pytest.mark.parametrize("copied", [False, True])
-async def test_one_that_streams_already_is_finished_and_not_stopped_once_more(pair, copied):
-    """The daemon was killed before it heard of the end, or somebody else has brought it back."""
+async def test_rejoin_of_an_already_streaming_node_finishes_without_a_restart(pair, copied):
+    """This happens if the daemon died before the rejoin ended, or an operator rejoined the node."""
     postgres.stop(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     await pair.comes_back()
     marker = pair.old.data_dir / "failoverd.guard"
     marker.write_text("epoch=7\nincident=7\n")
     running_since = postgres.sql(pair.old, "select pg_postmaster_start_time();")
-    world = world_with_credentials(pair.new, pair.old)
-    asked = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True, copied=copied)
-    answer = await perform(asked, world)
+    world = context_with_credentials(pair.new, pair.old)
+    rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True, copied=copied)
+    answer = await perform(rejoin, world)
     assert isinstance(answer, Rejoined), answer
     assert not marker.exists()
     assert postgres.sql(pair.old, "select pg_postmaster_start_time();") == running_since
 
 
-async def test_a_writable_server_is_not_touched(ground, room, running):
+async def test_rejoin_refuses_a_writable_server(ground, room, running):
     pair = Pair(ground, room, running)
     pair.diverge()
     pair.promote()
@@ -490,10 +488,10 @@ async def test_a_writable_server_is_not_touched(ground, room, running):
 
 
 @pytest.mark.long
-async def test_no_secret_is_told_or_stays(ground, room, running):
+async def test_rejoin_does_not_print_or_leave_the_password(ground, room, running):
     pair = Pair(ground, room, running)
     postgres.kill(pair.old)
-    await guarded(pair.old)
+    await fence(pair.old)
     pair.promote()
     started = await pair.start()
     assert "nobody asks for" not in started.run.command + started.run.output

@@ -1,4 +1,4 @@
-"""Starting and stopping a server in every state it may be in, also by commands of one's own."""
+"""Starting and stopping a server in various states, with and without custom commands."""
 
 import os
 import shlex
@@ -14,21 +14,21 @@ from tests.cluster.harness.servers import A_MINUTE_EACH, ask_about
 
 
 def script(server, name, text):
-    """A program of the operator's; its path."""
+    """Write an operator's script and return its path."""
     file = server.directory / name
     file.write_text(f"#!/bin/sh\n{text}\n")
     file.chmod(0o755)
     return str(file)
 
 
-def pg_ctl(server, *words):
-    """As an operator's own script would call it."""
+def pg_ctl(server, *arguments):
+    """Return a pg_ctl command line as an operator's script would contain it."""
     command = [*server.become, str(server.binaries.directory / "pg_ctl"), "-D", server.data_dir]
-    return shlex.join([str(word) for word in (*command, *words)])
+    return shlex.join([str(word) for word in (*command, *arguments)])
 
 
 def in_a_transaction(server):
-    """A client that has written and goes on computing, without an end."""
+    """Start a client that holds a write transaction open for an hour."""
     psql = server.binaries.directory / "psql"
     client = subprocess.Popen(
         [psql, "-X", "-h", server.socket_dir, "-p", str(server.port), "-U", "postgres"],
@@ -55,7 +55,7 @@ def in_a_transaction(server):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("mode", "state"), [("fast", "shut down"), ("immediate", "in production")])
-async def test_clients_in_long_transactions_do_not_hold_a_stop_up(primary, mode, state):
+async def test_long_transactions_do_not_delay_a_stop(primary, mode, state):
     client = in_a_transaction(primary)
     try:
         answer = await ask_about(primary).act("stop", mode=mode, **A_MINUTE_EACH)
@@ -67,7 +67,7 @@ async def test_clients_in_long_transactions_do_not_hold_a_stop_up(primary, mode,
         client.communicate()
 
 
-async def test_a_standby_that_is_down_does_not_hold_a_clean_stop_up(primary, standby):
+async def test_stopped_standby_does_not_delay_a_clean_stop(primary, standby):
     postgres.stop(standby)
     answer = await ask_about(primary).act("stop", mode="fast")
     assert answer.done
@@ -75,8 +75,8 @@ async def test_a_standby_that_is_down_does_not_hold_a_clean_stop_up(primary, sta
 
 
 @pytest.mark.long
-async def test_a_standby_that_hangs_costs_a_clean_stop_its_limit_and_no_more(primary, standby):
-    """A walsender waits for what it has sent to be flushed: for wal_sender_timeout, 60 s."""
+async def test_hung_standby_delays_a_clean_stop_only_until_its_timeout(primary, standby):
+    """A walsender would wait up to wal_sender_timeout (60 s) for the standby to flush."""
     postgres.signal_all(standby, signal.SIGSTOP)
     postgres.sql(primary, "create table waits as select generate_series(1, 100000);")
     try:
@@ -88,7 +88,7 @@ async def test_a_standby_that_hangs_costs_a_clean_stop_its_limit_and_no_more(pri
         postgres.signal_all(standby, signal.SIGCONT)
 
 
-async def test_children_that_are_stopped_are_not_waited_for(primary):
+async def test_stop_does_not_wait_for_suspended_children(primary):
     os.kill(postgres.postmaster_pid(primary), signal.SIGCONT)
     for pid in postgres.processes(primary):
         if pid != postgres.postmaster_pid(primary):
@@ -97,8 +97,8 @@ async def test_children_that_are_stopped_are_not_waited_for(primary):
     assert answer.done
 
 
-async def test_without_any_pg_ctl_it_is_stopped_all_the_same(primary, room):
-    """Only pg_controldata is, without which nothing is known of what lies there."""
+async def test_stop_works_without_pg_ctl(primary, room):
+    """pg_controldata is still required, to identify the data directory."""
     folder = room / "without-pg_ctl"
     folder.mkdir(mode=0o755)
     for name in ("pg_controldata", "psql"):
@@ -109,25 +109,25 @@ async def test_without_any_pg_ctl_it_is_stopped_all_the_same(primary, room):
 
 
 @pytest.mark.long
-async def test_a_stop_command_of_ones_own_stops_it_and_a_start_command_starts_it(primary):
-    asked = ask_about(primary)
+async def test_custom_stop_and_start_commands_are_used(primary):
+    client = ask_about(primary)
     stop = script(
         primary, "stop", f'echo "$1" >{primary.directory}/told; {pg_ctl(primary, "stop")}'
     )
     start = script(primary, "start", f"{pg_ctl(primary, '-w', '-l', primary.log, 'start')}")
-    own = {"stop_command": f"{stop}\ntwo words", "start_command": start}
-    stopped = await asked.act("stop", mode="fast", **own)
+    commands = {"stop_command": f"{stop}\ntwo words", "start_command": start}
+    stopped = await client.act("stop", mode="fast", **commands)
     assert stopped.done
     assert stopped.field("control_state") == "shut down"
     assert (primary.directory / "told").read_text() == "two words\n"
-    assert (await asked.act("unguard")).done
-    started = await asked.act("start", **own)
+    assert (await client.act("unguard")).done
+    started = await client.act("start", **commands)
     assert started.done
     assert postgres.sql(primary, "select pg_is_in_recovery();") == "f"
-    assert (await asked.act("unguard")).done  # the server holds no lock of the act
+    assert (await client.act("unguard")).done  # the server did not inherit the lock
 
 
-async def test_what_a_stop_command_leaves_is_signalled(primary):
+async def test_processes_left_by_the_stop_command_are_signalled(primary):
     stop = script(primary, "stop", "exit 0")
     answer = await ask_about(primary).act("stop", mode="fast", stop_command=stop)
     assert answer.done
@@ -135,7 +135,7 @@ async def test_what_a_stop_command_leaves_is_signalled(primary):
 
 
 @pytest.mark.long
-async def test_a_stop_command_that_hangs_is_killed_at_its_limit_and_signals_follow(primary):
+async def test_hung_stop_command_is_killed_at_its_timeout_and_signals_follow(primary):
     stop = script(primary, "stop", "exec sleep 600")
     answer = await ask_about(primary).act(
         "stop", mode="fast", stop_command=stop, command_seconds="1"
@@ -143,15 +143,15 @@ async def test_a_stop_command_that_hangs_is_killed_at_its_limit_and_signals_foll
     assert answer.done
 
 
-async def test_a_crash_is_never_stopped_by_commands(primary):
-    """They are not on the fast path: who knows how long they take."""
+async def test_stop_command_is_not_run_for_a_crashed_server(primary):
+    """A custom command may be slow, so fencing after a crash skips it."""
     postgres.kill(primary)
     stop = script(primary, "stop", f"touch {primary.directory}/ran")
     assert (await ask_about(primary).act("stop", mode="dead_only", stop_command=stop)).done
     assert not (primary.directory / "ran").exists()
 
 
-async def test_a_start_command_that_fails_is_told_with_its_last_words(primary):
+async def test_failed_start_command_is_reported_with_its_output(primary):
     postgres.stop(primary)
     start = script(primary, "start", "echo no such container >&2; exit 3")
     answer = await ask_about(primary).act("start", start_command=start)
@@ -159,44 +159,42 @@ async def test_a_start_command_that_fails_is_told_with_its_last_words(primary):
     assert answer.field("reason").endswith("/start ended with 3: no such container")
 
 
-async def test_a_start_command_that_hangs_is_killed_at_its_limit(primary):
+async def test_hung_start_command_is_killed_at_its_timeout(primary):
     postgres.stop(primary)
     start = script(primary, "start", "exec sleep 600")
     answer = await ask_about(primary).act("start", start_command=start, command_seconds="1")
     assert answer.exit_status == 11
 
 
-async def test_what_was_started_after_the_guard_is_told_by_the_clock_of_the_boot(primary):
-    """A wall clock that was set back made every server seem to have been started later."""
-    asked = ask_about(primary)
-    assert (await asked.act("guard")).done
+async def test_start_after_the_guard_is_judged_by_uptime_not_wall_clock(primary):
+    """Otherwise a clock change could make a primary appear to have started under the guard."""
+    client = ask_about(primary)
+    assert (await client.act("guard")).done
     marker = primary.data_dir / "failoverd.guard"
     text = marker.read_text()
-    laid = next(line for line in text.splitlines() if line.startswith("laid_at="))
-    marker.write_text(text.replace(laid, "laid_at=1000000000"))
-    answer = await asked.act("stop", mode="immediate")
+    timestamp_line = next(line for line in text.splitlines() if line.startswith("laid_at="))
+    marker.write_text(text.replace(timestamp_line, "laid_at=1000000000"))
+    answer = await client.act("stop", mode="immediate")
     assert answer.done
     assert answer.field("in_recovery_under_guard") == ""
     assert postgres.processes(primary) == ()
 
 
-async def test_a_guard_outlives_a_boot_and_what_starts_after_it_is_a_standby(primary):
-    asked = ask_about(primary)
-    assert (await asked.act("stop", mode="immediate")).done
+async def test_guard_survives_a_reboot_and_the_server_starts_as_a_standby(primary):
+    client = ask_about(primary)
+    assert (await client.act("stop", mode="immediate")).done
     marker = primary.data_dir / "failoverd.guard"
-    later = int(time.time()) + 3600  # the clock of a host may be wrong when it boots
+    later = int(time.time()) + 3600  # a host's clock may be wrong at boot
     marker.write_text(
         f"epoch=7\nincident=7\nboot_id=another\nlaid_at_uptime=99999999.00\nlaid_at={later}\n"
     )
     servers.start(primary)
-    again = await asked.act("stop", mode="dead_only")
+    again = await client.act("stop", mode="dead_only")
     assert (again.exit_status, again.field("in_recovery_under_guard")) == (0, "yes")
     assert servers.in_recovery(primary)
 
 
-async def test_before_a_planned_stop_the_archiver_gets_done_while_applications_write(
-    ground, room, running
-):
+async def test_checkpoint_before_a_planned_stop_waits_for_the_archiver(ground, room, running):
     slow = {"archive_mode": "on", "archive_command": "sleep 0.5"}
     primary = running(servers.start_primary(ground, room, **slow))
     for _ in range(3):

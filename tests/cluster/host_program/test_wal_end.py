@@ -1,4 +1,4 @@
-"""Where the WAL of a real server ends: to the byte, whatever lies behind it."""
+"""Finding the exact end of a real server's WAL, whatever data follows it."""
 
 import shutil
 import subprocess
@@ -18,7 +18,7 @@ def lsn(server, function="pg_current_wal_flush_lsn"):
 
 
 def write(server, rows=1000):
-    """Committed, so that it is all on disk when this returns."""
+    """Insert and commit rows, so that their WAL is flushed on return."""
     postgres.sql(
         server,
         "create table if not exists t (a bigint, b text);"
@@ -45,7 +45,7 @@ async def end_of(server, start, timeline=1):
 
 @dataclass(frozen=True)
 class Crashed:
-    """A data directory that was left by a crash; its WAL ends with the commit that came last."""
+    """The data directory of a crashed server whose WAL ends with its last commit."""
 
     ground: Ground
     left: Server
@@ -73,60 +73,60 @@ def crash(ground, place):
 
 @pytest.fixture(scope="module")
 def crashes(grounds):
-    """One of each version, whenever it is first asked for."""
-    found = {}
+    """Return a function that creates and caches one crashed server per major version."""
+    by_major = {}
     with servers.short_directory() as place:
 
-        def of(binaries):
-            if binaries.major not in found:
-                found[binaries.major] = crash(grounds(binaries), place)
-            return found[binaries.major]
+        def crash_of(binaries):
+            if binaries.major not in by_major:
+                by_major[binaries.major] = crash(grounds(binaries), place)
+            return by_major[binaries.major]
 
-        yield of
+        yield crash_of
 
 
 @pytest.fixture
 def crashed(crashes, room):
-    left = crashes(servers.binaries_by_major()[-1])
-    return left.copy(room), left.start, left.end
+    original = crashes(servers.binaries_by_major()[-1])
+    return original.copy(room), original.start, original.end
 
 
 @pytest.fixture(params=servers.each_major())
 def crashed_each(request, crashes, room, running):
-    left = crashes(request.param)
-    return running(left.copy(room)), left.start, left.end
+    original = crashes(request.param)
+    return running(original.copy(room)), original.start, original.end
 
 
-async def test_the_end_is_where_the_last_commit_was_flushed(crashed_each):
+async def test_wal_ends_at_the_flush_position_of_the_last_commit(crashed_each):
     server, start, end = crashed_each
-    found = await wal_end(server, start)
-    assert found.done, found.run.output
-    assert Lsn.parse(found.field("wal_end")) == end
-    assert start < Lsn.parse(found.field("last_record")) < end
+    answer = await wal_end(server, start)
+    assert answer.done, answer.run.output
+    assert Lsn.parse(answer.field("wal_end")) == end
+    assert start < Lsn.parse(answer.field("last_record")) < end
 
 
-async def test_it_is_the_same_from_wherever_it_is_sought(crashed):
+async def test_end_is_the_same_from_any_start_position(crashed):
     server, start, end = crashed
     for position in (start, end, Lsn(end.bytes - 1), Lsn(end.bytes - 100_000), Lsn(0x1000028)):
         assert await end_of(server, position) == end, position
 
 
-async def test_a_position_beyond_the_end_finds_the_end(crashed):
+async def test_start_position_beyond_the_end_finds_the_end(crashed):
     server, _, end = crashed
     assert await end_of(server, Lsn(end.bytes + 1000)) == end
 
 
-async def test_it_is_where_recovery_ends(crashed_each):
+async def test_end_matches_the_end_of_crash_recovery(crashed_each):
     server, start, end = crashed_each
-    found = await end_of(server, start)
+    found_end = await end_of(server, start)
     servers.start(server)
     redone = postgres.sql(server, "select redo_lsn from pg_control_checkpoint();")
     # The checkpoint at the end of recovery is the first record after it.
-    assert Lsn.parse(redone) == found == end
+    assert Lsn.parse(redone) == found_end == end
 
 
 def corrupt(server, at, junk):
-    """Overwrite WAL behind the end, as it stands in the file."""
+    """Overwrite the WAL at byte position `at` with `junk`."""
     segment = 16 * 1024 * 1024
     file = server.data_dir / "pg_wal" / f"{1:08X}{0:08X}{at // segment:08X}"
     with file.open("r+b") as stream:
@@ -134,10 +134,10 @@ def corrupt(server, at, junk):
         stream.write(junk)
 
 
-async def test_a_torn_record_ends_it(crashed):
+async def test_wal_ends_before_a_torn_record(crashed):
     server, start, end = crashed
-    found = await wal_end(server, start)
-    last = Lsn.parse(found.field("last_record"))
+    answer = await wal_end(server, start)
+    last = Lsn.parse(answer.field("last_record"))
     corrupt(server, last.bytes + 24, b"\xff" * 4)
     torn = await end_of(server, start)
     assert torn == last
@@ -145,24 +145,24 @@ async def test_a_torn_record_ends_it(crashed):
 
 
 @pytest.mark.parametrize("junk", [b"\0", b"\xff", b"\x36"], ids=["zeros", "ones", "digits"])
-async def test_what_lies_behind_it_is_not_taken_for_wal(crashed, junk):
+async def test_garbage_after_the_end_is_ignored(crashed, junk):
     server, start, end = crashed
     corrupt(server, end.bytes, junk * 4000)
     assert await end_of(server, start) == end
 
 
-async def test_recycled_segments_with_old_content_are_not_taken_for_wal(crashed):
+async def test_old_content_of_recycled_segments_is_ignored(crashed):
     server, start, end = crashed
     wal = server.data_dir / "pg_wal"
     old = wal / f"{1:08X}{0:08X}{1:08X}"
-    # The tail of the present segment and all of the next ones hold what was written long ago.
+    # Fill the rest of this segment and the next two with old WAL.
     corrupt(server, end.bytes, old.read_bytes()[end.bytes % (1 << 24) :])
     for number in (end.bytes // (1 << 24) + 1, end.bytes // (1 << 24) + 2):
         shutil.copy(old, wal / f"{1:08X}{0:08X}{number:08X}")
     assert await end_of(server, start) == end
 
 
-async def test_segments_that_were_never_written_do_not_hide_its_size(crashed):
+async def test_preallocated_empty_segments_are_ignored(crashed):
     server, start, end = crashed
     wal = server.data_dir / "pg_wal"
     for number in range(end.bytes // (1 << 24) + 1, end.bytes // (1 << 24) + 4):
@@ -170,7 +170,7 @@ async def test_segments_that_were_never_written_do_not_hide_its_size(crashed):
     assert await end_of(server, start) == end
 
 
-async def test_who_reads_where_wal_ends_writes_nothing(crashed):
+async def test_finding_the_end_changes_no_files(crashed):
     server, start, _ = crashed
 
     def everything():
