@@ -1,4 +1,4 @@
-"""The demo end to end: its own process, real servers, the real daemon."""
+"""The demo end to end, in its own process with real servers and the real daemon."""
 
 import contextlib
 import os
@@ -24,7 +24,7 @@ PINNED = binaries_by_major()[0]
 
 @pytest.fixture
 def place():
-    """Short, since Unix sockets are made in it; and nothing may run there afterwards."""
+    """Provide a directory short enough for Unix sockets, and check that no process is left in it."""
     with tempfile.TemporaryDirectory(prefix="fo-", dir="/tmp") as directory:
         yield Path(directory)
         wait_until(
@@ -44,75 +44,77 @@ def demo(place, *options):
 
 
 def running_in(directory):
-    """Command lines of live processes that name the directory or work in it."""
-    found = []
+    """Return the command lines of live processes that mention the directory or run in it."""
+    commands = []
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            words = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode()
+            command = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode()
             cwd = str((process / "cwd").readlink())
             state = (process / "stat").read_text().rpartition(") ")[2][0]
-            if state not in "ZX" and (f"{directory}/" in words or cwd.startswith(f"{directory}/")):
-                found.append(words)
-    return found
+            if state not in "ZX" and (
+                f"{directory}/" in command or cwd.startswith(f"{directory}/")
+            ):
+                commands.append(command)
+    return commands
 
 
 def finish(process):
     try:
-        said, _ = process.communicate(timeout=LIMIT_S)
+        output, _ = process.communicate(timeout=LIMIT_S)
     except subprocess.TimeoutExpired:
         process.send_signal(signal.SIGINT)
-        said, _ = process.communicate()
-        raise in_vain(LIMIT_S, "the end of the demo", said) from None
-    sys.stdout.write(said)
-    if "The demo failed: timed out after" in said:
-        raise in_vain(LIMIT_S, "the demo goes on", said)
-    return said
+        output, _ = process.communicate()
+        raise in_vain(LIMIT_S, "the end of the demo", output) from None
+    sys.stdout.write(output)
+    if "The demo failed: timed out after" in output:
+        raise in_vain(LIMIT_S, "the demo goes on", output)
+    return output
 
 
 @pytest.mark.parametrize(
-    "fault", ["crash", *(pytest.param(one, marks=pytest.mark.long) for one in ("hang", "stop"))]
+    "fault", ["crash", *(pytest.param(fault, marks=pytest.mark.long) for fault in ("hang", "stop"))]
 )
-def test_a_failed_primary_is_replaced_and_nothing_acknowledged_is_lost(place, fault):
+def test_failed_primary_is_replaced_without_losing_acknowledged_commits(place, fault):
     process = demo(place, "--fault", fault)
-    said = finish(process)
+    output = finish(process)
     assert process.returncode == 0
-    assert re.search(r"outage +\d+ ms", said)
-    assert re.search(r"acknowledged commits +\d+, of which lost: 0", said)
-    assert re.search(r"timeline +1 before, 2 after", said)
-    assert re.search(r"fencing -> ", said)
-    assert re.search(r"confirming -> ", said)
-    report = Path(re.search(r"report +(/\S+\.md)", said)[1])
+    assert re.search(r"outage +\d+ ms", output)
+    assert re.search(r"acknowledged commits +\d+, of which lost: 0", output)
+    assert re.search(r"timeline +1 before, 2 after", output)
+    assert re.search(r"fencing -> ", output)
+    assert re.search(r"confirming -> ", output)
+    report = Path(re.search(r"report +(/\S+\.md)", output)[1])
     assert "pg2" in report.read_text()
-    assert "\x1b" not in said
+    assert "\x1b" not in output
 
 
 @pytest.mark.long
-def test_an_interrupted_demo_leaves_nothing_running(place):
+def test_interrupted_demo_leaves_nothing_running(place):
     process = demo(place)
     for line in process.stdout:
         if line.startswith("failoverd run"):
             break
     process.send_signal(signal.SIGINT)
-    said = finish(process)
+    output = finish(process)
     assert process.returncode == 130
-    assert "nothing is left running" in said
+    assert "nothing is left running" in output
     assert not list(place.glob("*/*/data"))
 
 
 @pytest.mark.long
-def test_a_demo_that_is_kept_can_be_looked_at_and_stopped(place):
+def test_keep_leaves_the_demo_running_and_prints_a_stop_script(place):
     process = demo(place, "--keep")
-    said = finish(process)
+    output = finish(process)
     try:
         assert process.returncode == 0
         assert len(running_in(place)) > 1
     finally:
-        stop = re.search(r"(/\S+/stop) ", said)[1]
+        stop = re.search(r"(/\S+/stop) ", output)[1]
         subprocess.run([stop], check=True, timeout=60)
     wait_until(lambda: not running_in(place), 30, "all of it is stopped")
 
 
-def test_a_directory_without_postgresql_is_named(place):
+def test_directory_without_postgresql_is_reported(place):
     process = demo(place, "--postgres", "/nowhere")
     assert "/nowhere" in finish(process)
     assert process.returncode == 1
@@ -120,48 +122,48 @@ def test_a_directory_without_postgresql_is_named(place):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root becomes another user")
 @pytest.mark.parametrize("prefix", unprivileged.prefixes()[:-1], ids=["user", "namespace"])
-def test_whoever_runs_it_for_root_can_read_what_only_root_may(place, prefix):
-    """As a checkout below /root; where namespaces are forbidden, too."""
+def test_unprivileged_demo_process_can_read_a_directory_owned_by_root(place, prefix):
+    """This is needed for a checkout under /root, even if user namespaces are disabled."""
     place.chmod(0o700)
     (place / "module.py").write_text("import os; print(os.getuid())")
-    done = subprocess.run(
+    result = subprocess.run(
         [*prefix, "env", f"PYTHONPATH={place}", sys.executable, "-c", "import module"],
         capture_output=True, text=True, check=True, cwd=REPOSITORY,
     )  # fmt: skip
-    assert done.stdout.strip() not in ("", "0")
+    assert result.stdout.strip() not in ("", "0")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root becomes another user")
-def test_two_demos_at_once_can_tell_whose_servers_are_whose(place):
-    """By the folders that they work in."""
+def test_concurrent_demos_can_read_each_others_working_directories(place):
+    """A demo identifies its own servers by their working directory."""
     prefix = unprivileged.prefixes()[0]
-    with subprocess.Popen([*prefix, "sleep", "60"], cwd=place) as of_another:
+    with subprocess.Popen([*prefix, "sleep", "60"], cwd=place) as other_process:
         try:
-            wait_until(lambda: name_of(of_another.pid) == "sleep", 10, "it runs")
-            seen = [*prefix, "readlink", f"/proc/{of_another.pid}/cwd"]
-            said = subprocess.run(seen, capture_output=True, text=True, check=True).stdout
+            wait_until(lambda: name_of(other_process.pid) == "sleep", 10, "it runs")
+            readlink = [*prefix, "readlink", f"/proc/{other_process.pid}/cwd"]
+            output = subprocess.run(readlink, capture_output=True, text=True, check=True).stdout
         finally:
-            of_another.kill()
-    assert said.strip() == str(place)
+            other_process.kill()
+    assert output.strip() == str(place)
 
 
 def name_of(process):
     return Path(f"/proc/{process}/comm").read_text().strip()
 
 
-def test_an_outage_lasts_from_the_last_acknowledgement_to_the_next_elsewhere():
-    account = (
+def test_outage_runs_from_last_commit_on_old_primary_to_first_on_new():
+    acknowledgements = (
         Acknowledgement(1, 10.0, "pg1"),
         Acknowledgement(2, 10.2, "pg1"),
         Acknowledgement(5, 10.7, "pg2"),
         Acknowledgement(6, 10.8, "pg2"),
     )
-    assert outage(account, 10.1).milliseconds == pytest.approx(500)
-    assert outage(account[:2], 10.1) is None
+    assert outage(acknowledgements, 10.1).milliseconds == pytest.approx(500)
+    assert outage(acknowledgements[:2], 10.1) is None
     assert outage((), 10.1) is None
 
 
-def test_a_lost_commit_is_a_shortcoming_whatever_else_went_well():
+def test_lost_commit_is_reported_even_if_the_failover_succeeded():
     first, second = Acknowledgement(1, 1.0, "pg1"), Acknowledgement(2, 1.3, "pg2")
     good = Result(
         outage=outage((first, second), 1.1),

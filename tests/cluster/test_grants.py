@@ -1,4 +1,4 @@
-"""What `failoverd grants` prints, on every major version that is there."""
+"""The SQL printed by `failoverd grants`, on every installed major version."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
 
 ROLE = "watcher"
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 
 
 @pytest.fixture(params=servers.each_major())
@@ -38,23 +38,23 @@ def address(server, role=ROLE):
 
 
 async def session_of(server, role=ROLE):
-    look, session = await connect(address(server, role), monotonic, PATIENCE_S)
-    assert session is not None, look
+    probe, session = await connect(address(server, role), monotonic, TIMEOUT_S)
+    assert session is not None, probe
     return session
 
 
-async def test_the_role_sees_what_it_must_and_may_promote_and_nothing_more(
+async def test_monitoring_role_can_read_status_and_promote_but_has_no_admin_rights(
     binaries, grounds, room, running
 ):
     primary = running(servers.start_primary(grounds(binaries), room))
     postgres.sql(primary, grants(binaries.major, ROLE))
     session = await session_of(primary)
-    answer = await session.row(STATUS, timeout_s=PATIENCE_S)
+    answer = await session.row(STATUS, timeout_s=TIMEOUT_S)
     facts = server_facts(answer.row, answer.look.began_at)
     assert facts.version // 10000 == binaries.major
     assert facts.data_directory == str(primary.data_dir.resolve())
     assert facts.receiver_readable
-    assert (await session.run(WRITE_CHECK, timeout_s=PATIENCE_S)).ok
+    assert (await session.run(WRITE_CHECK, timeout_s=TIMEOUT_S)).ok
     await session.close()
     rights = postgres.sql(
         primary,
@@ -66,21 +66,19 @@ async def test_the_role_sees_what_it_must_and_may_promote_and_nothing_more(
     assert rights.strip() == "f|f|f|f|t|f"
 
 
-async def test_every_statement_of_a_failover_is_allowed_to_the_role(
-    binaries, grounds, room, running
-):
+async def test_monitoring_role_can_run_every_failover_statement(binaries, grounds, room, running):
     primary = running(servers.start_primary(grounds(binaries), room))
     postgres.sql(primary, grants(binaries.major, ROLE))
     standby = running(servers.start_standby(grounds(binaries), room, primary))
     session = await session_of(standby)
-    seen = (await session.row(STATUS, timeout_s=PATIENCE_S)).row
-    facts = server_facts(seen, monotonic())
+    status = (await session.row(STATUS, timeout_s=TIMEOUT_S)).row
+    facts = server_facts(status, monotonic())
     assert facts.receiver_readable
     assert facts.receiver is not None
     assert facts.receiver.status == "streaming"
-    sender = (await session.row(STREAMS, timeout_s=PATIENCE_S)).row
+    sender = (await session.row(STREAMS, timeout_s=TIMEOUT_S)).row
     assert (sender["host"], sender["port"]) == ("127.0.0.1", primary.port)
-    assert (await session.row(IN_RECOVERY, timeout_s=PATIENCE_S)).row["in_recovery"]
+    assert (await session.row(IN_RECOVERY, timeout_s=TIMEOUT_S)).row["in_recovery"]
 
     postgres.kill(primary)
     postgres.sql(standby, "alter system set primary_conninfo = '';")
@@ -89,15 +87,15 @@ async def test_every_statement_of_a_failover_is_allowed_to_the_role(
         lambda: postgres.sql(standby, "select count(*) from pg_stat_wal_receiver;") == "0",
         "the standby to be detached",
     )
-    expires = (await session.row(EXPIRES, timeout_s=PATIENCE_S)).row["at"]
-    guard = (seen["system_identifier"], "0/0", "", expires)
-    asked = await session.row(GUARDED, *guard, timeout_s=PATIENCE_S)
-    assert asked.ok, asked.look
-    assert asked.row["asked"]
+    expires = (await session.row(EXPIRES, timeout_s=TIMEOUT_S)).row["at"]
+    guard = (status["system_identifier"], "0/0", "", expires)
+    promotion = await session.row(GUARDED, *guard, timeout_s=TIMEOUT_S)
+    assert promotion.ok, promotion.look
+    assert promotion.row["asked"]
     postgres.wait_for(lambda: not servers.in_recovery(standby), "the promotion")
-    assert (await session.row(PRIMARY, timeout_s=PATIENCE_S)).row["timeline"] == 2
+    assert (await session.row(PRIMARY, timeout_s=TIMEOUT_S)).row["timeline"] == 2
     for write in (LOCAL_WRITE, DEFAULT_WRITE):
-        assert (await session.run(write, timeout_s=PATIENCE_S)).ok
+        assert (await session.run(write, timeout_s=TIMEOUT_S)).ok
     await session.close()
 
 
@@ -116,55 +114,57 @@ NOT_NEEDED = (
 )
 
 
-async def test_what_a_promotion_needs_beside_it_is_allowed(binaries, grounds, room, running):
+async def test_monitoring_role_can_terminate_queries_list_slots_and_checkpoint(
+    binaries, grounds, room, running
+):
     primary = running(servers.start_primary(grounds(binaries), room))
     postgres.sql(primary, grants(binaries.major, ROLE) + "create role app login;")
     session, app = await session_of(primary), await session_of(primary, "app")
-    pid = (await app.row("select pg_backend_pid() as pid", timeout_s=PATIENCE_S)).row["pid"]
-    ended = await session.row(TERMINATE, [pid], timeout_s=PATIENCE_S)
+    pid = (await app.row("select pg_backend_pid() as pid", timeout_s=TIMEOUT_S)).row["pid"]
+    ended = await session.row(TERMINATE, [pid], timeout_s=TIMEOUT_S)
     assert ended.row["done"], ended.look
-    assert (await session.row(READERS, timeout_s=PATIENCE_S)).ok
-    may = "pg_checkpoint" in wanted_privileges(binaries.major, managed=True)
-    assert (await session.run(CHECKPOINT, timeout_s=PATIENCE_S)).ok is may
-    assert (await session.row(SLOTS, timeout_s=PATIENCE_S)).ok
+    assert (await session.row(READERS, timeout_s=TIMEOUT_S)).ok
+    allowed = "pg_checkpoint" in wanted_privileges(binaries.major, managed=True)
+    assert (await session.run(CHECKPOINT, timeout_s=TIMEOUT_S)).ok is allowed
+    assert (await session.row(SLOTS, timeout_s=TIMEOUT_S)).ok
     await session.close()
     app.terminate()
 
 
-async def test_the_one_setting_of_managed_mode_may_be_set_where_a_version_can_grant_it(
+async def test_managed_role_can_set_only_synchronous_standby_names(
     binaries, grounds, room, running
 ):
     primary = running(servers.start_primary(grounds(binaries), room))
     postgres.sql(primary, grants(binaries.major, ROLE, managed=True))
     session = await session_of(primary)
-    may = MANAGED in wanted_privileges(binaries.major, managed=True)
+    allowed = MANAGED in wanted_privileges(binaries.major, managed=True)
     for statement in (
         """alter system set synchronous_standby_names = 'ANY 1 ("pg2")'""",
         "alter system set synchronous_standby_names = ''",
         "select pg_reload_conf()",
     ):
-        assert (await session.run(statement, timeout_s=PATIENCE_S)).ok is may, statement
-    assert not (await session.run("alter system set port = 1", timeout_s=PATIENCE_S)).ok
+        assert (await session.run(statement, timeout_s=TIMEOUT_S)).ok is allowed, statement
+    assert not (await session.run("alter system set port = 1", timeout_s=TIMEOUT_S)).ok
     await session.close()
 
 
-async def refused_each(primary, statements):
-    """And the session of a superuser, which one of them would end, is left alone."""
+async def assert_all_denied(primary, statements):
+    """Check that each statement is denied and that a superuser's session survives them."""
     postgres.sql(primary, "create table secret (); revoke create on schema public from public;")
     other = await session_of(primary, postgres.SUPERUSER)
     session = await session_of(primary)
     for statement in statements:
-        answer = await session.run(statement, timeout_s=PATIENCE_S)
+        answer = await session.run(statement, timeout_s=TIMEOUT_S)
         assert "42501" in answer.look.detail, (statement, answer.look)
-    assert (await other.run("select", timeout_s=PATIENCE_S)).ok
+    assert (await other.run("select", timeout_s=TIMEOUT_S)).ok
     await session.close()
     await other.close()
 
 
-async def test_what_is_not_needed_is_refused(ground, room, running):
+async def test_monitoring_role_is_denied_unneeded_statements(ground, room, running):
     primary = running(servers.start_primary(ground, room))
     postgres.sql(primary, grants(ground.binaries.major, ROLE))
-    await refused_each(primary, NOT_NEEDED)
+    await assert_all_denied(primary, NOT_NEEDED)
 
 
 NOT_FOR_REPLICATION = (
@@ -179,21 +179,17 @@ NOT_FOR_REPLICATION = (
 )
 
 
-async def test_the_role_that_nodes_replicate_by_may_do_that_and_nothing_more(
-    binaries, grounds, room, running
-):
-    """That it is enough is tried by every test that brings an old primary back."""
+async def test_replication_role_is_denied_unneeded_statements(binaries, grounds, room, running):
+    """The rejoin tests show that these grants are sufficient."""
     primary = running(servers.start_primary(grounds(binaries), room))
     postgres.sql(primary, replication_grants(ROLE))
-    await refused_each(primary, NOT_FOR_REPLICATION)
+    await assert_all_denied(primary, NOT_FOR_REPLICATION)
 
 
-def test_both_roles_are_printed_where_both_are_asked_for_and_are_taken_together(
-    ground, room, running
-):
+def test_script_with_both_roles_creates_both(ground, room, running):
     primary = running(servers.start_primary(ground, room))
-    words = ["grants", "--version", str(ground.binaries.major), "--replication", "replicator"]
-    printed = CliRunner().invoke(cli, words)
+    arguments = ["grants", "--version", str(ground.binaries.major), "--replication", "replicator"]
+    printed = CliRunner().invoke(cli, arguments)
     assert printed.exit_code == 0, printed.output
     postgres.sql(primary, printed.output)
     roles = "select rolname || rolreplication from pg_roles where rolcanlogin and not rolsuper"
@@ -203,10 +199,10 @@ def test_both_roles_are_printed_where_both_are_asked_for_and_are_taken_together(
     assert "--replication: a role's name is one line of text" in refused.output
 
 
-async def test_no_function_of_another_user_is_taken_for_one_of_postgresql(ground, room, running):
+async def test_user_functions_cannot_shadow_builtin_functions(ground, room, running):
     primary = running(servers.start_primary(ground, room))
     postgres.sql(primary, grants(ground.binaries.major, ROLE))
-    # As the database has it, a function in public comes before PostgreSQL's own.
+    # With this search_path, functions in public take precedence over built-in ones.
     postgres.sql(
         primary,
         "create function public.now() returns text language sql as $$ select 'stolen' $$;"
@@ -214,15 +210,15 @@ async def test_no_function_of_another_user_is_taken_for_one_of_postgresql(ground
         "alter database postgres set search_path = public, pg_catalog;",
     )
     session = await session_of(primary)
-    path = await session.row("select current_setting('search_path') as path", timeout_s=PATIENCE_S)
+    path = await session.row("select current_setting('search_path') as path", timeout_s=TIMEOUT_S)
     assert path.row["path"] == "pg_catalog, pg_temp"
-    stolen = await session.row("select now()::text as now", timeout_s=PATIENCE_S)
+    stolen = await session.row("select now()::text as now", timeout_s=TIMEOUT_S)
     assert stolen.row["now"] != "stolen"
-    assert not (await session.row("select trap()", timeout_s=PATIENCE_S)).ok
+    assert not (await session.row("select trap()", timeout_s=TIMEOUT_S)).ok
     await session.close()
 
 
-async def test_a_server_without_free_slots_is_still_watched_where_some_are_reserved(
+async def test_monitoring_role_uses_reserved_connections_on_a_full_server(
     binaries, grounds, room, running
 ):
     if binaries.major < RESERVED_CONNECTIONS_SINCE:
@@ -233,16 +229,16 @@ async def test_a_server_without_free_slots_is_still_watched_where_some_are_reser
     postgres.sql(primary, grants(binaries.major, ROLE))
     postgres.sql(primary, "create role app login;")
     taken = [await session_of(primary, "app") for _ in range(3)]
-    refused, none = await connect(address(primary, "app"), monotonic, PATIENCE_S)
-    assert none is None
+    refused, no_session = await connect(address(primary, "app"), monotonic, TIMEOUT_S)
+    assert no_session is None
     assert refused.outcome is Outcome.TOO_MANY_CONNECTIONS, refused
     watching = await session_of(primary)
-    assert (await watching.row(STATUS, timeout_s=PATIENCE_S)).ok
+    assert (await watching.row(STATUS, timeout_s=TIMEOUT_S)).ok
     for session in (*taken, watching):
         await session.close()
 
 
-def test_a_role_may_have_any_name_and_a_name_may_not_end_the_statement(ground, room, running):
+def test_role_name_is_quoted_and_may_not_contain_a_newline(ground, room, running):
     primary = running(servers.start_primary(ground, room))
     odd = 'Wat"cher; --'
     postgres.sql(primary, grants(ground.binaries.major, odd))
@@ -251,7 +247,7 @@ def test_a_role_may_have_any_name_and_a_name_may_not_end_the_statement(ground, r
         grants(17, "watcher\nDROP TABLE accounts")
 
 
-def test_a_script_that_fails_leaves_nothing_behind(ground, room, running):
+def test_failed_script_changes_nothing(ground, room, running):
     primary = running(servers.start_primary(ground, room))
     postgres.sql(primary, f"create role {ROLE};")
     with pytest.raises(postgres.PostgresFailed, match="already exists"):
@@ -260,6 +256,6 @@ def test_a_script_that_fails_leaves_nothing_behind(ground, room, running):
 
 
 @pytest.mark.parametrize("major", [12, 20])
-def test_a_version_that_nobody_tried_is_refused(major):
+def test_unsupported_version_is_refused(major):
     with pytest.raises(ValueError, match="13 to 19"):
         grants(major, ROLE)

@@ -1,4 +1,4 @@
-"""Checks on real servers: red when the thing is broken, green when the printed fix was pasted."""
+"""Readiness checks on real servers: each detects its fault and passes after the printed fix."""
 
 from __future__ import annotations
 
@@ -20,45 +20,48 @@ pytestmark = pytest.mark.timeout(400)
 
 
 class Checked:
-    """A pair, its configuration, and `failoverd check` without a daemon."""
+    """Runs `failoverd check` on a pair of servers without a daemon."""
 
     def __init__(self, pair, config) -> None:
         self.pair = pair
         self.config = config
         self.servers = {server.name: server for server in pair.servers}
 
-    def failoverd(self, *words):
+    def failoverd(self, *arguments):
         return subprocess.run(
-            [sys.executable, "-m", "failoverd", "-c", str(self.config), *words],
+            [sys.executable, "-m", "failoverd", "-c", str(self.config), *arguments],
             capture_output=True, text=True, stdin=subprocess.DEVNULL, timeout=110, check=False,
         )  # fmt: skip
 
     def checks(self):
-        """Each that is no pass, by name and node."""
-        done = self.failoverd("check", "--json")
-        document = json.loads(done.stdout)["clusters"]["demo"]
-        failed = any(one["verdict"] == "fail" for one in document["checks"])
-        assert done.returncode == int(failed), done.stdout + done.stderr
+        """Return the findings that did not pass, keyed by check name and node."""
+        result = self.failoverd("check", "--json")
+        document = json.loads(result.stdout)["clusters"]["demo"]
+        failed = any(finding["verdict"] == "fail" for finding in document["checks"])
+        assert result.returncode == int(failed), result.stdout + result.stderr
         return {
-            (one["check"], one["node"]): one
-            for one in document["checks"]
-            if one["verdict"] != "pass"
+            (finding["check"], finding["node"]): finding
+            for finding in document["checks"]
+            if finding["verdict"] != "pass"
         }
 
     def verdict(self, check, node):
-        found = self.checks().get((check, node))
-        return "pass" if found is None else found["verdict"]
+        finding = self.checks().get((check, node))
+        return "pass" if finding is None else finding["verdict"]
 
     def becomes(self, verdict, check, node):
-        """What is told once it has that verdict: a reload takes its time."""
+        """Wait until the check has this verdict and return its finding.
+
+        Reloads are asynchronous.
+        """
         last = []
 
-        def comes():
+        def has_verdict():
             last.append(self.checks().get((check, node), {"verdict": "pass"}))
             return last[-1]["verdict"] == verdict
 
         what = f"{check} of {node} is {verdict}"
-        wait_until(comes, 90, what, evidence=lambda: f"but {last[-1]}")
+        wait_until(has_verdict, 90, what, evidence=lambda: f"but {last[-1]}")
         return last[-1]
 
     def sql(self, node, *statements):
@@ -66,7 +69,7 @@ class Checked:
             postgres.sql(self.servers[node], statement)
 
     def paste(self, fix):
-        """Every line of it, in a shell on the node that it names."""
+        """Run each line of a printed fix in a shell on the node that it names."""
         for line in fix.splitlines():
             (node,) = [name for name in self.servers if f"# on {name}" in line]
             server = self.servers[node]
@@ -79,17 +82,17 @@ class Checked:
                 "PGDATABASE": "postgres",
                 "PGDATA": str(server.data_dir),
             }
-            done = subprocess.run(
+            result = subprocess.run(
                 [*server.become, "sh", "-ec", line],
                 env=environment, capture_output=True, text=True, timeout=60, check=False,
             )  # fmt: skip
-            assert done.returncode == 0, (line, done.stderr)
+            assert result.returncode == 0, (line, result.stderr)
 
     def broken_then_mended(self, check, node, verdict="fail"):
-        found = self.becomes(verdict, check, node)
-        self.paste(found["fix"])
+        finding = self.becomes(verdict, check, node)
+        self.paste(finding["fix"])
         self.becomes("pass", check, node)
-        return found
+        return finding
 
 
 @pytest.fixture(scope="module")
@@ -98,26 +101,26 @@ def checked():
         yield Checked(pair, config)
 
 
-def test_a_pair_as_it_should_be_has_no_failure(checked):
-    done = checked.failoverd("check")
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "FAIL" not in done.stdout
-    assert "checks (--all lists them)" in done.stdout
-    done = checked.failoverd("check", "--all")
-    assert "pass  demo/pg1, pg2: identity" in done.stdout
-    assert "rto   demo: the server dies, and its host answers: an outage of" in done.stdout
-    assert "power, kernel or hardware: nobody takes over by itself" in done.stdout
+def test_healthy_pair_has_no_failures(checked):
+    result = checked.failoverd("check")
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "FAIL" not in result.stdout
+    assert "checks (--all lists them)" in result.stdout
+    result = checked.failoverd("check", "--all")
+    assert "pass  demo/pg1, pg2: identity" in result.stdout
+    assert "rto   demo: the server dies, and its host answers: an outage of" in result.stdout
+    assert "power, kernel or hardware: nobody takes over by itself" in result.stdout
 
 
 @pytest.mark.long
-def test_a_lost_grant_is_found_and_its_sql_mends_it(checked):
+def test_missing_grant_is_detected_and_fixed_by_the_printed_sql(checked):
     checked.sql("pg1", "revoke pg_monitor from failoverd;")
-    found = checked.broken_then_mended("privileges", "pg1")
-    assert "pg_monitor (to see replication" in found["sentence"]
+    finding = checked.broken_then_mended("privileges", "pg1")
+    assert "pg_monitor (to see replication" in finding["sentence"]
 
 
 @pytest.mark.long
-def test_a_standby_of_another_name_is_found_and_renamed(checked):
+def test_wrong_application_name_is_detected_and_fixed(checked):
     conninfo = postgres.sql(checked.servers["pg2"], "show primary_conninfo;").strip()
     other = conninfo + " application_name=walreceiver"
     checked.sql(
@@ -125,14 +128,14 @@ def test_a_standby_of_another_name_is_found_and_renamed(checked):
         f"alter system set primary_conninfo = {sql_literal(other)};",
         "select pg_reload_conf();",
     )
-    found = checked.broken_then_mended("primary_conninfo", "pg2", verdict="warn")
-    assert "its application_name is walreceiver" in found["sentence"]
+    finding = checked.broken_then_mended("primary_conninfo", "pg2", verdict="warn")
+    assert "its application_name is walreceiver" in finding["sentence"]
 
 
 @pytest.mark.long
-def test_a_slot_that_is_missing_on_the_primary_is_found_and_made(checked):
+def test_slot_missing_on_the_primary_fails_the_streaming_check(checked):
     checked.sql("pg2", "alter system set primary_slot_name = 'pg2';", "select pg_reload_conf();")
-    # A standby that keeps its old connection has not noticed yet: it must connect anew.
+    # The standby notices the missing slot only when it reconnects.
     checked.sql("pg1", "select pg_terminate_backend(pid) from pg_stat_replication;")
     checked.becomes("fail", "streaming", "pg2")
     checked.sql("pg1", "select pg_create_physical_replication_slot('pg2', true);")
@@ -141,31 +144,31 @@ def test_a_slot_that_is_missing_on_the_primary_is_found_and_made(checked):
 
 
 @pytest.mark.long
-def test_a_standby_that_was_left_detached_is_found(checked):
+def test_standby_left_frozen_is_detected_and_fixed(checked):
     checked.sql(
         "pg2",
         "alter system set primary_slot_name = 'failoverd_frozen_3';",
         "select pg_reload_conf();",
     )
-    found = checked.broken_then_mended("streaming", "pg2")
-    assert "has left it detached" in found["sentence"]
+    finding = checked.broken_then_mended("streaming", "pg2")
+    assert "has left it detached" in finding["sentence"]
 
 
 @pytest.mark.long
-def test_an_owner_who_may_not_use_the_socket_is_found(checked):
+def test_rejected_local_superuser_connection_is_detected(checked):
     hba = checked.servers["pg2"].data_dir / "pg_hba.conf"
     before = hba.read_text()
     hba.write_text("local all postgres reject\n" + before)
     checked.paste("psql -h 127.0.0.1 -c 'select 1' || pg_ctl reload   # on pg2")
-    found = checked.becomes("fail", "local_sql", "pg2")
-    assert "Unix socket" in found["sentence"]
+    finding = checked.becomes("fail", "local_sql", "pg2")
+    assert "Unix socket" in finding["sentence"]
     hba.write_text(before)
     checked.paste("pg_ctl reload   # on pg2")
     checked.becomes("pass", "local_sql", "pg2")
 
 
 @pytest.mark.long
-def test_commits_that_would_wait_for_nobody_after_a_failover_are_found(checked):
+def test_synchronous_setting_that_would_block_commits_after_failover_is_detected(checked):
     checked.sql(
         "pg2", "alter system set synchronous_standby_names = 'pg1';", "select pg_reload_conf();"
     )
@@ -173,15 +176,15 @@ def test_commits_that_would_wait_for_nobody_after_a_failover_are_found(checked):
 
 
 @pytest.mark.long
-def test_settings_below_the_primarys_are_found(checked):
-    """PostgreSQL itself pauses the replay of such a standby; what is printed ends that."""
+def test_standby_setting_lower_than_the_primarys_is_detected_and_fixed(checked):
+    """PostgreSQL pauses replay on such a standby. The printed fix lets it continue."""
     standby = checked.servers["pg2"]
     checked.sql("pg1", "alter system set max_connections = 130;")
     postgres.stop(checked.servers["pg1"], "fast")
     servers.start(checked.servers["pg1"])
-    found = checked.becomes("fail", "equal_settings", "pg2")
-    assert "then restart it" in found["fix"]
-    checked.paste(found["fix"])
+    finding = checked.becomes("fail", "equal_settings", "pg2")
+    assert "then restart it" in finding["fix"]
+    checked.paste(finding["fix"])
     postgres.stop(standby, "fast")
     servers.start(standby)
     postgres.wait_until_streaming(*checked.pair.servers)
@@ -196,30 +199,30 @@ def test_settings_below_the_primarys_are_found(checked):
         ("failover", "rto", "1s", "rto"),
     ],
 )
-def test_what_is_wrong_in_the_configuration_is_found(checked, section, key, value, check):
+def test_configuration_mistake_fails_the_check(checked, section, key, value, check):
     before = checked.config.read_text()
     document = yaml.safe_load(before)
     document["clusters"]["demo"].setdefault(section, {})[key] = value
     try:
         checked.config.write_text(yaml.safe_dump(document))
-        found = checked.failoverd("check", "--json")
-        told = found.stdout + found.stderr
-        assert found.returncode != 0, told
-        assert check in told or key in told
+        result = checked.failoverd("check", "--json")
+        output = result.stdout + result.stderr
+        assert result.returncode != 0, output
+        assert check in output or key in output
     finally:
         checked.config.write_text(before)
 
 
 @pytest.mark.long
-def test_the_data_directory_of_another_server_is_found(checked):
+def test_swapped_data_directories_are_detected(checked):
     before = checked.config.read_text()
-    one, two = (str(server.data_dir) for server in checked.pair.servers)
+    pg1_dir, pg2_dir = (str(server.data_dir) for server in checked.pair.servers)
     try:
-        checked.config.write_text(before.replace(one, "OTHER").replace(two, one))
-        checked.config.write_text(checked.config.read_text().replace("OTHER", two))
-        found = checked.checks()
-        assert found["identity", "pg1"]["verdict"] == "fail"
-        assert found["fence_rungs", "pg1"]["verdict"] == "unknown"  # identity has the fix
-        assert one in found["identity", "pg1"]["fix"]
+        checked.config.write_text(before.replace(pg1_dir, "OTHER").replace(pg2_dir, pg1_dir))
+        checked.config.write_text(checked.config.read_text().replace("OTHER", pg2_dir))
+        findings = checked.checks()
+        assert findings["identity", "pg1"]["verdict"] == "fail"
+        assert findings["fence_rungs", "pg1"]["verdict"] == "unknown"  # identity prints the fix
+        assert pg1_dir in findings["identity", "pg1"]["fix"]
     finally:
         checked.config.write_text(before)

@@ -1,4 +1,4 @@
-"""A configuration that leaves out where its servers lie."""
+"""Discovery of a server's directories when the configuration omits them."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from tests.cluster.harness.demo_pair import demo_pair
 from tests.cluster.harness.servers import ask_about
 from tests.support.waiting import wait_until
 
-LEFT_OUT = ("bin_dir", "data_dir", "socket_dir")
+OMITTED_KEYS = ("bin_dir", "data_dir", "socket_dir")
 
 
-async def test_a_host_tells_where_its_server_lies(primary):
+async def test_host_reports_the_directories_of_its_server(primary):
     answer = await ask_about(primary).call("installation", data_dir="", bin_dir="", socket_dir="")
     assert answer.done, answer
     assert answer.field("data_dir") == str(primary.data_dir.resolve())
@@ -23,7 +23,7 @@ async def test_a_host_tells_where_its_server_lies(primary):
     assert (answer.number("port"), answer.field("service")) == (primary.port, "")
 
 
-async def test_a_host_never_guesses_which_server_is_meant(primary):
+async def test_discovery_fails_if_no_server_uses_the_configured_port(primary):
     answer = await ask_about(primary).call("installation", port="1")
     assert not answer.done
     assert "no server runs there on port 1, but on" in answer.field("reason")
@@ -31,17 +31,17 @@ async def test_a_host_never_guesses_which_server_is_meant(primary):
 
 @pytest.mark.long
 @pytest.mark.timeout(400)
-def test_where_a_server_lies_is_still_known_when_it_is_dead_and_the_daemon_starts_anew():
+def test_discovered_directories_survive_a_daemon_restart_while_the_server_is_down():
     with demo_pair() as (place, pair, config, port):
-        written = yaml.safe_load(config.read_text())
-        (cluster,) = written["clusters"].values()
+        document = yaml.safe_load(config.read_text())
+        (cluster,) = document["clusters"].values()
         for section in (cluster, *cluster["nodes"].values()):
-            for key in LEFT_OUT:
+            for key in OMITTED_KEYS:
                 section["postgres"].pop(key, None)
         cluster["detection"] = {"timeout": "5s"}  # for a busy machine
-        config.write_text(yaml.safe_dump(written))
+        config.write_text(yaml.safe_dump(document))
 
-        def told():
+        def diagnostics():
             return f"{daemon.status()}\n{daemon.log.read_text()}"
 
         daemon = watched.start(config, port, place / "daemon.log")
@@ -50,13 +50,16 @@ def test_where_a_server_lies_is_still_known_when_it_is_dead_and_the_daemon_start
                 lambda: daemon.status().get("outlook", {}).get("obstacles") == [],
                 120,
                 "a failover would work",
-                evidence=told,
+                evidence=diagnostics,
             )
             daemon.stop()
             inject(pair, Fault.CRASH)
             daemon = watched.start(config, port, place / "again.log")
             wait_until(
-                lambda: daemon.status().get("primary") == "pg2", 180, "pg2 took over", evidence=told
+                lambda: daemon.status().get("primary") == "pg2",
+                180,
+                "pg2 took over",
+                evidence=diagnostics,
             )
         finally:
             daemon.stop()

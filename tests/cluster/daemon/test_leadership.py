@@ -43,15 +43,15 @@ from failoverd.transport.etcd import EtcdClient
 from tests.cluster.harness.etcd import Store, at
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(90)]  # needs etcd, and no root
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(90)]  # needs etcd, but not root
 TTL_S = 6.0
 LONG_S = 60.0
-"""A TTL that no test waits for."""
+"""A TTL longer than any test waits."""
 
 
 @dataclass
 class Member:
-    """One daemon, without what it watches."""
+    """The leadership components of one daemon, without a cluster to watch."""
 
     name: str
     client: EtcdClient
@@ -74,7 +74,7 @@ class Member:
         ]
 
     async def die(self):
-        """Without a word to anybody."""
+        """Stop abruptly, without releasing the lease."""
         for task in self.tasks:
             task.cancel()
         await asyncio.gather(*self.tasks, return_exceptions=True)
@@ -87,22 +87,24 @@ class Member:
 
 @contextlib.asynccontextmanager
 async def members(store, tmp_path, *names, ttl_s=TTL_S):
-    made = [joined(store, tmp_path, name, ttl_s) for name in names]
+    created = [create_member(store, tmp_path, name, ttl_s) for name in names]
     try:
-        for one in made:
-            one.begin()
-        yield made
+        for member in created:
+            member.begin()
+        yield created
     except AssertionError as failed:
-        for one in made:
-            failed.add_note(f"{one.name}: {one.candidacy.standing.sentence}; turns: {one.turns}")
+        for member in created:
+            failed.add_note(
+                f"{member.name}: {member.candidacy.standing.sentence}; turns: {member.turns}"
+            )
         raise
     finally:
-        for one in made:
-            await one.die()
-            one.journal.close()
+        for member in created:
+            await member.die()
+            member.journal.close()
 
 
-def joined(store, tmp_path, name, ttl_s=TTL_S):
+def create_member(store, tmp_path, name, ttl_s=TTL_S):
     (tmp_path / name).mkdir(exist_ok=True)
     client = EtcdClient(
         at(
@@ -111,9 +113,9 @@ def joined(store, tmp_path, name, ttl_s=TTL_S):
     )
     journal = Journal(tmp_path / name)
     lease = EtcdLease(client, ttl_s)
-    named = DaemonIdentity(name, f"http://{name}.example")
+    identity = DaemonIdentity(name, f"http://{name}.example")
     return Member(
-        name, client, lease, journal, EtcdLeadership("main", "/t/", named, lease, journal)
+        name, client, lease, journal, EtcdLeadership("main", "/t/", identity, lease, journal)
     )
 
 
@@ -123,7 +125,7 @@ def record(epoch, visit=1):
     return Record("main", WallTime(1.0), Epoch(0), entry, Machine(epoch=Epoch(epoch), visit=visit))
 
 
-async def test_one_leads_and_the_next_one_takes_up_what_it_had_journaled(store, tmp_path):
+async def test_next_leader_resumes_from_the_state_that_the_previous_one_journaled(store, tmp_path):
     async with members(store, tmp_path, "a", "b") as (a, b):
         await until(lambda: a.leads or b.leads, "one of them leads")
         first, second = (a, b) if a.leads else (b, a)
@@ -132,7 +134,7 @@ async def test_one_leads_and_the_next_one_takes_up_what_it_had_journaled(store, 
         with pytest.raises(NotLeading):
             await second.candidacy.append(record(9))
         await until(lambda: second.candidacy.standing.leader == first.name, "it knows who leads")
-        # Who follows is shown it, too.
+        # The follower also receives the journaled state.
         await until(
             lambda: any(t.machine is not None for t in second.turns),
             "it is shown what was journaled",
@@ -148,39 +150,37 @@ async def test_one_leads_and_the_next_one_takes_up_what_it_had_journaled(store, 
         await second.candidacy.append(record(3, visit=2))
 
 
-def told(epoch, visit, source, target):
+def transition(epoch, visit, source, target):
     entry = JournalEntry(EntryKind.TRANSITION, source, target, Trigger.AUTOMATIC, f"now {target}")
     machine = Machine(epoch=Epoch(epoch), visit=visit)
     return Record("main", WallTime(visit), Epoch(epoch), entry, machine)
 
 
-async def test_what_the_last_leader_has_told_of_the_incident_is_in_the_next_ones_journal(
-    store, tmp_path
-):
+async def test_next_leader_has_the_previous_leaders_entries_for_the_incident(store, tmp_path):
     watching, suspect, fencing = StateName.WATCHING, StateName.SUSPECT, StateName.FENCING
     async with members(store, tmp_path, "a", "b") as (a, b):
         await until(lambda: a.leads or b.leads, "one of them leads")
         first, second = (a, b) if a.leads else (b, a)
-        await first.candidacy.append(told(0, 1, watching, suspect))
-        await first.candidacy.append(told(7, 2, suspect, fencing))
-        await first.candidacy.append(told(7, 3, fencing, StateName.ELECTING))
+        await first.candidacy.append(transition(0, 1, watching, suspect))
+        await first.candidacy.append(transition(7, 2, suspect, fencing))
+        await first.candidacy.append(transition(7, 3, fencing, StateName.ELECTING))
         await first.die()
         await until(lambda: second.leads, "the other one leads")
-        sentences = [one.entry.sentence for one in second.journal.entries("main", 7)]
+        sentences = [item.entry.sentence for item in second.journal.entries("main", 7)]
         assert sentences == ["now suspect", "now fencing", "now electing"]
-        await second.candidacy.append(told(7, 4, StateName.ELECTING, StateName.PROMOTING))
+        await second.candidacy.append(transition(7, 4, StateName.ELECTING, StateName.PROMOTING))
         assert len(second.journal.entries("main", 7)) == 4
-        # And what is looked at once a second does not grow with it.
-        beat = await second.client.read("/t/main/", 10.0, before="/t/main/told/")
-        assert "/t/main/machine" in beat
-        assert not [key for key in beat if "told" in key]
-        # The words of one incident go with the next one.
-        await second.candidacy.append(told(8, 5, watching, fencing))
+        # The entries are outside the key range that is polled every second.
+        polled = await second.client.read("/t/main/", 10.0, before="/t/main/told/")
+        assert "/t/main/machine" in polled
+        assert not [key for key in polled if "told" in key]
+        # A new incident replaces the entries of the previous one.
+        await second.candidacy.append(transition(8, 5, watching, fencing))
         kept = await second.client.read("/t/main/told/", 10.0)
-        assert ["now fencing" in one.value for one in kept.values()] == [True]
+        assert ["now fencing" in item.value for item in kept.values()] == [True]
 
 
-async def test_who_gives_its_lease_back_is_followed_at_once(store, tmp_path):
+async def test_released_lease_is_taken_over_before_its_ttl_expires(store, tmp_path):
     async with members(store, tmp_path, "a", "b", ttl_s=LONG_S) as (a, b):
         await until(lambda: a.leads or b.leads, "one of them leads")
         first, second = (a, b) if a.leads else (b, a)
@@ -190,7 +190,7 @@ async def test_who_gives_its_lease_back_is_followed_at_once(store, tmp_path):
         await until(lambda: second.leads, "the other one leads", LONG_S / 3)
 
 
-async def test_nothing_is_journaled_before_what_was_offered_is_taken_up(store, tmp_path):
+async def test_journaling_is_refused_until_the_leadership_is_accepted(store, tmp_path):
     async with members(store, tmp_path, "a") as (a,):
         a.accepts = False
         await until(
@@ -204,7 +204,7 @@ async def test_nothing_is_journaled_before_what_was_offered_is_taken_up(store, t
         await a.candidacy.append(record(1))
 
 
-async def test_a_lease_that_was_in_doubt_for_a_moment_is_offered_anew(store, tmp_path):
+async def test_leadership_is_offered_again_after_a_late_lease_renewal(store, tmp_path):
     async with members(store, tmp_path, "a") as (a,):
         await until(lambda: a.leads, "it leads")
         a.lease.renewed_at = Instant(clock.boottime() - TTL_S)
@@ -217,7 +217,7 @@ async def test_a_lease_that_was_in_doubt_for_a_moment_is_offered_anew(store, tmp
         await a.candidacy.append(record(1))
 
 
-async def test_etcd_that_stops_answering_ends_the_leadership_before_the_lease(store, tmp_path):
+async def test_leader_steps_down_before_its_lease_expires_if_etcd_hangs(store, tmp_path):
     async with members(store, tmp_path, "a") as (a,):
         await until(lambda: a.leads, "it leads")
         store.pause()
@@ -236,49 +236,45 @@ async def test_etcd_that_stops_answering_ends_the_leadership_before_the_lease(st
         await a.candidacy.append(record(2))
 
 
-async def test_who_has_slept_beyond_its_lease_is_refused_by_etcd_whatever_it_believes(
-    store, tmp_path
-):
+async def test_etcd_refuses_a_leader_that_wrongly_believes_its_lease_is_valid(store, tmp_path):
     async with members(store, tmp_path, "a") as (a,):
         await until(lambda: a.leads, "it leads")
         await a.candidacy.append(record(1))
-        other = joined(store, tmp_path, "b")
+        other = create_member(store, tmp_path, "b")
         lease, key = a.lease.id, "/t/main/leader"
         await other.client.revoke(lease, 10.0)
         granted = await other.client.grant(10, 10.0)
         assert await other.client.claim(key, '{"name": "b"}', granted.lease, 10.0)
-        a.lease.renewed_at = Instant(clock.boottime() + 60)  # it believes so
+        a.lease.renewed_at = Instant(clock.boottime() + 60)  # make the lease look valid locally
         with pytest.raises(NotLeading):
             await a.candidacy.append(record(2))
-        found = await other.client.read("/t/main/", 10.0)
-        assert '"epoch\\":1' in found["/t/main/machine"].value.replace(" ", "")
+        keys = await other.client.read("/t/main/", 10.0)
+        assert '"epoch\\":1' in keys["/t/main/machine"].value.replace(" ", "")
         await other.die()
         other.journal.close()
 
 
-async def test_a_write_that_arrived_and_was_not_answered_is_not_taken_for_somebody_elses(
-    store, tmp_path
-):
+async def test_own_unacknowledged_write_is_not_mistaken_for_another_leaders(store, tmp_path):
     async with members(store, tmp_path, "a") as (a,):
         await until(lambda: a.leads, "it leads")
         await a.candidacy.append(record(1))
         key = "/t/main/machine"
-        there = (await a.client.read("/t/main/", 10.0))[key]
-        await a.client.put(key, there.value, 0, 10.0)  # at a revision that it does not know
+        stored = (await a.client.read("/t/main/", 10.0))[key]
+        await a.client.put(key, stored.value, 0, 10.0)  # creates a revision the leader has not seen
         await a.candidacy.append(record(2))
         await a.candidacy.append(record(3))
 
 
-async def test_others_are_told_what_is_seen_of_the_primary(store, tmp_path):
+async def test_daemons_share_their_observations_of_the_primary(store, tmp_path):
     async with members(store, tmp_path, "a", "b") as (a, b):
         await until(lambda: a.leads or b.leads, "one of them leads")
         now = clock.monotonic()
-        look = Look(Outcome.OK, now, now)
-        a.candidacy.looked(NodeReport(NodeName("pg1"), 1, now, look, look), blind=False)
+        probe = Look(Outcome.OK, now, now)
+        a.candidacy.looked(NodeReport(NodeName("pg1"), 1, now, probe, probe), blind=False)
         await until(lambda: b.candidacy.others, "it has heard of the other one")
-        (said,) = b.candidacy.others.values()
-        assert (said.name, said.primary, said.heard) == ("a", "pg1", True)
-        assert now - 2.0 <= said.looked_at <= clock.monotonic()
+        (observation,) = b.candidacy.others.values()
+        assert (observation.name, observation.primary, observation.heard) == ("a", "pg1", True)
+        assert now - 2.0 <= observation.looked_at <= clock.monotonic()
         shared = await seen_in_etcd(settings(store), "main")
         assert shared is not None
         assert shared.leader in ("a", "b")
@@ -292,20 +288,20 @@ async def test_others_are_told_what_is_seen_of_the_primary(store, tmp_path):
         await until(lambda: not b.candidacy.others, "the other one is forgotten")
 
 
-async def test_what_the_others_said_stands_while_etcd_does_not_answer(store, tmp_path):
-    """Else a moment without etcd would be one without anybody who reaches the primary."""
+async def test_observations_of_other_daemons_are_kept_while_etcd_hangs(store, tmp_path):
+    """Otherwise a brief etcd outage would suggest that no daemon can reach the primary."""
     async with members(store, tmp_path, "a", "b") as (a, b):
         await until(lambda: a.leads or b.leads, "one of them leads")
         now = clock.monotonic()
-        look = Look(Outcome.OK, now, now)
-        a.candidacy.looked(NodeReport(NodeName("pg1"), 1, now, look, look), blind=False)
+        probe = Look(Outcome.OK, now, now)
+        a.candidacy.looked(NodeReport(NodeName("pg1"), 1, now, probe, probe), blind=False)
         await until(lambda: b.candidacy.others, "it has heard of the other one")
         store.pause()
         await until(lambda: b.candidacy.standing.failing, "it says that etcd fails")
-        assert [one.heard for one in b.candidacy.others.values()] == [True]
+        assert [item.heard for item in b.candidacy.others.values()] == [True]
 
 
-async def test_who_reaches_nothing_leaves_it_to_one_that_reaches_the_primary(store, tmp_path):
+async def test_isolated_leader_yields_to_a_daemon_that_reaches_the_primary(store, tmp_path):
     async with members(store, tmp_path, "a", "b") as (a, b):
         await until(lambda: a.leads or b.leads, "one of them leads")
         blind, sees = (a, b) if a.leads else (b, a)
@@ -319,11 +315,11 @@ async def test_who_reaches_nothing_leaves_it_to_one_that_reaches_the_primary(sto
         assert not blind.leads
 
 
-async def test_who_cannot_keep_its_term_on_disk_leaves_it_to_others(store, tmp_path):
+async def test_daemon_that_cannot_persist_its_term_does_not_lead(store, tmp_path):
     async with members(store, tmp_path, "a", "b") as (a, b):
         await until(lambda: a.leads or b.leads, "one of them leads")
         first, second = (a, b) if a.leads else (b, a)
-        (second.journal.directory / "terms.json.new").mkdir()  # so that it cannot be written
+        (second.journal.directory / "terms.json.new").mkdir()  # makes the write fail
         await first.die()
         await until(
             lambda: "terms.json cannot be written" in second.candidacy.standing.sentence,
@@ -339,7 +335,7 @@ def settings(store):
     return Daemon(leadership=section)
 
 
-async def test_a_check_by_hand_tells_that_etcd_is_gone(store):
+async def test_standalone_check_reports_unreachable_etcd(store):
     store.end()
     shared = await seen_in_etcd(settings(store), "main")
     assert shared is not None
@@ -347,7 +343,7 @@ async def test_a_check_by_hand_tells_that_etcd_is_gone(store):
     assert await seen_in_etcd(Daemon(), "main") is None
 
 
-async def test_a_machine_of_a_newer_version_is_left_alone(store, tmp_path):
+async def test_daemon_does_not_lead_if_the_stored_state_is_from_a_newer_version(store, tmp_path):
     client = EtcdClient(
         at(
             store.url,
@@ -365,20 +361,20 @@ async def test_a_machine_of_a_newer_version_is_left_alone(store, tmp_path):
         assert "/t/main/leader" not in await a.client.read("/t/main/", 10.0)
 
 
-async def test_a_term_is_never_used_twice_where_etcd_is_set_up_anew_or_given_up(store, tmp_path):
+async def test_term_is_not_reused_after_etcd_is_recreated_or_removed(store, tmp_path):
     async with members(store, tmp_path, "a") as (a,):
         await until(lambda: a.leads, "it leads")
         await a.candidacy.append(record(1))
         term = a.candidacy.term
-    anew = Store(tmp_path / "a")
-    await asyncio.to_thread(anew.wait)
+    new_store = Store(tmp_path / "a")
+    await asyncio.to_thread(new_store.wait)
     try:
-        async with members(anew, tmp_path, "a") as (a,):
+        async with members(new_store, tmp_path, "a") as (a,):
             await until(lambda: a.leads, "it leads")
             assert a.candidacy.term > term
             owner = a.candidacy.owner
     finally:
-        anew.end()
+        new_store.end()
     journal = Journal(tmp_path / "a")
     alone = Leadership(journal, "main").owner
     journal.close()

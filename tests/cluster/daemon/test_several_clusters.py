@@ -1,4 +1,4 @@
-"""One daemon, several clusters: signals, and reloads that leave alone what they do not name."""
+"""One daemon with several clusters: signals, and reloads that affect only changed clusters."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from tests.support.waiting import wait_until
 HELD = "failoverd_probe_duration_seconds_count"
 
 
-def nowhere(ports, **sections):
-    """Two servers that are not there."""
+def offline_cluster(ports, **sections):
+    """Return the configuration of a cluster whose servers are not running."""
     nodes = {
         f"pg{n}": {"host": "127.0.0.1", "postgres": {"port": port}} for n, port in enumerate(ports)
     }
@@ -31,13 +31,16 @@ def nowhere(ports, **sections):
     return {"transport": "local", "nodes": nodes, "postgres": postgres, **sections}
 
 
-def test_sigusr1_says_what_to_type_where_there_are_several(tmp_path):
+def test_sigusr1_with_several_clusters_is_refused_with_the_command_to_use(tmp_path):
     port, *servers = free_ports(5)
     config = tmp_path / "config.yaml"
     config.write_text(
         yaml.safe_dump(
             {
-                "clusters": {"one": nowhere(servers[:2]), "two": nowhere(servers[2:])},
+                "clusters": {
+                    "one": offline_cluster(servers[:2]),
+                    "two": offline_cluster(servers[2:]),
+                },
                 "daemon": {
                     "listen": f"127.0.0.1:{port}",
                     "state_dir": str(tmp_path / "state"),
@@ -60,57 +63,57 @@ def test_sigusr1_says_what_to_type_where_there_are_several(tmp_path):
 
 
 class Running:
-    """A daemon on a real pair and on clusters that are nowhere, and its configuration."""
+    """A running daemon that watches one real pair and any number of offline clusters."""
 
     def __init__(self, pair, daemon, config) -> None:
         self.pair = pair
         self.daemon = daemon
         self.config = config
 
-    def failoverd(self, *words):
+    def failoverd(self, *arguments):
         return subprocess.run(
-            [sys.executable, "-m", "failoverd", "-c", str(self.config), *words],
+            [sys.executable, "-m", "failoverd", "-c", str(self.config), *arguments],
             capture_output=True, text=True, stdin=subprocess.DEVNULL, timeout=60, check=False,
         )  # fmt: skip
 
     def reload(self, **clusters):
-        """With these as well, or otherwise; None: without the one of that name."""
+        """Add or replace the given clusters and reload. A value of None removes the cluster."""
         before = self.config.read_text()
-        whole = yaml.safe_load(before)
-        wanted = whole["clusters"] | clusters
-        whole["clusters"] = {name: one for name, one in wanted.items() if one is not None}
-        self.config.write_text(yaml.safe_dump(whole))
-        done = self.failoverd("reload")
-        if done.returncode:
+        document = yaml.safe_load(before)
+        wanted = document["clusters"] | clusters
+        document["clusters"] = {name: item for name, item in wanted.items() if item is not None}
+        self.config.write_text(yaml.safe_dump(document))
+        result = self.failoverd("reload")
+        if result.returncode:
             self.config.write_text(before)
-        return done
+        return result
 
     def known(self):
         body = wait_until(lambda: self.daemon.get("/api/v1/clusters"), 30, "it answers")
-        return {one["cluster"]: one for one in json.loads(body)["clusters"]}
+        return {item["cluster"]: item for item in json.loads(body)["clusters"]}
 
     def of_metrics(self):
-        """The clusters that any series is of."""
+        """Return the names of the clusters that have any metric series."""
         served = samples(self.daemon.get("/metrics"))
-        return {one.labels["cluster"] for one in served if "cluster" in one.labels}
+        return {item.labels["cluster"] for item in served if "cluster" in item.labels}
 
     def rounds(self, cluster):
-        """How often the held session of each node was asked."""
+        """Return the number of probes over the persistent session, by node."""
         return {
-            one.labels["node"]: one.value
-            for one in samples(self.daemon.get("/metrics"))
-            if one.name == HELD
-            and one.labels["cluster"] == cluster
-            and one.labels["kind"] == "held"
+            item.labels["node"]: item.value
+            for item in samples(self.daemon.get("/metrics"))
+            if item.name == HELD
+            and item.labels["cluster"] == cluster
+            and item.labels["kind"] == "held"
         }
 
     def sessions(self):
-        """The held session of the pair's cluster, on each server that answers."""
-        asked = (
+        """Return the backend PID of the daemon's persistent session on each server."""
+        query = (
             "select pid from pg_stat_activity"
             f" where application_name = 'failoverd/{CLUSTER}' order by backend_start limit 1;"
         )
-        return [postgres.sql(server, asked) for server in self.pair.servers]
+        return [postgres.sql(server, query) for server in self.pair.servers]
 
     @property
     def log(self):
@@ -124,20 +127,23 @@ def running():
 
 
 @pytest.mark.long
-def test_clusters_come_and_go_and_change_while_the_others_are_left_alone(running):
-    while_another_is_well(running)
-    while_another_fails_over(running)
+def test_reload_adds_changes_and_removes_clusters_without_disturbing_the_others(running):
+    reload_beside_healthy_cluster(running)
+    reload_during_failover(running)
 
 
-def while_another_is_well(running):
+def reload_beside_healthy_cluster(running):
     ports, others = free_ports(2), free_ports(2)
     before = running.sessions()
-    assert running.reload(added=nowhere(ports), changed=nowhere(others)).returncode == 0
+    assert (
+        running.reload(added=offline_cluster(ports), changed=offline_cluster(others)).returncode
+        == 0
+    )
     wait_for(lambda: set(running.known()) == {CLUSTER, "added", "changed"}, "both are watched")
     wait_for(lambda: running.of_metrics() == set(running.known()), "both have series")
     assert running.failoverd("pause", "--cluster", "added").returncode == 0
 
-    slower = nowhere(others, detection={"interval": "2s"})
+    slower = offline_cluster(others, detection={"interval": "2s"})
     rounds = running.rounds(CLUSTER)
     assert running.reload(added=None, changed=slower).returncode == 0
     assert set(running.known()) == {CLUSTER, "changed"}
@@ -151,21 +157,21 @@ def while_another_is_well(running):
     )
     assert running.sessions() == before, "its sessions were not even ended"
 
-    # Whoever comes back is found as it was left.
-    assert running.reload(added=nowhere(ports)).returncode == 0
+    # A cluster that is added again keeps its previous state.
+    assert running.reload(added=offline_cluster(ports)).returncode == 0
     wait_for(lambda: running.known()["added"]["state"] == "paused", "it is paused as it was")
     assert running.daemon.exit_status is None
 
 
-def while_another_fails_over(running):
-    """It stays until that is over, whatever the configuration says."""
+def reload_during_failover(running):
+    """Check that a cluster cannot be removed until its failover has finished."""
     ports = free_ports(2)
-    assert running.reload(added=None, changed=None, other=nowhere(ports)).returncode == 0
+    assert running.reload(added=None, changed=None, other=offline_cluster(ports)).returncode == 0
     primary, standby = running.pair.servers
-    replays = int(
+    startup_pid = int(
         postgres.sql(standby, "select pid from pg_stat_activity where backend_type = 'startup';")
     )
-    os.kill(replays, signal.SIGSTOP)  # whoever is asked to promote does not get to it
+    os.kill(startup_pid, signal.SIGSTOP)  # keeps the promotion from completing
     try:
         os.kill(postgres.postmaster_pid(primary), signal.SIGKILL)
         wait_for(lambda: running.known()[CLUSTER]["state"] == "promoting", "it is to promote")
@@ -175,15 +181,15 @@ def while_another_fails_over(running):
             f"clusters.{CLUSTER} was removed, and a failover of it is under way" in refused.stderr
         )
         assert set(running.known()) == {CLUSTER, "other"}, "nothing was changed"
-        changed = nowhere(ports, detection={"interval": "2s"})
-        assert running.reload(other=changed, third=nowhere(free_ports(2))).returncode == 0
+        changed = offline_cluster(ports, detection={"interval": "2s"})
+        assert running.reload(other=changed, third=offline_cluster(free_ports(2))).returncode == 0
         assert set(running.known()) == {CLUSTER, "other", "third"}
         assert running.known()[CLUSTER]["state"] == "promoting"
         assert running.reload(other=None).returncode == 0
         assert running.of_metrics() == {CLUSTER, "third"}
         assert running.known()[CLUSTER]["state"] == "promoting"
     finally:
-        os.kill(replays, signal.SIGCONT)
+        os.kill(startup_pid, signal.SIGCONT)
     wait_for(lambda: running.known()[CLUSTER]["timeline"] == 2, "it is promoted", timeout_s=60)
     wait_for(lambda: running.known()[CLUSTER]["state"] == "watching", "it is done", timeout_s=60)
     assert running.reload(**{CLUSTER: None}).returncode == 0
