@@ -24,7 +24,7 @@ PINNED = binaries_by_major()[0]
 
 @pytest.fixture
 def place():
-    """Provide a directory short enough for Unix sockets, and check that no process is left in it."""
+    """Provide a short path for Unix sockets, and check that no process is left in it."""
     with tempfile.TemporaryDirectory(prefix="fo-", dir="/tmp") as directory:
         yield Path(directory)
         wait_until(

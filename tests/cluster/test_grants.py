@@ -196,7 +196,7 @@ def test_script_with_both_roles_creates_both(ground, room, running):
     assert set(postgres.sql(primary, roles).split()) == {"failoverdfalse", "replicatortrue"}
     refused = CliRunner().invoke(cli, ["grants", "--replication", "two\nlines"])
     assert refused.exit_code == 2
-    assert "--replication: a role's name is one line of text" in refused.output
+    assert "--replication: a role name must be one non-empty line of text" in refused.output
 
 
 async def test_user_functions_cannot_shadow_builtin_functions(ground, room, running):
@@ -243,7 +243,7 @@ def test_role_name_is_quoted_and_may_not_contain_a_newline(ground, room, running
     odd = 'Wat"cher; --'
     postgres.sql(primary, grants(ground.binaries.major, odd))
     assert postgres.sql(primary, "select rolname from pg_roles where rolname ~ 'Wat';") == odd
-    with pytest.raises(ValueError, match="one line of text"):
+    with pytest.raises(ValueError, match="one non-empty line of text"):
         grants(17, "watcher\nDROP TABLE accounts")
 
 

@@ -88,7 +88,7 @@ class Checked:
             )  # fmt: skip
             assert result.returncode == 0, (line, result.stderr)
 
-    def broken_then_mended(self, check, node, verdict="fail"):
+    def detect_and_fix(self, check, node, verdict="fail"):
         finding = self.becomes(verdict, check, node)
         self.paste(finding["fix"])
         self.becomes("pass", check, node)
@@ -108,14 +108,17 @@ def test_healthy_pair_has_no_failures(checked):
     assert "checks (--all lists them)" in result.stdout
     result = checked.failoverd("check", "--all")
     assert "pass  demo/pg1, pg2: identity" in result.stdout
-    assert "rto   demo: the server dies, and its host answers: an outage of" in result.stdout
-    assert "power, kernel or hardware: nobody takes over by itself" in result.stdout
+    assert (
+        "rto   demo: worst-case outage if the primary crashes, but its host stays up:"
+        in result.stdout
+    )
+    assert "no automatic failover if the primary's host fails" in result.stdout
 
 
 @pytest.mark.long
 def test_missing_grant_is_detected_and_fixed_by_the_printed_sql(checked):
     checked.sql("pg1", "revoke pg_monitor from failoverd;")
-    finding = checked.broken_then_mended("privileges", "pg1")
+    finding = checked.detect_and_fix("privileges", "pg1")
     assert "pg_monitor (to see replication" in finding["sentence"]
 
 
@@ -128,7 +131,7 @@ def test_wrong_application_name_is_detected_and_fixed(checked):
         f"alter system set primary_conninfo = {sql_literal(other)};",
         "select pg_reload_conf();",
     )
-    finding = checked.broken_then_mended("primary_conninfo", "pg2", verdict="warn")
+    finding = checked.detect_and_fix("primary_conninfo", "pg2", verdict="warn")
     assert "its application_name is walreceiver" in finding["sentence"]
 
 
@@ -150,8 +153,8 @@ def test_standby_left_frozen_is_detected_and_fixed(checked):
         "alter system set primary_slot_name = 'failoverd_frozen_3';",
         "select pg_reload_conf();",
     )
-    finding = checked.broken_then_mended("streaming", "pg2")
-    assert "has left it detached" in finding["sentence"]
+    finding = checked.detect_and_fix("streaming", "pg2")
+    assert "an earlier failover left it detached" in finding["sentence"]
 
 
 @pytest.mark.long
@@ -172,7 +175,7 @@ def test_synchronous_setting_that_would_block_commits_after_failover_is_detected
     checked.sql(
         "pg2", "alter system set synchronous_standby_names = 'pg1';", "select pg_reload_conf();"
     )
-    checked.broken_then_mended("synchronous", "pg2", verdict="warn")
+    checked.detect_and_fix("synchronous", "pg2", verdict="warn")
 
 
 @pytest.mark.long
@@ -183,7 +186,7 @@ def test_standby_setting_lower_than_the_primarys_is_detected_and_fixed(checked):
     postgres.stop(checked.servers["pg1"], "fast")
     servers.start(checked.servers["pg1"])
     finding = checked.becomes("fail", "equal_settings", "pg2")
-    assert "then restart it" in finding["fix"]
+    assert "then restart PostgreSQL" in finding["fix"]
     checked.paste(finding["fix"])
     postgres.stop(standby, "fast")
     servers.start(standby)

@@ -83,14 +83,14 @@ def test_check_passes_if_a_failover_would_work(running):
 
     wait_until(passes, 60, "check passes", evidence=lambda: results[0].stdout, interval_s=1)
     (checked,) = results
-    assert "well-formed" in checked.stdout
+    assert ": valid, 1 cluster" in checked.stdout
     assert "FAIL" not in checked.stdout
 
 
 def test_readiness_and_worst_case_outage_appear_in_status_metrics_and_log(running):
     wait_for(
         lambda: running.daemon.status().get("readiness", {}).get("ready"),
-        "it has looked",
+        "readiness has been checked",
         timeout_s=60,
     )
     shown = running.failoverd("status").stdout
@@ -111,7 +111,7 @@ def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):
     assert running.daemon.status()["state"] == "paused"
     again = running.failoverd("pause")
     assert again.returncode == 1
-    assert "has paused it already" in again.stderr
+    assert "is already paused by" in again.stderr
     assert "FAIL  demo: failover_possible" in running.failoverd("check").stdout
     assert running.failoverd("resume").returncode == 0
     assert "fail: " not in running.failoverd("status").stdout
@@ -123,7 +123,7 @@ def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):
         events = json.load(answer)["events"]
     states = [item["state"] for item in events]
     assert states[-2:] == ["paused", "watching"]
-    assert "asked failoverd to pause" in events[-2]["sentence"]
+    assert "requested a pause" in events[-2]["sentence"]
 
 
 @pytest.mark.long
@@ -157,7 +157,7 @@ def test_failover_to_an_unknown_node_is_refused(running):
 def test_confirm_fenced_is_refused_if_no_failover_is_waiting(running):
     refused = running.failoverd("confirm-fenced", "pg1", "--reason", "because", "--yes")
     assert refused.returncode == 1
-    assert "no failover waits for such a word" in refused.stderr
+    assert "no failover is waiting for a fence confirmation" in refused.stderr
 
 
 def test_reload_rejects_an_invalid_configuration_and_keeps_watching(running):
@@ -177,10 +177,10 @@ def test_check_warns_about_configuration_changes_until_they_are_reloaded(running
     document["clusters"]["demo"].setdefault("failover", {})["cooldown"] = "7m"
     running.config.write_text(yaml.safe_dump(document))
     output = running.failoverd("check").stdout
-    assert "was changed, and failoverd doesn't know it\n      fix: failoverd reload" in output
+    assert "has changes that are not in effect yet\n      fix: failoverd reload" in output
     assert running.failoverd("reload").returncode == 0
     wait_until(
-        lambda: "reload" not in running.failoverd("status").stdout, 5, "it is told no more",
+        lambda: "reload" not in running.failoverd("status").stdout, 5, "the warning is gone",
         interval_s=0.5,
     )  # fmt: skip
     assert "warn  demo: reload" not in running.failoverd("check").stdout
@@ -189,7 +189,7 @@ def test_check_warns_about_configuration_changes_until_they_are_reloaded(running
 
 
 def test_history_and_report_without_incidents(running):
-    assert "nothing has happened yet" in running.failoverd("history").stdout
+    assert "No incidents yet" in running.failoverd("history").stdout
     assert running.failoverd("report").returncode == 1
 
 
@@ -284,7 +284,7 @@ def test_global_options_work_before_and_after_the_command(running):
     for arguments in (("status", "--json"), ("pause",)):
         refused = running.failoverd(*arguments, "--cluster", "other")
         assert refused.returncode == 1
-        assert "no cluster is called other: one of" in refused.stderr
+        assert "unknown cluster other; the clusters are demo" in refused.stderr
 
 
 def test_mistyped_command_is_a_usage_error_with_a_hint():

@@ -26,7 +26,7 @@ async def test_host_reports_the_directories_of_its_server(primary):
 async def test_discovery_fails_if_no_server_uses_the_configured_port(primary):
     answer = await ask_about(primary).call("installation", port="1")
     assert not answer.done
-    assert "no server runs there on port 1, but on" in answer.field("reason")
+    assert "no server is running on port 1, only on" in answer.field("reason")
 
 
 @pytest.mark.long

@@ -137,7 +137,7 @@ async def test_next_leader_resumes_from_the_state_that_the_previous_one_journale
         # The follower also receives the journaled state.
         await until(
             lambda: any(t.machine is not None for t in second.turns),
-            "it is shown what was journaled",
+            "the follower has the journaled state",
         )
         term = first.candidacy.term
         await first.die()
@@ -224,13 +224,15 @@ async def test_leader_steps_down_before_its_lease_expires_if_etcd_hangs(store, t
         began = clock.boottime()
         with pytest.raises((JournalFailed, NotLeading)):
             await a.candidacy.append(record(1))
-        await until(lambda: not a.leads, "it leads no more")
+        await until(lambda: not a.leads, "the leader has stepped down")
         assert clock.boottime() - began <= TTL_S - 1.0
-        await until(lambda: isinstance(a.turns[-1], LeadershipLost), "it is told so")
+        await until(
+            lambda: isinstance(a.turns[-1], LeadershipLost), "the loss of leadership is reported"
+        )
         with pytest.raises(NotLeading):
             await a.candidacy.append(record(1))
-        await until(lambda: a.candidacy.standing.failing, "it says that etcd fails")
-        assert "nothing is done automatically" in a.candidacy.standing.sentence
+        await until(lambda: a.candidacy.standing.failing, "the etcd failure is reported")
+        assert "automatic failover is off" in a.candidacy.standing.sentence
         store.process.send_signal(signal.SIGCONT)
         await until(lambda: a.leads, "it leads")
         await a.candidacy.append(record(2))
@@ -271,7 +273,7 @@ async def test_daemons_share_their_observations_of_the_primary(store, tmp_path):
         now = clock.monotonic()
         probe = Look(Outcome.OK, now, now)
         a.candidacy.looked(NodeReport(NodeName("pg1"), 1, now, probe, probe), blind=False)
-        await until(lambda: b.candidacy.others, "it has heard of the other one")
+        await until(lambda: b.candidacy.others, "the other daemon's observation arrives")
         (observation,) = b.candidacy.others.values()
         assert (observation.name, observation.primary, observation.heard) == ("a", "pg1", True)
         assert now - 2.0 <= observation.looked_at <= clock.monotonic()
@@ -282,7 +284,7 @@ async def test_daemons_share_their_observations_of_the_primary(store, tmp_path):
         silent = Look(Outcome.TIMED_OUT, now, now)
         a.candidacy.looked(NodeReport(NodeName("pg1"), 2, now, silent, silent), blind=False)
         await until(
-            lambda: not next(iter(b.candidacy.others.values())).heard, "it has heard of the silence"
+            lambda: not next(iter(b.candidacy.others.values())).heard, "the probe timeout is shared"
         )
         await a.lease.give_back()
         await until(lambda: not b.candidacy.others, "the other one is forgotten")
@@ -295,9 +297,9 @@ async def test_observations_of_other_daemons_are_kept_while_etcd_hangs(store, tm
         now = clock.monotonic()
         probe = Look(Outcome.OK, now, now)
         a.candidacy.looked(NodeReport(NodeName("pg1"), 1, now, probe, probe), blind=False)
-        await until(lambda: b.candidacy.others, "it has heard of the other one")
+        await until(lambda: b.candidacy.others, "the other daemon's observation arrives")
         store.pause()
-        await until(lambda: b.candidacy.standing.failing, "it says that etcd fails")
+        await until(lambda: b.candidacy.standing.failing, "the etcd failure is reported")
         assert [item.heard for item in b.candidacy.others.values()] == [True]
 
 
@@ -323,7 +325,7 @@ async def test_daemon_that_cannot_persist_its_term_does_not_lead(store, tmp_path
         await first.die()
         await until(
             lambda: "terms.json cannot be written" in second.candidacy.standing.sentence,
-            "it says what it cannot write",
+            "the write failure is reported",
         )
         assert not second.leads
         (second.journal.directory / "terms.json.new").rmdir()
@@ -354,7 +356,8 @@ async def test_daemon_does_not_lead_if_the_stored_state_is_from_a_newer_version(
     await client.close()
     async with members(store, tmp_path, "a") as (a,):
         await until(
-            lambda: "newer version" in a.candidacy.standing.sentence, "it says why it stands back"
+            lambda: "newer failoverd" in a.candidacy.standing.sentence,
+            "the version conflict is reported",
         )
         assert not a.leads
         await asyncio.sleep(1.5)

@@ -155,7 +155,7 @@ def reload_beside_healthy_cluster(running):
         lambda: all(running.rounds(CLUSTER)[node] > seen for node, seen in rounds.items()),
         "the rounds go on",
     )
-    assert running.sessions() == before, "its sessions were not even ended"
+    assert running.sessions() == before, "its sessions must stay open"
 
     # A cluster that is added again keeps its previous state.
     assert running.reload(added=offline_cluster(ports)).returncode == 0
@@ -177,9 +177,7 @@ def reload_during_failover(running):
         wait_for(lambda: running.known()[CLUSTER]["state"] == "promoting", "it is to promote")
         refused = running.reload(**{CLUSTER: None})
         assert refused.returncode == 1
-        assert (
-            f"clusters.{CLUSTER} was removed, and a failover of it is under way" in refused.stderr
-        )
+        assert f"clusters.{CLUSTER} cannot be removed during a failover" in refused.stderr
         assert set(running.known()) == {CLUSTER, "other"}, "nothing was changed"
         changed = offline_cluster(ports, detection={"interval": "2s"})
         assert running.reload(other=changed, third=offline_cluster(free_ports(2))).returncode == 0
@@ -194,4 +192,4 @@ def reload_during_failover(running):
     wait_for(lambda: running.known()[CLUSTER]["state"] == "watching", "it is done", timeout_s=60)
     assert running.reload(**{CLUSTER: None}).returncode == 0
     assert set(running.known()) == {"third"}
-    assert "left undone: pg1 (kept out)" in running.log
+    assert "pending actions were not carried out: pg1 (kept out)" in running.log

@@ -27,7 +27,7 @@ async def test_standby_streaming_via_another_address_is_a_sign_of_life(ground, r
     with servers.keeps_committing(primary) as client:
         sign = await sign_of_life(Attempt(world, NodeName("pg1"), "no_proof"), off=False)
         client.kill()
-    assert sign == "pg2 still receives from it"
+    assert sign == "WAL is still streaming from it to pg2"
 
 
 async def test_host_not_probed_after_leadership_loss_is_not_assumed_silent(primary):
@@ -35,4 +35,4 @@ async def test_host_not_probed_after_leadership_loss_is_not_assumed_silent(prima
     world = replace(world, may_act=lambda: False)
     sign = await sign_of_life(Attempt(world, NodeName("pg1"), "no_proof"), off=True)
     assert sign is not None
-    assert "was not asked" in sign
+    assert "could not be probed" in sign

@@ -79,7 +79,7 @@ async def test_retiring_an_already_promoted_standby_stops_it_and_reports_the_pro
     servers.wait_until(lambda: not servers.in_recovery(standby), "the promotion")
     result = await perform(retire(standby), world)
     assert isinstance(result, EffectFailed)
-    assert "as its disk shows (timeline 2)" in result.evidence.sentence
+    assert "the server was promoted (timeline 2)" in result.evidence.sentence
     assert result.advice.startswith(f"start {PROMOTED}")
     assert postgres.processes(standby) == ()
     assert (standby.data_dir / "standby.signal").exists()
@@ -105,7 +105,7 @@ async def test_unreadable_pg_wal_does_not_prove_that_no_promotion_happened(clust
     empty = await perform(retire(standby), world)
     for result in (gone, empty):
         assert isinstance(result, EffectFailed), result
-        assert "its pg_wal cannot be read" in result.evidence.sentence
+        assert "pg_wal cannot be read" in result.evidence.sentence
         assert result.advice.endswith(f'failoverd confirm-fenced {UNREADABLE} --reason "..."')
     wal.rmdir()
     aside.rename(wal)
@@ -116,7 +116,7 @@ async def test_retire_fails_on_an_uncalibrated_host(cluster):
     primary, standby = cluster.pg1, cluster[HEALTHY]
     result = await perform(retire(standby), world_of(primary, standby))
     assert isinstance(result, EffectFailed)
-    assert "never seen its PostgreSQL process" in result.evidence.sentence
+    assert "never seen PostgreSQL running on that host" in result.evidence.sentence
     assert servers.in_recovery(standby)
 
 
@@ -141,7 +141,9 @@ async def test_synchronous_standby_names_are_set_on_primary_and_hot_standby(clus
         refused = await perform(SetSynchronous(NodeName(server.name), "ANY 1 (", EPOCH), world)
         assert refused.evidence.sentence.startswith("ANY 1 (: ")
         error_count = "select count(*) from pg_file_settings where error is not null;"
-        assert postgres.sql(server, error_count) == "0", "what it refuses does not stay in its file"
+        assert postgres.sql(server, error_count) == "0", (
+            "a rejected value must not stay in the file"
+        )
         postgres.sql(server, "alter system reset synchronous_standby_names;")
         postgres.sql(server, "select pg_reload_conf();")
         servers.wait_until(lambda s=server: postgres.sql(s, NAMES) == "", "commits to go on")

@@ -91,7 +91,7 @@ async def test_open_transaction_delays_the_redirect_only_until_the_pause_timeout
     assert (await session.run("begin; select 1", timeout_s=5)).ok
     closed = await close_target(CloseTarget(PG1, WAY, Epoch(1)), world(target))
     assert not isinstance(closed, TargetClosed)
-    assert "transactions of app did not end in time" in closed.evidence.sentence
+    assert "timed out waiting for transactions in app" in closed.evidence.sentence
     assert (await session.run("select 1", timeout_s=5)).ok
     assert isinstance(await led(target), Redirected)
     assert (await session.run("select 1", timeout_s=5)).look.outcome is not Outcome.OK

@@ -54,7 +54,7 @@ class FailedOver:
     standbys: dict[str, Server]
     saved: dict[str, SavedSettings]
 
-    async def led(self, name, *, known=True):
+    async def repoint(self, name, *, known=True):
         saved = self.saved.get(name) if known else None
         world = world_of(self.pg2, self.pg1, self.standbys[name])
         return await perform(Repoint(NodeName(name), PG2, EPOCH, saved), world)
@@ -130,7 +130,7 @@ def wait_until_following(primary, standby, slot=""):
 async def test_frozen_standby_follows_the_new_primary_with_its_own_slot_and_name(failed_over):
     pg3 = failed_over.standbys[FROZEN]
     for _ in range(2):
-        result = await failed_over.led(FROZEN)
+        result = await failed_over.repoint(FROZEN)
         assert isinstance(result, Repointed), result
         wait_until_following(failed_over.pg2, pg3, FROZEN)
     delays = "select string_agg(setting, ' ') from pg_settings where name ~ 'max_standby.*delay';"
@@ -140,26 +140,26 @@ async def test_frozen_standby_follows_the_new_primary_with_its_own_slot_and_name
 
 @pytest.mark.long
 async def test_standby_offline_during_failover_keeps_its_settings_except_the_host(failed_over):
-    result = await failed_over.led(OFFLINE)
+    result = await failed_over.repoint(OFFLINE)
     assert isinstance(result, Repointed), result
     wait_until_following(failed_over.pg2, failed_over.standbys[OFFLINE], OFFLINE)
 
 
 async def test_conninfo_from_postgresql_conf_is_repointed(failed_over):
     assert dict(failed_over.saved[IN_CONF].values)["primary_conninfo"] is None
-    result = await failed_over.led(IN_CONF)
+    result = await failed_over.repoint(IN_CONF)
     assert isinstance(result, Repointed), result
     wait_until_following(failed_over.pg2, failed_over.standbys[IN_CONF], IN_CONF)
 
 
 async def test_frozen_standby_without_saved_settings_is_left_unchanged(failed_over):
-    result = await failed_over.led(FROZEN_BY_OTHER, known=False)
+    result = await failed_over.repoint(FROZEN_BY_OTHER, known=False)
     assert isinstance(result, EffectFailed)
     assert postgres.sql(failed_over.standbys[FROZEN_BY_OTHER], "show primary_conninfo;") == ""
 
 
 async def test_standby_ahead_of_the_fork_point_waits_on_its_old_timeline(failed_over):
-    result = await failed_over.led(AHEAD)
+    result = await failed_over.repoint(AHEAD)
     assert isinstance(result, Repointed), result
     waits = "select status || ' ' || received_tli from pg_stat_wal_receiver;"
     servers.wait_until(
@@ -203,8 +203,8 @@ async def test_new_primary_gets_the_active_slots_and_a_checkpoint(failed_over):
         PreparePrimary(PG2, EPOCH, slots), world_of(failed_over.pg2, failed_over.pg1)
     )
     assert isinstance(result, PrimaryPrepared), result
-    assert "slots made: streams" in result.evidence.sentence
-    assert "nobody used them: idle" in result.evidence.sentence
+    assert "slots created: streams" in result.evidence.sentence
+    assert "inactive slots not created: idle" in result.evidence.sentence
     assert "LOST with the old primary: reports" in result.evidence.sentence
     slot_names = postgres.sql(
         failed_over.pg2, "select slot_name from pg_replication_slots;"
@@ -227,7 +227,7 @@ async def test_new_primary_archives_pending_segments_and_reports_missing_ones(fa
     result = await perform(
         PreparePrimary(PG2, EPOCH, ()), world_of(failed_over.pg2, failed_over.pg1)
     )
-    assert f"copy them there from pg_wal of pg1, or take a new base backup ({gone})" in (
+    assert f"copy them there from pg_wal on pg1, or take a new base backup ({gone})" in (
         result.evidence.sentence
     )
     assert {file.name for file in (new / "archive_status").glob(f"{present}.*")} == {
@@ -256,7 +256,7 @@ async def test_checkpoint_runs_through_the_host_if_the_role_lacks_the_privilege(
         PreparePrimary(PG2, EPOCH, ()), world_of(failed_over.pg2, failed_over.pg1, role="watcher")
     )
     assert isinstance(result, PrimaryPrepared), result
-    assert "a checkpoint is being made" in result.evidence.sentence
+    assert "checkpoint in progress" in result.evidence.sentence
     servers.wait_until(
         lambda: (
             (now := postgres.sql(failed_over.pg2, CHECKPOINT)).startswith("2|") and now != before

@@ -84,7 +84,7 @@ def dead(grounds):
 
 
 def wait_until_caught_up(primary, standby):
-    servers.wait_until(lambda: received(standby) >= flushed(primary), "it has all")
+    servers.wait_until(lambda: received(standby) >= flushed(primary), "the standby has caught up")
 
 
 def make_archive_only(archive, standby, primary):
@@ -136,7 +136,7 @@ async def test_large_lag_is_copied_by_segment_and_complete_segments_are_marked_d
     first, last = (at.bytes // (16 * MEGABYTE) for at in (position, result.end.end))
     whole = {f"{1:08X}{0:08X}{number:08X}" for number in range(first, last)}
     assert {name for name in whole if (status / f"{name}.done").exists()} == whole
-    assert not (status / f"{1:08X}{0:08X}{last:08X}.done").exists(), "it goes on"
+    assert not (status / f"{1:08X}{0:08X}{last:08X}.done").exists(), "the last segment is partial"
     assert_nothing_lost(s, result)
 
 
@@ -190,8 +190,8 @@ async def test_standby_frozen_for_another_epoch_accepts_no_wal(dead):
     before = sorted((s.standby.data_dir / "pg_wal").iterdir())
     result = await s.salvage(position, epoch=8)
     assert isinstance(result, NotSalvaged)
-    assert "not frozen for epoch 8" in result.evidence.sentence
-    assert result.end is not None, "what is lost is known all the same"
+    assert "not detached for incident 8" in result.evidence.sentence
+    assert result.end is not None, "the size of the loss must still be known"
     assert sorted((s.standby.data_dir / "pg_wal").iterdir()) == before
 
 
@@ -263,7 +263,9 @@ async def test_salvage_into_recycled_segments_with_old_content(ground, room, run
     for _ in range(3):
         write(s.primary, 20)
         postgres.sql(s.primary, "checkpoint;")
-        servers.wait_until(lambda: received(s.standby) >= flushed(s.primary), "it has all")
+        servers.wait_until(
+            lambda: received(s.standby) >= flushed(s.primary), "the standby has caught up"
+        )
         postgres.sql(s.standby, "checkpoint;")
     await lag_and_salvage(s, 30)
 
@@ -348,8 +350,8 @@ async def one_bit_wrong(blocks):
 @pytest.mark.parametrize(
     ("name", "spoil", "why"),
     [
-        ("cut", cut_off_after(1000), "bytes arrived, or could be written"),
-        ("wrong", one_bit_wrong, "another checksum"),
+        ("cut", cut_off_after(1000), "bytes were received and written"),
+        ("wrong", one_bit_wrong, "checksum of the received WAL does not match"),
     ],
     ids=["cut off", "one bit wrong"],
 )

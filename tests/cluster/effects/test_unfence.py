@@ -33,7 +33,7 @@ async def test_unfence_fails_quickly_if_only_orphaned_backends_remain(primary, s
         client.communicate()
     assert isinstance(answer, EffectFailed)
     assert answer.reason == "not_started"
-    assert "processes of an earlier one do" in answer.evidence.sentence
+    assert "processes from an earlier run remain" in answer.evidence.sentence
     assert elapsed_s < world.limits.promote_s / 2
 
 

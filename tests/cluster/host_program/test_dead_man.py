@@ -93,7 +93,7 @@ async def test_running_watcher_whose_state_directory_is_gone_is_not_reported_as_
     remove_state(f"{client.arguments['system_identifier']}.{pair[0].port}")
     refused = await client.act("dead_man_disarm")
     assert (refused.exit_status, refused.field("verdict")) == (11, "not_disarmed")
-    assert "its folder has vanished" in refused.field("reason")
+    assert "lost its state directory" in refused.field("reason")
     assert (await client.call("dead_man_status")).field("verdict") == "lost"
     assert await final_verdict(client) == "not_armed"
     assert (await client.act("dead_man_disarm")).field("verdict") == "disarmed"

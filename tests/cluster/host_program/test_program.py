@@ -64,14 +64,14 @@ async def test_status_agrees_with_sql(primary):
 
 
 async def test_status_lists_a_client_backend_among_the_processes(primary):
-    client = servers.keeps_committing(primary)
+    writer = servers.keeps_committing(primary)
     try:
         pid = postgres.sql(primary, "select pid from pg_stat_activity where query like 'do %';")
         facts = await ask_about(primary).facts()
         assert int(pid) in dict(facts.processes)
     finally:
-        client.kill()
-        client.communicate()
+        writer.kill()
+        writer.communicate()
 
 
 async def test_stopped_server_is_shut_down_without_processes_or_listener(primary):
@@ -175,7 +175,7 @@ async def test_postmaster_without_pid_file_counts_as_alive(primary):
 
 @pytest.mark.long
 async def test_stop_kills_an_orphaned_backend_that_keeps_committing(primary):
-    client = servers.keeps_committing(primary)
+    writer = servers.keeps_committing(primary)
     client = ask_about(primary)
     postmaster = postgres.postmaster_pid(primary)
     try:
@@ -188,8 +188,8 @@ async def test_stop_kills_an_orphaned_backend_that_keeps_committing(primary):
         assert "process" not in answer.fields
         assert postgres.processes(primary) == ()
     finally:
-        client.kill()
-        client.communicate()
+        writer.kill()
+        writer.communicate()
     facts = await client.facts()
     assert (facts.guard, facts.guard_epoch, facts.listener) == (Guard.OURS, 7, False)
     assert facts.control_state is ControlState.IN_PRODUCTION
@@ -290,7 +290,7 @@ async def test_same_epoch_from_another_daemon_is_refused(primary):
     assert (await client.act("guard", epoch="9", owner="one")).done
     refused = await client.act("guard", epoch="9", owner="other")
     assert (refused.exit_status, refused.field("verdict")) == (14, "stale_epoch")
-    assert "another failoverd has acted there" in refused.field("reason")
+    assert "another failoverd has already acted on this host" in refused.field("reason")
     assert (await client.act("guard", epoch="10", owner="other")).done
 
 

@@ -59,7 +59,7 @@ class Pair:
         postgres.sql(self.old, replication_grants(ROLE))
         self.wait_until_received()
 
-    def about_old(self):
+    def old_host(self):
         """Return a client that runs the host program as the server's owner instead of root."""
         owner = LocalHost(NodeName("pg1"), servers.monotonic, self.old.become)
         client = ask_about(self.old, owner)
@@ -96,7 +96,7 @@ class Pair:
     async def arguments(self, method="auto"):
         source = await self.source()
         conninfo = f"host=127.0.0.1 port={self.new.port} user={ROLE} dbname=postgres"
-        client = self.about_old()
+        client = self.old_host()
         return {
             "method": method,
             "source": "pg2",
@@ -115,35 +115,35 @@ class Pair:
 
     async def start(self, method="auto", **authorization):
         arguments = await self.arguments(method)
-        answer = await self.about_old().act("rejoin_start", **arguments, **authorization)
+        answer = await self.old_host().act("rejoin_start", **arguments, **authorization)
         assert answer.done, answer.run.output
         return answer
 
     async def state(self):
-        return await self.about_old().call("rejoin_status")
+        return await self.old_host().call("rejoin_status")
 
-    async def until_over(self):
+    async def wait_until_finished(self):
         return await poll_until(self.state, lambda state: state.field("phase") in FINAL_PHASES)
 
-    def catch_in(self, phase):
+    def wait_for_phase(self, phase):
         """Wait for a phase by reading the state file, as some phases end before a call returns."""
         state = self.old.directory / "data.failoverd" / "state"
 
         def reached():
             current = state.read_text().partition("\n")[0].removeprefix("phase=")
             assert current not in FINAL_PHASES, (
-                f"not within {phase}: it was over before it was looked at"
+                f"not within {phase}: the rejoin ended before that phase was seen"
             )
             return current == phase
 
         wait_until(reached, 60, f"it is {phase}", evidence=state.read_text, interval_s=0.001)
 
-    async def comes_back(self, method="auto", **authorization):
+    async def rejoin(self, method="auto", **authorization):
         await self.start(method, **authorization)
-        state = await self.until_over()
+        state = await self.wait_until_finished()
         assert state.field("phase") == "started", state.run.output
         postgres.wait_until_streaming(self.new, self.old)
-        finished = await self.about_old().act("rejoin_finish", **authorization)
+        finished = await self.old_host().act("rejoin_finish", **authorization)
         assert finished.done, finished.run.output
         postgres.sql(self.new, "insert into kept values (3);")
         count = "select count(*) from kept;"
@@ -180,7 +180,7 @@ async def test_cleanly_stopped_primary_without_extra_wal_just_follows(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
     pair.promote()
-    assert (await pair.comes_back()).field("method") == "follow"
+    assert (await pair.rejoin()).field("method") == "follow"
 
 
 def restored_to_a_point_in_time(server):
@@ -195,7 +195,7 @@ async def test_rejoined_server_with_a_leftover_recovery_target_does_not_promote_
     postgres.stop(pair.old)
     pair.promote()
     await fence(pair.old)
-    await pair.comes_back()
+    await pair.rejoin()
     assert servers.in_recovery(pair.old)
 
 
@@ -216,7 +216,7 @@ async def test_guarded_server_with_a_leftover_recovery_target_pauses_instead_of_
 async def test_manually_replaced_primary_rejoins_without_an_incident(pair):
     postgres.stop(pair.old)
     pair.promote()
-    finished = await pair.comes_back(epoch="0", owner="the only daemon")
+    finished = await pair.rejoin(epoch="0", owner="the only daemon")
     assert finished.field("method") == "follow"
 
 
@@ -225,7 +225,7 @@ async def test_crashed_primary_without_extra_wal_just_follows(pair):
     postgres.kill(pair.old)
     await fence(pair.old)
     pair.promote()
-    assert (await pair.comes_back()).field("method") == "follow"
+    assert (await pair.rejoin()).field("method") == "follow"
 
 
 @pytest.mark.long
@@ -236,7 +236,7 @@ async def test_zombie_postmaster_does_not_block_the_rejoin(pair):
     with run_as_owner(pair.old, "true") as zombie:
         servers.wait_until(lambda: servers.state_letter(zombie.pid) == "Z", "it is a zombie")
         socket_lock(pair.old).write_text(f"{zombie.pid}\n{pair.old.data_dir}\n")
-        await pair.comes_back()
+        await pair.rejoin()
 
 
 async def test_diverged_primary_is_rewound(ground_of_each, room, running):
@@ -246,7 +246,7 @@ async def test_diverged_primary_is_rewound(ground_of_each, room, running):
     await fence(pair.old)
     pair.promote()
     (pair.old.data_dir / "own.conf").write_text("# of this node alone\n")
-    finished = await pair.comes_back()
+    finished = await pair.rejoin()
     assert finished.field("method") == "rewind"
     kept = Path(finished.field("kept"))
     assert any(file.name.startswith("00000001") for file in kept.iterdir())  # noqa: ASYNC240
@@ -261,7 +261,7 @@ async def test_rejoin_by_copy_keeps_the_old_data_directory(ground_of_newest, roo
     postgres.kill(pair.old)
     await fence(pair.old)
     pair.promote()
-    finished = await pair.comes_back("copy")
+    finished = await pair.rejoin("copy")
     assert finished.field("method") == "copy"
     assert "ready to accept" in (pair.old.data_dir / "log" / "postgresql.log").read_text()
     kept = Path(finished.field("kept"))
@@ -294,7 +294,7 @@ async def test_rejoin_preserves_node_specific_files(pair, method):
     postgres.kill(pair.old)
     await fence(pair.old)
     pair.promote()
-    finished = await pair.comes_back(method)
+    finished = await pair.rejoin(method)
     assert finished.field("method") == {"auto": "rewind", "copy": "copy"}[method]
     data = pair.old.data_dir
     assert (data / "of this node" / "name").read_text() == "pg1"
@@ -317,7 +317,7 @@ async def test_failed_start_is_reported_with_the_server_error(pair):
     postgres.stop(pair.new)
     servers.start(pair.new)
     await pair.start()
-    state = await pair.until_over()
+    state = await pair.wait_until_finished()
     assert "max_connections = 30 is a lower setting" in state.field("failure"), state.run.output
 
 
@@ -327,11 +327,11 @@ async def test_copy_without_enough_disk_space_fails_and_the_node_stays_fenced(pa
     await fence(pair.old)
     pair.promote()
     too_much = {**await pair.arguments("copy"), "total": str(1 << 50)}
-    started = await pair.about_old().act("rejoin_start", **too_much)
+    started = await pair.old_host().act("rejoin_start", **too_much)
     assert started.done, started.run.output
-    state = await pair.until_over()
+    state = await pair.wait_until_finished()
     assert state.field("phase") == "failed"
-    assert f"{1 << 50} kB and a tenth more are needed" in state.field("failure")
+    assert f"a full copy needs {1 << 50} kB" in state.field("failure")
     assert not (pair.old.directory / "data.failoverd" / "new").exists()
     assert (pair.old.data_dir / "standby.signal").exists()
     assert not postgres.processes(pair.old)
@@ -383,7 +383,7 @@ async def killed_in(pair, phase, method):
     pair.promote()
     await pair.start(method)
     first = runners_of(pair.old)
-    pair.catch_in(phase)
+    pair.wait_for_phase(phase)
     for pid in first:
         end(pid)
     for pid in runners_of(pair.old):
@@ -411,7 +411,7 @@ PHASES = (
 async def test_killed_rejoin_leaves_the_node_unwritable_and_can_be_resumed(pair, phase, method):
     await killed_in(pair, phase, method)
     assert not starts_read_write(pair.old)
-    finished = await pair.comes_back()
+    finished = await pair.rejoin()
     assert finished.field("method") in ("rewind", "copy")
 
 
@@ -447,7 +447,7 @@ async def test_rejoin_interrupted_during_the_directory_swap_is_completed(pair):
     await fence(pair.old)
     pair.promote()
     await pair.start("copy")
-    assert (await pair.until_over()).field("phase") == "started"
+    assert (await pair.wait_until_finished()).field("phase") == "started"
     cut_off_between_two_renames(pair.old)
     world = behind_a_link(context_with_credentials(pair.new, pair.old), pair.old)
     rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True)
@@ -466,7 +466,7 @@ async def test_rejoin_of_an_already_streaming_node_finishes_without_a_restart(pa
     postgres.stop(pair.old)
     await fence(pair.old)
     pair.promote()
-    await pair.comes_back()
+    await pair.rejoin()
     marker = pair.old.data_dir / "failoverd.guard"
     marker.write_text("epoch=7\nincident=7\n")
     running_since = postgres.sql(pair.old, "select pg_postmaster_start_time();")
@@ -495,6 +495,6 @@ async def test_rejoin_does_not_print_or_leave_the_password(ground, room, running
     pair.promote()
     started = await pair.start()
     assert "nobody asks for" not in started.run.command + started.run.output
-    await pair.until_over()
+    await pair.wait_until_finished()
     await ask_about(pair.old).act("rejoin_finish")
     assert not list(pair.old.directory.rglob("passfile"))

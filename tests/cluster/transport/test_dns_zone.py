@@ -85,9 +85,9 @@ async def test_invalid_server_name_raises_dns_failed():
 @pytest.mark.parametrize(
     ("overrides", "message"),
     [
-        ({"record": "primary."}, "ends with a dot; write the name within the zone alone"),
+        ({"record": "primary."}, "ends with a dot.*the name relative to the zone"),
         ({"record": "a..b"}, "has two dots in a row"),
-        ({"record": "x" * 64}, "is too long for a name"),
+        ({"record": "x" * 64}, "is too long for a DNS name"),
         ({"zone": "db..test"}, "has two dots in a row"),
         ({"server": "ns..test"}, "has two dots in a row"),
     ],

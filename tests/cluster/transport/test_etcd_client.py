@@ -150,13 +150,13 @@ async def test_tls_verifies_the_server_and_presents_the_client_certificate(
         deadline = clock.monotonic() + 30
         while word not in (last := await refused(url, options)):
             if clock.monotonic() > deadline:
-                raise in_vain(30, f"{word!r} is told", last)
+                raise in_vain(30, f"{word!r} is reported", last)
             await asyncio.sleep(0.05)
 
-    def start_store(certificate: Path, subdirectory: str) -> Store:
-        (tmp_path / subdirectory).mkdir()
+    def start_store(certificate: Path, name: str) -> Store:
+        (tmp_path / name).mkdir()
         return Store(
-            tmp_path / subdirectory, "--cert-file", str(certificate), "--key-file", str(certificate),
+            tmp_path / name, "--cert-file", str(certificate), "--key-file", str(certificate),
             "--trusted-ca-file", str(ours.with_suffix(".crt")), "--client-cert-auth",
             scheme="https",
         )  # fmt: skip

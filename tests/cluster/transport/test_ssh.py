@@ -268,7 +268,7 @@ async def test_refused_login_is_reported_as_misconfiguration(sshd, keys, connect
     keys.authorized.write_text("")
     answer = await connect(keys.address(sshd.port)).call("reach", REACH, timeout_s=10)
     assert answer.outcome is Outcome.MISCONFIGURED
-    assert "no login" in answer.run.output
+    assert "SSH login failed" in answer.run.output
 
 
 @needs_sshd
