@@ -262,6 +262,8 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
         case results.Repointed():
             machine = _mark_attached(machine, node, now)
         case results.Rejoined():
+            forked = {name: why for name, why in machine.memory.forked.items() if name != node}
+            machine = replace(machine, memory=replace(machine.memory, forked=forked))
             machine = machine.without_freeze(node)
         case results.PrimaryPrepared():
             machine = replace(machine, memory=replace(machine.memory, slots_owed=()))

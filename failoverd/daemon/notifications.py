@@ -29,7 +29,7 @@ from failoverd.config.models import Notify, Webhook
 from failoverd.core.facts.cluster import Epoch, WallTime
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.advice import advice_to_unblock
-from failoverd.core.reporting.journal_entry import JournalEntry
+from failoverd.core.reporting.journal_entry import JournalEntry, integrity_text
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Confirming, name_of
 from failoverd.durable_file import write_file
@@ -103,6 +103,8 @@ class NoticeKind(enum.StrEnum):
     """The primary was restarted in place, and serves again."""
     RESTART_FAILED = "restart_failed"
     """A server does not start, and failoverd has stopped trying."""
+    COMMITS_AT_RISK = "commits_at_risk"
+    """The primary was restored to an earlier state, or a synchronous standby has an impostor."""
 
 
 def notice(
@@ -166,6 +168,8 @@ def _kind(before: Machine, after: Machine, entry: JournalEntry) -> NoticeKind | 
         return NoticeKind(entry.outcome)
     if log.becomes_blocked(before, after):
         return NoticeKind.BLOCKED
+    if integrity_text(before, after):
+        return NoticeKind.COMMITS_AT_RISK
     begun = before.incident is None and after.incident is not None
     return NoticeKind.BEGUN if begun and not isinstance(after.state, Blocked) else None
 

@@ -51,7 +51,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Look": frozenset({"code"}),
     "Machine": frozenset({"gates", "powering_off", "restarts", "unproved_since"}),
-    "Memory": frozenset({"installations", "maintenance", "moved"}),
+    "Memory": frozenset({"forked", "installations", "maintenance", "moved"}),
     "NodeReport": frozenset({"installation"}),
     "OperatorFailover": frozenset({"overrule_synchronous"}),
     "OperatorPause": frozenset({"reason"}),
@@ -69,6 +69,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Reverting": frozenset({"has_successor", "lacks_wal"}),
     "ServerFacts": frozenset({"collations"}),
+    "SyncGuarantee": frozenset({"impostor"}),
     "Suspect": frozenset({"counted"}),
 }
 """Fields added since the first release, as `"ClassInCode": {"name_in_code"}`.

@@ -256,6 +256,11 @@ class Memory:
     """Where each server is installed. This is remembered because a dead server cannot be asked."""
     moved: Mapping[NodeName, Installation] = field(default_factory=dict[NodeName, Installation])
     """Nodes whose data directory has changed. No action runs there until an operator accepts it."""
+    forked: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
+    """Nodes whose history differs from the primary's on the same timeline, each with the evidence.
+
+    They are not promoted, repointed or rejoined automatically, and can rejoin only by a full copy.
+    """
     # The remaining fields are runtime observations; see `OF_ONE_PROCESS`.
     primary_since: Instant = Instant(0.0)
     """When this node became the primary. Probes that began earlier are ignored."""

@@ -49,6 +49,23 @@ SYNCHRONOUS = frozenset({"sync", "quorum"})
 
 
 @dataclass(frozen=True, slots=True)
+class Impostor:
+    """A WAL receiver that uses a synchronous standby's `application_name` and is not that node."""
+
+    name: str
+    addresses: tuple[str, ...]
+    is_ambiguous: bool
+    """Whether one of the addresses may be the real standby's, as seen through NAT."""
+
+    @property
+    def sentence(self) -> str:
+        return (
+            f"another WAL receiver ({', '.join(self.addresses)}) uses the application_name"
+            f" {self.name}, so acknowledged commits may be on no standby"
+        )
+
+
+@dataclass(frozen=True, slots=True)
 class SyncGuarantee:
     """The guarantee of synchronous replication, as last reported by the primary."""
 
@@ -65,6 +82,8 @@ class SyncGuarantee:
     """Names that are being set, and may take effect before a probe sees them."""
     void: bool = False
     """Whether the journal records that this guarantee is being lowered, so it no longer applies."""
+    impostor: Impostor | None = None
+    """While it is set, the guarantee is not in force."""
 
     @property
     def kept(self) -> SyncGuarantee | None:
@@ -84,8 +103,11 @@ def update_guarantee(
     )
     if guarantee is None or guarantee.standby_names != names:
         earlier = None if guarantee is None or guarantee.void else guarantee.kept
-        guarantee = SyncGuarantee(names, synchronous, earlier=earlier, since=written)
-    if guarantee.void:
+        impostor = None if guarantee is None else guarantee.impostor
+        guarantee = SyncGuarantee(
+            names, synchronous, earlier=earlier, since=written, impostor=impostor
+        )
+    if guarantee.void or guarantee.impostor is not None:
         return guarantee
     if guarantee.in_force:
         # If no standby is synchronous now, keep the old set: it has the acknowledged commits.

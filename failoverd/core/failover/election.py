@@ -90,6 +90,8 @@ def postmaster_suspended(report: NodeReport) -> str | None:
 
 
 def _why_unfit(server: ServerFacts, report: NodeReport, memory: Memory) -> str | None:
+    if report.name in memory.forked:
+        return memory.forked[report.name]
     if not server.in_recovery:
         return "is not a standby: it accepts writes"
     if server.system_identifier != memory.system_identifier:
@@ -323,9 +325,10 @@ def _judge_loss(
     promise = memory.promise
     if refusal is not None and terms.synchronous_overruled:
         return replace(loss, sentence=f"{loss.sentence}; {OVERRULED}"), reason
-    if promise is not None and promise.void:
-        loss = replace(loss, sentence=f"{loss.sentence}; {LOWERED}")
-        reason = None if reason is None else f"{reason}; {LOWERED}"
+    if promise is not None and (promise.void or promise.impostor is not None):
+        caveat = LOWERED if promise.impostor is None else promise.impostor.sentence
+        loss = replace(loss, sentence=f"{loss.sentence}; {caveat}")
+        reason = None if reason is None else f"{reason}; {caveat}"
     elif promise is not None and promise.kept is not None and refusal is None:
         # This needs `refusal is None`: salvage may fail to recover a missing guaranteed commit.
         more = f"; {loss.sentence}" if loss.proven else ""

@@ -368,7 +368,8 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
     if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD):
         return f"{node} must be stopped first, but failoverd has not reached its host yet"
     receiver = None if server is None else server.receiver
-    if receiver is not None and receiver.streams and not report.has_our_guard:
+    is_regular = not report.has_our_guard and node not in machine.memory.forked
+    if receiver is not None and receiver.streams and is_regular:
         return f"{node} is already a streaming standby"
     return None
 

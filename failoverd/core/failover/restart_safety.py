@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 
 from failoverd.core.diagnosis.diagnosis import SHUT_DOWN
+from failoverd.core.diagnosis.forks import UNFLUSHED_BYTES
 from failoverd.core.facts.cluster import (
     GateState,
     Guard,
@@ -26,9 +27,6 @@ from failoverd.text import listed, they
 
 PROMPTLY_S = 600.0
 """With a standby unreachable, a primary is restarted only this soon after it was last seen."""
-
-UNFLUSHED_BYTES = 16 << 20
-"""A power cut can lose this much written WAL. PostgreSQL flushes each segment when it is full."""
 
 _JOBS_OF_A_RUNNING_SERVER = frozenset(
     {Job.OWED_UNGUARD, Job.EQUIPPING, Job.DETACHED, Job.REPOINTING, Job.OWED_THAW}
@@ -174,7 +172,7 @@ def required_position(machine: Machine) -> Lsn | None:
         and report.last_server.replayed_lsn is not None
         and report.last_server.system_identifier == memory.system_identifier
         and report.last_server.timeline == memory.timeline
-        and report.name not in machine.jobs
+        and report.name not in {*machine.jobs, *memory.forked}
     ]
     if memory.primary_lsn is not None:
         positions.append(Lsn(max(0, memory.primary_lsn.bytes - UNFLUSHED_BYTES)))

@@ -64,6 +64,32 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
     return passes(f"it streams from {server.receiver.sender_host}")
 
 
+def history(survey: Survey, node: NodeName) -> Check | None:
+    """The primary has all the WAL that its standbys have replayed.
+
+    Otherwise it was restored from a snapshot, and a standby may hold the only copy of some commits.
+    """
+    if node != survey.primary:
+        return None
+    for standby, why in sorted(survey.memory.forked.items()):
+        if standby in survey.policy.nodes:
+            discards = f"discards the commits that only {standby} has; see docs/data-loss.md first"
+            return fails(f"{standby} {why}", here(f"failoverd rejoin {standby}", discards))
+    return passes("no standby is ahead of it")
+
+
+def synchronous_identity(survey: Survey, node: NodeName) -> Check | None:
+    """No foreign WAL receiver uses the `application_name` of a synchronous standby."""
+    guarantee = survey.memory.promise
+    if node != survey.primary:
+        return None
+    if guarantee is None or guarantee.impostor is None:
+        return passes("no foreign receiver was seen under a synchronous standby's name")
+    receivers = psql("select application_name, client_addr from pg_stat_replication")
+    fix = as_postgres(node, receivers, "then stop the foreign one, or give it another name")
+    return fails(guarantee.impostor.sentence, fix)
+
+
 def lag(survey: Survey, node: NodeName) -> Check | None:
     """Promoting this standby would lose no more than `failover.max_data_loss`."""
     server = survey.view.server(node)
@@ -373,6 +399,6 @@ def _check_primary_setting(survey: Survey, node: NodeName, setting: str) -> Chec
 
 
 ROWS: tuple[Row, ...] = (
-    *map(OfNode, (streaming, lag, equal_settings)),
+    *map(OfNode, (streaming, history, synchronous_identity, lag, equal_settings)),
     *map(OfServer, (slots, collations, logical_slots, primary_conninfo, synchronous)),
 )  # fmt: skip

@@ -139,7 +139,10 @@ def standbys_to_name(
         selected = not node.never if dead_man.standbys is None else name in dead_man.standbys
         application_name = machine.memory.name_on_primary(name)
         recovering = machine.view.report(name).is_standby
-        excluded = machine.kept_out(name) or name in machine.memory.maintenance
+        excluded = machine.kept_out(name) or name in {
+            *machine.memory.maintenance,
+            *machine.memory.forked,
+        }
         if selected and recovering and application_name in streaming and not excluded:
             application_names[name] = application_name
     application_names.pop(machine.primary_report.name, None)

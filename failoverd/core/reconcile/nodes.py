@@ -144,6 +144,7 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
         report.name: NodeJob(Job.REPOINTING, machine.epoch)
         for report in machine.view.others(primary)
         if report.name in policy.nodes.keys() - machine.jobs.keys() - machine.saved.keys()
+        and report.name not in machine.memory.forked
         and follows_old_primary(report, machine, policy)
     }
     return replace(machine, jobs={**machine.jobs, **repoints}) if repoints else machine
@@ -247,8 +248,8 @@ def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
     for node, job in sorted(machine.jobs.items()):
         due = job.job is Job.REJOINING and job.retry_at is None and node != primary
         if due and primary is not None and not machine.other_writers:
-            copied, epoch = _shares_timeline_number(machine, node), machine.epoch
-            yield effects.Rejoin(node, primary, epoch, job.begun, job.attempt, copied)
+            copied = _shares_timeline_number(machine, node) or node in machine.memory.forked
+            yield effects.Rejoin(node, primary, machine.epoch, job.begun, job.attempt, copied)
 
 
 def _shares_timeline_number(machine: Machine, node: NodeName) -> bool:
@@ -277,6 +278,8 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
         report = machine.view.report(node)
         if job.job not in LEFT_OUT or job.failures >= TRIES or node not in policy.nodes:
             continue
+        if node in machine.memory.forked:
+            continue  # It may hold the only copy of some commits.
         if node in machine.memory.maintenance or not report.host.look.ok or report.writable:
             continue
         if job.rejoin_at is None:

@@ -175,6 +175,7 @@ def _request(machine: Machine, node: NodeName, why: str, now: Now, policy: Polic
                 other
                 for other in policy.nodes
                 if machine.memory.standby_timelines.get(other) != machine.memory.timeline
+                or other in machine.memory.forked
             ),
         )
     earlier = () if old is None else old.failed_starts

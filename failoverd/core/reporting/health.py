@@ -99,6 +99,7 @@ def _why_standby_fails(
         (check.kind is CheckKind.PRIMARY, "this node is a standby"),
         (node == machine.memory.primary, "this primary has started as a standby"),
         (job is not None and job.job is Job.DIVERGED, "this standby has diverged"),
+        (node in machine.memory.forked, "this standby has a different history"),
         (server.position_unknown, "this standby has not streamed since it started"),
         (node in machine.memory.maintenance, "this standby is in maintenance"),
         (check.tagged, "failoverd has no tags"),

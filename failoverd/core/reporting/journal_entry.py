@@ -11,6 +11,7 @@ import operator
 from dataclasses import dataclass, fields
 
 from failoverd.core.diagnosis.diagnosis import diagnose
+from failoverd.core.diagnosis.forks import fork_advice, rewound_bytes
 from failoverd.core.diagnosis.memory import NO_MATTER, OF_ONE_PROCESS, Memory, capped_wal_rate
 from failoverd.core.facts.cluster import (
     CommandRun,
@@ -44,7 +45,7 @@ from failoverd.core.reporting.sentences import (
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import BlockReason, StateName, name_of
-from failoverd.text import as_sentence
+from failoverd.text import as_sentence, size
 
 TOLD_ATTEMPTS = 3
 """Maximum attempts of a job that its incident records. A job may be retried for weeks."""
@@ -101,6 +102,8 @@ class EntryKind(enum.StrEnum):
     """A redirect target was found to point somewhere other than the primary."""
     DEAD_MAN = "dead_man"
     """The dead-man switch was armed, disarmed or lost."""
+    INTEGRITY = "integrity"
+    """Acknowledged commits are at risk: the history has forked, or a standby has an impostor."""
     RESTART = "restart"
     """A server is being restarted, or failoverd has stopped trying."""
     SYNCHRONOUS = "synchronous"
@@ -214,6 +217,7 @@ def journal_entry(
         parts.append("The split brain is over: only one node accepts writes.")
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         parts.append(_maintenance_over(before, after))
+    parts.append(integrity_text(before, after))
     parts.append(restart_change_text(before, after))
     parts.append(dead_man_change_text(before, after))
     parts.append(_synchronous_text(before, after))
@@ -276,6 +280,24 @@ def _maintenance_over(before: Machine, after: Machine) -> str:
     return f"The maintenance of {nodes} has ended."
 
 
+def integrity_text(before: Machine, after: Machine) -> str:
+    """Describe a fork or an impostor that this step detected, or return ""."""
+    sentences = [
+        with_advice(f"{node} {why}. It will not be promoted.", as_sentence(fork_advice(node)))
+        for node, why in sorted(after.memory.forked.items())
+        if node not in before.memory.forked
+    ]
+    if not sentences and (lost_bytes := rewound_bytes(before.memory, after.memory)):
+        sentences.append(
+            f"The WAL position of {after.memory.primary} went back by {size(lost_bytes)}: it was"
+            " restored to an earlier state, and the commits since then are lost."
+        )
+    old, new = before.memory.promise, after.memory.promise
+    if new is not None and new.impostor is not None and (old is None or old.impostor is None):
+        sentences.append(as_sentence(new.impostor.sentence))
+    return " ".join(sentences)
+
+
 def _synchronous_text(before: Machine, after: Machine) -> str:
     """Describe the synchronous standbys chosen in this step, or return ""."""
     was, now = before.synchronous, after.synchronous
@@ -311,6 +333,8 @@ def _kind(before: Machine, event: events.Event, after: Machine) -> EntryKind:
             return EntryKind.REPLY
         case events.DeadManLost() | events.DaemonStops():
             return EntryKind.DEAD_MAN
+        case events.Observed() if integrity_text(before, after):
+            return EntryKind.INTEGRITY
         case events.Observed() if restart_change_text(before, after):
             return EntryKind.RESTART
         case events.Observed() if _synchronous_text(before, after):
@@ -344,6 +368,8 @@ _durable_memory_fields = operator.attrgetter(*_DURABLE_MEMORY)
 def durable_change(before: Machine, after: Machine) -> bool:
     """Return whether the step changed anything that must survive a restart."""
     if _durable_machine_fields(before) != _durable_machine_fields(after):
+        return True
+    if rewound_bytes(before.memory, after.memory):
         return True
     rate = capped_wal_rate(max(before.memory.peak_wal_rate, NO_MATTER))
     if rate < capped_wal_rate(after.memory.peak_wal_rate):

@@ -338,6 +338,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "highest_epoch": "the highest incident number on the hosts",
     "calibrations": "that a host probe can see its server",
     "standby_timelines": "a standby's timeline",
+    "forked": "which nodes have a different history",
     "promise": "the synchronous replication guarantee",
     "upstreams": "which standbys are cascaded",
     "required": "the primary's settings that a standby must match or exceed",

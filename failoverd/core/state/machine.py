@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis, diagnose
+from failoverd.core.diagnosis.forks import detect_forks, forks_after_adopting
+from failoverd.core.diagnosis.impostors import detect_impostor
 from failoverd.core.diagnosis.memory import (
     Memory,
     observe,
@@ -153,7 +155,8 @@ class Machine:
         if not isinstance(event, Observed):
             return self
         view = seen_since(event.view, self.memory.primary_since)
-        memory = observe(self.memory, view, policy)
+        memory = detect_impostor(observe(self.memory, view, policy), self.view, view, policy)
+        memory = detect_forks(memory, view, policy, self.jobs)
         report = None if memory.primary is None else view.report(memory.primary)
         probed = report is not None and report.round > 0
         writable = report is not None and report.writable
@@ -288,7 +291,7 @@ class Machine:
 
     def standbys(self, policy: Policy) -> tuple[NodeName, ...]:
         """Return every standby that answers, including those that cannot be promoted."""
-        others = sorted(policy.nodes.keys() - {self.memory.primary})
+        others = sorted(policy.nodes.keys() - {self.memory.primary, *self.memory.forked})
         return tuple(n for n in others if self.view.report(n).answers and not self.kept_out(n))
 
     def kept_out(self, node: NodeName) -> bool:
@@ -554,6 +557,7 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
         timeline=server.timeline,
         version=server.version,
         seen_healthy=False,
+        forked=forks_after_adopting(previous, name, machine.view.nodes),
         promise=None,
     )
     others = {*machine.writers, machine.memory.primary} - {name, None}

@@ -8,6 +8,7 @@ import pytest
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, Outcome, Receiver, Sender
+from failoverd.core.facts.sync_guarantee import Impostor, SyncGuarantee
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import Mode, NodePolicy
 from failoverd.core.readiness.checks import NAMES, failing, run_checks
@@ -123,7 +124,8 @@ BROKEN = [
     ("sql", no_server(PG2, Outcome.OUR_FAULT, "no such file"), FAIL, "no such file", "own host"),
     ("ssh_host_key", no_host(PG1, Outcome.MISCONFIGURED, "not verifiable", "host_key"), FAIL,
      "known_hosts", "failoverd accept pg1"),
-    ("ssh_login", no_host(PG1, Outcome.MISCONFIGURED, "no login"), FAIL, "no login", "failoverd setup"),
+    ("ssh_login", no_host(PG1, Outcome.MISCONFIGURED, "no login"), FAIL, "no login",
+     "failoverd setup"),
     ("ssh_login", known_as(no_host(PG1, Outcome.MISCONFIGURED, "no login")), FAIL, "no login",
      ">> ~/.ssh/authorized_keys'   # on pg1 as root"),
     ("ssh_login", no_host(PG2, Outcome.MISCONFIGURED, "", "host_program"), FAIL,
@@ -208,6 +210,10 @@ BROKEN = [
     ("streaming", sees(PG2, receiver=NAMELESS), FAIL, "(waiting)", "failoverd rejoin pg2"),
     ("streaming", sees(PG2, primary_slot_name="failoverd_frozen_7"), FAIL, "detached", "reset"),
     ("streaming", remembers(timeline=2), FAIL, "the primary is on timeline 2", "rejoin"),
+    ("history", remembers(forked={PG2: "is ahead"}), FAIL, "pg2 is ahead", "rejoin pg2"),
+    ("synchronous_identity",
+     remembers(promise=SyncGuarantee("", frozenset(), impostor=Impostor("pg2", ("::9",), False))),
+     FAIL, "(::9) uses the application_name pg2", "pg_stat_replication"),
     ("lag", policy(max_data_loss_bytes=-1), WARN, "from the primary's disk", "watch"),
     ("lag", policy(max_data_loss_bytes=-1, salvage=False), FAIL, "max_data_loss", "network"),
     ("equal_settings", sees(PG2, limits=(("max_connections", 50),)), FAIL, "shut it down",

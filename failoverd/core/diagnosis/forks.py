@@ -1,0 +1,76 @@
+"""Detect a primary that was restored from a snapshot, by comparing it with its standbys (rule 23).
+
+A primary sends only WAL that it has flushed, so no standby can be ahead of it on its own timeline.
+If one is, the primary has lost part of its history and is now writing another. Both histories have
+the same timeline number, so neither PostgreSQL nor pg_rewind can tell them apart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.cluster import ClusterView, NodeName
+from failoverd.core.policy import Policy
+
+UNFLUSHED_BYTES = 16 << 20
+"""A power cut can lose this much written WAL. PostgreSQL flushes each segment when it is full."""
+
+
+def rewound_bytes(before: Memory, after: Memory) -> int:
+    """Return how far the primary's position went back, if a crash cannot explain that, else 0."""
+    if before.primary_lsn is None or after.primary_lsn is None:
+        return 0
+    distance = before.primary_lsn - after.primary_lsn
+    is_same = (before.primary, before.timeline) == (after.primary, after.timeline)
+    return distance if is_same and distance > UNFLUSHED_BYTES else 0
+
+
+def detect_forks(
+    memory: Memory, view: ClusterView, policy: Policy, busy: Collection[NodeName]
+) -> Memory:
+    """Record each standby that has replayed WAL which the primary no longer has.
+
+    `busy` nodes have a pending job, and may still hold WAL of an earlier primary.
+    """
+    primary = None if memory.primary is None else view.report(memory.primary)
+    server = None if primary is None else primary.server
+    if primary is None or server is None or server.written_lsn is None:
+        return memory
+    if server.timeline != memory.timeline or memory.is_of_another_cluster(server):
+        return memory
+    forks = {
+        node: (
+            f"has replayed WAL up to {replay.position}, but {primary.name} was later at"
+            f" {server.written_lsn}, so {primary.name} was restored to an earlier state"
+        )
+        for node, replay in memory.replay_stands.items()
+        if replay.position > server.written_lsn
+        # The standby's probe must have ended before the primary's began.
+        and replay.since + policy.timeout_s < primary.began_at
+        and memory.standby_timelines.get(node) == memory.timeline
+        and (standby := view.server(node)) is not None
+        and standby.in_recovery
+        and not memory.is_of_another_cluster(standby)
+        and node not in busy
+        and node not in memory.forked
+    }
+    return replace(memory, forked={**memory.forked, **forks}) if forks else memory
+
+
+def forks_after_adopting(
+    memory: Memory, primary: NodeName, nodes: Collection[NodeName]
+) -> Mapping[NodeName, str]:
+    """Return the forked nodes under a new primary. If it was forked itself, the sides swap."""
+    if primary not in memory.forked:
+        return memory.forked
+    why = f"may have WAL that was written after a restore, and that {primary} lacks"
+    return {node: why for node in nodes if node not in memory.forked}
+
+
+def fork_advice(node: NodeName) -> str:
+    """Return the operator's choice between the two histories."""
+    return (
+        f"choose a history (docs/data-loss.md). To discard that of {node}: failoverd rejoin {node}"
+    )

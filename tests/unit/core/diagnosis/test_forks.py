@@ -1,0 +1,75 @@
+"""A primary that was restored from a snapshot (rule 23)."""
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import Epoch
+from failoverd.core.reporting.journal_entry import EntryKind, journal_entry
+from failoverd.core.state.effects import Rejoin
+from failoverd.core.state.events import Observed, OperatorAdopts, OperatorRejoins
+from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.results import Rejoined
+from failoverd.core.state.states import Blocked
+from tests.support.builders import (
+    HERE,
+    PAIR,
+    PG1,
+    PG2,
+    WORDS,
+    cut_off,
+    dead,
+    healthy,
+    streaming,
+    watching,
+)
+
+POLICY = replace(PAIR, can_rejoin=True, rejoin_delay_s=0.0)
+
+
+def restored():
+    return watching(POLICY).sees(healthy(HERE - 5000), cut_off())
+
+
+def test_standby_that_is_ahead_of_its_primary_is_no_candidate_even_after_it_is_overtaken():
+    daemon = restored().sees(healthy(HERE + 5000), cut_off())
+    daemon.sees(dead(), cut_off()).sees(dead(), cut_off())
+    assert isinstance(daemon.state, Blocked)
+    assert "restored to an earlier state" in daemon.state.why
+
+
+def test_standby_that_was_only_probed_later_than_its_primary_is_not_forked():
+    daemon = watching(POLICY)
+    for second in range(1, 5):
+        daemon.sees(healthy(HERE + second * 1000), streaming(-second * 1000 - 500))
+    assert daemon.machine.memory.forked == {}
+
+
+def test_fork_survives_a_daemon_restart():
+    assert PG2 in restored().restarted().machine.memory.forked
+
+
+def test_forked_standby_rejoins_only_by_command_and_only_by_a_copy():
+    daemon = restored()
+    daemon.machine = daemon.machine.with_job(PG2, NodeJob(Job.DIVERGED, Epoch(0)))
+    for _ in range(3):
+        daemon.sees(healthy(), cut_off())
+    assert daemon.asked(Rejoin) == []
+    assert daemon.told(OperatorRejoins("dba", PG2)).asked(Rejoin)[0].copied
+    assert daemon.answered(Rejoin, Rejoined(WORDS)).machine.memory.forked == {}
+
+
+def test_choosing_the_standbys_history_marks_the_restored_primary_instead():
+    daemon = restored().sees(dead(), healthy(timeline=2)).told(OperatorAdopts("dba", PG2))
+    for _ in range(3):
+        daemon.sees(dead(), healthy(timeline=2))
+    assert (daemon.machine.memory.primary, [*daemon.machine.memory.forked]) == (PG2, [PG1])
+    assert daemon.asked(Rejoin) == []
+
+
+def test_position_that_goes_back_is_journaled_even_if_no_standby_is_ahead():
+    daemon = watching(POLICY, primary=healthy(HERE + (64 << 20)))
+    before = daemon.machine
+    entry = journal_entry(
+        before, Observed(before.view), daemon.sees(healthy(), cut_off()).machine, POLICY
+    )
+    assert entry.kind is EntryKind.INTEGRITY
+    assert "went back by 64 MB" in entry.sentence
