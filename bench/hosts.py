@@ -1,9 +1,9 @@
-"""Hosts, at thousands of addresses: each says what the host program said once of a real one.
+"""An SSH server that simulates thousands of hosts by replaying real host program output.
 
-Thousands of real looks at one machine would be the machine's work, not the daemon's. The way is
-that of a real host: a handshake, a key, a session, a program on its standard input. What is said
-carries the nonce that was sent, and the processes of now. At the hosts of the one cluster that
-is failed over the program that was sent is run.
+Running the host program thousands of times would measure this machine instead of the daemon. The
+SSH exchange is real: handshake, key, session, and the program on standard input. Each reply has the
+request's nonce and the current process list. Only for the cluster that is failed over is the
+program really run.
 
     python -m bench.hosts PLACE PORT    # PLACE: host_key, client_key.pub, VERB-PORT files, real
 """
@@ -20,38 +20,38 @@ from pathlib import Path
 import asyncssh
 
 EXIT_NOT_KNOWN = 11
-ASKED = re.compile(r"^FD_(nonce|port|verb)=[\"']?([^\"'\n]*)", re.MULTILINE)
+ARGUMENT = re.compile(r"^FD_(nonce|port|verb)=[\"']?([^\"'\n]*)", re.MULTILINE)
 PROCESSES = re.compile(r"(process=.*\n)+")
 POSTMASTER = re.compile(r"^postmaster_pid=(\d+)", re.MULTILINE)
 
 
-def answered(place: Path, asked: str) -> tuple[str, int]:
-    """To the program that was sent: by its verb, and by the port of its server."""
-    said = dict(ASKED.findall(asked))
+def recorded_reply(place: Path, program: str) -> tuple[str, int]:
+    """Return the recorded output and exit status for the program's verb and server port."""
+    arguments = dict(ARGUMENT.findall(program))
     try:
-        text = (place / f"{said['verb']}-{said['port']}").read_text()
+        text = (place / f"{arguments['verb']}-{arguments['port']}").read_text()
     except OSError:
         return "", EXIT_NOT_KNOWN
-    found = POSTMASTER.search(text)
-    if found is not None:
-        pid = found[1]
+    postmaster = POSTMASTER.search(text)
+    if postmaster is not None:
+        pid = postmaster[1]
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-        processes = "".join(f"process={one} S\n" for one in [pid, *children])
+        processes = "".join(f"process={process_id} S\n" for process_id in [pid, *children])
         text = PROCESSES.sub(processes, text, count=1)
-    return text.replace("@nonce@", said["nonce"]), 0
+    return text.replace("@nonce@", arguments["nonce"]), 0
 
 
-async def ran(program: str) -> tuple[str, int]:
+async def run_program(program: str) -> tuple[str, int]:
     shell = await asyncio.create_subprocess_exec(
         "sh", "-s", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE
     )
-    said, _ = await shell.communicate(program.encode())
-    return said.decode(), shell.returncode or 0
+    output, _ = await shell.communicate(program.encode())
+    return output.decode(), shell.returncode or 0
 
 
-def is_real(place: Path, asked: str) -> bool:
-    """By the port of its server."""
-    port = dict(ASKED.findall(asked)).get("port")
+def is_real(place: Path, program: str) -> bool:
+    """Return whether the program is for a server on which it must really run."""
+    port = dict(ARGUMENT.findall(program)).get("port")
     return port in (place / "real").read_text().split()
 
 
@@ -59,7 +59,7 @@ async def serve(place: Path, port: int) -> None:
     async def session(process: asyncssh.SSHServerProcess[str]) -> None:
         program = await process.stdin.read()
         real = is_real(place, program)
-        text, status = await ran(program) if real else answered(place, program)
+        text, status = await run_program(program) if real else recorded_reply(place, program)
         process.stdout.write(text)
         process.exit(status)
 

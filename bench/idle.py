@@ -1,6 +1,6 @@
-"""What it costs to watch a calm pair: the CPU that all hosts take together. Root.
+"""Measure the total CPU that all hosts use to monitor a healthy pair. Requires root.
 
-The pair alone, with failoverd, and with Patroni and its store, one after the other.
+The pair runs unmonitored, then with failoverd, then with Patroni and etcd.
 
     python -m bench.idle [--seconds 300]
 """
@@ -22,10 +22,10 @@ from tests.lab.harness.lab import Lab
 
 TICKS = os.sysconf("SC_CLK_TCK")
 SETTLED_S = 20
-"""After a start everything is looked at for the first time."""
+"""How long to wait for the initial checks after startup to finish."""
 
 
-def nobody(lab: Lab) -> Sequence[Host]:
+def unmonitored(lab: Lab) -> Sequence[Host]:
     return lab.pair(synchronous=False)
 
 
@@ -37,8 +37,8 @@ def by_failoverd(lab: Lab, **detection: str) -> Sequence[Host]:
     return [lab.monitor, *servers]
 
 
-WAYS: Mapping[str, Callable[[Lab], Sequence[Host]]] = {
-    "nobody": nobody,
+SETUPS: Mapping[str, Callable[[Lab], Sequence[Host]]] = {
+    "nobody": unmonitored,
     "failoverd": by_failoverd,
     "failoverd, `fresh_interval: 10s`": lambda lab: by_failoverd(lab, fresh_interval="10s"),
     "Patroni, with one etcd": patroni.managed_pair,
@@ -46,14 +46,16 @@ WAYS: Mapping[str, Callable[[Lab], Sequence[Host]]] = {
 
 
 def cpu_s(hosts: Sequence[Host]) -> Counter[str]:
-    """By program, with all of its children that were waited for; PID 1 waits for orphans."""
-    found: Counter[str] = Counter()
+    """Return CPU seconds by program, including reaped children. Orphans count towards init."""
+    seconds_by_program: Counter[str] = Counter()
     for host in hosts:
-        running = [(one.outer_pid, one.name) for one in host.processes()]
+        running = [(process.outer_pid, process.name) for process in host.processes()]
         for outer_pid, name in [(host.init_pid, "init"), *running]:
             stat = Path(f"/proc/{outer_pid}/stat").read_text().rpartition(") ")[2].split()
-            found[name] += sum(map(int, stat[11:15])) / TICKS  # with children: see proc(5)
-    return found
+            seconds_by_program[name] += (
+                sum(map(int, stat[11:15])) / TICKS
+            )  # with children: see proc(5)
+    return seconds_by_program
 
 
 def row(watcher: str, seconds: float) -> str:
@@ -61,29 +63,30 @@ def row(watcher: str, seconds: float) -> str:
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
         Lab.start(Path(directory)) as lab,
     ):
-        hosts = WAYS[watcher](lab)
+        hosts = SETUPS[watcher](lab)
         time.sleep(SETTLED_S)
         before, began = cpu_s(hosts), time.monotonic()
         time.sleep(seconds)
-        took = cpu_s(hosts) - before
+        used_s = cpu_s(hosts) - before
         share = 100 / (time.monotonic() - began)
-    each = ", ".join(f"{name} {cpu * share:.1f}" for name, cpu in took.most_common(4))
-    own = took.total() - took["postgres"]
-    return f"| {watcher} | {own * share:.1f} % | {took.total() * share:.1f} % | {each} |"
+    by_program = ", ".join(f"{name} {cpu * share:.1f}" for name, cpu in used_s.most_common(4))
+    without_postgres_s = used_s.total() - used_s["postgres"]
+    totals = f"{without_postgres_s * share:.1f} % | {used_s.total() * share:.1f} %"
+    return f"| {watcher} | {totals} | {by_program} |"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "--seconds", type=float, default=300, help="readiness is checked once in 300"
+        "--seconds", type=float, default=300, help="readiness checks run once every 300 s"
     )
-    given = parser.parse_args()
+    options = parser.parse_args()
     print(
         "| watched by | of one core | with PostgreSQL | by program |\n|---|---|---|---|", flush=True
     )
-    for watcher in WAYS:
+    for watcher in SETUPS:
         if not watcher.startswith("Patroni") or patroni.is_installed():
-            print(row(watcher, given.seconds), flush=True)
+            print(row(watcher, options.seconds), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""What salvage costs by how far the standby is behind: from the crash to the first commit after it.
+"""Measure the WAL salvage time and the write outage for different amounts of standby lag.
 
-The standby's walsender is stopped, so much WAL is written, and the primary dies. Each trial is a
-lab of its own, in which as much is then sent through `ssh a cat | ssh b cat`. Root.
+Each trial stops the standby's walsender, writes WAL and kills the primary, in a fresh lab. For
+comparison, it then sends as many bytes through `ssh a cat | ssh b cat`. Requires root.
 
     python -m bench.salvage [--trials 3] [--megabytes 0,1,16,64,256] [--write docs/performance.md]
 """
@@ -34,7 +34,7 @@ class Trial:
     """Time in the state `salvaging`."""
     outage_s: float
     piped_s: float
-    """As many bytes of the old primary's disk by `ssh a cat | ssh b cat`."""
+    """The time to copy as many bytes from the old primary with `ssh a cat | ssh b cat`."""
 
 
 def trials(megabytes: int, count: int) -> Iterator[Trial]:
@@ -55,12 +55,14 @@ def trials(megabytes: int, count: int) -> Iterator[Trial]:
             account = w.ledger.check(w.pg2, enough=100)
             assert account.lost == (), f"acknowledged and lost: {account.lost}"
             carried = lab.monitor.metric("failoverd_wal_salvaged_bytes_total") or 0.0
-            took = lab.monitor.metric("failoverd_step_duration_seconds_sum", step="salvage")
-            yield Trial(carried, took or 0.0, account.outage_ms / 1000, piped_s(w, int(carried)))
+            salvage_s = lab.monitor.metric("failoverd_step_duration_seconds_sum", step="salvage")
+            yield Trial(
+                carried, salvage_s or 0.0, account.outage_ms / 1000, piped_s(w, int(carried))
+            )
 
 
 def piped_s(w: Watched, size: int) -> float:
-    """From the monitor, durably written at the end, as salvage does it."""
+    """Time a copy through the monitor host, including the final sync, as salvage does it."""
     etc = "/etc/failoverd"
     ssh = f"ssh -o UserKnownHostsFile={etc}/known_hosts -i {etc}/id_ed25519 postgres@"
     read = f"cat {DATA_DIR}/pg_wal/0* | head -c {size}"
@@ -72,11 +74,11 @@ def piped_s(w: Watched, size: int) -> float:
 
 
 def row(megabytes: int, count: int) -> str:
-    found = list(trials(megabytes, count))
-    carried = statistics.median(trial.carried_bytes for trial in found) / 1024 / 1024
-    salvage = _figures([trial.salvage_s for trial in found])
-    outage = _figures([trial.outage_s for trial in found])
-    piped = _figures([trial.piped_s for trial in found])
+    results = list(trials(megabytes, count))
+    carried = statistics.median(trial.carried_bytes for trial in results) / 1024 / 1024
+    salvage = _figures([trial.salvage_s for trial in results])
+    outage = _figures([trial.outage_s for trial in results])
+    piped = _figures([trial.piped_s for trial in results])
     return f"| {megabytes} MB | {count} | {carried:.1f} MB | {salvage} | {piped} | {outage} |"
 
 
@@ -100,15 +102,15 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--megabytes", default="0,1,16,64,256")
     parser.add_argument("--write", type=Path)
-    given = parser.parse_args()
+    options = parser.parse_args()
     print(HEAD, flush=True)
     rows = []
-    for megabytes in given.megabytes.split(","):
-        rows.append(row(int(megabytes), given.trials))
+    for megabytes in options.megabytes.split(","):
+        rows.append(row(int(megabytes), options.trials))
         print(rows[-1], flush=True)
-    if given.write is not None:
-        told = f"Seconds; {stamp()}, seed {SEED}, `make bench-salvage`."
-        write(given.write, "\n".join([told, "", HEAD, *rows]))
+    if options.write is not None:
+        caption = f"Seconds; {stamp()}, seed {SEED}, `make bench-salvage`."
+        write(options.write, "\n".join([caption, "", HEAD, *rows]))
 
 
 if __name__ == "__main__":

@@ -1,10 +1,9 @@
-"""What many clusters cost in one daemon: CPU, memory, descriptors, and polls that come late.
+"""Measure the CPU, memory, descriptors and late polls of one daemon with many clusters.
 
-All the while Prometheus is played: somebody reads the whole of /metrics every 15 s.
-
-A few pairs of real PostgreSQL servers stand for many: each cluster reaches one of them, by TCP and
-SSH, at addresses of its own out of 127.0.0.0/8. The daemon has one core, the servers the others.
-A front (bench/front.py) spares the servers: with `--direct` there is none.
+A few real PostgreSQL pairs stand in for many. Each cluster reaches one of them over TCP and SSH at
+its own addresses in 127.0.0.0/8. The daemon is pinned to one core. As Prometheus would, a thread
+reads all of /metrics every 15 s. A caching proxy (bench/front.py) reduces the load on the servers
+unless `--direct` is given.
 
     python -m bench.scale [--loads 1@1s,200@1s/10s] [--seconds 60] [--write docs/performance.md]
 """
@@ -54,18 +53,18 @@ PAGE_KB = os.sysconf("SC_PAGE_SIZE") // 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Ground:
-    """What the clusters are watched on."""
+class Testbed:
+    """The real servers and the SSH endpoint behind the simulated clusters."""
 
     place: Path
     pairs: tuple[Pair, ...]
     victim: Pair
-    """Of a cluster of its own, on hosts that act."""
+    """The pair that is failed over. It has its own cluster and runs the real host program."""
     ssh_port: int
 
 
 @contextlib.contextmanager
-def ground(count: int, connections: int, *, direct: bool) -> Iterator[Ground]:
+def testbed(count: int, connections: int, *, direct: bool) -> Iterator[Testbed]:
     with contextlib.ExitStack() as stack:
         place = Path(tempfile.mkdtemp(prefix="failoverd-scale-", dir="/tmp"))
         stack.callback(shutil.rmtree, place, ignore_errors=True)
@@ -76,45 +75,45 @@ def ground(count: int, connections: int, *, direct: bool) -> Iterator[Ground]:
             home = place / f"{number}"
             home.mkdir()
             pair = pairs.lay_out(home, of_conda_forge())
-            one, two = (replace(server, become=become) for server in pair.servers)
-            pair = replace(pair, servers=(one, two))
+            first, second = (replace(server, become=become) for server in pair.servers)
+            pair = replace(pair, servers=(first, second))
             stack.callback(pairs.take_down, pair)
             pairs.bring_up(pair)
             for server in pair.servers:
                 host_state_of(server).mkdir()
                 if direct and number < count:
-                    for_many(server, connections)
+                    accept_many_connections(server, connections)
             postgres.sql(pair.primary, f"ALTER ROLE {MONITOR} CONNECTION LIMIT -1;")
             running.append(pair)
         victim = running.pop()
-        (place / "real").write_text("\n".join(str(one.port) for one in victim.servers))
-        yield Ground(place, tuple(running), victim, port)
+        (place / "real").write_text("\n".join(str(server.port) for server in victim.servers))
+        yield Testbed(place, tuple(running), victim, port)
 
 
 @contextlib.contextmanager
-def front(g: Ground, load: Load) -> Iterator[None]:
-    """At the addresses of all clusters, before the servers of each pair."""
-    asked = [
+def front(bed: Testbed, load: Load) -> Iterator[None]:
+    """Run the caching proxy at the addresses of all clusters."""
+    upstreams = [
         {
             "port": server.port,
             "socket": str(server.socket_dir),
             "user": MONITOR,
             "password": pair.password_file.read_text().strip(),
             "addresses": [
-                address(number, which) for number in range(first, load.clusters, len(g.pairs))
+                address(number, which) for number in range(first, load.clusters, len(bed.pairs))
             ],
         }
-        for first, pair in enumerate(g.pairs)
+        for first, pair in enumerate(bed.pairs)
         for which, server in enumerate(pair.servers, 1)
     ]
-    file = g.place / "front.json"
-    file.write_text(json.dumps(asked))
-    with beside("bench.front", file):
+    file = bed.place / "front.json"
+    file.write_text(json.dumps(upstreams))
+    with helper_process("bench.front", file):
         yield
 
 
 def address(number: int, which: int) -> str:
-    """Of a node: that of cluster `number` which is its first, or its second."""
+    """Return the address of node `which` (1 or 2) of cluster `number`."""
     return f"127.{1 + number // 200}.{1 + number % 200}.{which}"
 
 
@@ -122,30 +121,30 @@ def host_state_of(server: postgres.Server) -> Path:
     return server.directory / "host-state"
 
 
-def for_many(server: postgres.Server, connections: int) -> None:
-    """It listens at every address, and lets in whoever comes."""
+def accept_many_connections(server: postgres.Server, connections: int) -> None:
+    """Restart the server listening on all addresses, with a higher connection limit."""
     with (server.data_dir / "postgresql.conf").open("a") as file:
         file.write(f"listen_addresses = '*'\nmax_connections = {connections}\n")
     postgres.stop(server)
     postgres.start(server)
 
 
-def record(g: Ground, file: Path) -> None:
-    """What the host program says of each server, by the verbs of a calm cluster."""
+def record(bed: Testbed, file: Path) -> None:
+    """Record the host program's output for the verbs that a healthy cluster uses."""
     nonce = "0" * 32
-    for name, section in list(configured(file).clusters.items())[: len(g.pairs)]:
+    for name, section in list(configured(file).clusters.items())[: len(bed.pairs)]:
         for node in nodes_of(name, section).values():
             for verb in ("status", "readiness"):
-                asked = {**node.arguments, "address": node.address.host, "verb": verb}
-                text = program({**asked, "nonce": nonce})
-                done = subprocess.run(["sh", "-s"], input=text, capture_output=True, check=True)
-                said = done.stdout.decode().replace(nonce, "@nonce@")
-                (g.place / f"{verb}-{node.address.port}").write_text(said)
+                arguments = {**node.arguments, "address": node.address.host, "verb": verb}
+                text = program({**arguments, "nonce": nonce})
+                result = subprocess.run(["sh", "-s"], input=text, capture_output=True, check=True)
+                output = result.stdout.decode().replace(nonce, "@nonce@")
+                (bed.place / f"{verb}-{node.address.port}").write_text(output)
 
 
 @contextlib.contextmanager
 def hosts(place: Path) -> Iterator[int]:
-    """They answer by SSH, at every address."""
+    """Run the simulated hosts' SSH server and yield its port."""
     for name in ("host_key", "client_key"):
         key = asyncssh.generate_private_key("ssh-ed25519")
         key.write_private_key(place / name)
@@ -154,13 +153,13 @@ def hosts(place: Path) -> Iterator[int]:
     (port,) = postgres.free_ports(1)
     public = (place / "host_key.pub").read_text()
     (place / "known_hosts").write_text(f"[127.*]:{port} {public}")
-    with beside("bench.hosts", place, port):
+    with helper_process("bench.hosts", place, port):
         yield port
 
 
 @contextlib.contextmanager
-def beside(module: str, *arguments: object) -> Iterator[None]:
-    """A process of the ground, once it is ready."""
+def helper_process(module: str, *arguments: object) -> Iterator[None]:
+    """Run a module in a child process and wait until it reports that it is ready."""
     command = [sys.executable, "-m", module, *map(str, arguments)]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE) as process:
         try:
@@ -171,16 +170,16 @@ def beside(module: str, *arguments: object) -> Iterator[None]:
             process.terminate()
 
 
-def configuration(g: Ground, load: Load, port: int) -> Path:
-    """Cluster n is at 127.1+n/200.1+n%200.{1,2}, on one of the pairs; the last is the victim."""
-    place = Path(tempfile.mkdtemp(prefix="run-", dir=g.place))
+def configuration(bed: Testbed, load: Load, port: int) -> Path:
+    """Write a configuration that spreads the clusters over the pairs and ends with the victim."""
+    place = Path(tempfile.mkdtemp(prefix="run-", dir=bed.place))
     clusters = {
-        f"c{number:04}": cluster(g, g.pairs[number % len(g.pairs)], number, load)
+        f"c{number:04}": cluster(bed, bed.pairs[number % len(bed.pairs)], number, load)
         for number in range(load.clusters - (load.clusters > 1))
     }
     if load.clusters > 1:
         clusters["victim"] = {
-            **cluster(g, g.victim, None, load),
+            **cluster(bed, bed.victim, None, load),
             "failover": {"mode": "automatic"},
         }
     daemon = {
@@ -195,7 +194,7 @@ def configuration(g: Ground, load: Load, port: int) -> Path:
     return file
 
 
-def cluster(g: Ground, pair: Pair, number: int | None, load: Load) -> dict[str, Any]:
+def cluster(bed: Testbed, pair: Pair, number: int | None, load: Load) -> dict[str, Any]:
     become = pair.primary.become
     return {
         "nodes": {
@@ -217,9 +216,9 @@ def cluster(g: Ground, pair: Pair, number: int | None, load: Load) -> dict[str, 
         "sql": {"user": MONITOR, "password_file": str(pair.password_file), "sslmode": "disable"},
         "ssh": {
             "user": getpass.getuser(),
-            "port": g.ssh_port,
-            "key_file": str(g.place / "client_key"),
-            "known_hosts": str(g.place / "known_hosts"),
+            "port": bed.ssh_port,
+            "key_file": str(bed.place / "client_key"),
+            "known_hosts": str(bed.place / "known_hosts"),
         },
         "detection": {"interval": load.interval, "fresh_interval": load.fresh_interval},
         "failover": {"mode": "observe"},
@@ -228,7 +227,7 @@ def cluster(g: Ground, pair: Pair, number: int | None, load: Load) -> dict[str, 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """So many clusters, each polled so often."""
+    """A number of clusters and their polling intervals."""
 
     clusters: int
     interval: str
@@ -236,7 +235,7 @@ class Load:
 
     @classmethod
     def parse(cls, text: str) -> Load:
-        """`100@1s/10s`: a hundred, each second, a fresh connection every ten."""
+        """Parse `100@1s/10s`: 100 clusters, polled every second, reconnecting every 10 s."""
         clusters, _, rest = text.partition("@")
         interval, _, fresh = rest.partition("/")
         return cls(int(clusters), interval or "1s", fresh or interval or "1s")
@@ -247,12 +246,12 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """Of the daemon's process, at a moment."""
+    """The daemon's CPU time and poll statistics at one moment."""
 
     at: float
     cpu_s: float
     below: tuple[tuple[float, float], ...]
-    """The histogram of lateness: upper bounds, with how many rounds stayed below."""
+    """The histogram of poll delays, as upper bounds with cumulative counts."""
 
     @property
     def rounds(self) -> float:
@@ -265,15 +264,15 @@ class Reading:
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """Between two readings."""
+    """The daemon's performance between two readings."""
 
     core: float
     """Share of one core."""
     rounds_a_second: float
     late: float
-    """Share of the rounds that began more than 50 ms after their time."""
+    """The share of polls that started more than 50 ms late."""
     most_s: float
-    """Lateness that 99 % of them stayed below, by the histogram's buckets."""
+    """The histogram bucket that contains the 99th percentile of poll delay."""
 
 
 def span(first: Reading, last: Reading) -> Span:
@@ -289,7 +288,7 @@ def span(first: Reading, last: Reading) -> Span:
 
 @dataclass(slots=True)
 class Daemon:
-    """`failoverd run`, on a core of its own where there are several."""
+    """A `failoverd run` process, pinned to one core."""
 
     process: subprocess.Popen[bytes]
     port: int
@@ -306,7 +305,7 @@ class Daemon:
         return False
 
     def cpu_s(self) -> float:
-        """Without what it has started."""
+        """Return the daemon's CPU time, excluding its children."""
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(") ")[2].split()
         return sum(map(int, fields[11:13])) / TICKS
 
@@ -317,16 +316,16 @@ class Daemon:
         return len(list(Path(f"/proc/{self.process.pid}/fd").iterdir()))
 
     def read(self, *, begins: bool) -> Reading:
-        """Of this one metric: whoever measures adds little to what is measured."""
+        """Take a reading. Only one metric is fetched, to keep the overhead low."""
         cpu_s, at = self.cpu_s(), time.monotonic()
-        found = [
-            (float(one.labels["le"]), one.value)
-            for one in samples(self.get(f"/metrics?name[]={LATE}"))
-            if one.name == LATE
+        buckets = [
+            (float(sample.labels["le"]), sample.value)
+            for sample in samples(self.get(f"/metrics?name[]={LATE}"))
+            if sample.name == LATE
         ]
         if begins:
             cpu_s, at = self.cpu_s(), time.monotonic()
-        return Reading(at, cpu_s, tuple(found))
+        return Reading(at, cpu_s, tuple(buckets))
 
     def over(self, seconds: float, meanwhile: Callable[[], None] = lambda: None) -> Span:
         first = self.read(begins=True)
@@ -336,22 +335,22 @@ class Daemon:
 
     @contextlib.contextmanager
     def scraped(self) -> Iterator[list[float]]:
-        """As Prometheus does it; how long each reading took."""
-        over, took = threading.Event(), list[float]()
+        """Scrape /metrics periodically, and yield the list of scrape durations."""
+        finished, durations_s = threading.Event(), list[float]()
 
         def scrape() -> None:
-            while not over.is_set():
+            while not finished.is_set():
                 began = time.monotonic()
                 self.get("/metrics")
-                took.append(time.monotonic() - began)
-                over.wait(SCRAPED_EVERY_S)
+                durations_s.append(time.monotonic() - began)
+                finished.wait(SCRAPED_EVERY_S)
 
         thread = threading.Thread(target=scrape)
         thread.start()
         try:
-            yield took
+            yield durations_s
         finally:
-            over.set()
+            finished.set()
             thread.join()
 
 
@@ -376,19 +375,19 @@ def daemon(file: Path, port: int) -> Iterator[Daemon]:
 
 LATE = "failoverd_round_late_seconds_bucket"
 WITHOUT_RICH = "import sys; sys.modules['rich'] = None; from failoverd.__main__ import main; main()"
-"""structlog imports it where it is there, which is in this checkout, and in no installation."""
+"""Blocks `rich`, which structlog would import here but which installations do not have."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
     load: Load
     begun_s: float | None
-    """From the start of the process until every cluster is watched; none: not all were."""
+    """The time from process start until all clusters are monitored, or None on timeout."""
     calm: Span
     beside: Span | None
-    """While one of them hangs and is failed over."""
+    """The performance while one cluster hangs and is failed over."""
     scrape_s: float
-    """The longest reading of all metrics."""
+    """The longest scrape of all metrics."""
     rss_mb: float
     descriptors: int
 
@@ -404,26 +403,28 @@ class Cost:
         )
 
 
-def measured(g: Ground, load: Load, given: argparse.Namespace) -> Cost:
+def measure(bed: Testbed, load: Load, options: argparse.Namespace) -> Cost:
     (port,) = postgres.free_ports(1)
-    file = configuration(g, load, port)
-    beside = None
+    file = configuration(bed, load, port)
+    during_failover = None
     with contextlib.ExitStack() as stack:
-        if not given.direct:
-            stack.enter_context(front(g, load))
-        record(g, file)
+        if not options.direct:
+            stack.enter_context(front(bed, load))
+        record(bed, file)
         began = time.monotonic()
         d = stack.enter_context(daemon(file, port))
-        begun_s = watched_after(d, began, given.patience)
-        time.sleep(given.settle)
+        begun_s = watched_after(d, began, options.patience)
+        time.sleep(options.settle)
         with d.scraped() as scrapes:
-            calm = d.over(given.seconds)
+            calm = d.over(options.seconds)
         rss_mb, descriptors = d.rss_mb(), d.descriptors()
         if load.clusters > 1:
-            beside = d.over(15, lambda: fails(g.victim))
+            during_failover = d.over(15, lambda: inject_hang(bed.victim))
             victim = json.loads(d.get("/api/v1/clusters/victim"))
-            print(f"the one that hung: {victim['sentence']}", flush=True)
-    return Cost(load, begun_s, calm, beside, max(scrapes, default=0.0), rss_mb, descriptors)
+            print(f"the hung cluster: {victim['sentence']}", flush=True)
+    return Cost(
+        load, begun_s, calm, during_failover, max(scrapes, default=0.0), rss_mb, descriptors
+    )
 
 
 def watched_after(d: Daemon, began: float, patience_s: float) -> float | None:
@@ -435,13 +436,13 @@ def watched_after(d: Daemon, began: float, patience_s: float) -> float | None:
     return None
 
 
-def fails(pair: Pair) -> None:
-    """It hangs, and is failed over a few seconds later."""
+def inject_hang(pair: Pair) -> None:
+    """Suspend the primary, which causes a failover a few seconds later."""
     postgres.signal_all(pair.primary, signal.SIGSTOP)
 
 
-def mend(pair: Pair) -> None:
-    """For the next run: the servers as they were, in effect."""
+def reset_pair(pair: Pair) -> None:
+    """Restore the pair's original roles for the next run."""
     for server in pair.servers:
         postgres.kill(server)
         for name in ("standby.signal", "failoverd.guard"):
@@ -466,31 +467,31 @@ BEGIN, END = "<!-- scale: begin -->", "<!-- scale: end -->"
 
 
 def imports() -> list[str]:
-    """What the daemon imports, by package: milliseconds of its own modules."""
+    """Return the daemon's import time in milliseconds, by package."""
     code = "import sys; sys.modules['rich'] = None; import failoverd.daemon.service"
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-X", "importtime", "-c", code], capture_output=True, text=True, check=True
     )
-    taken: Counter[str] = Counter()
-    for line in done.stderr.splitlines():
+    microseconds: Counter[str] = Counter()
+    for line in result.stderr.splitlines():
         own, _, rest = line.removeprefix("import time:").partition("|")
         if own.strip().isdecimal():
             name = rest.rpartition("|")[2].strip()
-            taken[name.partition(".")[0]] += int(own)
-    whole = sum(taken.values()) / 1000
-    most = ", ".join(f"{name} {us / 1000:.0f}" for name, us in taken.most_common(10))
-    return [f"Imports: {whole:.0f} ms in all; by package: {most}."]
+            microseconds[name.partition(".")[0]] += int(own)
+    total_ms = sum(microseconds.values()) / 1000
+    slowest = ", ".join(f"{name} {us / 1000:.0f}" for name, us in microseconds.most_common(10))
+    return [f"Imports: {total_ms:.0f} ms in all; by package: {slowest}."]
 
 
-def stamp(given: argparse.Namespace) -> str:
+def stamp(options: argparse.Namespace) -> str:
     commit = subprocess.run(
         ["git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"],
         capture_output=True, text=True, check=True,
     ).stdout.strip()  # fmt: skip
     today, load = datetime.now(UTC).date().isoformat(), os.getloadavg()[0]
     return (
-        f"{today}, {commit}, {os.cpu_count()} cores, one of them the daemon's; {given.pairs} pairs;"
-        f" load in the end {load:.0f}. {given.note}".rstrip()
+        f"{today}, {commit}, {os.cpu_count()} cores, one of them the daemon's;"
+        f" {options.pairs} pairs; final load {load:.0f}. {options.note}".rstrip()
     )
 
 
@@ -507,24 +508,26 @@ def main() -> None:
     parser.add_argument("--settle", type=float, default=15)
     parser.add_argument("--patience", type=float, default=300)
     parser.add_argument("--pairs", type=int, default=2)
-    parser.add_argument("--direct", action="store_true", help="no front before the servers")
+    parser.add_argument("--direct", action="store_true", help="do not use the caching proxy")
     parser.add_argument("--note", default="")
     parser.add_argument("--write", type=Path)
-    given = parser.parse_args()
+    options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
-    loads = [Load.parse(one) for one in given.loads.split(",")]
-    most = max(load.clusters for load in loads)
-    compileall.compile_dir(ROOT / "failoverd", quiet=1)  # as an installation is
+    loads = [Load.parse(text) for text in options.loads.split(",")]
+    max_clusters = max(load.clusters for load in loads)
+    compileall.compile_dir(ROOT / "failoverd", quiet=1)  # an installation is precompiled
     rows = [HEAD]
     print(HEAD, flush=True)
-    with ground(given.pairs, most // given.pairs * 2 + 100, direct=given.direct) as g:
+    with testbed(
+        options.pairs, max_clusters // options.pairs * 2 + 100, direct=options.direct
+    ) as bed:
         for before, load in zip([None, *loads], loads, strict=False):
             if before is not None and before.clusters > 1:
-                mend(g.victim)
-            rows.append(measured(g, load, given).row())
+                reset_pair(bed.victim)
+            rows.append(measure(bed, load, options).row())
             print(rows[-1], flush=True)
-            if given.write is not None:
-                write(given.write, [stamp(given), "", *rows])
+            if options.write is not None:
+                write(options.write, [stamp(options), "", *rows])
     print(*imports(), flush=True)
 
 

@@ -1,8 +1,7 @@
-"""A year in a night: one daemon watches a real pair, with polls as often as it can take.
+"""A soak test in which one daemon polls a real pair at a very high rate for hours.
 
-Faults, switchovers, reloads, restarts and changes of the release come at random. What it takes at
-the end is held against what it took at the beginning: memory, open files, threads, the journal, the
-event loop's lag, and the time of a failover.
+Faults, switchovers, reloads, restarts and upgrades happen at random. The run fails if memory, open
+files, threads, journal size, event loop lag or failover time have grown by the end.
 
     python -m bench.soak [--minutes 480] [--seed 7]
 """
@@ -38,12 +37,12 @@ QUICK = {
     "failover": {"cooldown": "0s", "max_per_day": 100000},
     "rejoin_delay": "0s",
 }  # fmt: skip
-WELL_S = 300
+RECOVERY_TIMEOUT_S = 300
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
-    """By a daemon that has nothing to do but to watch."""
+class Usage:
+    """The resource usage of a daemon that is only monitoring."""
 
     memory_mb: float
     files: int
@@ -52,8 +51,8 @@ class Taken:
     failover_s: float
     journal_mb: float
 
-    def worse_than(self, first: Taken) -> list[str]:
-        """What has grown. A busy machine takes its time; nothing else has a reason to grow."""
+    def worse_than(self, first: Usage) -> list[str]:
+        """Describe each figure that has grown past its limit. Timings allow for a busy machine."""
         bounds = {
             "memory_mb": first.memory_mb * 1.15 + 10,
             "files": first.files + 8,
@@ -64,8 +63,8 @@ class Taken:
         }
         return [
             f"{name}: {getattr(first, name):.3g} at the beginning, {getattr(self, name):.3g} now"
-            for name, most in bounds.items()
-            if getattr(self, name) > most
+            for name, limit in bounds.items()
+            if getattr(self, name) > limit
         ]
 
 
@@ -79,7 +78,7 @@ class Soak:
     daemon: watched.Daemon = field(init=False)
     failovers: list[float] = field(default_factory=list)
 
-    # What it is put through.
+    # Actions.
 
     def start(self, package: Path | None = None) -> None:
         before = os.environ.get("PYTHONPATH")
@@ -105,11 +104,11 @@ class Soak:
         self.start()
 
     def change_release(self) -> None:
-        """Back to the release before, a failover by that one, and on to this one again."""
+        """Downgrade to the previous release, fail over with it, then upgrade again."""
         try:
             package = release_before()
         except NoHistoryError as missing:
-            print(f"left out: {missing}", flush=True)
+            print(f"skipped: {missing}", flush=True)
             return
         self.daemon.stop(timeout_s=60)
         # That release cannot read this journal, and any older copy has missed failovers.
@@ -120,16 +119,19 @@ class Soak:
         self.restart()
 
     def reload(self) -> None:
-        whole = yaml.safe_load(self.config.read_text())
-        nodes = whole["clusters"][CLUSTER]["nodes"]
+        document = yaml.safe_load(self.config.read_text())
+        nodes = document["clusters"][CLUSTER]["nodes"]
         nodes["pg1"]["priority"] = self.chance.randrange(1, 9)
-        self.config.write_text(yaml.safe_dump(whole))
+        self.config.write_text(yaml.safe_dump(document))
         assert self.failoverd("reload") == 0, self.evidence()
 
     def switch_over(self) -> None:
-        """It may be given up on a busy machine; all is well again afterwards, or else it fails."""
+        """Request a switchover.
+
+        It may be aborted on a busy machine, but the cluster must recover.
+        """
         if self.failoverd("switchover", "--yes"):
-            print("the switchover was given up", flush=True)
+            print("the switchover was aborted", flush=True)
 
     def crash(self) -> None:
         self.fail(lambda postmaster, _: os.kill(postmaster, signal.SIGKILL))
@@ -137,26 +139,26 @@ class Soak:
     def hang(self) -> None:
         self.fail(lambda _, server: postgres.signal_all(server, signal.SIGSTOP))
 
-    def fail(self, harm: Callable[[int, postgres.Server], None]) -> None:
+    def fail(self, inject: Callable[[int, postgres.Server], None]) -> None:
         name = self.daemon.status()["primary"]
-        (server,) = (one for one in self.pair.servers if one.name == name)
+        (server,) = (server for server in self.pair.servers if server.name == name)
         postmaster = postgres.postmaster_pid(server)
         assert postmaster is not None
         began = time.monotonic()
-        harm(postmaster, server)
+        inject(postmaster, server)
         wait_until(
             lambda: self.daemon.status().get("primary") not in (None, name),
             60, "another one is the primary", evidence=self.evidence,
         )  # fmt: skip
         self.failovers.append(time.monotonic() - began)
 
-    def failoverd(self, *words: str) -> int:
+    def failoverd(self, *arguments: str) -> int:
         return subprocess.run(
-            [sys.executable, "-m", "failoverd", "-c", str(self.config), *words],
+            [sys.executable, "-m", "failoverd", "-c", str(self.config), *arguments],
             capture_output=True, stdin=subprocess.DEVNULL, timeout=180, check=False,
         ).returncode  # fmt: skip
 
-    # How it is.
+    # Observations.
 
     def is_well(self) -> bool:
         status = self.daemon.status()
@@ -166,50 +168,53 @@ class Soak:
             and status["incident"] is None
             and status["outlook"]["obstacles"] == []
             and len(nodes) == len(self.pair.servers)
-            and all(one["job"] == "ok" for one in nodes.values())
+            and all(node["job"] == "ok" for node in nodes.values())
         )
 
     def wait_until_well(self) -> None:
-        wait_until(self.is_well, WELL_S, "all is well again", evidence=self.evidence)
+        wait_until(self.is_well, RECOVERY_TIMEOUT_S, "all is well again", evidence=self.evidence)
 
     def evidence(self) -> str:
         return f"{self.daemon.status()}\n{self.daemon.log.read_text()[-6000:]}"
 
-    def taken(self) -> Taken:
-        """After a crash, as calm as it gets, by the middle of some looks."""
+    def measure_usage(self) -> Usage:
+        """Time two crash failovers, then measure the daemon's usage while the cluster is idle."""
         self.failovers.clear()
         for _ in range(2):
             self.crash()
             self.wait_until_well()
-        looks = []
+        lags_s = []
         for _ in range(5):
             time.sleep(1)
-            looks.append(
+            lags_s.append(
                 next(
-                    one.samples[0].value
-                    for one in text_string_to_metric_families(self.daemon.get("/metrics") or "")
-                    if one.name == "failoverd_event_loop_lag_seconds"
+                    family.samples[0].value
+                    for family in text_string_to_metric_families(self.daemon.get("/metrics") or "")
+                    if family.name == "failoverd_event_loop_lag_seconds"
                 )
             )
         process = Path(f"/proc/{self.daemon.process.pid}")
-        of_process = dict(
+        process_status = dict(
             line.split(":", 1) for line in (process / "status").read_text().splitlines()
         )
         journal = sum(
             file.stat().st_size for file in (self.place / "state").glob("journal.sqlite3*")
         )
-        return Taken(
-            memory_mb=int(of_process["VmRSS"].split()[0]) / 1024,
+        return Usage(
+            memory_mb=int(process_status["VmRSS"].split()[0]) / 1024,
             files=len(list((process / "fd").iterdir())),
-            threads=int(of_process["Threads"]),
-            lag_s=statistics.median(looks),
+            threads=int(process_status["Threads"]),
+            lag_s=statistics.median(lags_s),
             failover_s=min(self.failovers),
             journal_mb=journal / (1 << 20),
         )
 
 
 def soak(minutes: float, seed: int, interval: str) -> list[str]:
-    """What has grown. Restarts come in the first third: what follows is one process."""
+    """Run the soak test and return the figures that have grown.
+
+    Restarts happen only in the first third, so that the rest measures a single process.
+    """
     chance = random.Random(seed)
     with demo_pair() as (place, pair, config, port):
         for statement in (
@@ -224,12 +229,14 @@ def soak(minutes: float, seed: int, interval: str) -> list[str]:
             began = time.monotonic()
             end = began + minutes * 60
             usual = [run.crash, run.hang, run.switch_over, run.reload]
-            go_on(run, began + minutes * 20, [*usual, run.restart, run.kill, run.change_release])
-            first = run.taken()
+            run_actions(
+                run, began + minutes * 20, [*usual, run.restart, run.kill, run.change_release]
+            )
+            first = run.measure_usage()
             print(f"at the beginning: {first}", flush=True)
             while True:
-                go_on(run, min(end, time.monotonic() + 600), usual)
-                last = run.taken()
+                run_actions(run, min(end, time.monotonic() + 600), usual)
+                last = run.measure_usage()
                 print(f"after {(time.monotonic() - began) / 60:.0f} minutes: {last}", flush=True)
                 if time.monotonic() >= end:
                     return last.worse_than(first)
@@ -237,13 +244,13 @@ def soak(minutes: float, seed: int, interval: str) -> list[str]:
             run.daemon.stop()
 
 
-def go_on(run: Soak, until: float, acts: list[Callable[[], None]]) -> None:
-    """Each of them once, and then at random."""
-    due = list(acts)
+def run_actions(run: Soak, until: float, actions: list[Callable[[], None]]) -> None:
+    """Run each action once, then random ones until the deadline."""
+    due = list(actions)
     while due or time.monotonic() < until:
-        act = due.pop() if due else run.chance.choice(acts)
-        print(f"{time.strftime('%H:%M:%S')} {act.__name__}", flush=True)
-        act()
+        action = due.pop() if due else run.chance.choice(actions)
+        print(f"{time.strftime('%H:%M:%S')} {action.__name__}", flush=True)
+        action()
         run.wait_until_well()
 
 
@@ -251,22 +258,22 @@ def _make_quick(config: Path, pair: pairs.Pair, interval: str) -> None:
     secret = config.with_name("replication-password")
     secret.touch(mode=0o600)
     secret.write_text(pair.passwords[pairs.REPLICATOR] + "\n")
-    whole = yaml.safe_load(config.read_text())
+    document = yaml.safe_load(config.read_text())
     replication = {"user": pairs.REPLICATOR, "password_file": str(secret)}
-    whole["clusters"][CLUSTER] |= {**QUICK, "replication": replication}
-    whole["clusters"][CLUSTER]["detection"] |= {"interval": interval, "fresh_interval": interval}
-    whole["daemon"]["journal_size"] = f"{JOURNAL_MB}MB"
-    config.write_text(yaml.safe_dump(whole))
+    document["clusters"][CLUSTER] |= {**QUICK, "replication": replication}
+    document["clusters"][CLUSTER]["detection"] |= {"interval": interval, "fresh_interval": interval}
+    document["daemon"]["journal_size"] = f"{JOURNAL_MB}MB"
+    config.write_text(yaml.safe_dump(document))
 
 
 def main() -> int:
     arguments = argparse.ArgumentParser(description=__doc__)
     arguments.add_argument("--minutes", type=float, default=480)
-    arguments.add_argument("--interval", default="100ms", help="between looks [%(default)s]")
+    arguments.add_argument("--interval", default="100ms", help="polling interval [%(default)s]")
     arguments.add_argument("--seed", type=int, default=random.randrange(10000))
-    given = arguments.parse_args()
-    print(f"seed {given.seed}", flush=True)
-    grown = soak(given.minutes, given.seed, given.interval)
+    options = arguments.parse_args()
+    print(f"seed {options.seed}", flush=True)
+    grown = soak(options.minutes, options.seed, options.interval)
     print("\n".join(grown) or "nothing has grown")
     return 1 if grown else 0
 

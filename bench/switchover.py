@@ -1,4 +1,4 @@
-"""How long applications cannot write during a switchover, of an idle and of a loaded cluster. Root.
+"""Measure the write outage of a switchover on an idle and on a loaded cluster. Requires root.
 
 python -m bench.switchover [--trials 3] [--write docs/performance.md]
 """
@@ -24,7 +24,7 @@ BEGIN, END = "<!-- switchover: begin -->", "<!-- switchover: end -->"
 
 
 def trial(load: str) -> float:
-    """Seconds between two acknowledged commits, the longest; nothing may be lost."""
+    """Return the longest gap between acknowledged commits, and check that none was lost."""
     _, writers, rate = LOADS[load]
     with (
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
@@ -52,18 +52,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--write", type=Path)
-    given = parser.parse_args()
+    options = parser.parse_args()
     rows = []
     for load in LOADS:
-        rows.append(row(load, given.trials))
+        rows.append(row(load, options.trials))
         print(rows[-1], flush=True)
-    if given.write is not None:
-        text = given.write.read_text()
+    if options.write is not None:
+        text = options.write.read_text()
         before, _, rest = text.partition(BEGIN)
         _, _, after = rest.partition(END)
-        told = f"Seconds; {stamp()}, `make bench-switchover`."
-        table = "\n".join([told, "", HEAD, *rows])
-        given.write.write_text(f"{before}{BEGIN}\n{table}\n{END}{after}")
+        caption = f"Seconds; {stamp()}, `make bench-switchover`."
+        table = "\n".join([caption, "", HEAD, *rows])
+        options.write.write_text(f"{before}{BEGIN}\n{table}\n{END}{after}")
 
 
 if __name__ == "__main__":
