@@ -1,23 +1,23 @@
 # Needs git, make and Python 3.11+ with venv; everything else is fetched into .venv.
 PYTHON ?= python3
 BIN := .venv/bin
-# It installs in seconds what takes pip a minute. Where only pip's settings lead to the packages, pip does.
+# uv is much faster than pip. pip is the fallback if only its configuration can reach the index.
 UV := VIRTUAL_ENV=.venv $(BIN)/uv
-# Some machines forbid Python to keep what it compiled: each process would compile it anew.
+# Allow bytecode caching even if the environment disables it, or every process would recompile.
 export PYTHONDONTWRITEBYTECODE =
-# Many tests take the time of real servers, and a busy machine stops for seconds: a few may try once
-# more, and what failed is printed. A lost commit or a second primary is final.
+# Many tests depend on the timing of real servers, and a busy machine can stall for seconds. A few
+# failures are therefore printed and retried once. A lost commit or a second primary is never retried.
 AGAIN := --reruns 1 --max-suite-reruns 5 --rerun-show-tracebacks \
   --rerun-except 'lost commits|two primaries'
-# Most tests wait for servers: two at a time, each file by one process.
+# Tests mostly wait for servers, so two run in parallel. Each file stays in one process.
 AT_ONCE ?= --numprocesses 2 --dist loadfile
-# Hosts of the lab wait even more: for threshold, time-outs and each other.
+# Lab tests wait even more, for detection thresholds, timeouts and other hosts.
 AT_ONCE_IN_LAB ?= --numprocesses 3 --dist loadfile
 
 .DEFAULT_GOAL := help
 .PHONY: help demo test unit lint types docs explore sim sim-long mutations lab bench bench-salvage bench-switchover bench-once lab-long versions detection redirect package system-packages lock ci clean
 
-help: ## what there is
+help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 18
 
 .venv/ready: requirements.lock pyproject.toml
@@ -32,17 +32,17 @@ help: ## what there is
 	$(UV) pip install --quiet --no-deps --no-build-isolation -e .
 	@touch $@
 
-demo: .venv/ready ## a primary, a standby, a crash, a failover: watch it on this machine (FAULT=crash|hang|stop)
+demo: .venv/ready ## run a primary and a standby on this machine and watch a failover (FAULT=crash|hang|stop)
 	$(BIN)/failoverd demo $(if $(FAULT),--fault $(FAULT))
 
-# What each commit is tried on; `make ci` tries the long ones, too.
+# The tests that need no root. `make test` omits the long ones, and `make ci` includes them.
 WITHOUT_ROOT := not lab and not systemd and not campaign
 
-test: .venv/ready ## what to know after a change, on real PostgreSQL servers, without root
+test: .venv/ready ## run the quick tests, including those on real PostgreSQL servers (no root)
 	$(BIN)/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' tests
 
 .PHONY: test-newest
-test-newest: .venv/ready ## the same with the newest releases of all dependencies
+test-newest: .venv/ready ## run `make test` with the newest releases of all dependencies
 	mkdir -p .cache
 	$(BIN)/uv pip compile --quiet --upgrade --python-version 3.11 --all-extras --group dev \
 	  -o .cache/newest.txt pyproject.toml requirements-build.txt
@@ -51,39 +51,39 @@ test-newest: .venv/ready ## the same with the newest releases of all dependencie
 	VIRTUAL_ENV=.cache/newest $(BIN)/uv pip install --quiet --no-deps --no-build-isolation -e .
 	.cache/newest/bin/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' tests
 
-unit: .venv/ready ## the decisions alone, in seconds
+unit: .venv/ready ## run the tests that need no servers
 	$(BIN)/pytest -m '$(WITHOUT_ROOT) and not long' tests/unit tests/compatibility tests/explore
 
-explore: .venv/ready ## every event in every state of a small world, and of two daemons over one
+explore: .venv/ready ## check every event in every state of a small cluster model, with one and with two daemons
 	$(BIN)/pytest tests/explore -s
 	$(BIN)/python -m tests.explore.pair --faults $(or $(EXPLORE_FAULTS),1) --standbys $(or $(STANDBYS),1) \
 	  --passes $(or $(PASSES),0) $(ORDERS)
 
-sim: .venv/ready ## every scenario, thousands of seeds and a small world whole, in two minutes of virtual failovers
+sim: .venv/ready ## run all simulator scenarios, thousands of random seeds and the model check (two minutes)
 	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),5000) --seconds $(or $(SECONDS_AT_MOST),100)
 
-sim-long: .venv/ready ## SEEDS from FIRST on, at most SECONDS_AT_MOST; a breach is told with the fewest faults
+sim-long: .venv/ready ## simulate SEEDS seeds from FIRST for up to SECONDS_AT_MOST; minimizes any violation found
 	$(BIN)/python -m tests.sim.campaign --first $(or $(FIRST),1) --seeds $(or $(SEEDS),100000) \
 	  --workers $(or $(WORKERS),2) --seconds $(or $(SECONDS_AT_MOST),86400)
 
-mutations: .venv/ready ## one deliberate defect of the decisions at a time: who finds it (fails where one is neither found nor explained)
+mutations: .venv/ready ## inject one defect at a time into the core; fails if one is neither detected nor explained
 	$(BIN)/python -m tests.sim.mutations.mutate --simulator --explore --unit --every 3 --seeds $(or $(SEEDS),60) --limit 12
 
 .PHONY: every-step
-every-step: .venv/ready ## kill the daemon wherever it calls out, and see that all is well (root; EVERY_STEP_SECONDS=900)
+every-step: .venv/ready ## kill the daemon at each external call and check that it recovers (root; EVERY_STEP_SECONDS=900)
 	$(BIN)/pytest -s -m campaign tests/lab/daemon/test_killed_at_every_step.py
 
 .PHONY: installations
-installations: .venv/ready ## installations unlike the lab's, each pair of oddities once; or SEEDS from FIRST on, SECONDS at most (root)
+installations: .venv/ready ## test every pair of installation variants, or SEEDS random ones from FIRST for up to SECONDS (root)
 	$(BIN)/python -m tests.lab.harness.installations --seeds $(or $(SEEDS),0) --first $(or $(FIRST),0) \
 	  --seconds $(or $(SECONDS),7200) $(ONLY)
 
 .PHONY: next-installations
-next-installations: .venv/ready ## as many of them as three minutes hold, others for each commit (root)
+next-installations: .venv/ready ## test random installation variants for three minutes, seeded by the commit (root)
 	$(BIN)/python -m tests.lab.harness.installations --seeds 100 --first $$(git log -1 --format=%ct) \
 	  --seconds 170 --at-hand
 
-lint: .venv/ready ## format, lint, import rules, shell
+lint: .venv/ready ## check formatting, lint rules, import rules and shell scripts
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/lint-imports
@@ -91,20 +91,20 @@ lint: .venv/ready ## format, lint, import rules, shell
 	    shellcheck -s sh -e SC2154 failoverd/setup/*.sh failoverd/setup/steps/*.sh; \
 	  elif [ -n "$$CI" ]; then echo "shellcheck is missing" >&2; exit 1; fi
 
-types: .venv/ready ## mypy strict, and pyright strict on the core
+types: .venv/ready ## run mypy in strict mode, and pyright in strict mode on the core
 	$(BIN)/mypy
 	$(BIN)/pyright
 
-docs: .venv/ready ## write the generated pages of docs/
+docs: .venv/ready ## regenerate the generated pages in docs/
 	$(BIN)/python -m tests.docs.generate
 
-system-packages: ## what the lab needs from the distribution (Debian; root)
+system-packages: ## install the system packages that the lab needs (Debian; root)
 	./tests/lab/install-packages
 
-lab: .venv/ready ## real hosts, real sshd, real faults (root)
+lab: .venv/ready ## run the tests on lab hosts with real sshd and injected faults (root)
 	$(BIN)/pytest $(AT_ONCE_IN_LAB) -m '(lab or systemd) and not campaign' tests
 
-bench: .venv/ready ## write outage by fault, against a floor and Patroni, into docs/performance.md (root)
+bench: .venv/ready ## measure the write outage per fault against the floor and Patroni; updates docs/performance.md (root)
 	$(BIN)/python -m bench.failover --trials $(or $(TRIALS),5) --write docs/performance.md
 	$(MAKE) bench-unattended
 
@@ -120,77 +120,77 @@ long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cl
 	  $(if $(MINUTES),--minutes $(MINUTES)) --directory $(or $(DIRECTORY),.cache/long-run)
 
 .PHONY: bench-idle
-bench-idle: .venv/ready ## what calm costs on all hosts, beside what Patroni takes (root)
+bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster, compared with Patroni (root)
 	$(BIN)/python -m bench.idle
 
 .PHONY: bench-health
 bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's (root; CHECKS=300)
 	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),300)
 
-bench-salvage: .venv/ready ## what salvage costs by megabytes of lag, into docs/performance.md (root)
+bench-salvage: .venv/ready ## measure WAL salvage time by standby lag; updates docs/performance.md (root)
 	$(BIN)/python -m bench.salvage --trials $(or $(TRIALS),3) --write docs/performance.md
 
-bench-switchover: .venv/ready ## how long nobody writes in a switchover, into docs/performance.md (root)
+bench-switchover: .venv/ready ## measure the write outage of a switchover; updates docs/performance.md (root)
 	$(BIN)/python -m bench.switchover --trials $(or $(TRIALS),3) --write docs/performance.md
 
 .PHONY: bench-scale bench-scale-once
-bench-scale: .venv/ready ## what many clusters cost in one daemon, into docs/performance.md (LOADS=100@1s/10s,200@1s/10s)
+bench-scale: .venv/ready ## measure the cost of many clusters in one daemon; updates docs/performance.md (LOADS=100@1s/10s,200@1s/10s)
 	$(BIN)/python -m bench.scale $(if $(LOADS),--loads $(LOADS)) $(if $(NOTE),--note "$(NOTE)") --write docs/performance.md
 
-bench-scale-once: .venv/ready # that it works: one cluster and ten, nothing written
+bench-scale-once: .venv/ready # smoke test of bench-scale with one and ten clusters; writes nothing
 	$(BIN)/python -m bench.scale --loads 1@1s,10@1s --seconds 10 --settle 5 --pairs 1
 
-bench-once: .venv/ready # that the benchmark itself works: one trial, nothing written (root)
+bench-once: .venv/ready # smoke test of the failover benchmark with one trial; writes nothing (root)
 	$(BIN)/python -m bench.failover --trials 1 --faults crash --without-patroni
 
-lab-long: .venv/ready ## what `make lab` leaves out for its length (root)
+lab-long: .venv/ready ## run the slow tests that `make lab` omits (root)
 	./tests/lab/install-browser
 	$(BIN)/pytest -m campaign tests --ignore=tests/lab/detection
 	$(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
 
-versions: .venv/ready ## a failover from end to end on each major of PostgreSQL, each fetched once, by each Python, by a later etcd (root)
+versions: .venv/ready ## test each PostgreSQL major version (downloaded once), each Python version and a newer etcd (root)
 	$(BIN)/pytest -m lab tests/lab/environments/test_majors.py
 	tests/lab/other-pythons $(PYTHONS)
 	tests/lab/other-etcd
 
-detection: .venv/ready ## try every condition on real servers, and write tests/lab/detection/tried.md (root)
+detection: .venv/ready ## test every failure condition on real servers and write tests/lab/detection/tried.md (root)
 	$(BIN)/pytest -m lab tests/lab/detection
 	$(BIN)/python -m tests.lab.detection.page
 
-redirect: .venv/ready ## each way of the applications, in every trouble that it is in for (root)
+redirect: .venv/ready ## test each redirect target under all its failure scenarios (root)
 	$(BIN)/pytest -m lab tests/lab/redirect/test_haproxy.py tests/lab/redirect/test_pgbouncer.py \
 	  tests/lab/redirect/test_virtual_ip.py tests/lab/redirect/test_dns.py \
 	  tests/lab/redirect/test_two_targets.py
 
-package: .venv/ready ## wheel, source archive, Debian package and RPM, into dist/
+package: .venv/ready ## build the wheel, source archive, Debian package and RPM into dist/
 	packaging/build
 
 .PHONY: soak soak-once
-soak: .venv/ready ## a year in a night: faults, reloads and upgrades at random, and what has grown (MINUTES=480)
+soak: .venv/ready ## run random faults, reloads and upgrades for hours, and check for resource growth (MINUTES=480)
 	$(BIN)/python -m bench.soak --minutes $(or $(MINUTES),480) $(if $(SEED),--seed $(SEED))
 
-soak-once: .venv/ready # each fault, a restart, a reload and an upgrade once, in some three minutes
+soak-once: .venv/ready # run each soak action once (about three minutes)
 	$(BIN)/python -m bench.soak --minutes 0
 
 .PHONY: package-test audit
-package-test: .venv/ready ## install them on a clean Debian 12, under a real systemd, and fail over (root)
+package-test: .venv/ready ## install the packages on a clean Debian 12 with systemd, and fail over (root)
 	$(BIN)/pytest -m 'lab and campaign' tests/lab/install/test_package.py
 
-audit: .venv/ready ## what the daemon imports, against withdrawn releases and published advisories (needs their server)
+audit: .venv/ready ## check the daemon's dependencies for yanked releases and known vulnerabilities (needs network)
 	@! $(BIN)/pip install --dry-run --ignore-installed --no-deps --require-hashes \
 	  -r requirements-daemon.lock 2>&1 | grep -i yanked
 	@$(PYTHON) -m venv .cache/audit
 	.cache/audit/bin/pip install --quiet --disable-pip-version-check pip-audit
 	.cache/audit/bin/pip-audit --strict --require-hashes --disable-pip -r requirements-daemon.lock
 
-lock: .venv/ready ## pin what is tested, at its newest release
+lock: .venv/ready ## update the lock files to the newest releases
 	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header \
 	  --all-extras --group dev -o requirements.lock pyproject.toml requirements-build.txt
 	$(BIN)/python packaging/lock_postgresql.py
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header \
 	  --no-annotate --constraint requirements.lock --extra dns -o requirements-daemon.lock pyproject.toml
 
-ci: .venv/ready system-packages lint types ## all of it
+ci: .venv/ready system-packages lint types ## run everything that CI runs (root)
 	PYTHONASYNCIODEBUG=1 $(BIN)/pytest $(AT_ONCE) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
 	$(MAKE) sim
 	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
@@ -198,10 +198,10 @@ ci: .venv/ready system-packages lint types ## all of it
 	$(MAKE) bench-once
 	$(MAKE) soak-once
 
-clean: ## remove what make made
+clean: ## remove the virtual environment and caches
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .cache
 
 .PHONY: page
-page: .venv/ready ## the status page in a real browser, and its picture for docs/ (root)
+page: .venv/ready ## test the status page in a real browser and update its screenshot in docs/ (root)
 	./tests/lab/install-browser
 	FAILOVERD_PICTURES=1 $(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
