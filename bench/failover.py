@@ -1,12 +1,12 @@
-"""How long applications cannot write, by fault: failoverd, Patroni, and the floor under both.
+"""Measure the write outage for each fault with failoverd, with Patroni, and at the floor.
 
-The floor is somebody who knows at once what has happened and sits at both hosts: guard, kill,
-promote, nothing looked at. All take turns, each trial in a lab of its own, so that a busy machine
-is as busy for one as for the other, and what is compared are ratios. Root.
+The floor is a script that knows of the fault immediately and runs on both hosts: it guards, kills
+and promotes without any checks. The three take turns, each trial in a fresh lab, so that machine
+load affects them equally and their ratios are comparable. Requires root.
 
     python -m bench.failover [--trials 5] [--faults crash,hang,stop] [--write docs/performance.md]
 
-What was not tried this time keeps its row.
+Faults that are not run keep their existing rows in the page.
 """
 
 from __future__ import annotations
@@ -35,21 +35,21 @@ COMMITS_A_SECOND = 200
 SEED = 20260101
 PHASE = random.Random(SEED)
 SETTLED_S = 6
-"""After a start everything is looked at for the first time."""
+"""How long to wait for the initial checks after startup to finish."""
 CONTROLLER_ADDRESS = "192.0.2.101"
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """What befalls the primary, and by what it is fenced."""
+    """A failure of the primary, and the fencing setup to measure it with."""
 
     means: str
     kind: str
-    """Its objective in docs/readiness.md."""
+    """The name of its recovery time objective in docs/readiness.md."""
     strike: Callable[[Lab, DatabaseHost], None]
     watch: Callable[[Lab], Watched]
     compared: bool = False
-    """With the floor and with Patroni."""
+    """Whether the floor and Patroni are measured too."""
 
 
 def plain(lab: Lab) -> Watched:
@@ -58,7 +58,7 @@ def plain(lab: Lab) -> Watched:
 
 def with_agent(lab: Lab) -> Watched:
     """`fence_ipmilan` on a simulated controller, as in tests/lab/fencing/test_fence_agent.py."""
-    lab.monitor  # noqa: B018 - its key opens the hosts: it comes first
+    lab.monitor  # noqa: B018 - create the monitor first: the hosts must authorize its key
 
     def prepare(lab: Lab) -> None:
         lab.keep(Controller(lab, lab.servers[0], CONTROLLER_ADDRESS))
@@ -111,42 +111,45 @@ class Trial:
     detected_s: float = 0.0
     """From the fault to the decision to fence."""
     computed_s: float | None = None
-    """The worst case that the daemon tells for such a fault; None: not covered."""
+    """The worst case that the daemon predicts for this fault, or None if it is not covered."""
 
 
 def by_daemon(lab: Lab, fault: str) -> Trial:
     w = FAULTS[fault].watch(lab)
     computed_s = _computed_s(w, FAULTS[fault].kind)
     began = strike(lab, w.pg1, fault)
-    w.ledger.wait_for_node("pg2", 60)  # as for the others: questions to the daemon would slow it
+    w.ledger.wait_for_node("pg2", 60)  # watch the client first: polling would slow the daemon
     w.wait_until_failed_over(60)
     outage_s = _outage_s(w.ledger, w.pg2, may_lose=False)
     return Trial(outage_s, _fencing_at(w) - began, computed_s)
 
 
 def strike(lab: Lab, primary: DatabaseHost, fault: str) -> float:
-    """When."""
-    time.sleep(SETTLED_S + PHASE.random())  # a fault keeps no time with anybody's polls
+    """Inject the fault and return the time at which it began."""
+    time.sleep(SETTLED_S + PHASE.random())  # at a random point in the polling cycle
     began = time.time()
     FAULTS[fault].strike(lab, primary)
     return began
 
 
 def _computed_s(w: Watched, kind: str) -> float | None:
-    """As `failoverd check` tells it, beside the healthy pair."""
+    """Return the worst-case outage that `failoverd check` predicts for the healthy pair."""
     w.wait(lambda: w.status()["readiness"]["objectives"], 30, "the objectives are computed")
-    told = {one["fault"]: one["worst_s"] for one in w.status()["readiness"]["objectives"]}
-    found = told[kind]
-    return None if found is None else float(found)
+    worst_by_fault = {
+        objective["fault"]: objective["worst_s"]
+        for objective in w.status()["readiness"]["objectives"]
+    }
+    worst_s = worst_by_fault[kind]
+    return None if worst_s is None else float(worst_s)
 
 
 def _fencing_at(w: Watched) -> float:
-    """When the daemon itself says that it began to fence, by the same machine's clock."""
+    """Return the time at which the daemon logged the start of fencing."""
     for line in w.daemon.log_text.splitlines():
         if line.startswith("{"):
-            told = json.loads(line)
-            if told.get("state") == "fencing" and told.get("from_state"):
-                return datetime.fromisoformat(told["timestamp"]).timestamp()
+            entry = json.loads(line)
+            if entry.get("state") == "fencing" and entry.get("from_state"):
+                return datetime.fromisoformat(entry["timestamp"]).timestamp()
     raise AssertionError("it never fenced")
 
 
@@ -188,32 +191,32 @@ def _outage_s(ledger: Ledger, primary: DatabaseHost, *, may_lose: bool = True) -
     return account.outage_ms / 1000
 
 
-Way = Callable[[Lab, str], Trial]
+Method = Callable[[Lab, str], Trial]
 
 
-def trials(fault: str, count: int, ways: Sequence[Way]) -> Mapping[Way, list[Trial]]:
-    """In turns."""
-    found: dict[Way, list[Trial]] = {way: [] for way in ways}
+def trials(fault: str, count: int, methods: Sequence[Method]) -> Mapping[Method, list[Trial]]:
+    """Run `count` trials of each method, alternating between the methods."""
+    results: dict[Method, list[Trial]] = {method: [] for method in methods}
     for _ in range(count):
-        for way in ways:
+        for method in methods:
             with (
                 tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
                 Lab.start(Path(directory)) as lab,
             ):
-                found[way].append(way(lab, fault))
-    return found
+                results[method].append(method(lab, fault))
+    return results
 
 
 def row(fault: str, count: int, *, with_patroni: bool) -> str:
-    ways: list[Way] = [by_daemon]
+    methods: list[Method] = [by_daemon]
     if FAULTS[fault].compared:
-        ways += [by_hand, by_patroni] if with_patroni and patroni.is_installed() else [by_hand]
-    found = trials(fault, count, ways)
-    ours = found[by_daemon]
+        methods += [by_hand, by_patroni] if with_patroni and patroni.is_installed() else [by_hand]
+    results = trials(fault, count, methods)
+    ours = results[by_daemon]
     detected = _figures([trial.detected_s for trial in ours])
     outage = _figures(_outages(ours))
-    cells = [str(count), detected, outage, _held_against(ours)]
-    cells += [_against(ours, found.get(way)) for way in (by_hand, by_patroni)]
+    cells = [str(count), detected, outage, _predicted(ours)]
+    cells += [_against(ours, results.get(method)) for method in (by_hand, by_patroni)]
     return f"| {fault}: {FAULTS[fault].means} | {' | '.join(cells)} | {stamp()} |"
 
 
@@ -222,15 +225,15 @@ def _outages(trials: Sequence[Trial]) -> list[float]:
 
 
 def _against(ours: Sequence[Trial], others: Sequence[Trial] | None) -> str:
-    """How often another's median goes into ours, and that median."""
+    """Format the ratio of our median to the other median, followed by the other median."""
     if not others:
         return "-"
     other = statistics.median(_outages(others))
     return f"{statistics.median(_outages(ours)) / other:.2g} × {other:.2f}"
 
 
-def _held_against(trials: Sequence[Trial]) -> str:
-    """The worst case as it was computed before each fault, and whether an outage went beyond it."""
+def _predicted(trials: Sequence[Trial]) -> str:
+    """Format the predicted worst case and how often a measured outage exceeded it."""
     computed = [trial.computed_s for trial in trials if trial.computed_s is not None]
     if not computed:
         return "not covered"
@@ -255,7 +258,7 @@ BEGIN, END = "<!-- failover: begin -->", "<!-- failover: end -->"
 
 
 def write(page: Path, rows: Sequence[str]) -> None:
-    """In the order of the faults; what was not tried this time stays as it was measured."""
+    """Update the table in the page, keeping the rows of faults that were not run."""
     text = page.read_text()
     before, _, rest = text.partition(BEGIN)
     kept, _, after = rest.partition(END)
@@ -281,16 +284,16 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--trials", type=int, default=5)
     parser.add_argument("--faults", default=",".join(FAULTS))
-    parser.add_argument("--without-patroni", action="store_true", help="it must be fetched first")
+    parser.add_argument("--without-patroni", action="store_true", help="skip installing Patroni")
     parser.add_argument("--write", type=Path)
-    given = parser.parse_args()
+    options = parser.parse_args()
     print(HEAD, flush=True)
     rows = []
-    for fault in given.faults.split(","):
-        rows.append(row(fault, given.trials, with_patroni=not given.without_patroni))
+    for fault in options.faults.split(","):
+        rows.append(row(fault, options.trials, with_patroni=not options.without_patroni))
         print(rows[-1], flush=True)
-    if given.write is not None:
-        write(given.write, rows)
+    if options.write is not None:
+        write(options.write, rows)
 
 
 if __name__ == "__main__":

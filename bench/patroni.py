@@ -1,6 +1,6 @@
-"""Patroni over the lab's pair, tuned to be as quick as it may be: what failoverd is held against.
+"""Run Patroni on the lab's pair with its fastest settings, as a baseline for failoverd.
 
-Its package is installed once, below .cache, and nothing of it is part of failoverd.
+Patroni is installed once under .cache and is not part of failoverd.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PACKAGES = ("patroni[etcd3]==4.1.5", "psycopg[binary]==3.3.10")
 PLACE = Path(__file__).parents[1] / ".cache/patroni"
 STORE_ADDRESS = "192.0.2.41"
 TUNED = {"loop_wait": 1, "retry_timeout": 3, "ttl": 20, "primary_start_timeout": 0}
-"""Each as low as Patroni takes it."""
+"""The lowest value that Patroni accepts for each setting."""
 
 
 class PatroniHost(DatabaseHost):
@@ -41,16 +41,16 @@ class PatroniHost(DatabaseHost):
 
 @functools.cache
 def is_installed() -> bool:
-    """Fetched at the first call; False where no package index offers it."""
+    """Install Patroni on the first call. Return False if no package index offers it."""
     pip = PLACE / "bin/pip"
     if not pip.exists():
         subprocess.run([sys.executable, "-m", "venv", PLACE], check=True)
-    words = [pip, "install", "--quiet", "--disable-pip-version-check", *PACKAGES]
-    return subprocess.run(words, check=False, stderr=subprocess.DEVNULL).returncode == 0
+    command = [pip, "install", "--quiet", "--disable-pip-version-check", *PACKAGES]
+    return subprocess.run(command, check=False, stderr=subprocess.DEVNULL).returncode == 0
 
 
 def managed_pair(lab: Lab) -> tuple[DatabaseHost, DatabaseHost, Member]:
-    """A primary and a standby that may take over, under Patroni, and its store."""
+    """Start a primary and a promotable standby under Patroni, and return them with their etcd."""
     store = lab.connected(Member("etcd1", STORE_ADDRESS, lab.directory / "etcd1"))
     store.begin([store])
     wait_for_store([store])
