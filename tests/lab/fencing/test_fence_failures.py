@@ -149,13 +149,12 @@ def test_failed_fence_blocks_with_reason_and_manual_commands(lab, name):
     failure.happens(w)
     w.pg1.kill9_all()
     lab.monitor.wait_for_state("blocked", 90)
-    # An interrupted probe reports a different reason first, and is then repeated.
-    w.wait(
-        lambda: failure.why in (w.status()["blocked"] or {}).get("why", ""),
+    # An interrupted probe reports a different reason first. Each retry leaves the blocked state.
+    status = w.wait(
+        lambda: failure.why in ((s := w.status())["blocked"] or {}).get("why", "") and s,
         60,
-        f"blocked, and told why: {failure.why}",
+        f"the failover is blocked because {failure.why}",
     )
-    status = w.status()
     assert status["blocked"]["reason"] == "no_fence_proof"
     assert f"touch {DATA_DIR}/standby.signal" in status["blocked"]["advice"]
     become = failure.sections.get("postgres", {}).get("become", "")
@@ -164,7 +163,11 @@ def test_failed_fence_blocks_with_reason_and_manual_commands(lab, name):
     assert f"; {stop_command})" in status["blocked"]["advice"]
     assert "failoverd confirm-fenced pg1" in status["blocked"]["advice"]
     assert w.pg2.in_recovery
-    assert lab.monitor.metric("failoverd_blocked", reason="no_fence_proof") == 1
+    w.wait(
+        lambda: lab.monitor.metric("failoverd_blocked", reason="no_fence_proof") == 1,
+        60,
+        "the metrics show the block",
+    )
 
 
 def test_primary_with_full_disk_is_fenced(lab):
