@@ -8,34 +8,34 @@ from tests.cluster.harness.etcd import Store
 
 
 @pytest.fixture(scope="session")
-def grounds():
+def installations():
     """Return a function that creates and caches the cluster template for a major version."""
     with contextlib.ExitStack() as places:
         by_major = {}
 
-        def ground(binaries):
+        def installation(binaries):
             if binaries.major not in by_major:
-                place = places.enter_context(servers.short_directory(servers.fast_place()))
-                by_major[binaries.major] = servers.lay_ground(binaries, place)
+                place = places.enter_context(servers.short_directory(servers.fast_directory()))
+                by_major[binaries.major] = servers.create_installation(binaries, place)
             return by_major[binaries.major]
 
-        yield ground
+        yield installation
 
 
 @pytest.fixture
-def ground(grounds):
-    return grounds(servers.binaries_by_major()[0])
+def installation(installations):
+    return installations(servers.binaries_by_major()[0])
 
 
 @pytest.fixture
-def room():
+def work_dir():
     """Provide a temporary directory for servers."""
-    with servers.short_directory(servers.fast_place()) as directory:
+    with servers.short_directory(servers.fast_directory()) as directory:
         yield directory
 
 
 @pytest.fixture
-def running(room):
+def running(work_dir):
     """Return a function that registers a started server to be killed at teardown."""
     with contextlib.ExitStack() as stack:
 
@@ -47,13 +47,13 @@ def running(room):
 
 
 @pytest.fixture
-def primary(ground, room, running):
-    return running(servers.start_primary(ground, room))
+def primary(installation, work_dir, running):
+    return running(servers.start_primary(installation, work_dir))
 
 
 @pytest.fixture
-def standby(ground, room, running, primary):
-    return running(servers.start_standby(ground, room, primary))
+def standby(installation, work_dir, running, primary):
+    return running(servers.start_standby(installation, work_dir, primary))
 
 
 @pytest.fixture

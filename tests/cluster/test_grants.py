@@ -44,9 +44,9 @@ async def session_of(server, role=ROLE):
 
 
 async def test_monitoring_role_can_read_status_and_promote_but_has_no_admin_rights(
-    binaries, grounds, room, running
+    binaries, installations, work_dir, running
 ):
-    primary = running(servers.start_primary(grounds(binaries), room))
+    primary = running(servers.start_primary(installations(binaries), work_dir))
     postgres.sql(primary, grants(binaries.major, ROLE))
     session = await session_of(primary)
     answer = await session.row(STATUS, timeout_s=TIMEOUT_S)
@@ -66,10 +66,12 @@ async def test_monitoring_role_can_read_status_and_promote_but_has_no_admin_righ
     assert rights.strip() == "f|f|f|f|t|f"
 
 
-async def test_monitoring_role_can_run_every_failover_statement(binaries, grounds, room, running):
-    primary = running(servers.start_primary(grounds(binaries), room))
+async def test_monitoring_role_can_run_every_failover_statement(
+    binaries, installations, work_dir, running
+):
+    primary = running(servers.start_primary(installations(binaries), work_dir))
     postgres.sql(primary, grants(binaries.major, ROLE))
-    standby = running(servers.start_standby(grounds(binaries), room, primary))
+    standby = running(servers.start_standby(installations(binaries), work_dir, primary))
     session = await session_of(standby)
     status = (await session.row(STATUS, timeout_s=TIMEOUT_S)).row
     facts = server_facts(status, monotonic())
@@ -115,9 +117,9 @@ NOT_NEEDED = (
 
 
 async def test_monitoring_role_can_terminate_queries_list_slots_and_checkpoint(
-    binaries, grounds, room, running
+    binaries, installations, work_dir, running
 ):
-    primary = running(servers.start_primary(grounds(binaries), room))
+    primary = running(servers.start_primary(installations(binaries), work_dir))
     postgres.sql(primary, grants(binaries.major, ROLE) + "create role app login;")
     session, app = await session_of(primary), await session_of(primary, "app")
     pid = (await app.row("select pg_backend_pid() as pid", timeout_s=TIMEOUT_S)).row["pid"]
@@ -132,9 +134,9 @@ async def test_monitoring_role_can_terminate_queries_list_slots_and_checkpoint(
 
 
 async def test_managed_role_can_set_only_synchronous_standby_names(
-    binaries, grounds, room, running
+    binaries, installations, work_dir, running
 ):
-    primary = running(servers.start_primary(grounds(binaries), room))
+    primary = running(servers.start_primary(installations(binaries), work_dir))
     postgres.sql(primary, grants(binaries.major, ROLE, managed=True))
     session = await session_of(primary)
     allowed = MANAGED in wanted_privileges(binaries.major, managed=True)
@@ -161,9 +163,9 @@ async def assert_all_denied(primary, statements):
     await other.close()
 
 
-async def test_monitoring_role_is_denied_unneeded_statements(ground, room, running):
-    primary = running(servers.start_primary(ground, room))
-    postgres.sql(primary, grants(ground.binaries.major, ROLE))
+async def test_monitoring_role_is_denied_unneeded_statements(installation, work_dir, running):
+    primary = running(servers.start_primary(installation, work_dir))
+    postgres.sql(primary, grants(installation.binaries.major, ROLE))
     await assert_all_denied(primary, NOT_NEEDED)
 
 
@@ -179,16 +181,24 @@ NOT_FOR_REPLICATION = (
 )
 
 
-async def test_replication_role_is_denied_unneeded_statements(binaries, grounds, room, running):
+async def test_replication_role_is_denied_unneeded_statements(
+    binaries, installations, work_dir, running
+):
     """The rejoin tests show that these grants are sufficient."""
-    primary = running(servers.start_primary(grounds(binaries), room))
+    primary = running(servers.start_primary(installations(binaries), work_dir))
     postgres.sql(primary, replication_grants(ROLE))
     await assert_all_denied(primary, NOT_FOR_REPLICATION)
 
 
-def test_script_with_both_roles_creates_both(ground, room, running):
-    primary = running(servers.start_primary(ground, room))
-    arguments = ["grants", "--version", str(ground.binaries.major), "--replication", "replicator"]
+def test_script_with_both_roles_creates_both(installation, work_dir, running):
+    primary = running(servers.start_primary(installation, work_dir))
+    arguments = [
+        "grants",
+        "--version",
+        str(installation.binaries.major),
+        "--replication",
+        "replicator",
+    ]
     printed = CliRunner().invoke(cli, arguments)
     assert printed.exit_code == 0, printed.output
     postgres.sql(primary, printed.output)
@@ -199,9 +209,9 @@ def test_script_with_both_roles_creates_both(ground, room, running):
     assert "--replication: a role name must be one non-empty line of text" in refused.output
 
 
-async def test_user_functions_cannot_shadow_builtin_functions(ground, room, running):
-    primary = running(servers.start_primary(ground, room))
-    postgres.sql(primary, grants(ground.binaries.major, ROLE))
+async def test_user_functions_cannot_shadow_builtin_functions(installation, work_dir, running):
+    primary = running(servers.start_primary(installation, work_dir))
+    postgres.sql(primary, grants(installation.binaries.major, ROLE))
     # With this search_path, functions in public take precedence over built-in ones.
     postgres.sql(
         primary,
@@ -219,13 +229,13 @@ async def test_user_functions_cannot_shadow_builtin_functions(ground, room, runn
 
 
 async def test_monitoring_role_uses_reserved_connections_on_a_full_server(
-    binaries, grounds, room, running
+    binaries, installations, work_dir, running
 ):
     if binaries.major < RESERVED_CONNECTIONS_SINCE:
         pytest.skip("reserved_connections came with PostgreSQL 16")
-    ground = grounds(binaries)
+    installation = installations(binaries)
     settings = {"max_connections": "8", "reserved_connections": "2"}
-    primary = running(servers.start_primary(ground, room, **settings))
+    primary = running(servers.start_primary(installation, work_dir, **settings))
     postgres.sql(primary, grants(binaries.major, ROLE))
     postgres.sql(primary, "create role app login;")
     taken = [await session_of(primary, "app") for _ in range(3)]
@@ -238,20 +248,20 @@ async def test_monitoring_role_uses_reserved_connections_on_a_full_server(
         await session.close()
 
 
-def test_role_name_is_quoted_and_may_not_contain_a_newline(ground, room, running):
-    primary = running(servers.start_primary(ground, room))
+def test_role_name_is_quoted_and_may_not_contain_a_newline(installation, work_dir, running):
+    primary = running(servers.start_primary(installation, work_dir))
     odd = 'Wat"cher; --'
-    postgres.sql(primary, grants(ground.binaries.major, odd))
+    postgres.sql(primary, grants(installation.binaries.major, odd))
     assert postgres.sql(primary, "select rolname from pg_roles where rolname ~ 'Wat';") == odd
     with pytest.raises(ValueError, match="one non-empty line of text"):
         grants(17, "watcher\nDROP TABLE accounts")
 
 
-def test_failed_script_changes_nothing(ground, room, running):
-    primary = running(servers.start_primary(ground, room))
+def test_failed_script_changes_nothing(installation, work_dir, running):
+    primary = running(servers.start_primary(installation, work_dir))
     postgres.sql(primary, f"create role {ROLE};")
     with pytest.raises(postgres.PostgresFailed, match="already exists"):
-        postgres.sql(primary, grants(ground.binaries.major, ROLE))
+        postgres.sql(primary, grants(installation.binaries.major, ROLE))
     assert postgres.sql(primary, f"select rolcanlogin from pg_roles where rolname='{ROLE}';") == "f"
 
 

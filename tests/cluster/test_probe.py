@@ -264,7 +264,7 @@ TRANSLATIONS = Path("/usr/share/locale/de/LC_MESSAGES")
 
 
 @pytest.fixture
-def german(monkeypatch, grounds, room, running):
+def german(monkeypatch, installations, work_dir, running):
     """Provide a server with German messages, set by LANGUAGE because the locale may be missing."""
     installed = [
         binaries
@@ -273,15 +273,15 @@ def german(monkeypatch, grounds, room, running):
     ]
     if not installed or not list(TRANSLATIONS.glob("postgres-*")):
         pytest.skip("no PostgreSQL with its translations here")
-    plain, ground = postgres.clean_environment, grounds(installed[0])
+    plain, installation = postgres.clean_environment, installations(installed[0])
     with monkeypatch.context() as patched:
         language = {"LANGUAGE": "de", "LC_ALL": "C.UTF-8", "LANG": "C.UTF-8"}
         patched.setattr(postgres, "clean_environment", lambda: {**plain(), **language})
-        return running(servers.start_primary(ground, room, lc_messages="C.UTF-8"))
+        return running(servers.start_primary(installation, work_dir, lc_messages="C.UTF-8"))
 
 
 def probe_of(server) -> NodeProbe:
-    client = servers.ask_about(server)
+    client = servers.host_client(server)
     address = SqlAddress("127.0.0.1", server.port, "postgres", "postgres", lambda: "x", "disable")
     name = NodeName(server.name)
     return NodeProbe(name, address, client.host, client.arguments, monotonic, lambda: None)
@@ -312,7 +312,7 @@ async def test_shutdown_is_recognized_with_translated_server_messages(german):
 
 def make_slow_to_start(server) -> None:
     """Delay startup between writing postmaster.pid and recording the postmaster's start time."""
-    servers.certify(server, passphrase="x")
+    servers.install_certificate(server, passphrase="x")
     postgres.sql(server, "alter system set ssl = on;")
     postgres.sql(server, "alter system set ssl_passphrase_command = 'sleep 3; echo x';")
     postgres.stop(server)

@@ -151,7 +151,7 @@ def test_failover_without_a_terminal_requires_yes(running):
 def test_failover_to_an_unknown_node_is_refused(running):
     refused = running.failoverd("failover", "--to", "pg9", "--yes")
     assert refused.returncode == 1
-    assert "there is no node 'pg9'" in refused.stderr
+    assert "unknown node 'pg9'" in refused.stderr
 
 
 def test_confirm_fenced_is_refused_if_no_failover_is_waiting(running):

@@ -38,7 +38,7 @@ def test_second_daemon_exits_with_a_plain_text_error_on_a_terminal():
             output = os.read(terminal, 1 << 16).decode()
             assert result.returncode == 78, result.stderr
             assert result.stderr == b""
-            assert f"watches demo already (process {daemon.process.pid})" in " ".join(
+            assert f"already manages demo (process {daemon.process.pid})" in " ".join(
                 output.split()
             )
             assert '"event"' not in output

@@ -25,10 +25,10 @@ pytestmark = pytest.mark.skipif(not PROGRAM.exists(), reason="no PgBouncer here"
 
 
 @pytest.fixture
-def pooled(room, primary, standby, monkeypatch):
+def pooled(work_dir, primary, standby, monkeypatch):
     """Return a factory for a transaction-mode PgBouncer redirect target that points at pg1."""
-    monkeypatch.setenv("HOME", str(room))
-    file = room / "databases.ini"
+    monkeypatch.setenv("HOME", str(work_dir))
+    file = work_dir / "databases.ini"
     conninfo = f"host=127.0.0.1 port={primary.port} dbname=postgres user=postgres"
     file.write_text(f"{MARK}\n[databases]\napp = {conninfo}\n")
     file.chmod(0o644)
@@ -36,7 +36,7 @@ def pooled(room, primary, standby, monkeypatch):
 
     def start(processes: int = 1) -> PgBouncer:
         include = f"%include {file}"
-        pooler = pgbouncer(room, include, "pool_mode = transaction", processes=processes)
+        pooler = pgbouncer(work_dir, include, "pool_mode = transaction", processes=processes)
         running.append(pooler)
         config = section.PgBouncer(
             host="127.0.0.1", port=pooler.__enter__(), user="admin", sslmode="disable",

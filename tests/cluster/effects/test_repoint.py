@@ -37,7 +37,7 @@ from failoverd.effects.freeze import SETTINGS, _saved
 from failoverd.effects.perform import perform
 from failoverd.effects.repoint import missing_wal
 from tests.cluster.harness import servers
-from tests.cluster.harness.worlds import world_of
+from tests.cluster.harness.effect_context import effect_context
 
 PG1, PG2 = NodeName("pg1"), NodeName("pg2")
 EPOCH = Epoch(7)
@@ -56,14 +56,14 @@ class FailedOver:
 
     async def repoint(self, name, *, known=True):
         saved = self.saved.get(name) if known else None
-        world = world_of(self.pg2, self.pg1, self.standbys[name])
-        return await perform(Repoint(NodeName(name), PG2, EPOCH, saved), world)
+        context = effect_context(self.pg2, self.pg1, self.standbys[name])
+        return await perform(Repoint(NodeName(name), PG2, EPOCH, saved), context)
 
 
 @pytest.fixture(scope="module")
-def failed_over(grounds):
-    ground = grounds(servers.binaries_by_major()[0])
-    with servers.cluster(ground, "pg2", *STANDBYS, **servers.RETRIES_SOON) as cluster:
+def failed_over(installations):
+    installation = installations(servers.binaries_by_major()[0])
+    with servers.cluster(installation, "pg2", *STANDBYS, **servers.RETRIES_SOON) as cluster:
         pg1, pg2 = cluster.pg1, cluster["pg2"]
         postgres.sql(pg1, "create table before (); create role watcher login;")
         postgres.sql(pg1, "grant pg_monitor to watcher;")
@@ -105,7 +105,7 @@ def move_conninfo_to_postgresql_conf(standby):
 
 async def freeze(server):
     """Freeze the standby and return its previous settings, as a failover saves them."""
-    client = servers.ask_about(server)
+    client = servers.host_client(server)
     answer = await client.act("settings")
     saved = SavedSettings(tuple((name, _saved(answer, name)) for name in SETTINGS))
     assert (await client.act("freeze")).done
@@ -169,19 +169,21 @@ async def test_standby_ahead_of_the_fork_point_waits_on_its_old_timeline(failed_
 
 @pytest.mark.long
 @pytest.mark.parametrize("archive", ["", "cp /nowhere/%f %p"], ids=["none", "without it"])
-async def test_repoint_advises_rejoin_if_upstream_no_longer_has_the_needed_wal(grounds, archive):
-    ground = grounds(servers.binaries_by_major()[0])
-    with servers.cluster(ground, "pg2", wal_keep_size="0") as cluster:
+async def test_repoint_advises_rejoin_if_upstream_no_longer_has_the_needed_wal(
+    installations, archive
+):
+    installation = installations(servers.binaries_by_major()[0])
+    with servers.cluster(installation, "pg2", wal_keep_size="0") as cluster:
         pg1, pg2 = cluster.pg1, cluster["pg2"]
         postgres.sql(pg2, f"alter system set restore_command = '{archive}';")
         postgres.stop(pg2)
         servers.start(pg2)
         again = Repoint(PG2, PG1, EPOCH, await freeze(pg2), attempt=1)
-        world = world_of(pg1, pg2)
-        assert await missing_wal(Attempt(world, PG2, ""), PG1) is None
+        context = effect_context(pg1, pg2)
+        assert await missing_wal(Attempt(context, PG2, ""), PG1) is None
         for number in range(3):
             postgres.sql(pg1, f"create table later{number} (); select pg_switch_wal(); checkpoint;")
-        refused = await perform(again, world)
+        refused = await perform(again, context)
         assert isinstance(refused, EffectFailed), refused
         assert refused.reason == WAL_GONE
         assert "pg1 no longer has the WAL that pg2 needs" in refused.evidence.sentence
@@ -200,7 +202,7 @@ async def test_new_primary_gets_the_active_slots_and_a_checkpoint(failed_over):
         Slot("reports", True, "", None, logical=True),
     )
     result = await perform(
-        PreparePrimary(PG2, EPOCH, slots), world_of(failed_over.pg2, failed_over.pg1)
+        PreparePrimary(PG2, EPOCH, slots), effect_context(failed_over.pg2, failed_over.pg1)
     )
     assert isinstance(result, PrimaryPrepared), result
     assert "slots created: streams" in result.evidence.sentence
@@ -225,7 +227,7 @@ async def test_new_primary_archives_pending_segments_and_reports_missing_ones(fa
     (failed_over.pg1.data_dir / "standby.signal").touch()
     (failed_over.pg1.data_dir / "failoverd.guard").write_text(f"epoch={EPOCH}\n")
     result = await perform(
-        PreparePrimary(PG2, EPOCH, ()), world_of(failed_over.pg2, failed_over.pg1)
+        PreparePrimary(PG2, EPOCH, ()), effect_context(failed_over.pg2, failed_over.pg1)
     )
     assert f"copy them there from pg_wal on pg1, or take a new base backup ({gone})" in (
         result.evidence.sentence
@@ -238,7 +240,7 @@ async def test_new_primary_archives_pending_segments_and_reports_missing_ones(fa
 async def test_new_primary_limits_slot_wal_size_only_if_no_limit_is_set(failed_over):
     limit = "select setting::int, source from pg_settings where name = 'max_slot_wal_keep_size';"
     result = await perform(
-        PreparePrimary(PG2, EPOCH, ()), world_of(failed_over.pg2, failed_over.pg1)
+        PreparePrimary(PG2, EPOCH, ()), effect_context(failed_over.pg2, failed_over.pg1)
     )
     assert isinstance(result, PrimaryPrepared), result
     megabytes, source = postgres.sql(failed_over.pg2, limit).split("|")
@@ -246,14 +248,15 @@ async def test_new_primary_limits_slot_wal_size_only_if_no_limit_is_set(failed_o
     assert source == "configuration file"
     postgres.sql(failed_over.pg2, "alter system set max_slot_wal_keep_size = -1;")
     postgres.sql(failed_over.pg2, "select pg_reload_conf();")
-    await perform(PreparePrimary(PG2, EPOCH, ()), world_of(failed_over.pg2, failed_over.pg1))
+    await perform(PreparePrimary(PG2, EPOCH, ()), effect_context(failed_over.pg2, failed_over.pg1))
     assert postgres.sql(failed_over.pg2, limit).startswith("-1|")
 
 
 async def test_checkpoint_runs_through_the_host_if_the_role_lacks_the_privilege(failed_over):
     before = postgres.sql(failed_over.pg2, CHECKPOINT)
     result = await perform(
-        PreparePrimary(PG2, EPOCH, ()), world_of(failed_over.pg2, failed_over.pg1, role="watcher")
+        PreparePrimary(PG2, EPOCH, ()),
+        effect_context(failed_over.pg2, failed_over.pg1, role="watcher"),
     )
     assert isinstance(result, PrimaryPrepared), result
     assert "checkpoint in progress" in result.evidence.sentence
@@ -266,27 +269,27 @@ async def test_checkpoint_runs_through_the_host_if_the_role_lacks_the_privilege(
 
 
 @pytest.mark.parametrize("binaries", servers.each_major()[1:])
-async def test_promote_prepare_and_repoint_work_on_other_major_versions(grounds, binaries):
-    with servers.cluster(grounds(binaries), "pg2", "pg3") as cluster:
+async def test_promote_prepare_and_repoint_work_on_other_major_versions(installations, binaries):
+    with servers.cluster(installations(binaries), "pg2", "pg3") as cluster:
         pg1, pg2, pg3 = cluster.pg1, cluster["pg2"], cluster["pg3"]
         stream_through_slot(pg1, pg3)
         saved = await freeze(pg3)
         await freeze(pg2)
         postgres.kill(pg1)
-        world = world_of(pg2, pg1, pg3)
+        context = effect_context(pg2, pg1, pg3)
         proof = FenceProof(
-            ProofKind.STOPPED, PG1, EPOCH, world.monotonic(), ControlState.IN_PRODUCTION, None,
+            ProofKind.STOPPED, PG1, EPOCH, context.monotonic(), ControlState.IN_PRODUCTION, None,
             Evidence("it was killed"),
         )  # fmt: skip
-        result = await perform(Promote(PG2, proof, Lsn(0), EPOCH), world)
+        result = await perform(Promote(PG2, proof, Lsn(0), EPOCH), context)
         assert isinstance(result, Promoted), result
         slots = (Slot("pg3", True, "", None),)
-        result = await perform(PreparePrimary(PG2, EPOCH, slots), world)
+        result = await perform(PreparePrimary(PG2, EPOCH, slots), context)
         assert isinstance(result, PrimaryPrepared), result
-        result = await perform(Repoint(NodeName("pg3"), PG2, EPOCH, saved), world)
+        result = await perform(Repoint(NodeName("pg3"), PG2, EPOCH, saved), context)
         assert isinstance(result, Repointed), result
         wait_until_following(pg2, pg3, "pg3")
-        result = await perform(SetSynchronous(PG2, 'ANY 1 ("pg3")', EPOCH), world)
+        result = await perform(SetSynchronous(PG2, 'ANY 1 ("pg3")', EPOCH), context)
         assert isinstance(result, SynchronousSet), result
         postgres.sql(pg2, "create table after ();")
         waits = "select sync_state from pg_stat_replication;"

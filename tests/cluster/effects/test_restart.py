@@ -9,8 +9,8 @@ from failoverd.core.state.effects import Restart
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.demo import postgres
 from failoverd.effects.perform import perform
+from tests.cluster.harness.effect_context import effect_context
 from tests.cluster.harness.servers import wait_until
-from tests.cluster.harness.worlds import world_of
 
 PG1, PG2 = NodeName("pg1"), NodeName("pg2")
 START_PRIMARY = Restart(PG1, Epoch(1), Timeline(1), as_primary=True)
@@ -38,7 +38,7 @@ def assert_refused(result, server, text):
 
 
 async def test_killed_servers_come_back_in_their_roles_and_repeating_is_harmless(primary, standby):
-    context = world_of(primary, standby)
+    context = effect_context(primary, standby)
     replicate(primary, standby, "create table kept as select 1;")
     crash(standby)
     crash(primary)
@@ -50,7 +50,7 @@ async def test_killed_servers_come_back_in_their_roles_and_repeating_is_harmless
 
 
 async def test_primary_is_not_started_beside_a_node_that_was_promoted_and_crashed(primary, standby):
-    context = world_of(primary, standby)
+    context = effect_context(primary, standby)
     crash(primary)
     postgres.sql(standby, "select pg_promote();")
     assert_refused(await perform(START_PRIMARY, context), primary, "pg2 accepts writes")
@@ -61,7 +61,7 @@ async def test_primary_is_not_started_beside_a_node_that_was_promoted_and_crashe
 
 
 async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary, standby):
-    context, snapshot = world_of(primary, standby), primary.directory / "snapshot"
+    context, snapshot = effect_context(primary, standby), primary.directory / "snapshot"
     shutil.copytree(primary.data_dir / "pg_wal", snapshot)
     replicate(primary, standby, "create table later as select generate_series(1, 1000);")
     crash(primary)
@@ -71,7 +71,7 @@ async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary,
 
 
 async def test_node_that_does_not_respond_must_be_excused(primary, standby):
-    context = world_of(primary, standby)
+    context = effect_context(primary, standby)
     crash(primary)
     crash(standby)
     standby.data_dir.rename(standby.directory / "unmounted")
@@ -81,14 +81,14 @@ async def test_node_that_does_not_respond_must_be_excused(primary, standby):
 
 
 async def test_standby_with_a_recovery_target_is_not_started(primary, standby):
-    context = world_of(primary, standby)
+    context = effect_context(primary, standby)
     postgres.sql(standby, "alter system set recovery_target = 'immediate';")
     crash(standby)
     assert_refused(await perform(START_STANDBY, context), standby, "recovery_target is set")
 
 
 async def test_failed_start_quotes_the_servers_log(primary, standby):
-    context = world_of(primary, standby)
+    context = effect_context(primary, standby)
     postgres.sql(standby, "alter system set shared_preload_libraries = 'missing_library';")
     crash(standby)
     result = await perform(START_STANDBY, context)

@@ -11,15 +11,15 @@ from failoverd.demo import postgres
 from failoverd.host_program.program import program
 from failoverd.transport import host as transport
 from tests.cluster.harness import servers
-from tests.cluster.harness.salvaging import (
+from tests.cluster.harness.salvage import (
     MEGABYTE,
     Scene,
-    Spoilt,
+    TamperingHost,
     control,
     flushed,
     hold_back,
     local,
-    of_release_before,
+    previous_release_host,
     received,
     rows,
     scene,
@@ -55,11 +55,11 @@ LAGS = {
 
 
 @pytest.fixture(scope="module")
-def dead(grounds):
+def dead(installations):
     """Provide a crashed primary with lagging standbys. Tests must leave the primary unchanged."""
-    ground = grounds(servers.binaries_by_major()[0])
+    installation = installations(servers.binaries_by_major()[0])
     with (
-        servers.cluster(ground, *LAGS, autovacuum="off", **servers.RETRIES_SOON) as cluster,
+        servers.cluster(installation, *LAGS, autovacuum="off", **servers.RETRIES_SOON) as cluster,
         servers.short_directory() as archive,
     ):
         write(cluster.pg1)
@@ -127,7 +127,7 @@ async def test_standby_in_the_same_segment_gets_only_the_missing_pages(dead):
 @pytest.mark.long
 async def test_large_lag_is_copied_by_segment_and_complete_segments_are_marked_done(dead):
     s = dead["whole"]
-    with servers.history_of_a_test_server(s.standby):
+    with servers.foreign_history_file(s.standby):
         position = await s.freeze()
         result = await s.salvage(position)
     assert isinstance(result, Salvaged), result.evidence.sentence
@@ -142,7 +142,7 @@ async def test_large_lag_is_copied_by_segment_and_complete_segments_are_marked_d
 
 async def test_wal_is_compressed_with_a_program_that_both_hosts_have(dead):
     s = dead["packed"]
-    s.hosts["packed"] = host = Spoilt(local("packed"), packers="gzip")
+    s.hosts["packed"] = host = TamperingHost(local("packed"), packers="gzip")
     result = await salvage_and_promote(s)
     assert 1024 < host.passed < result.carried_bytes / 4
 
@@ -150,7 +150,7 @@ async def test_wal_is_compressed_with_a_program_that_both_hosts_have(dead):
 @pytest.mark.long
 async def test_wal_is_sent_uncompressed_without_a_common_compression_program(dead):
     s = dead["unpacked"]
-    s.hosts = {name: Spoilt(local(name), packers="none") for name in ("pg1", "unpacked")}
+    s.hosts = {name: TamperingHost(local(name), packers="none") for name in ("pg1", "unpacked")}
     result = await salvage_and_promote(s)
     assert s.hosts["unpacked"].passed > result.carried_bytes
 
@@ -158,7 +158,7 @@ async def test_wal_is_sent_uncompressed_without_a_common_compression_program(dea
 @pytest.mark.long
 async def test_wal_is_sent_uncompressed_if_compression_fails_on_the_old_primary(dead, monkeypatch):
     s = dead["unsent"]
-    s.hosts = {name: Spoilt(local(name), packers="gzip") for name in ("pg1", "unsent")}
+    s.hosts = {name: TamperingHost(local(name), packers="gzip") for name in ("pg1", "unsent")}
     text = b"gzip -1 -c"
     assert program({"verb": "wal_send"}).count(text) == 1
     monkeypatch.setattr(
@@ -171,7 +171,7 @@ async def test_wal_is_sent_uncompressed_if_compression_fails_on_the_old_primary(
 @pytest.mark.long
 async def test_salvage_works_with_the_previous_release_of_the_host_program(dead):
     s = dead["before"]
-    s.hosts = {server.name: of_release_before(server) for server in (s.primary, s.standby)}
+    s.hosts = {server.name: previous_release_host(server) for server in (s.primary, s.standby)}
     await salvage_and_promote(s)
 
 
@@ -199,22 +199,22 @@ async def test_standby_frozen_for_another_epoch_accepts_no_wal(dead):
 
 
 @pytest.mark.parametrize("megabytes", [1, pytest.param(64, marks=pytest.mark.campaign)])
-async def test_salvage_with_non_default_segment_size(ground, room, running, megabytes):
-    s = scene(with_segments_of(megabytes, ground, room), room, running)
+async def test_salvage_with_non_default_segment_size(installation, work_dir, running, megabytes):
+    s = scene(with_segments_of(megabytes, installation, work_dir), work_dir, running)
     result = await lag_and_salvage(s, 3)
     assert result.carried_bytes > 3 * 1024 * 1024
 
 
 @pytest.mark.campaign
-async def test_salvage_with_wal_compression(ground, room, running):
-    s = scene(ground, room, running, wal_compression="on")
+async def test_salvage_with_wal_compression(installation, work_dir, running):
+    s = scene(installation, work_dir, running, wal_compression="on")
     await lag_and_salvage(s, 5)
 
 
 @pytest.mark.campaign
-async def test_salvage_across_a_segment_switch(ground, room, running):
+async def test_salvage_across_a_segment_switch(installation, work_dir, running):
     """After pg_switch_wal, the rest of the segment holds no records, only old data or zeros."""
-    s = scene(ground, room, running)
+    s = scene(installation, work_dir, running)
     hold_back(s.standby)
     write(s.primary)
     postgres.sql(s.primary, "select pg_switch_wal();")
@@ -225,12 +225,12 @@ async def test_salvage_across_a_segment_switch(ground, room, running):
     assert_nothing_lost(s, result)
 
 
-async def test_salvage_of_wal_that_ends_on_a_page_boundary(ground, room, running):
-    s = scene(ground, room, running)
+async def test_salvage_of_wal_that_ends_on_a_page_boundary(installation, work_dir, running):
+    s = scene(installation, work_dir, running)
     hold_back(s.standby)
     write(s.primary)
     s.wanted = rows(s.primary)  # count now, because the first read of a page writes to it
-    servers.silence(s.primary)
+    servers.suspend_background_writers(s.primary)
     end_at_page(s.primary)
     postgres.kill(s.primary)
     result = await s.salvage(await s.freeze())
@@ -258,8 +258,15 @@ def message(size):
 
 
 @pytest.mark.campaign
-async def test_salvage_into_recycled_segments_with_old_content(ground, room, running):
-    s = scene(ground, room, running, min_wal_size="96MB", max_wal_size="96MB", wal_keep_size="96MB")
+async def test_salvage_into_recycled_segments_with_old_content(installation, work_dir, running):
+    s = scene(
+        installation,
+        work_dir,
+        running,
+        min_wal_size="96MB",
+        max_wal_size="96MB",
+        wal_keep_size="96MB",
+    )
     for _ in range(3):
         write(s.primary, 20)
         postgres.sql(s.primary, "checkpoint;")
@@ -271,8 +278,8 @@ async def test_salvage_into_recycled_segments_with_old_content(ground, room, run
 
 
 @pytest.mark.campaign
-async def test_salvage_with_a_table_in_another_tablespace(ground, room, running):
-    s = scene(ground, room, running, allow_in_place_tablespaces="on")
+async def test_salvage_with_a_table_in_another_tablespace(installation, work_dir, running):
+    s = scene(installation, work_dir, running, allow_in_place_tablespaces="on")
     postgres.sql(
         s.primary, "set allow_in_place_tablespaces = on; create tablespace far location '';"
     )
@@ -286,8 +293,10 @@ async def test_salvage_to_a_standby_that_only_reads_an_archive(dead):
 
 
 @pytest.mark.long
-async def test_salvage_on_a_timeline_that_began_in_the_current_segment(ground, room, running):
-    s = scene(ground, room, running, "pg2", "pg3")
+async def test_salvage_on_a_timeline_that_began_in_the_current_segment(
+    installation, work_dir, running
+):
+    s = scene(installation, work_dir, running, "pg2", "pg3")
     third = s.others[0]
     first = s.primary
     postgres.kill(first)
@@ -328,7 +337,7 @@ async def test_most_advanced_standby_is_the_source_if_the_primary_disk_is_unread
 
 
 def cut_off_after(count):
-    async def spoil(blocks):
+    async def tamper(blocks):
         passed = 0
         async for block in blocks:
             passed += len(block)
@@ -336,7 +345,7 @@ def cut_off_after(count):
                 return
             yield block
 
-    return spoil
+    return tamper
 
 
 async def one_bit_wrong(blocks):
@@ -348,18 +357,18 @@ async def one_bit_wrong(blocks):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("name", "spoil", "why"),
+    ("name", "tamper", "why"),
     [
         ("cut", cut_off_after(1000), "bytes were received and written"),
         ("wrong", one_bit_wrong, "checksum of the received WAL does not match"),
     ],
     ids=["cut off", "one bit wrong"],
 )
-async def test_truncated_or_corrupt_transfer_leaves_the_standby_unchanged(dead, name, spoil, why):
+async def test_truncated_or_corrupt_transfer_leaves_the_standby_unchanged(dead, name, tamper, why):
     s = dead[name]
     position = await s.freeze()
     before = whole_segments(s.standby)
-    s.hosts[name] = Spoilt(local(name), spoil)
+    s.hosts[name] = TamperingHost(local(name), tamper)
     result = await s.salvage(position)
     assert isinstance(result, NotSalvaged)
     assert why in result.evidence.sentence
@@ -375,7 +384,7 @@ async def test_truncated_or_corrupt_transfer_leaves_the_standby_unchanged(dead, 
 async def test_retry_after_interruption_resumes_after_the_received_wal(dead):
     s = dead["resumed"]
     position = await s.freeze()
-    s.hosts["resumed"] = Spoilt(local("resumed"), cut_off_after(2 * MEGABYTE))
+    s.hosts["resumed"] = TamperingHost(local("resumed"), cut_off_after(2 * MEGABYTE))
     cut = await s.salvage(position)
     assert isinstance(cut, NotSalvaged)
     del s.hosts["resumed"]
@@ -386,8 +395,8 @@ async def test_retry_after_interruption_resumes_after_the_received_wal(dead):
 
 
 @pytest.mark.campaign
-async def test_slow_salvage_stops_at_its_time_limit(ground, room, running):
-    s = scene(ground, room, running)
+async def test_slow_salvage_stops_at_its_time_limit(installation, work_dir, running):
+    s = scene(installation, work_dir, running)
     s.lag(40)
     s.limits = replace(s.limits, salvage_s=2.0, salvage_bytes_s=4 * 1024 * 1024)
     position = await s.freeze()
@@ -419,16 +428,16 @@ def wait_until_segment_removed(standby, position):
 
 @pytest.mark.long
 async def test_retry_skips_segments_that_the_standby_has_replayed_and_removed(
-    ground, room, running
+    installation, work_dir, running
 ):
-    s = scene(with_segments_of(1, ground, room), room, running, wal_keep_size="64MB")
+    s = scene(with_segments_of(1, installation, work_dir), work_dir, running, wal_keep_size="64MB")
     postgres.sql(s.standby, "alter system set wal_keep_size = 0;")
     hold_back(s.standby)
     write(s.primary, 3)
     postgres.sql(s.primary, "checkpoint;")
     write(s.primary, 12)
     position = await s.crash().freeze()
-    s.hosts["pg2"] = Spoilt(local("pg2"), cut_off_after(MEGABYTE))
+    s.hosts["pg2"] = TamperingHost(local("pg2"), cut_off_after(MEGABYTE))
     assert isinstance(await s.salvage(position), NotSalvaged)
     wait_until_segment_removed(s.standby, position)
     del s.hosts["pg2"]

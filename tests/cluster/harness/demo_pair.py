@@ -12,7 +12,7 @@ from pathlib import Path
 from failoverd.demo import narration as watched
 from failoverd.demo import pair as pairs
 from failoverd.demo import postgres
-from tests.cluster.harness.servers import as_another_user, binaries_by_major, give_away
+from tests.cluster.harness.servers import as_another_user, binaries_by_major, chown_to_server_user
 from tests.support.waiting import wait_until
 
 
@@ -35,7 +35,7 @@ def running_pair() -> Iterator[tuple[Path, pairs.Pair]]:
         pair = pairs.lay_out(place, binaries_by_major()[0])
         if become := as_another_user():
             for path in (pair.passfile, *(server.directory for server in pair.servers)):
-                give_away(path)
+                chown_to_server_user(path)
             first, second = (replace(server, become=become) for server in pair.servers)
             pair = replace(pair, servers=(first, second))
         stack.callback(pairs.take_down, pair)

@@ -33,7 +33,7 @@ TRUST = "host all all 127.0.0.1/32 trust\nhost replication all 127.0.0.1/32 trus
 CALL_LIMIT_S = 30.0
 A_MINUTE_EACH = {"fast_seconds": "60", "immediate_seconds": "60"}
 """Stop timeouts longer than CALL_LIMIT_S: a stop that waits for either signal fails the call."""
-CLONED_AT_ONCE = 3
+PARALLEL_CLONES = 3
 
 
 def monotonic() -> Instant:
@@ -44,7 +44,7 @@ MEMORY = Path("/dev/shm")
 ENOUGH_BYTES = 4 << 30
 
 
-def fast_place() -> Path:
+def fast_directory() -> Path:
     """Return /dev/shm if it has room, else /tmp.
 
     These tests need no durability, and an fsync on disk can take a second.
@@ -65,7 +65,7 @@ def short_directory(below: Path = Path("/tmp")) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def history_of_a_test_server(standby: Server) -> Iterator[None]:
+def foreign_history_file(standby: Server) -> Iterator[None]:
     """Add the timeline history file that an unrelated restore would leave in a shared archive."""
     file = standby.data_dir / "pg_wal" / "00000002.history"
     file.write_text("1\t0/1000000\tno recovery target specified\n")
@@ -75,7 +75,7 @@ def history_of_a_test_server(standby: Server) -> Iterator[None]:
 
 
 @dataclass(frozen=True, slots=True)
-class Ground:
+class Installation:
     """The binaries of one major version, the prefix to run them with, and an empty cluster."""
 
     binaries: Binaries
@@ -88,7 +88,7 @@ class Ground:
         home = place / name
         home.mkdir(mode=0o755)
         if self.become:
-            give_away(home)
+            chown_to_server_user(home)
         return Server(name, self.binaries, home, port, home, self.become, settings)
 
 
@@ -103,19 +103,19 @@ def as_another_user() -> tuple[str, ...]:
     return unprivileged.prefixes()[-1] if unprivileged.needed() else ()
 
 
-def give_away(path: Path) -> None:
+def chown_to_server_user(path: Path) -> None:
     """Make the user that `as_another_user` switches to the owner of `path`."""
     user = unprivileged.another_user()
     os.chown(path, user.pw_uid, user.pw_gid)
 
 
-def lay_ground(binaries: Binaries, place: Path) -> Ground:
-    ground = Ground(binaries, as_another_user(), place / "template" / "data")
-    template = ground.server("template", place)
+def create_installation(binaries: Binaries, place: Path) -> Installation:
+    installation = Installation(binaries, as_another_user(), place / "template" / "data")
+    template = installation.server("template", place)
     postgres.initdb(template)
     hba = template.data_dir / "pg_hba.conf"
     hba.write_text(TRUST + hba.read_text())
-    return ground
+    return installation
 
 
 def start(server: Server, *, timeout_s: int = 30) -> None:
@@ -142,19 +142,21 @@ def _unreaped(server: Server) -> bool:
     return False
 
 
-def start_primary(ground: Ground, place: Path, name: str = "pg1", **settings: str) -> Server:
-    server = ground.server(name, place, **settings)
-    subprocess.run(["cp", "-a", ground.template, server.data_dir], check=True, timeout=60)
+def start_primary(
+    installation: Installation, place: Path, name: str = "pg1", **settings: str
+) -> Server:
+    server = installation.server(name, place, **settings)
+    subprocess.run(["cp", "-a", installation.template, server.data_dir], check=True, timeout=60)
     postgres.write_settings(server)
     postgres.start(server)
     return server
 
 
 def start_standby(
-    ground: Ground, place: Path, primary: Server, name: str = "pg2", **settings: str
+    installation: Installation, place: Path, primary: Server, name: str = "pg2", **settings: str
 ) -> Server:
     """Create a standby of `primary` and wait until it streams."""
-    server = ground.server(name, place, **settings)
+    server = installation.server(name, place, **settings)
     follow(primary, server, place)
     return server
 
@@ -169,16 +171,16 @@ def follow(primary: Server, server: Server, place: Path) -> None:
 
 
 @contextlib.contextmanager
-def cluster(ground: Ground, *standbys: str, **settings: str) -> Iterator[Cluster]:
+def cluster(installation: Installation, *standbys: str, **settings: str) -> Iterator[Cluster]:
     """Run a primary pg1 and the named standbys. Tests share it by each using one standby."""
     settings = {"max_wal_senders": "30", "wal_keep_size": "256MB", **settings}
     with short_directory() as place, contextlib.ExitStack() as cleanup:
-        pg1 = start_primary(ground, place, **settings)
+        pg1 = start_primary(installation, place, **settings)
         cleanup.callback(end, pg1)
-        by_name = {name: ground.server(name, place, **settings) for name in standbys}
+        by_name = {name: installation.server(name, place, **settings) for name in standbys}
         for standby in by_name.values():
             cleanup.callback(end, standby)
-        with ThreadPoolExecutor(CLONED_AT_ONCE) as pool:
+        with ThreadPoolExecutor(PARALLEL_CLONES) as pool:
             list(pool.map(lambda standby: follow(pg1, standby, place), by_name.values()))
         yield Cluster(pg1, by_name)
 
@@ -222,7 +224,7 @@ def each_major() -> list[Any]:
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class HostClient:
     """Calls the host program for one server.
 
     `act` adds the identity, deadline and epoch arguments that state-changing verbs require.
@@ -251,11 +253,11 @@ class Asked:
         }
         return await self.call(verb, **{**authorization, **more})
 
-    def over(self, host: Host) -> Asked:
+    def over(self, host: Host) -> HostClient:
         return replace(self, host=host)
 
 
-def ask_about(server: Server, host: Host | None = None) -> Asked:
+def host_client(server: Server, host: Host | None = None) -> HostClient:
     arguments = {
         "data_dir": str(server.data_dir),
         "bin_dir": str(server.binaries.directory),
@@ -265,10 +267,10 @@ def ask_about(server: Server, host: Host | None = None) -> Asked:
         "become": " ".join(server.become),
         "state_dir": str(server.directory / "host-state"),
     }
-    return Asked(host or LocalHost(NodeName(server.name), monotonic), arguments)
+    return HostClient(host or LocalHost(NodeName(server.name), monotonic), arguments)
 
 
-def keeps_committing(server: Server) -> subprocess.Popen[bytes]:
+def start_committing(server: Server) -> subprocess.Popen[bytes]:
     """Start a session whose backend keeps committing even after its postmaster dies."""
     postgres.sql(server, "create table if not exists busy (n bigint);")
     psql = server.binaries.directory / "psql"
@@ -290,7 +292,7 @@ def keeps_committing(server: Server) -> subprocess.Popen[bytes]:
     return client
 
 
-def silence(server: Server) -> None:
+def suspend_background_writers(server: Server) -> None:
     """Suspend the background processes, so that only client sessions write WAL."""
     background = "('background writer', 'checkpointer', 'autovacuum launcher')"
     query = f"select pid from pg_stat_activity where backend_type in {background};"
@@ -314,7 +316,7 @@ def state_letter(pid: int) -> str:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
 
 
-def certify(server: Server, passphrase: str = "") -> None:
+def install_certificate(server: Server, passphrase: str = "") -> None:
     """Give the server a self-signed certificate, with the key protected by `passphrase`."""
     key, certificate = server.data_dir / "server.key", server.data_dir / "server.crt"
     secret = ["-passout", f"pass:{passphrase}"] if passphrase else ["-nodes"]

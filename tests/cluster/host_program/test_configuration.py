@@ -7,7 +7,7 @@ import pytest
 from failoverd.demo import postgres
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import ask_about
+from tests.cluster.harness.servers import host_client
 
 LEFT_BY_A_RESTORE = """
 recovery_target_time = '2020-01-01'
@@ -78,7 +78,7 @@ async def test_fenced_server_pauses_at_a_leftover_recovery_target(primary, layou
     pg_ctl = [*primary.become, primary.binaries.directory / "pg_ctl", "-w", "-l", primary.log]
     postgres.run([*pg_ctl, *options, "start"])
     shown = postgres.sql(primary, "show config_file;")
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("stop", mode="fast")).done
     started = await client.act("start")
     assert started.done, started.run.output
@@ -89,13 +89,13 @@ async def test_fenced_server_pauses_at_a_leftover_recovery_target(primary, layou
 
 async def test_stop_leaves_settings_unchanged_without_a_recovery_target(primary):
     before = (primary.data_dir / "postgresql.auto.conf").read_text()
-    assert (await ask_about(primary).act("stop", mode="fast")).done
+    assert (await host_client(primary).act("stop", mode="fast")).done
     assert (primary.data_dir / "postgresql.auto.conf").read_text() == before
 
 
 async def test_configuration_error_is_reported_with_file_and_line(primary):
     file = primary.data_dir / "postgresql.conf"
-    client = ask_about(primary)
+    client = host_client(primary)
     assert "mistake" not in (await client.call("readiness")).fields
     with file.open("a") as text:
         text.write("wal_keep_segments = 5\n# the end\n")
@@ -111,7 +111,7 @@ async def test_readiness_reports_the_exit_status_of_restore_command(standby, com
     quoted = sql_literal(command)
     postgres.sql(standby, f"alter system set restore_command = {quoted};")
     postgres.sql(standby, "select pg_reload_conf();")
-    client = ask_about(standby)
+    client = host_client(standby)
     servers.wait_until(
         lambda: postgres.sql(standby, "show restore_command;") == command, "it is in force"
     )
@@ -121,7 +121,7 @@ async def test_readiness_reports_the_exit_status_of_restore_command(standby, com
 
 
 async def test_readiness_reports_a_file_that_the_server_cannot_read(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert "unreadable" not in (await client.call("readiness")).fields
     file = primary.data_dir / "postgresql.conf of root"
     file.touch(mode=0)

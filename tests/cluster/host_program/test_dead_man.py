@@ -8,17 +8,17 @@ import pytest
 
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import ask_about
+from tests.cluster.harness.servers import host_client
 from tests.support.waiting import in_vain
 
 LIMIT_S = 60
 
 
 @pytest.fixture(params=servers.each_major())
-def pair(request, grounds, room, running):
-    ground = grounds(request.param)
-    primary = running(servers.start_primary(ground, room))
-    return primary, running(servers.start_standby(ground, room, primary))
+def pair(request, installations, work_dir, running):
+    installation = installations(request.param)
+    primary = running(servers.start_primary(installation, work_dir))
+    return primary, running(servers.start_standby(installation, work_dir, primary))
 
 
 async def arm(client, **more):
@@ -51,9 +51,11 @@ def remove_state(name):
 @pytest.fixture
 async def client(pair):
     """Provide a client for the primary's host, and remove the switch's state at teardown."""
-    anonymous = ask_about(pair[0])
+    anonymous = host_client(pair[0])
     identifier = (await anonymous.facts()).system_identifier
-    yield servers.Asked(anonymous.host, {**anonymous.arguments, "system_identifier": identifier})
+    yield servers.HostClient(
+        anonymous.host, {**anonymous.arguments, "system_identifier": identifier}
+    )
     remove_state(f"{identifier}.{pair[0].port}")
 
 

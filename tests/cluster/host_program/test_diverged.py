@@ -7,31 +7,31 @@ import pytest
 from failoverd.core.facts.cluster import Lsn
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import ask_about
+from tests.cluster.harness.servers import host_client
 
 
-def split_brain(ground, room, running):
+def split_brain(installation, work_dir, running):
     """Return two primaries of one cluster, by promoting pg2 while pg1 is running."""
-    primary = running(servers.start_primary(ground, room, autovacuum="off"))
+    primary = running(servers.start_primary(installation, work_dir, autovacuum="off"))
     postgres.sql(primary, "create table t (n bigint);")
-    standby = running(servers.start_standby(ground, room, primary))
+    standby = running(servers.start_standby(installation, work_dir, primary))
     postgres.sql(standby, "select pg_promote();")
     servers.wait_until(lambda: not servers.in_recovery(standby), "pg2 takes writes")
     return primary, standby
 
 
 @pytest.fixture
-def diverged(ground, room, running):
-    return split_brain(ground, room, running)
+def diverged(installation, work_dir, running):
+    return split_brain(installation, work_dir, running)
 
 
 @pytest.fixture(params=servers.each_major())
-def diverged_each_major(request, grounds, room, running):
-    return split_brain(grounds(request.param), room, running)
+def diverged_each_major(request, installations, work_dir, running):
+    return split_brain(installations(request.param), work_dir, running)
 
 
 async def client_for(server):
-    client = ask_about(server)
+    client = host_client(server)
     identifier = (await client.facts()).system_identifier
     return dataclasses.replace(
         client, arguments={**client.arguments, "system_identifier": identifier, "seconds": "10"}
@@ -109,9 +109,9 @@ async def test_removed_wal_makes_the_count_incomplete(diverged):
 
 
 @pytest.mark.long
-async def test_count_works_with_a_non_default_segment_size(grounds, room, running):
-    ground = grounds(servers.binaries_by_major()[-1])
-    server = ground.server("pg1", room, autovacuum="off")
+async def test_count_works_with_a_non_default_segment_size(installations, work_dir, running):
+    installation = installations(servers.binaries_by_major()[-1])
+    server = installation.server("pg1", work_dir, autovacuum="off")
     postgres.initdb(server, "--wal-segsize=1")
     servers.start(running(server))
     postgres.sql(server, "create table t (n bigint);")
@@ -125,7 +125,7 @@ async def test_count_works_with_a_non_default_segment_size(grounds, room, runnin
 
 
 async def test_wal_of_another_cluster_is_not_read(diverged):
-    client = ask_about(diverged[0])
+    client = host_client(diverged[0])
     for verb in ("history", "diverged"):
         more = {"timeline": "1", "start": "0/1", "system_identifier": "1"}
         answer = await client.call(verb, **more)

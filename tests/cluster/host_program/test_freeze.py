@@ -12,8 +12,8 @@ from failoverd.demo import postgres
 from failoverd.effects.freeze import read_settings, thaw
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import ask_about
-from tests.cluster.harness.worlds import world_of
+from tests.cluster.harness.effect_context import effect_context
+from tests.cluster.harness.servers import host_client
 from tests.support.waiting import until
 
 PG2 = NodeName("pg2")
@@ -34,10 +34,10 @@ def auto_conf(server):
 
 
 @pytest.fixture(params=servers.each_major())
-def pair(request, grounds, room, running):
-    ground = grounds(request.param)
-    primary = running(servers.start_primary(ground, room))
-    return primary, running(servers.start_standby(ground, room, primary))
+def pair(request, installations, work_dir, running):
+    installation = installations(request.param)
+    primary = running(servers.start_primary(installation, work_dir))
+    return primary, running(servers.start_standby(installation, work_dir, primary))
 
 
 def restoring(saved):
@@ -55,7 +55,7 @@ async def test_freeze_fails_if_the_settings_cannot_be_written(pair):
     primary, standby = pair
     before = auto_conf(standby)
     (standby.data_dir / "postgresql.auto.conf.failoverd").mkdir()
-    answer = await ask_about(standby).act("freeze")
+    answer = await host_client(standby).act("freeze")
     assert not answer.done
     assert answer.field("reason") == "postgresql.auto.conf cannot be written"
     assert auto_conf(standby) == before
@@ -67,7 +67,7 @@ async def test_frozen_standby_receives_no_wal_and_streams_again_after_thaw(pair)
     postgres.sql(standby, "alter system set max_standby_streaming_delay = '17s';")
     postgres.sql(standby, "alter system set primary_slot_name = '';")
     before = auto_conf(standby)
-    client = ask_about(standby)
+    client = host_client(standby)
     saved = await settings_of(client)
     assert set(saved) == {
         "saved_primary_conninfo_b64",
@@ -117,7 +117,7 @@ async def test_quoted_settings_are_restored_exactly_and_never_logged(pair):
     postgres.sql(standby, f"alter system set primary_conninfo = {sql_literal(conninfo)};")
     postgres.sql(standby, "alter system set log_statement = 'all'; select pg_reload_conf();")
     before = auto_conf(standby)
-    client = ask_about(standby)
+    client = host_client(standby)
     saved = await settings_of(client)
     assert (await client.act("freeze")).done
     logged_before = statements_with_the_secret(standby)
@@ -129,7 +129,7 @@ async def test_quoted_settings_are_restored_exactly_and_never_logged(pair):
 
 
 async def test_thaw_undoes_an_interrupted_freeze(standby):
-    client = ask_about(standby)
+    client = host_client(standby)
     before = auto_conf(standby)
     saved = await settings_of(client)
     postgres.sql(standby, "alter system set primary_slot_name = 'failoverd_frozen_6';")
@@ -141,16 +141,16 @@ async def test_thaw_undoes_an_interrupted_freeze(standby):
 async def test_thaw_of_an_unfrozen_standby_changes_nothing(standby):
     before = auto_conf(standby)
     unset = {f"restore_{name}_unset": "yes" for name in SETTINGS}
-    answer = await ask_about(standby).act("thaw", **unset)
+    answer = await host_client(standby).act("thaw", **unset)
     assert (answer.exit_status, answer.field("verdict")) == (0, "not_frozen")
     assert auto_conf(standby) == before
 
 
 @pytest.mark.long
 async def test_freeze_refuses_a_standby_of_another_cluster_on_the_configured_port(
-    ground, room, standby, running
+    installation, work_dir, standby, running
 ):
-    other = ground.server("other", room)
+    other = installation.server("other", work_dir)
     postgres.initdb(other)
     postgres.write_settings(other)
     servers.start(running(other))
@@ -161,7 +161,7 @@ async def test_freeze_refuses_a_standby_of_another_cluster_on_the_configured_por
     servers.start(other)
     before = auto_conf(other)
     other_address = {"port": str(other.port), "socket_dir": str(other.socket_dir)}
-    frozen = await ask_about(standby).act("freeze", **other_address)
+    frozen = await host_client(standby).act("freeze", **other_address)
     assert "another cluster" in frozen.field("reason")
     assert not frozen.done
     assert auto_conf(other) == before
@@ -169,7 +169,7 @@ async def test_freeze_refuses_a_standby_of_another_cluster_on_the_configured_por
 
 async def test_primary_is_never_frozen(primary):
     before = auto_conf(primary)
-    answer = await ask_about(primary).act("freeze")
+    answer = await host_client(primary).act("freeze")
     assert (answer.exit_status, answer.field("verdict")) == (11, "not_frozen")
     assert auto_conf(primary) == before
 
@@ -178,7 +178,7 @@ READY = "database system is ready to accept connections"
 
 
 async def test_promote_requires_a_freeze_for_this_epoch_and_appears_in_the_log(standby):
-    client = ask_about(standby)
+    client = host_client(standby)
     refused = await client.act("promote")
     assert (refused.exit_status, refused.field("verdict")) == (11, "not_promoted")
     assert (await client.act("freeze")).done
@@ -240,7 +240,7 @@ async def test_freeze_and_thaw_work_with_stalled_replay_or_invalid_configuration
     postgres.sql(standby, "alter system set work_mem = '7MB'; select pg_reload_conf();")
     STATES[state](primary, standby)
     postgres.sql(primary, "create table more as select generate_series(1, 10000);")
-    client = ask_about(standby)
+    client = host_client(standby)
     configuration = (standby.data_dir / "postgresql.conf").read_bytes()
     before = auto_conf(standby)
     saved = await settings_of(client)
@@ -267,7 +267,7 @@ async def test_original_configuration_is_restored_if_the_freeze_is_killed(primar
     file = standby.data_dir / "postgresql.conf"
     aside = file.with_suffix(".conf.failoverd")
     original = file.read_bytes()
-    freezing = asyncio.create_task(ask_about(standby).act("freeze"))
+    freezing = asyncio.create_task(host_client(standby).act("freeze"))
     await until(
         lambda: aside.exists() and file.read_bytes() != original, "another one is in its place"
     )
@@ -287,9 +287,9 @@ async def test_thaw_restores_a_password_with_arbitrary_bytes(primary, standby, e
     conf = standby.data_dir / "postgresql.auto.conf"
     password = "pässword".encode() + "pässword".encode("latin1")
     conf.write_bytes(conf.read_bytes() + b"primary_conninfo = 'password=" + password + b"'\n")
-    world, epoch = world_of(primary, standby), Epoch(7)
-    read = await read_settings(ReadSettings(PG2, epoch), world)
-    assert (await ask_about(standby).act("freeze")).done
-    thawed = await thaw(Thaw(PG2, epoch, read.saved), world)
+    context, epoch = effect_context(primary, standby), Epoch(7)
+    read = await read_settings(ReadSettings(PG2, epoch), context)
+    assert (await host_client(standby).act("freeze")).done
+    thawed = await thaw(Thaw(PG2, epoch, read.saved), context)
     assert isinstance(thawed, Thawed), thawed
     assert b"primary_conninfo = 'password=" + password + b"'\n" in conf.read_bytes()

@@ -14,7 +14,7 @@ from failoverd.demo import postgres
 from failoverd.host_program.program import program
 from failoverd.transport.local import LocalHost
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import ask_about
+from tests.cluster.harness.servers import host_client
 from tests.support.waiting import until
 
 SHELLS = [shell for shell in ("dash", "bash", "busybox") if shutil.which(shell)]
@@ -27,7 +27,7 @@ def _shell(command, text):
 @pytest.mark.long
 @pytest.mark.parametrize("shell", SHELLS)
 async def test_program_behaves_the_same_in_every_shell(primary, shell):
-    client = ask_about(primary)
+    client = host_client(primary)
     facts = await client.facts()
     command = [shell, *(["sh"] if shell == "busybox" else []), "-s"]
 
@@ -53,7 +53,7 @@ async def test_program_behaves_the_same_in_every_shell(primary, shell):
 
 
 async def test_truncated_program_does_nothing(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     facts = await client.facts()
     authorization = {
         "verb": "stop",
@@ -72,13 +72,13 @@ async def test_truncated_program_does_nothing(primary):
     assert not (primary.data_dir / "standby.signal").exists()
 
 
-def hanging_binaries(room):
+def hanging_binaries(work_dir):
     """Create a bin_dir whose programs write their PID to a file and then hang."""
-    folder = room / "hanging"
+    folder = work_dir / "hanging"
     folder.mkdir()
     for name in ("pg_controldata", "pg_isready"):
         file = folder / name
-        file.write_text(f'#!/bin/sh\necho "$$" >"{room}/pid"\nexec sleep 600\n')
+        file.write_text(f'#!/bin/sh\necho "$$" >"{work_dir}/pid"\nexec sleep 600\n')
         file.chmod(0o755)
     return folder
 
@@ -104,41 +104,41 @@ def is_gone(pid):
 
 
 @pytest.mark.long
-async def test_call_times_out_and_leaves_no_process(primary, room):
-    client = ask_about(primary)
-    folder = hanging_binaries(room)
+async def test_call_times_out_and_leaves_no_process(primary, work_dir):
+    client = host_client(primary)
+    folder = hanging_binaries(work_dir)
     arguments = {**client.arguments, "bin_dir": str(folder), "seconds": "600"}
     descriptors = open_descriptors()
     answer = await client.host.call("reach", arguments, timeout_s=5)
     assert (answer.outcome, answer.exit_status, answer.done) == (Outcome.TIMED_OUT, None, False)
-    pid = pid_of(room / "pid")
+    pid = pid_of(work_dir / "pid")
     servers.wait_until(lambda: is_gone(pid), "the end of what was started")
     await until(lambda: open_descriptors() == descriptors, "every descriptor is closed")
 
 
-async def test_cancelled_call_leaves_no_process(primary, room):
-    client = ask_about(primary)
-    arguments = {**client.arguments, "bin_dir": str(hanging_binaries(room))}
+async def test_cancelled_call_leaves_no_process(primary, work_dir):
+    client = host_client(primary)
+    arguments = {**client.arguments, "bin_dir": str(hanging_binaries(work_dir))}
     call = asyncio.create_task(client.host.call("status", arguments, timeout_s=20))
-    pid = await asyncio.to_thread(pid_of, room / "pid")
+    pid = await asyncio.to_thread(pid_of, work_dir / "pid")
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call
     servers.wait_until(lambda: is_gone(pid), "the end of what was started")
 
 
-async def test_killed_program_is_reported_as_lost(primary, room):
-    client = ask_about(primary)
-    arguments = {**client.arguments, "bin_dir": str(hanging_binaries(room))}
+async def test_killed_program_is_reported_as_lost(primary, work_dir):
+    client = host_client(primary)
+    arguments = {**client.arguments, "bin_dir": str(hanging_binaries(work_dir))}
     call = asyncio.create_task(client.host.call("status", arguments, timeout_s=20))
-    pid = await asyncio.to_thread(pid_of, room / "pid")
+    pid = await asyncio.to_thread(pid_of, work_dir / "pid")
     os.killpg(session_of(pid), signal.SIGKILL)
     answer = await call
     assert (answer.outcome, answer.done) == (Outcome.LOST, False)
     os.kill(pid, signal.SIGKILL)
 
 
-async def test_missing_shell_is_reported_as_a_local_fault(primary, room, monkeypatch):
-    monkeypatch.setenv("PATH", str(room))
+async def test_missing_shell_is_reported_as_a_local_fault(primary, work_dir, monkeypatch):
+    monkeypatch.setenv("PATH", str(work_dir))
     answer = await LocalHost(NodeName("pg1"), servers.monotonic).call("status", {}, timeout_s=5)
     assert (answer.outcome, answer.exit_status) == (Outcome.OUR_FAULT, None)

@@ -15,7 +15,7 @@ from failoverd.demo import postgres
 from failoverd.host_program.program import program
 from failoverd.transport import host
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import A_MINUTE_EACH, ask_about
+from tests.cluster.harness.servers import A_MINUTE_EACH, host_client
 
 
 def child_of(server):
@@ -24,16 +24,16 @@ def child_of(server):
 
 
 @pytest.fixture
-def unrelated_process(room):
+def unrelated_process(work_dir):
     """Provide an unrelated process named `postgres` that runs in another directory."""
-    with _sleeper(room, room) as process:
+    with _sleeper(work_dir, work_dir) as process:
         yield process
         process.kill()
 
 
-def _sleeper(room, directory):
+def _sleeper(work_dir, directory):
     """Start a process named `postgres`. If killed, it stays a zombie until its context exits."""
-    program_file = room / "postgres"
+    program_file = work_dir / "postgres"
     if not program_file.exists():
         shutil.copy(shutil.which("sleep"), program_file)
     return _program(program_file, directory)
@@ -44,7 +44,7 @@ def _program(sleeper, directory):
 
 
 async def test_status_agrees_with_sql(primary):
-    facts = await ask_about(primary).facts()
+    facts = await host_client(primary).facts()
     backend, started, identifier = postgres.sql(
         primary,
         "select pg_postmaster_start_time() is not null, extract(epoch from"
@@ -64,10 +64,10 @@ async def test_status_agrees_with_sql(primary):
 
 
 async def test_status_lists_a_client_backend_among_the_processes(primary):
-    writer = servers.keeps_committing(primary)
+    writer = servers.start_committing(primary)
     try:
         pid = postgres.sql(primary, "select pid from pg_stat_activity where query like 'do %';")
-        facts = await ask_about(primary).facts()
+        facts = await host_client(primary).facts()
         assert int(pid) in dict(facts.processes)
     finally:
         writer.kill()
@@ -76,7 +76,7 @@ async def test_status_lists_a_client_backend_among_the_processes(primary):
 
 async def test_stopped_server_is_shut_down_without_processes_or_listener(primary):
     postgres.stop(primary)
-    facts = await ask_about(primary).facts()
+    facts = await host_client(primary).facts()
     assert (facts.processes, facts.listener, facts.postmaster_pid) == ((), False, None)
     assert facts.control_state is ControlState.SHUT_DOWN
 
@@ -84,21 +84,21 @@ async def test_stopped_server_is_shut_down_without_processes_or_listener(primary
 async def test_status_follows_a_symlinked_data_directory(primary):
     link = primary.directory / "link"
     link.symlink_to(primary.data_dir)
-    answer = await ask_about(primary).call("status", data_dir=str(link))
+    answer = await host_client(primary).call("status", data_dir=str(link))
     assert len(answer.fields["process"]) == len(postgres.processes(primary))
 
 
 async def test_zombies_and_other_programs_in_the_data_directory_are_not_server_processes(
-    primary, room
+    primary, work_dir
 ):
     postgres.stop(primary)
-    client = ask_about(primary)
+    client = host_client(primary)
     with _program("sleep", primary.data_dir) as visitor:
         try:
             assert (await client.facts()).processes == ()
         finally:
             visitor.kill()
-    with _sleeper(room, primary.data_dir) as process:
+    with _sleeper(work_dir, primary.data_dir) as process:
         servers.wait_until(lambda: postgres.processes(primary) == (process.pid,), "the process")
         assert [pid for pid, _ in (await client.facts()).processes] == [process.pid]
         process.kill()
@@ -107,7 +107,7 @@ async def test_zombies_and_other_programs_in_the_data_directory_are_not_server_p
 
 
 async def test_missing_directories_and_invalid_arguments_are_errors(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     nowhere = await client.call("status", data_dir="/nowhere/data")
     assert (nowhere.exit_status, nowhere.field("verdict")) == (12, "no_data_dir")
     no_tools = await client.call("status", bin_dir="/nowhere/bin")
@@ -121,9 +121,9 @@ async def test_missing_directories_and_invalid_arguments_are_errors(primary):
     assert postgres.postmaster_pid(primary)
 
 
-async def test_process_is_found_after_its_data_directory_was_recreated(primary, room):
+async def test_process_is_found_after_its_data_directory_was_recreated(primary, work_dir):
     """It is matched by the directory's path. A process in another directory does not match."""
-    data = room / "data"
+    data = work_dir / "data"
 
     def make():
         (data / "global").mkdir(parents=True)
@@ -131,11 +131,11 @@ async def test_process_is_found_after_its_data_directory_was_recreated(primary, 
             shutil.copy(primary.data_dir / file, data / file)
 
     make()
-    with _sleeper(room, data) as process, _sleeper(room, room) as other:
+    with _sleeper(work_dir, data) as process, _sleeper(work_dir, work_dir) as other:
         try:
             shutil.rmtree(data)
             make()
-            answer = await ask_about(primary).call("status", data_dir=str(data))
+            answer = await host_client(primary).call("status", data_dir=str(data))
             assert answer.fields["process"] == (f"{process.pid} S",)
         finally:
             process.kill()
@@ -153,12 +153,12 @@ async def test_incomplete_process_scan_is_an_error(primary, unrelated_process, m
         return program(sent).replace(unread, b" 2>" if unread.endswith(b">") else b"")
 
     monkeypatch.setattr(host, "program", blind)
-    answer = await ask_about(primary).call("status")
+    answer = await host_client(primary).call("status")
     assert (answer.exit_status, answer.field("verdict")) == (16, "cannot")
 
 
 async def test_dead_only_stop_leaves_a_live_server_untouched(primary):
-    answer = await ask_about(primary).act("stop", mode="dead_only")
+    answer = await host_client(primary).act("stop", mode="dead_only")
     assert (answer.exit_status, answer.field("verdict")) == (13, "alive")
     assert not (primary.data_dir / "standby.signal").exists()
     assert postgres.sql(primary, "select 1;") == "1"
@@ -167,7 +167,7 @@ async def test_dead_only_stop_leaves_a_live_server_untouched(primary):
 async def test_postmaster_without_pid_file_counts_as_alive(primary):
     pid_file = primary.data_dir / "postmaster.pid"
     pid_file.rename(primary.directory / "kept")
-    answer = await ask_about(primary).act("stop", mode="dead_only")
+    answer = await host_client(primary).act("stop", mode="dead_only")
     (primary.directory / "kept").rename(pid_file)
     assert answer.exit_status == 13
     assert postgres.sql(primary, "select 1;") == "1"
@@ -175,8 +175,8 @@ async def test_postmaster_without_pid_file_counts_as_alive(primary):
 
 @pytest.mark.long
 async def test_stop_kills_an_orphaned_backend_that_keeps_committing(primary):
-    writer = servers.keeps_committing(primary)
-    client = ask_about(primary)
+    writer = servers.start_committing(primary)
+    client = host_client(primary)
     postmaster = postgres.postmaster_pid(primary)
     try:
         os.kill(postmaster, signal.SIGKILL)
@@ -199,7 +199,7 @@ async def test_stop_kills_an_orphaned_backend_that_keeps_committing(primary):
 @pytest.mark.parametrize("mode", ["immediate", "fast"])
 async def test_fully_suspended_server_is_killed_without_waiting(primary, mode):
     postgres.signal_all(primary, signal.SIGSTOP)
-    answer = await ask_about(primary).act("stop", mode=mode, **A_MINUTE_EACH)
+    answer = await host_client(primary).act("stop", mode=mode, **A_MINUTE_EACH)
     assert answer.done
     assert answer.field("guard") == "ours"
     assert postgres.processes(primary) == ()
@@ -207,14 +207,14 @@ async def test_fully_suspended_server_is_killed_without_waiting(primary, mode):
 
 async def test_stop_of_a_suspended_postmaster_also_ends_its_children(primary):
     os.kill(postgres.postmaster_pid(primary), signal.SIGSTOP)
-    answer = await ask_about(primary).act("stop", mode="immediate")
+    answer = await host_client(primary).act("stop", mode="immediate")
     assert answer.done
     assert postgres.processes(primary) == ()
 
 
 @pytest.mark.long
 async def test_only_a_fast_stop_shuts_down_cleanly(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     immediate = await client.act("stop", mode="immediate")
     assert immediate.field("control_state") == "in production"
     (primary.data_dir / "standby.signal").unlink()
@@ -227,7 +227,7 @@ async def test_only_a_fast_stop_shuts_down_cleanly(primary):
 @pytest.mark.long
 async def test_stop_guards_an_already_stopped_server_and_is_idempotent(primary):
     postgres.stop(primary)
-    client = ask_about(primary)
+    client = host_client(primary)
     for _ in range(2):
         answer = await client.act("stop", mode="dead_only")
         assert answer.done
@@ -238,7 +238,7 @@ async def test_stop_fails_while_another_program_listens_on_the_port(primary):
     postgres.stop(primary)
     other = await asyncio.start_server(lambda r, w: w.close(), "127.0.0.1", primary.port)
     async with other:
-        answer = await ask_about(primary).act("stop", mode="dead_only")
+        answer = await host_client(primary).act("stop", mode="dead_only")
         assert (answer.exit_status, answer.field("listener")) == (11, "yes")
 
 
@@ -247,7 +247,7 @@ async def test_unrelated_process_named_in_a_stale_pid_file_is_not_killed(
 ):
     postgres.stop(primary)
     (primary.data_dir / "postmaster.pid").write_text(f"{unrelated_process.pid}\n/\n1700000000\n")
-    answer = await ask_about(primary).act("stop", mode="immediate")
+    answer = await host_client(primary).act("stop", mode="immediate")
     assert answer.done
     assert unrelated_process.poll() is None
 
@@ -255,7 +255,7 @@ async def test_unrelated_process_named_in_a_stale_pid_file_is_not_killed(
 @pytest.mark.long
 @pytest.mark.parametrize("verb", ["guard", "unguard", "stop", "start", "freeze", "thaw", "promote"])
 async def test_actions_require_system_identifier_epoch_and_deadline(primary, verb):
-    client = ask_about(primary)
+    client = host_client(primary)
     more = {"mode": "immediate"}
     wrong = await client.act(verb, **more, system_identifier="1234567890123456789")
     assert (wrong.exit_status, wrong.field("verdict")) == (10, "wrong_cluster")
@@ -275,7 +275,7 @@ async def test_actions_require_system_identifier_epoch_and_deadline(primary, ver
 
 
 async def test_host_keeps_the_highest_epoch_and_refuses_older_ones(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("unguard", epoch="9")).done
     older = await client.act("stop", mode="immediate", epoch="8")
     assert (older.exit_status, older.field("verdict")) == (14, "stale_epoch")
@@ -285,7 +285,7 @@ async def test_host_keeps_the_highest_epoch_and_refuses_older_ones(primary):
 
 
 async def test_same_epoch_from_another_daemon_is_refused(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("guard", epoch="9", owner="one")).done
     assert (await client.act("guard", epoch="9", owner="one")).done
     refused = await client.act("guard", epoch="9", owner="other")
@@ -296,7 +296,7 @@ async def test_same_epoch_from_another_daemon_is_refused(primary):
 
 @pytest.mark.long
 async def test_next_leader_may_continue_with_the_same_epoch(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("guard", epoch="9", owner="c0ffee.7")).done
     assert (await client.act("guard", epoch="9", owner="c0ffee.1000000000001")).done
     for earlier in ("c0ffee.7", "c0ffee.8", "c0ffee", "decade.1000000000002"):
@@ -306,7 +306,7 @@ async def test_next_leader_may_continue_with_the_same_epoch(primary):
 
 
 async def test_epoch_of_a_standalone_daemon_passes_to_its_etcd_group(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("guard", epoch="9", owner="c0ffee")).done
     assert (await client.act("guard", epoch="9", owner="c0ffee.7")).done
     refused = await client.act("guard", epoch="9", owner="c0ffee")
@@ -314,7 +314,7 @@ async def test_epoch_of_a_standalone_daemon_passes_to_its_etcd_group(primary):
 
 
 async def test_unreadable_epoch_file_is_an_error(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     await client.act("unguard", epoch="9")
     (file,) = (primary.directory / "host-state").glob("*.epoch")
     file.write_text("")
@@ -326,7 +326,7 @@ async def test_unreadable_epoch_file_is_an_error(primary):
 
 @pytest.mark.long
 async def test_lock_blocks_a_second_action_but_not_status(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     directory = os.open(primary.data_dir, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)
@@ -339,7 +339,7 @@ async def test_lock_blocks_a_second_action_but_not_status(primary):
 
 
 async def test_regular_standby_is_not_guarded_stopped_or_unguarded(standby):
-    client = ask_about(standby)
+    client = host_client(standby)
     assert (await client.facts()).guard is Guard.FOREIGN
     for verb in ("guard", "stop", "unguard"):
         answer = await client.act(verb, mode="immediate")
@@ -349,7 +349,7 @@ async def test_regular_standby_is_not_guarded_stopped_or_unguarded(standby):
 
 
 async def test_guarded_server_starts_as_a_standby_and_counts_as_fenced(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("stop", mode="immediate")).done
     guarded_at = int(time.time())
     servers.wait_until(lambda: time.time() > guarded_at + 1.05, "a later second")
@@ -363,7 +363,7 @@ async def test_guarded_server_starts_as_a_standby_and_counts_as_fenced(primary):
 
 
 async def test_guard_files_belong_to_the_owner_of_the_data_directory(primary):
-    await ask_about(primary).act("guard")
+    await host_client(primary).act("guard")
     owner = primary.data_dir.stat()
     for name in ("standby.signal", "failoverd.guard"):
         stat = (primary.data_dir / name).stat()
@@ -372,7 +372,7 @@ async def test_guard_files_belong_to_the_owner_of_the_data_directory(primary):
 
 @pytest.mark.long
 async def test_unguard_requires_the_same_incident_and_no_server_in_recovery(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("stop", mode="immediate", incident="41")).done
     other = await client.act("unguard", incident="42")
     assert (other.exit_status, other.field("verdict")) == (17, "foreign_guard")
@@ -390,7 +390,7 @@ async def test_unguard_requires_the_same_incident_and_no_server_in_recovery(prim
 
 @pytest.mark.long
 async def test_unguard_with_a_stop_mode_stops_a_server_started_under_the_guard(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("stop", mode="immediate", incident="41")).done
     guarded_at = int(time.time())
     servers.wait_until(lambda: time.time() > guarded_at + 1.05, "a later second")
@@ -403,7 +403,7 @@ async def test_unguard_with_a_stop_mode_stops_a_server_started_under_the_guard(p
 
 
 async def test_unguard_leaves_a_running_primary_untouched(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("guard")).done
     pid = postgres.postmaster_pid(primary)
     assert (await client.act("unguard", incident="")).done
@@ -412,7 +412,7 @@ async def test_unguard_leaves_a_running_primary_untouched(primary):
 
 
 async def test_signal_without_marker_is_foreign_and_marker_without_signal_is_no_guard(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     await client.act("guard")
     (primary.data_dir / "standby.signal").unlink()
     assert (await client.facts()).guard is Guard.NONE
@@ -424,7 +424,7 @@ async def test_signal_without_marker_is_foreign_and_marker_without_signal_is_no_
 @pytest.mark.long
 async def test_started_server_outlives_the_call_and_holds_no_lock(primary):
     postgres.stop(primary)
-    client = ask_about(primary)
+    client = host_client(primary)
     answer = await client.act("start")
     assert (answer.exit_status, answer.field("verdict")) == (0, "started")
     assert postgres.sql(primary, "select 1;") == "1"
@@ -434,19 +434,19 @@ async def test_started_server_outlives_the_call_and_holds_no_lock(primary):
 
 async def test_server_starts_even_if_its_log_cannot_be_written(primary):
     postgres.stop(primary)
-    answer = await ask_about(primary).act("start", server_log="/nowhere/postgresql.log")
+    answer = await host_client(primary).act("start", server_log="/nowhere/postgresql.log")
     assert (answer.exit_status, answer.field("verdict")) == (0, "started")
 
 
 async def test_failed_start_is_reported(primary):
     postgres.stop(primary)
     (primary.data_dir / "postgresql.conf").write_text("no_such_setting = 1\n")
-    answer = await ask_about(primary).act("start")
+    answer = await host_client(primary).act("start")
     assert (answer.exit_status, answer.field("verdict")) == (11, "not_started")
 
 
 async def test_reach_reports_whether_the_server_answers(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.call("reach", host="127.0.0.1")).field("answer") == "accepting"
     assert (await client.call("reach", host="")).field("answer") == "accepting"
     postgres.signal_all(primary, signal.SIGSTOP)
@@ -458,7 +458,7 @@ LISTEN = "import socket,sys,time; s=socket.create_server(('127.0.0.2',{})); time
 
 async def test_listener_on_the_same_port_at_another_address_is_ignored(primary):
     """A pooler or load balancer may use the same port on another address, such as a virtual IP."""
-    client = ask_about(primary)
+    client = host_client(primary)
     other = await asyncio.start_server(lambda r, w: w.close(), "127.0.0.2", primary.port)
     async with other:
         assert (await client.facts()).listener
@@ -468,13 +468,13 @@ async def test_listener_on_the_same_port_at_another_address_is_ignored(primary):
 
 
 @pytest.mark.parametrize("binaries", servers.each_major())
-async def test_corrupt_control_file_is_an_error(grounds, room, running, binaries):
-    server = running(servers.start_primary(grounds(binaries), room))
+async def test_corrupt_control_file_is_an_error(installations, work_dir, running, binaries):
+    server = running(servers.start_primary(installations(binaries), work_dir))
     postgres.stop(server)
     file = server.data_dir / "global" / "pg_control"
     original = file.read_bytes()
     file.write_bytes(original[:60] + bytes([original[60] ^ 1]) + original[61:])
-    answer = await ask_about(server).call("status", system_identifier="")
+    answer = await host_client(server).call("status", system_identifier="")
     assert answer.exit_status == 16, answer.run.output
     assert "CRC" in answer.field("reason")
 
@@ -494,6 +494,6 @@ async def test_start_time_matches_sql_after_a_slow_start(primary):
     started = postgres.sql(primary, query)
     written = int((primary.data_dir / "postmaster.pid").read_text().splitlines()[2])
     assert int(started) - written >= 2
-    assert (await ask_about(primary).facts()).postmaster_started == started
+    assert (await host_client(primary).facts()).postmaster_started == started
     postgres.kill(primary)
-    assert (await ask_about(primary).facts()).postmaster_started == started
+    assert (await host_client(primary).facts()).postmaster_started == started

@@ -21,8 +21,8 @@ from failoverd.demo import postgres
 from failoverd.effects.perform import perform
 from failoverd.transport.local import LocalHost
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import ask_about, give_away
-from tests.cluster.harness.worlds import world_of
+from tests.cluster.harness.effect_context import effect_context
+from tests.cluster.harness.servers import chown_to_server_user, host_client
 from tests.support.waiting import in_vain, wait_until
 
 FINAL_PHASES = ("started", "failed")
@@ -37,24 +37,26 @@ def named(binaries):
 
 
 @pytest.fixture(params=servers.each_major())
-def ground_of_each(request, grounds):
-    return grounds(request.param)
+def each_installation(request, installations):
+    return installations(request.param)
 
 
 @pytest.fixture(
     params=[NEWEST, *(pytest.param(binaries, marks=pytest.mark.campaign) for binaries in OLDER)],
     ids=named,
 )
-def ground_of_newest(request, grounds):
-    return grounds(request.param)
+def newest_installation(request, installations):
+    return installations(request.param)
 
 
 class Pair:
     """Two servers for a failover: `old` is the primary and `new` is the standby to promote."""
 
-    def __init__(self, ground, room, running, **settings):
-        self.old = running(servers.start_primary(ground, room, wal_log_hints="on", **settings))
-        self.new = running(servers.start_standby(ground, room, self.old))
+    def __init__(self, installation, work_dir, running, **settings):
+        self.old = running(
+            servers.start_primary(installation, work_dir, wal_log_hints="on", **settings)
+        )
+        self.new = running(servers.start_standby(installation, work_dir, self.old))
         postgres.sql(self.old, "create table kept (n int); insert into kept values (1);")
         postgres.sql(self.old, replication_grants(ROLE))
         self.wait_until_received()
@@ -62,7 +64,7 @@ class Pair:
     def old_host(self):
         """Return a client that runs the host program as the server's owner instead of root."""
         owner = LocalHost(NodeName("pg1"), servers.monotonic, self.old.become)
-        client = ask_about(self.old, owner)
+        client = host_client(self.old, owner)
         overrides = {
             "become": "",
             "state_dir": str(self.old.directory / "state-of-its-owner"),
@@ -89,7 +91,7 @@ class Pair:
         postgres.sql(self.old, "create table lost as select generate_series(1, 5000) n;")
 
     async def source(self):
-        answer = await ask_about(self.new).act("rejoin_source", slot="pg1")
+        answer = await host_client(self.new).act("rejoin_source", slot="pg1")
         assert answer.done, answer.run.output
         return answer
 
@@ -166,12 +168,12 @@ async def poll_until(ask, accepted, timeout_s=90):
 
 
 @pytest.fixture
-def pair(ground, room, running):
-    return Pair(ground, room, running)
+def pair(installation, work_dir, running):
+    return Pair(installation, work_dir, running)
 
 
 async def fence(server):
-    answer = await ask_about(server).act("stop", mode="dead_only")
+    answer = await host_client(server).act("stop", mode="dead_only")
     assert answer.done, answer.run.output
 
 
@@ -204,12 +206,12 @@ async def test_guarded_server_with_a_leftover_recovery_target_pauses_instead_of_
     restored_to_a_point_in_time(pair.old)
     conninfo = f"host=127.0.0.1 port={pair.new.port} user=postgres"
     postgres.sql(pair.old, f"alter system set primary_conninfo = '{conninfo}';")
-    assert (await ask_about(pair.old).act("stop", mode="fast")).done
+    assert (await host_client(pair.old).act("stop", mode="fast")).done
     pair.promote()
     servers.start(pair.old)
     paused = "select pg_is_in_recovery() and pg_is_wal_replay_paused();"
     postgres.wait_for(lambda: postgres.sql(pair.old, paused) == "t", "it pauses at its target")
-    assert (await ask_about(pair.old).act("stop", mode="dead_only")).done
+    assert (await host_client(pair.old).act("stop", mode="dead_only")).done
 
 
 @pytest.mark.long
@@ -239,8 +241,8 @@ async def test_zombie_postmaster_does_not_block_the_rejoin(pair):
         await pair.rejoin()
 
 
-async def test_diverged_primary_is_rewound(ground_of_each, room, running):
-    pair = Pair(ground_of_each, room, running)
+async def test_diverged_primary_is_rewound(each_installation, work_dir, running):
+    pair = Pair(each_installation, work_dir, running)
     pair.diverge()
     postgres.kill(pair.old)
     await fence(pair.old)
@@ -255,8 +257,8 @@ async def test_diverged_primary_is_rewound(ground_of_each, room, running):
 
 
 @pytest.mark.long
-async def test_rejoin_by_copy_keeps_the_old_data_directory(ground_of_newest, room, running):
-    pair = Pair(ground_of_newest, room, running)
+async def test_rejoin_by_copy_keeps_the_old_data_directory(newest_installation, work_dir, running):
+    pair = Pair(newest_installation, work_dir, running)
     pair.diverge()
     postgres.kill(pair.old)
     await fence(pair.old)
@@ -277,8 +279,8 @@ def with_files_of_its_own(server):
     alone = server.data_dir / f"only on {server.name}"
     alone.mkdir()
     if server.become:
-        give_away(folder)
-        give_away(alone)
+        chown_to_server_user(folder)
+        chown_to_server_user(alone)
     (server.data_dir / "backup").write_text(server.name)
     for name, mode in (("backup", 0o000), ("postgresql.conf", 0o444)):
         (server.data_dir / name).chmod(mode)
@@ -426,19 +428,19 @@ def cut_off_between_two_renames(server):
 
 
 def context_with_credentials(*members):
-    world = world_of(*members)
+    context = effect_context(*members)
     replication = Replication(user=postgres.SUPERUSER, sslmode="disable")
-    nodes = {name: replace(node, replication=replication) for name, node in world.nodes.items()}
-    return replace(world, nodes=nodes)
+    nodes = {name: replace(node, replication=replication) for name, node in context.nodes.items()}
+    return replace(context, nodes=nodes)
 
 
-def behind_a_link(world, server):
+def behind_a_link(context, server):
     """Return a context that refers to the server's data directory through a symlink."""
     link = server.directory / "link"
     link.symlink_to(server.data_dir)
-    node = world.nodes[NodeName(server.name)]
+    node = context.nodes[NodeName(server.name)]
     node = replace(node, arguments={**node.arguments, "data_dir": str(link)})
-    return replace(world, nodes={**world.nodes, node.name: node})
+    return replace(context, nodes={**context.nodes, node.name: node})
 
 
 @pytest.mark.long
@@ -449,10 +451,10 @@ async def test_rejoin_interrupted_during_the_directory_swap_is_completed(pair):
     await pair.start("copy")
     assert (await pair.wait_until_finished()).field("phase") == "started"
     cut_off_between_two_renames(pair.old)
-    world = behind_a_link(context_with_credentials(pair.new, pair.old), pair.old)
+    context = behind_a_link(context_with_credentials(pair.new, pair.old), pair.old)
     rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True)
     answer = await poll_until(
-        lambda: perform(rejoin, world), lambda answer: not isinstance(answer, Rejoining)
+        lambda: perform(rejoin, context), lambda answer: not isinstance(answer, Rejoining)
     )
     assert isinstance(answer, Rejoined), answer
     assert servers.in_recovery(pair.old)
@@ -470,31 +472,31 @@ async def test_rejoin_of_an_already_streaming_node_finishes_without_a_restart(pa
     marker = pair.old.data_dir / "failoverd.guard"
     marker.write_text("epoch=7\nincident=7\n")
     running_since = postgres.sql(pair.old, "select pg_postmaster_start_time();")
-    world = context_with_credentials(pair.new, pair.old)
+    context = context_with_credentials(pair.new, pair.old)
     rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True, copied=copied)
-    answer = await perform(rejoin, world)
+    answer = await perform(rejoin, context)
     assert isinstance(answer, Rejoined), answer
     assert not marker.exists()
     assert postgres.sql(pair.old, "select pg_postmaster_start_time();") == running_since
 
 
-async def test_rejoin_refuses_a_writable_server(ground, room, running):
-    pair = Pair(ground, room, running)
+async def test_rejoin_refuses_a_writable_server(installation, work_dir, running):
+    pair = Pair(installation, work_dir, running)
     pair.diverge()
     pair.promote()
-    answer = await ask_about(pair.old).act("rejoin_start", **await pair.arguments())
+    answer = await host_client(pair.old).act("rejoin_start", **await pair.arguments())
     assert (answer.exit_status, answer.field("verdict")) == (13, "alive")
     assert postgres.sql(pair.old, "select pg_is_in_recovery();") == "f"
 
 
 @pytest.mark.long
-async def test_rejoin_does_not_print_or_leave_the_password(ground, room, running):
-    pair = Pair(ground, room, running)
+async def test_rejoin_does_not_print_or_leave_the_password(installation, work_dir, running):
+    pair = Pair(installation, work_dir, running)
     postgres.kill(pair.old)
     await fence(pair.old)
     pair.promote()
     started = await pair.start()
     assert "nobody asks for" not in started.run.command + started.run.output
     await pair.wait_until_finished()
-    await ask_about(pair.old).act("rejoin_finish")
+    await host_client(pair.old).act("rejoin_finish")
     assert not list(pair.old.directory.rglob("passfile"))

@@ -10,7 +10,7 @@ import pytest
 
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import A_MINUTE_EACH, ask_about
+from tests.cluster.harness.servers import A_MINUTE_EACH, host_client
 
 
 def script(server, name, text):
@@ -58,7 +58,7 @@ def in_a_transaction(server):
 async def test_long_transactions_do_not_delay_a_stop(primary, mode, state):
     client = in_a_transaction(primary)
     try:
-        answer = await ask_about(primary).act("stop", mode=mode, **A_MINUTE_EACH)
+        answer = await host_client(primary).act("stop", mode=mode, **A_MINUTE_EACH)
         assert answer.done
         assert answer.field("control_state") == state
         assert postgres.processes(primary) == ()
@@ -69,7 +69,7 @@ async def test_long_transactions_do_not_delay_a_stop(primary, mode, state):
 
 async def test_stopped_standby_does_not_delay_a_clean_stop(primary, standby):
     postgres.stop(standby)
-    answer = await ask_about(primary).act("stop", mode="fast")
+    answer = await host_client(primary).act("stop", mode="fast")
     assert answer.done
     assert answer.field("control_state") == "shut down"
 
@@ -80,7 +80,7 @@ async def test_hung_standby_delays_a_clean_stop_only_until_its_timeout(primary, 
     postgres.signal_all(standby, signal.SIGSTOP)
     postgres.sql(primary, "create table waits as select generate_series(1, 100000);")
     try:
-        answer = await ask_about(primary).act("stop", mode="fast", fast_seconds="1")
+        answer = await host_client(primary).act("stop", mode="fast", fast_seconds="1")
         assert answer.done
         assert 1 <= answer.run.duration_s < 20
         assert postgres.processes(primary) == ()
@@ -93,24 +93,24 @@ async def test_stop_does_not_wait_for_suspended_children(primary):
     for pid in postgres.processes(primary):
         if pid != postgres.postmaster_pid(primary):
             os.kill(pid, signal.SIGSTOP)
-    answer = await ask_about(primary).act("stop", mode="immediate", **A_MINUTE_EACH)
+    answer = await host_client(primary).act("stop", mode="immediate", **A_MINUTE_EACH)
     assert answer.done
 
 
-async def test_stop_works_without_pg_ctl(primary, room):
+async def test_stop_works_without_pg_ctl(primary, work_dir):
     """pg_controldata is still required, to identify the data directory."""
-    folder = room / "without-pg_ctl"
+    folder = work_dir / "without-pg_ctl"
     folder.mkdir(mode=0o755)
     for name in ("pg_controldata", "psql"):
         (folder / name).symlink_to(primary.binaries.directory / name)
-    answer = await ask_about(primary).act("stop", mode="fast", bin_dir=str(folder))
+    answer = await host_client(primary).act("stop", mode="fast", bin_dir=str(folder))
     assert answer.done
     assert postgres.processes(primary) == ()
 
 
 @pytest.mark.long
 async def test_custom_stop_and_start_commands_are_used(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     stop = script(
         primary, "stop", f'echo "$1" >{primary.directory}/told; {pg_ctl(primary, "stop")}'
     )
@@ -129,7 +129,7 @@ async def test_custom_stop_and_start_commands_are_used(primary):
 
 async def test_processes_left_by_the_stop_command_are_signalled(primary):
     stop = script(primary, "stop", "exit 0")
-    answer = await ask_about(primary).act("stop", mode="fast", stop_command=stop)
+    answer = await host_client(primary).act("stop", mode="fast", stop_command=stop)
     assert answer.done
     assert answer.field("control_state") == "shut down"
 
@@ -137,7 +137,7 @@ async def test_processes_left_by_the_stop_command_are_signalled(primary):
 @pytest.mark.long
 async def test_hung_stop_command_is_killed_at_its_timeout_and_signals_follow(primary):
     stop = script(primary, "stop", "exec sleep 600")
-    answer = await ask_about(primary).act(
+    answer = await host_client(primary).act(
         "stop", mode="fast", stop_command=stop, command_seconds="1"
     )
     assert answer.done
@@ -147,14 +147,14 @@ async def test_stop_command_is_not_run_for_a_crashed_server(primary):
     """A custom command may be slow, so fencing after a crash skips it."""
     postgres.kill(primary)
     stop = script(primary, "stop", f"touch {primary.directory}/ran")
-    assert (await ask_about(primary).act("stop", mode="dead_only", stop_command=stop)).done
+    assert (await host_client(primary).act("stop", mode="dead_only", stop_command=stop)).done
     assert not (primary.directory / "ran").exists()
 
 
 async def test_failed_start_command_is_reported_with_its_output(primary):
     postgres.stop(primary)
     start = script(primary, "start", "echo no such container >&2; exit 3")
-    answer = await ask_about(primary).act("start", start_command=start)
+    answer = await host_client(primary).act("start", start_command=start)
     assert (answer.exit_status, answer.field("verdict")) == (11, "not_started")
     assert answer.field("reason").endswith("/start ended with 3: no such container")
 
@@ -162,13 +162,13 @@ async def test_failed_start_command_is_reported_with_its_output(primary):
 async def test_hung_start_command_is_killed_at_its_timeout(primary):
     postgres.stop(primary)
     start = script(primary, "start", "exec sleep 600")
-    answer = await ask_about(primary).act("start", start_command=start, command_seconds="1")
+    answer = await host_client(primary).act("start", start_command=start, command_seconds="1")
     assert answer.exit_status == 11
 
 
 async def test_start_after_the_guard_is_judged_by_uptime_not_wall_clock(primary):
     """Otherwise a clock change could make a primary appear to have started under the guard."""
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("guard")).done
     marker = primary.data_dir / "failoverd.guard"
     text = marker.read_text()
@@ -181,7 +181,7 @@ async def test_start_after_the_guard_is_judged_by_uptime_not_wall_clock(primary)
 
 
 async def test_guard_survives_a_reboot_and_the_server_starts_as_a_standby(primary):
-    client = ask_about(primary)
+    client = host_client(primary)
     assert (await client.act("stop", mode="immediate")).done
     marker = primary.data_dir / "failoverd.guard"
     later = int(time.time()) + 3600  # a host's clock may be wrong at boot
@@ -194,11 +194,13 @@ async def test_guard_survives_a_reboot_and_the_server_starts_as_a_standby(primar
     assert servers.in_recovery(primary)
 
 
-async def test_checkpoint_before_a_planned_stop_waits_for_the_archiver(ground, room, running):
+async def test_checkpoint_before_a_planned_stop_waits_for_the_archiver(
+    installation, work_dir, running
+):
     slow = {"archive_mode": "on", "archive_command": "sleep 0.5"}
-    primary = running(servers.start_primary(ground, room, **slow))
+    primary = running(servers.start_primary(installation, work_dir, **slow))
     for _ in range(3):
         postgres.sql(primary, "select pg_logical_emit_message(true, '', 'x'), pg_switch_wal();")
-    answer = await ask_about(primary).act("checkpoint_now", seconds="20")
+    answer = await host_client(primary).act("checkpoint_now", seconds="20")
     assert (answer.field("verdict"), answer.field("unarchived")) == ("made", "0")
     assert postgres.sql(primary, "select archived_count from pg_stat_archiver;") == "3"

@@ -4,7 +4,7 @@ import pytest
 
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import ask_about
+from tests.cluster.harness.servers import host_client
 
 SHADOWING_OBJECTS = """
 grant create on schema public to public;
@@ -49,7 +49,7 @@ def wait_for_replay(primary, standby):
 
 
 async def freezes_and_thaws(standby):
-    client = ask_about(standby)
+    client = host_client(standby)
     upstream = await client.act("upstream")
     assert upstream.field("in_recovery") == "true", upstream.run.output
     settings = await client.act("settings")
@@ -69,9 +69,9 @@ async def test_user_defined_functions_and_operators_are_never_called(pair):
     postgres.sql(primary, SHADOWING_OBJECTS)
     wait_for_replay(primary, standby)
     for _ in range(2):
-        answer = await ask_about(primary).act("slots", slots="pg2")
+        answer = await host_client(primary).act("slots", slots="pg2")
         assert answer.done, answer.run.output
-    source = await ask_about(primary).act("rejoin_source", slot="pg2")
+    source = await host_client(primary).act("rejoin_source", slot="pg2")
     assert source.done, source.run.output
     await freezes_and_thaws(standby)
     assert postgres.sql(primary, "select count(*) from public.called;") == "0"
@@ -84,7 +84,7 @@ async def test_database_defaults_do_not_affect_the_host_program(pair):
     postgres.sql(primary, "".join(f"alter database postgres set {n} = '{v}';" for n, v in settings))
     wait_for_replay(primary, standby)
     await freezes_and_thaws(standby)
-    answer = await ask_about(primary).act("slots", slots="pg3")
+    answer = await host_client(primary).act("slots", slots="pg3")
     assert answer.field("slot") == "pg3 made", answer.run.output
 
 
@@ -94,9 +94,9 @@ async def test_connection_warning_is_not_parsed_as_a_result(pair):
     postgres.sql(primary, COLLATION_MISMATCH)
     wait_for_replay(primary, standby)
     await freezes_and_thaws(standby)
-    source = await ask_about(primary).act("rejoin_source", slot="pg2")
+    source = await host_client(primary).act("rejoin_source", slot="pg2")
     assert source.field("timeline") == "1", source.run.output
-    writes = await ask_about(primary).act("rejoin_start", source="pg2", program="none")
+    writes = await host_client(primary).act("rejoin_start", source="pg2", program="none")
     assert (writes.exit_status, writes.field("verdict")) == (13, "alive")
 
 
@@ -115,7 +115,7 @@ async def test_libpq_environment_variables_are_ignored(pair, monkeypatch):
 
 async def test_server_error_is_reported_as_the_reason(primary):
     postgres.sql(primary, "create role ordinary login;")
-    refused = await ask_about(primary).act("slots", slots="pg2", superuser="ordinary")
+    refused = await host_client(primary).act("slots", slots="pg2", superuser="ordinary")
     assert refused.field("reason").startswith("psql: ERROR:  permission denied")
-    unknown_role = await ask_about(primary).act("slots", slots="a", superuser="nobody_there")
+    unknown_role = await host_client(primary).act("slots", slots="a", superuser="nobody_there")
     assert 'role "nobody_there" does not exist' in unknown_role.field("reason")

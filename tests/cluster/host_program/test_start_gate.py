@@ -14,7 +14,7 @@ import pytest
 from failoverd.core.facts.cluster import GateState
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import ask_about, wait_until
+from tests.cluster.harness.servers import host_client, wait_until
 from tests.cluster.harness.start_gate import install_gate
 
 MARKERS = "select count(*) from pg_class where relname like 'failoverd\\_armed\\_%';"
@@ -22,7 +22,7 @@ MARKERS = "select count(*) from pg_class where relname like 'failoverd\\_armed\\
 
 async def closed_gate(server):
     gate = install_gate(server)
-    assert (await ask_about(server).act("gate", mode="closed")).field("verdict") == "closed"
+    assert (await host_client(server).act("gate", mode="closed")).field("verdict") == "closed"
     return gate
 
 
@@ -43,7 +43,7 @@ def is_held(gate):
 
 
 async def test_gate_holds_a_primary_only_while_it_is_closed(primary):
-    host = ask_about(primary)
+    host = host_client(primary)
     assert (await host.facts()).start_gate is GateState.NONE
     gate = install_gate(primary)
     assert ((await host.facts()).start_gate, is_held(gate)) == (GateState.OPEN, False)
@@ -67,7 +67,7 @@ async def test_logged_override_command_allows_exactly_one_start(primary):
 
 
 async def test_restart_releases_a_waiting_start_and_verifies_the_start_path(primary):
-    gate, host = await closed_gate(primary), ask_about(primary)
+    gate, host = await closed_gate(primary), host_client(primary)
     assert (await host.call("gate_status")).field("attached") == "no"
     postgres.stop(primary)
     with subprocess.Popen([gate.start_script], stderr=subprocess.DEVNULL) as start:
@@ -85,7 +85,7 @@ async def test_fence_ends_a_waiting_start(primary):
     postgres.stop(primary)
     with subprocess.Popen([gate.start_script], stderr=subprocess.DEVNULL) as start:
         wait_until(gate.has_request, "the start waits at the gate")
-        assert (await ask_about(primary).act("stop", mode="dead_only")).done
+        assert (await host_client(primary).act("stop", mode="dead_only")).done
         assert start.wait(30) == 1
     assert postgres.processes(primary) == ()
 
@@ -93,7 +93,7 @@ async def test_fence_ends_a_waiting_start(primary):
 @pytest.fixture
 async def arm(primary, standby):
     """Return a function that arms the switch on a primary that was started through its gate."""
-    gate, host = install_gate(primary), ask_about(primary)
+    gate, host = install_gate(primary), host_client(primary)
     postgres.stop(primary)
     subprocess.run([gate.start_script], check=True)
     postgres.wait_until_streaming(primary, standby)
@@ -150,7 +150,7 @@ async def test_switch_that_disarms_itself_leaves_no_marker_and_a_running_primary
 
 
 async def test_frozen_standby_shows_the_marker_of_a_primary_that_was_lost(arm, primary, standby):
-    answer, host = await arm(), ask_about(standby)
+    answer, host = await arm(), host_client(standby)
     wait_for_markers(standby, 1)
     assert answer.field("marked") == "1"
     identity = {"system_identifier": (await host.facts()).system_identifier}

@@ -10,7 +10,7 @@ from failoverd.core.facts.cluster import Lsn
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Server
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import Ground, ask_about
+from tests.cluster.harness.servers import Installation, host_client
 
 
 def lsn(server, function="pg_current_wal_flush_lsn"):
@@ -27,8 +27,8 @@ def write(server, rows=1000):
 
 
 async def wal_end(server, start, timeline=1):
-    facts = await ask_about(server).facts()
-    return await ask_about(server).call(
+    facts = await host_client(server).facts()
+    return await host_client(server).call(
         "wal_end",
         system_identifier=facts.system_identifier,
         start=str(start),
@@ -47,54 +47,54 @@ async def end_of(server, start, timeline=1):
 class Crashed:
     """The data directory of a crashed server whose WAL ends with its last commit."""
 
-    ground: Ground
+    installation: Installation
     left: Server
     start: Lsn
     end: Lsn
 
-    def copy(self, room):
-        server = self.ground.server("copy", room)
+    def copy(self, work_dir):
+        server = self.installation.server("copy", work_dir)
         subprocess.run(["cp", "-a", self.left.data_dir, server.data_dir], check=True, timeout=60)
         (server.data_dir / "postmaster.pid").unlink(missing_ok=True)
         postgres.write_settings(server)
         return server
 
 
-def crash(ground, place):
-    server = servers.start_primary(ground, place, f"crashed{ground.binaries.major}")
+def crash(installation, place):
+    server = servers.start_primary(installation, place, f"crashed{installation.binaries.major}")
     write(server)
-    servers.silence(server)
+    servers.suspend_background_writers(server)
     start = lsn(server)
     write(server)
     end = lsn(server)
     postgres.kill(server)
-    return Crashed(ground, server, start, end)
+    return Crashed(installation, server, start, end)
 
 
 @pytest.fixture(scope="module")
-def crashes(grounds):
+def crashes(installations):
     """Return a function that creates and caches one crashed server per major version."""
     by_major = {}
     with servers.short_directory() as place:
 
         def crash_of(binaries):
             if binaries.major not in by_major:
-                by_major[binaries.major] = crash(grounds(binaries), place)
+                by_major[binaries.major] = crash(installations(binaries), place)
             return by_major[binaries.major]
 
         yield crash_of
 
 
 @pytest.fixture
-def crashed(crashes, room):
+def crashed(crashes, work_dir):
     original = crashes(servers.binaries_by_major()[-1])
-    return original.copy(room), original.start, original.end
+    return original.copy(work_dir), original.start, original.end
 
 
 @pytest.fixture(params=servers.each_major())
-def crashed_each(request, crashes, room, running):
+def crashed_each(request, crashes, work_dir, running):
     original = crashes(request.param)
-    return running(original.copy(room)), original.start, original.end
+    return running(original.copy(work_dir)), original.start, original.end
 
 
 async def test_wal_ends_at_the_flush_position_of_the_last_commit(crashed_each):

@@ -37,15 +37,15 @@ def zone_at(server: str, port: int, record: str = "primary") -> Dns:
 
 
 @pytest.fixture
-def name_server(room):
+def name_server(work_dir):
     """Start BIND and yield its port."""
     named = shutil.which("named", path="/usr/sbin:/usr/bin")
     if named is None:
         pytest.skip("no BIND here")
     (port,) = free_ports(1)
-    (room / "zone").write_text(ZONE)
-    (room / "conf").write_text(NAMED.format(place=room, port=port, secret=SECRET))
-    process = subprocess.Popen([named, "-f", "-c", room / "conf"], stderr=subprocess.DEVNULL)
+    (work_dir / "zone").write_text(ZONE)
+    (work_dir / "conf").write_text(NAMED.format(place=work_dir, port=port, secret=SECRET))
+    process = subprocess.Popen([named, "-f", "-c", work_dir / "conf"], stderr=subprocess.DEVNULL)
 
     def has_loaded_its_zone() -> bool:
         try:

@@ -85,24 +85,24 @@ async def test_standby_address_has_no_prefix_length(primary, standby):
 
 
 @pytest.fixture
-def in_latin_1(monkeypatch, grounds, room, running):
+def in_latin_1(monkeypatch, installations, work_dir, running):
     """Provide a server with Latin-1 messages, as initdb sets up under de_DE.ISO-8859-1."""
     installed = [
         binaries
         for binaries in servers.binaries_by_major()
         if str(binaries.directory).startswith("/usr/lib")
     ]
-    locales = room / "locales"
+    locales = work_dir / "locales"
     locales.mkdir()
     command = ["localedef", "-i", "de_DE", "-f", "ISO-8859-1", "--no-archive", locales / LATIN_1]
     if not installed or subprocess.run(command, check=False, capture_output=True).returncode:
         pytest.skip("no PostgreSQL with its translations here, or no localedef")
     subprocess.run(["chmod", "-R", "a+rX", locales], check=True)
-    plain, ground = postgres.clean_environment, grounds(installed[0])
+    plain, installation = postgres.clean_environment, installations(installed[0])
     with monkeypatch.context() as patched:
         german = {"LOCPATH": str(locales), "LC_ALL": LATIN_1}
         patched.setattr(postgres, "clean_environment", lambda: {**plain(), **german})
-        return running(servers.start_primary(ground, room, lc_messages=LATIN_1))
+        return running(servers.start_primary(installation, work_dir, lc_messages=LATIN_1))
 
 
 @pytest.mark.long
@@ -114,10 +114,10 @@ async def test_login_error_in_latin_1_is_reported_as_misconfiguration(in_latin_1
 
 
 @pytest.mark.skipif(not PROGRAM.exists(), reason="no PgBouncer here")
-async def test_session_settings_are_applied_after_connecting_through_a_pooler(primary, room):
+async def test_session_settings_are_applied_after_connecting_through_a_pooler(primary, work_dir):
     """PgBouncer rejects most settings in the startup packet."""
     databases = f"[databases]\n* = host=127.0.0.1 port={primary.port} user=postgres"
-    with pgbouncer(room, databases, "pool_mode = session") as port:
+    with pgbouncer(work_dir, databases, "pool_mode = session") as port:
         for name, value in SETTINGS.items():
             answer = await query_once(port, statement=f"select current_setting('{name}') as it")
             assert answer.ok, answer.look
@@ -125,10 +125,10 @@ async def test_session_settings_are_applied_after_connecting_through_a_pooler(pr
 
 
 @pytest.mark.skipif(not PROGRAM.exists(), reason="no PgBouncer here")
-async def test_repeated_statement_works_through_a_transaction_pooler(primary, room):
+async def test_repeated_statement_works_through_a_transaction_pooler(primary, work_dir):
     """The pooler may run each statement on a different backend, or share one between clients."""
     databases = f"[databases]\n* = host=127.0.0.1 port={primary.port} user=postgres"
-    with pgbouncer(room, databases, "pool_mode = transaction") as port:
+    with pgbouncer(work_dir, databases, "pool_mode = transaction") as port:
         sessions = [(await connect(address(port), monotonic, 5))[1] for _ in range(3)]
         for _ in range(3):
             for session in sessions:
@@ -151,7 +151,7 @@ async def test_reconnect_follows_the_server_when_tls_is_turned_on_and_off(primar
     given = replace(address(primary.port), sslmode="prefer")
     rules = primary.data_dir / "pg_hba.conf"
     original = rules.read_text()
-    servers.certify(primary)
+    servers.install_certificate(primary)
 
     async def reconnect(before):
         _, session = await connect(given, monotonic, 5, like=before)

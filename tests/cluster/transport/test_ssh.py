@@ -209,7 +209,7 @@ REACH = {"bin_dir": "/nowhere", "port": "5432"}
 @needs_sshd
 async def test_concurrent_calls_share_one_connection(sshd, keys, connect, primary):
     host = connect(keys.address(sshd.port))
-    client = servers.ask_about(primary, host)
+    client = servers.host_client(primary, host)
     answers = await asyncio.gather(*(client.call("status") for _ in range(8)))
     assert all(answer.done for answer in answers)
     assert answers[0].field("directory_identity")

@@ -12,7 +12,7 @@ from failoverd.core.facts.cluster import Outcome
 from failoverd.daemon.connections import nodes_of
 from failoverd.demo import postgres
 from failoverd.transport.postgres import connect
-from tests.cluster.harness.servers import give_away, monotonic, wait_until
+from tests.cluster.harness.servers import chown_to_server_user, monotonic, wait_until
 from tests.support.certificates import issue, written
 from tests.support.config_errors import told
 from tests.support.config_files import SHORT, write
@@ -29,7 +29,9 @@ def private(file):
 def server(primary, tmp_path):
     """A server with TLS, whose certificate does not name the address that we connect to."""
     data = primary.data_dir
-    give_away(private(written(data, "server", issue("pg1", AUTHORITY, address="192.0.2.11"))))
+    chown_to_server_user(
+        private(written(data, "server", issue("pg1", AUTHORITY, address="192.0.2.11")))
+    )
     written(data, "authority", AUTHORITY)
     written(tmp_path, "authority", AUTHORITY)
     written(tmp_path, "other", OTHER_AUTHORITY)

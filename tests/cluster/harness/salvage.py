@@ -29,7 +29,7 @@ from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import RETRIES_SOON, Ground, ask_about, monotonic
+from tests.cluster.harness.servers import RETRIES_SOON, Installation, host_client, monotonic
 from tests.support.releases import host_program_before
 
 EPOCH = Epoch(7)
@@ -93,11 +93,11 @@ class Scene:
         return self
 
     async def freeze(self, server: Server | None = None) -> Lsn:
-        answer = await ask_about(server or self.standby).act("freeze")
+        answer = await host_client(server or self.standby).act("freeze")
         assert answer.done, answer.run.output
         return Lsn.parse(answer.field("position"))
 
-    def world(self) -> EffectContext:
+    def context(self) -> EffectContext:
         all_servers = (self.primary, self.standby, *self.others)
         identifier = control(self.primary, "Database system identifier")
         return EffectContext(
@@ -117,7 +117,7 @@ class Scene:
         address = SqlAddress(
             "127.0.0.1", server.port, "postgres", "postgres", lambda: "", "disable"
         )
-        return Node(name, host, address, ask_about(server).arguments)
+        return Node(name, host, address, host_client(server).arguments)
 
     async def salvage(
         self, position: Lsn, source: Server | None = None, epoch: int = EPOCH
@@ -130,7 +130,7 @@ class Scene:
             Timeline(self.timeline),
             Epoch(epoch),
         )
-        result = await perform(effect, self.world())
+        result = await perform(effect, self.context())
         assert isinstance(result, (Salvaged, NotSalvaged, NotConfigured))
         return result
 
@@ -155,37 +155,39 @@ def control(server: Server, field_name: str) -> str:
     return next(line for line in output.splitlines() if line.startswith(field_name)).split()[-1]
 
 
-def scene(ground: Ground, room: Path, running, *standbys: str, **settings: str) -> Scene:
-    primary = running(servers.start_primary(ground, room, autovacuum="off", **settings))
+def scene(
+    installation: Installation, work_dir: Path, running, *standbys: str, **settings: str
+) -> Scene:
+    primary = running(servers.start_primary(installation, work_dir, autovacuum="off", **settings))
     write(primary)
     names = standbys or ("pg2",)
     started = [
-        running(servers.start_standby(ground, room, primary, name, **RETRIES_SOON))
+        running(servers.start_standby(installation, work_dir, primary, name, **RETRIES_SOON))
         for name in names
     ]
     return Scene(primary, started[0], tuple(started[1:]))
 
 
-def with_segments_of(megabytes: int, like: Ground, place: Path) -> Ground:
+def with_segments_of(megabytes: int, like: Installation, place: Path) -> Installation:
     """Create a cluster template with the given WAL segment size."""
     directory = place / f"segments-of-{megabytes}"
     directory.mkdir(mode=0o755)
-    ground = Ground(like.binaries, like.become, directory / "template" / "data")
-    template = ground.server("template", directory)
+    installation = Installation(like.binaries, like.become, directory / "template" / "data")
+    template = installation.server("template", directory)
     postgres.initdb(template, f"--wal-segsize={megabytes}")
     hba = template.data_dir / "pg_hba.conf"
     hba.write_text(servers.TRUST + hba.read_text())
-    return ground
+    return installation
 
 
 def local(name: str) -> LocalHost:
     return LocalHost(NodeName(name), monotonic)
 
 
-def of_release_before(server: Server) -> LocalHost:
+def previous_release_host(server: Server) -> LocalHost:
     """Return a host that runs the host program of release 0.1.0 as an SSH forced command."""
     file, sshd = server.directory / "failoverd-host", server.directory / "sshd"
-    file.write_bytes(host_program_before(ask_about(server).arguments))
+    file.write_bytes(host_program_before(host_client(server).arguments))
     sshd.write_text(
         f"#!{sys.executable}\nimport os, shlex, sys\n"
         "os.environ['SSH_ORIGINAL_COMMAND'] = shlex.join(sys.argv[1:])\n"
@@ -196,20 +198,20 @@ def of_release_before(server: Server) -> LocalHost:
     return LocalHost(NodeName(server.name), monotonic, become=(str(sshd),))
 
 
-Spoil = Callable[[AsyncIterator[bytes]], AsyncIterator[bytes]]
+Tamper = Callable[[AsyncIterator[bytes]], AsyncIterator[bytes]]
 
 
-async def as_it_is(blocks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def unchanged(blocks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     async for block in blocks:
         yield block
 
 
 @dataclass
-class Spoilt:
+class TamperingHost:
     """A host wrapper that corrupts the data sent to it or reports other compression programs."""
 
     host: LocalHost
-    spoil: Spoil = as_it_is
+    tamper: Tamper = unchanged
     packers: str | None = None
     passed: int = 0
     """The number of bytes sent to the host."""
@@ -223,7 +225,7 @@ class Spoilt:
         data: partial[Awaitable[str]] | None = None,
     ) -> HostAnswer:
         if data is not None and "blocks" in data.keywords:
-            data = partial(data, blocks=self._count(self.spoil(data.keywords["blocks"])))
+            data = partial(data, blocks=self._count(self.tamper(data.keywords["blocks"])))
         answer = await self.host.call(verb, arguments, timeout_s=timeout_s, data=data)
         if self.packers is None or not answer.field("packers"):
             return answer

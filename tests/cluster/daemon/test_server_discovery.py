@@ -8,14 +8,14 @@ import yaml
 from failoverd.demo import narration as watched
 from failoverd.demo.pair import Fault, inject
 from tests.cluster.harness.demo_pair import demo_pair
-from tests.cluster.harness.servers import ask_about
+from tests.cluster.harness.servers import host_client
 from tests.support.waiting import wait_until
 
 OMITTED_KEYS = ("bin_dir", "data_dir", "socket_dir")
 
 
 async def test_host_reports_the_directories_of_its_server(primary):
-    answer = await ask_about(primary).call("installation", data_dir="", bin_dir="", socket_dir="")
+    answer = await host_client(primary).call("installation", data_dir="", bin_dir="", socket_dir="")
     assert answer.done, answer
     assert answer.field("data_dir") == str(primary.data_dir.resolve())
     assert answer.field("bin_dir") == str(primary.binaries.directory.resolve())
@@ -24,7 +24,7 @@ async def test_host_reports_the_directories_of_its_server(primary):
 
 
 async def test_discovery_fails_if_no_server_uses_the_configured_port(primary):
-    answer = await ask_about(primary).call("installation", port="1")
+    answer = await host_client(primary).call("installation", port="1")
     assert not answer.done
     assert "no server is running on port 1, only on" in answer.field("reason")
 

@@ -21,7 +21,7 @@ from failoverd.core.state.results import Promoted
 from failoverd.demo import postgres
 from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
-from tests.cluster.harness.worlds import world_of
+from tests.cluster.harness.effect_context import effect_context
 
 PG1 = NodeName("pg1")
 EPOCH = Epoch(7)
@@ -30,10 +30,13 @@ PAUSED = "pg4"
 
 
 @pytest.fixture(scope="module")
-def blocked_standbys(grounds):
+def blocked_standbys(installations):
     """Provide a crashed primary and standbys whose replay is blocked in different ways."""
-    ground = grounds(servers.binaries_by_major()[0])
-    with servers.cluster(ground, *READERS, PAUSED) as cluster, contextlib.ExitStack() as cleanup:
+    installation = installations(servers.binaries_by_major()[0])
+    with (
+        servers.cluster(installation, *READERS, PAUSED) as cluster,
+        contextlib.ExitStack() as cleanup,
+    ):
         pg1 = cluster.pg1
         postgres.sql(pg1, "create table t as select generate_series(1, 1000) as n;")
         postgres.sql(pg1, "create role watcher login; grant pg_monitor to watcher;")
@@ -67,9 +70,9 @@ def wait_for_lsn(standby, end, what):
     )
 
 
-def promote_effect(node, world):
+def promote_effect(node, context):
     proof = FenceProof(
-        ProofKind.STOPPED, PG1, EPOCH, world.monotonic(), ControlState.IN_PRODUCTION, None,
+        ProofKind.STOPPED, PG1, EPOCH, context.monotonic(), ControlState.IN_PRODUCTION, None,
         Evidence("it was killed"),
     )  # fmt: skip
     return Promote(NodeName(node), proof, Lsn(0), EPOCH)
@@ -104,9 +107,9 @@ def cause_recovery_conflict(pg1, standbys):
 
 
 async def promote(cluster, name):
-    assert (await servers.ask_about(cluster[name]).act("freeze")).done
-    world = world_of(cluster[name], cluster.pg1, role="watcher")
-    result = await perform(promote_effect(name, world), world)
+    assert (await servers.host_client(cluster[name]).act("freeze")).done
+    context = effect_context(cluster[name], cluster.pg1, role="watcher")
+    result = await perform(promote_effect(name, context), context)
     assert isinstance(result, Promoted), result
     assert not servers.in_recovery(cluster[name])
     return result

@@ -6,7 +6,7 @@ pg_ctl passes the values of `-D` and `-l` to a shell inside double quotes.
 import pytest
 
 from failoverd.demo import postgres
-from tests.cluster.harness.servers import ask_about
+from tests.cluster.harness.servers import host_client
 
 
 @pytest.mark.long
@@ -17,7 +17,7 @@ async def test_server_starts_and_stops_with_special_characters_in_its_path(prima
     postgres.stop(primary)
     place = primary.data_dir.parent / name
     primary.data_dir.rename(place)
-    client = ask_about(primary)
+    client = host_client(primary)
     try:
         facts = await client.call("status", data_dir=str(place), system_identifier="")
         assert facts.done, facts.run.output

@@ -16,7 +16,7 @@ from failoverd.core.state.results import EffectFailed, Retired, SynchronousSet
 from failoverd.demo import postgres
 from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
-from tests.cluster.harness.worlds import world_of
+from tests.cluster.harness.effect_context import effect_context
 
 HANGS, PROMOTED, HEALTHY, UNREADABLE = "pg2", "pg3", "pg4", "pg5"
 EPOCH = Epoch(7)
@@ -24,10 +24,10 @@ NAMES = "select setting from pg_settings where name = 'synchronous_standby_names
 
 
 @pytest.fixture(scope="module")
-def cluster(grounds):
+def cluster(installations):
     """Provide a primary and one standby per test."""
-    ground = grounds(servers.binaries_by_major()[0])
-    with servers.cluster(ground, HANGS, PROMOTED, HEALTHY, UNREADABLE) as started:
+    installation = installations(servers.binaries_by_major()[0])
+    with servers.cluster(installation, HANGS, PROMOTED, HEALTHY, UNREADABLE) as started:
         yield started
 
 
@@ -35,8 +35,8 @@ def retire(server):
     return Retire(NodeName(server.name), EPOCH, Timeline(1))
 
 
-async def calibrated(world, server):
-    facts = await servers.ask_about(server).facts()
+async def calibrated(context, server):
+    facts = await servers.host_client(server).facts()
     calibration = Calibration(
         facts.boot_id,
         facts.user,
@@ -45,7 +45,7 @@ async def calibrated(world, server):
         facts.postmaster_started,
     )
     return replace(
-        world, memory=replace(world.memory, calibrations={NodeName(server.name): calibration})
+        context, memory=replace(context.memory, calibrations={NodeName(server.name): calibration})
     )
 
 
@@ -54,15 +54,15 @@ async def test_hung_standby_with_pending_promotion_is_stopped_and_restarts_as_st
     cluster,
 ):
     primary, standby = cluster.pg1, cluster[HANGS]
-    world = await calibrated(world_of(primary, standby), standby)
+    context = await calibrated(effect_context(primary, standby), standby)
     startup = "select pid from pg_stat_activity where backend_type = 'startup';"
     os.kill(int(postgres.sql(standby, startup)), signal.SIGSTOP)
     postgres.sql(standby, "select pg_promote(false);")
-    with servers.history_of_a_test_server(standby):
-        result = await perform(retire(standby), world)
+    with servers.foreign_history_file(standby):
+        result = await perform(retire(standby), context)
     assert isinstance(result, Retired), result
     assert postgres.processes(standby) == ()
-    assert isinstance(await perform(retire(standby), world), Retired)
+    assert isinstance(await perform(retire(standby), context), Retired)
     # If init does not reap the killed postmaster, its PID still appears to be in use.
     (standby.data_dir / "postmaster.pid").unlink()
     (standby.socket_dir / f".s.PGSQL.{standby.port}.lock").unlink(missing_ok=True)
@@ -74,10 +74,10 @@ async def test_hung_standby_with_pending_promotion_is_stopped_and_restarts_as_st
 @pytest.mark.long
 async def test_retiring_an_already_promoted_standby_stops_it_and_reports_the_promotion(cluster):
     primary, standby = cluster.pg1, cluster[PROMOTED]
-    world = await calibrated(world_of(primary, standby), standby)
+    context = await calibrated(effect_context(primary, standby), standby)
     postgres.sql(standby, "select pg_promote();")
     servers.wait_until(lambda: not servers.in_recovery(standby), "the promotion")
-    result = await perform(retire(standby), world)
+    result = await perform(retire(standby), context)
     assert isinstance(result, EffectFailed)
     assert "the server was promoted (timeline 2)" in result.evidence.sentence
     assert result.advice.startswith(f"start {PROMOTED}")
@@ -96,25 +96,25 @@ async def test_retiring_an_already_promoted_standby_stops_it_and_reports_the_pro
 async def test_unreadable_pg_wal_does_not_prove_that_no_promotion_happened(cluster):
     """A promoted node may have acknowledged commits even though its WAL is now missing."""
     primary, standby = cluster.pg1, cluster[UNREADABLE]
-    world = await calibrated(world_of(primary, standby), standby)
+    context = await calibrated(effect_context(primary, standby), standby)
     postgres.stop(standby)
     wal, aside = standby.data_dir / "pg_wal", standby.data_dir / "aside"
     wal.rename(aside)
-    gone = await perform(retire(standby), world)
+    gone = await perform(retire(standby), context)
     wal.mkdir()  # an empty mount point
-    empty = await perform(retire(standby), world)
+    empty = await perform(retire(standby), context)
     for result in (gone, empty):
         assert isinstance(result, EffectFailed), result
         assert "pg_wal cannot be read" in result.evidence.sentence
         assert result.advice.endswith(f'failoverd confirm-fenced {UNREADABLE} --reason "..."')
     wal.rmdir()
     aside.rename(wal)
-    assert isinstance(await perform(retire(standby), world), Retired)
+    assert isinstance(await perform(retire(standby), context), Retired)
 
 
 async def test_retire_fails_on_an_uncalibrated_host(cluster):
     primary, standby = cluster.pg1, cluster[HEALTHY]
-    result = await perform(retire(standby), world_of(primary, standby))
+    result = await perform(retire(standby), effect_context(primary, standby))
     assert isinstance(result, EffectFailed)
     assert "never seen PostgreSQL running on that host" in result.evidence.sentence
     assert servers.in_recovery(standby)
@@ -128,17 +128,17 @@ async def test_synchronous_standby_names_are_set_on_primary_and_hot_standby(clus
     postgres.sql(primary, grants(primary.binaries.major, role, managed=managed))
     role_count = f"select count(*) from pg_roles where rolname = '{role}';"
     servers.wait_until(lambda: postgres.sql(standby, role_count) == "1", "the role on pg2")
-    world = world_of(primary, standby, role=role)
+    context = effect_context(primary, standby, role=role)
     names = 'ANY 1 ("p\'g2", "pg3")'
     for server in (standby, primary):
         change = SetSynchronous(NodeName(server.name), names, EPOCH)
-        result = await perform(change, world)
+        result = await perform(change, context)
         assert isinstance(result, SynchronousSet), result
         servers.wait_until(
             lambda s=server: postgres.sql(s, NAMES) == names, f"{server.name} to have the names"
         )
     for server in (standby, primary):
-        refused = await perform(SetSynchronous(NodeName(server.name), "ANY 1 (", EPOCH), world)
+        refused = await perform(SetSynchronous(NodeName(server.name), "ANY 1 (", EPOCH), context)
         assert refused.evidence.sentence.startswith("ANY 1 (: ")
         error_count = "select count(*) from pg_file_settings where error is not null;"
         assert postgres.sql(server, error_count) == "0", (

@@ -9,14 +9,14 @@ from failoverd.demo import postgres
 from failoverd.demo.postgres import Server
 from failoverd.effects.context import EffectContext, Node
 from failoverd.transport.postgres import SqlAddress
-from tests.cluster.harness.servers import ask_about, monotonic
+from tests.cluster.harness.servers import host_client, monotonic
 
 
-def world_of(*servers: Server, role: str = postgres.SUPERUSER) -> EffectContext:
+def effect_context(*servers: Server, role: str = postgres.SUPERUSER) -> EffectContext:
     """Return a context with the first server as primary. Effects connect as `role`."""
     nodes = {}
     for server in servers:
-        client = ask_about(server)
+        client = host_client(server)
         name = NodeName(server.name)
         address = SqlAddress("127.0.0.1", server.port, role, "postgres", lambda: None, "disable")
         nodes[name] = Node(name, client.host, address, client.arguments)

@@ -13,35 +13,35 @@ from failoverd.effects.context import Attempt
 from failoverd.effects.fence import Alive, stop
 from failoverd.transport.postgres import connect
 from tests.cluster.harness import servers
+from tests.cluster.harness.effect_context import effect_context
 from tests.cluster.harness.servers import monotonic
-from tests.cluster.harness.worlds import world_of
 
 
 @pytest.mark.long
-async def test_primary_that_answers_the_final_probe_is_not_stopped(grounds):
-    with servers.cluster(grounds(servers.binaries_by_major()[0]), "pg2") as cluster:
+async def test_primary_that_answers_the_final_probe_is_not_stopped(installations):
+    with servers.cluster(installations(servers.binaries_by_major()[0]), "pg2") as cluster:
         primary = cluster.pg1
-        world, name = world_of(primary, cluster["pg2"]), NodeName(primary.name)
+        context, name = effect_context(primary, cluster["pg2"]), NodeName(primary.name)
         fence = Fence(name, StopMode.IMMEDIATE, Epoch(7))
         with pytest.raises(Alive):
-            await stop(fence, Attempt(world, name, "no_proof", fence.epoch))
+            await stop(fence, Attempt(context, name, "no_proof", fence.epoch))
         assert postgres.processes(primary)
         assert not (primary.data_dir / "standby.signal").exists()
 
 
 @pytest.mark.long
-async def test_primary_refusing_connections_is_seen_alive_through_the_open_session(grounds):
+async def test_primary_refusing_connections_is_seen_alive_through_the_open_session(installations):
     """A primary whose connection slots are all taken is still serving those applications."""
-    with servers.cluster(grounds(servers.binaries_by_major()[0]), "pg2") as cluster:
+    with servers.cluster(installations(servers.binaries_by_major()[0]), "pg2") as cluster:
         primary = cluster.pg1
         postgres.sql(primary, "create role watcher login connection limit 1")
         _ = postgres.sql(primary, "alter role watcher password 'x'")
-        world, name = world_of(primary, cluster["pg2"]), NodeName(primary.name)
-        node = world.nodes[name]
+        context, name = effect_context(primary, cluster["pg2"]), NodeName(primary.name)
+        node = context.nodes[name]
         narrow = replace(node.address, user="watcher", password=lambda: "x")
         _, held = await connect(narrow, monotonic, 5.0)
         assert held is not None
-        narrowed = replace(world, nodes={**world.nodes, name: replace(node, address=narrow)})
+        narrowed = replace(context, nodes={**context.nodes, name: replace(node, address=narrow)})
         assert not await Attempt(narrowed, name, "").answers_as_primary()
         watched = replace(narrowed, held=lambda _: held)
         for _ in range(2):  # the second pass shows that the session stays open
