@@ -67,7 +67,7 @@ LAYOUTS = (
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("lies", LAYOUTS, ids=lambda layout: layout.__name__)
+@pytest.mark.parametrize("layout", LAYOUTS, ids=lambda layout: layout.__name__)
 async def test_fenced_server_pauses_at_a_leftover_recovery_target(primary, layout):
     """Otherwise it would promote itself when started and become a second primary."""
     postgres.stop(primary)
