@@ -262,6 +262,8 @@ def _make_quick(config: Path, pair: pairs.Pair, interval: str) -> None:
     replication = {"user": pairs.REPLICATOR, "password_file": str(secret)}
     document["clusters"][CLUSTER] |= {**QUICK, "replication": replication}
     document["clusters"][CLUSTER]["detection"] |= {"interval": interval, "fresh_interval": interval}
+    # The previous release, which the soak test also runs, rejects this key.
+    del document["clusters"][CLUSTER]["postgres"]["unrelated_managers"]
     document["daemon"]["journal_size"] = f"{JOURNAL_MB}MB"
     config.write_text(yaml.safe_dump(document))
 

@@ -9,10 +9,12 @@ import signal
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import get_args
 
 import yaml
 
 from failoverd.config.grants import grants
+from failoverd.config.models import Manager
 from failoverd.demo import postgres
 from failoverd.demo.postgres import SUPERUSER, Binaries, Server
 
@@ -132,6 +134,8 @@ def write_configuration(pair: Pair, port: int) -> Path:
             "bin_dir": str(pair.primary.binaries.directory),
             "superuser": SUPERUSER,
             "become": list(pair.primary.become),
+            # Any failover manager on this machine is for other servers than these new ones.
+            "unrelated_managers": list(get_args(Manager)),
         },
         "sql": {"user": MONITOR, "password_file": str(pair.password_file), "sslmode": "disable"},
     }

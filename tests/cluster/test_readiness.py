@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 
@@ -113,6 +114,16 @@ def test_healthy_pair_has_no_failures(checked):
         in result.stdout
     )
     assert "no automatic failover if the primary's host fails" in result.stdout
+
+
+@pytest.mark.long
+def test_demo_configuration_ignores_other_managers_on_this_machine(checked, tmp_path):
+    manager = shutil.copy(shutil.which("sleep"), tmp_path / "repmgrd")
+    with subprocess.Popen([manager, "600"]) as process:
+        try:
+            assert checked.verdict("other_manager", "pg1") == "pass"
+        finally:
+            process.kill()
 
 
 @pytest.mark.long
