@@ -245,6 +245,14 @@ class Site:
     def wait(self, predicate: Any, what: str, timeout_s: float = RECOVERY_S) -> Any:
         return wait_until(predicate, timeout_s, what, interval_s=0.1)
 
+    def assert_holds(self, predicate: Any, seconds: float, what: str) -> None:
+        """Fail if the predicate becomes false within that time, or if any node was promoted."""
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            assert predicate(), f"no longer true: {what}"
+            time.sleep(0.2)
+        assert self.promotions() == []
+
     def wait_for_writes(self, timeout_s: float = RECOVERY_S) -> None:
         """Wait until the application has had several commits acknowledged from now on."""
         since = time.time()
