@@ -1,0 +1,50 @@
+"""After `failoverd setup` and nothing else, a cluster recovers from each scenario on its own."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.powered import PgdgServer
+from tests.lab.unattended.scenarios import (
+    SCENARIOS,
+    SHORTENED_SETTINGS,
+    survive,
+    survive_and_repair,
+)
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(600)]
+
+IN_EVERY_RUN = (4, 5, 12, 13)
+VARIANTS = {
+    "one_standby": {},
+    "pgdg_unit": {"kind": PgdgServer},
+    "two_standbys": {"standbys": 2},
+    "synchronous": {"settings": {"synchronous": "managed"}},
+    "synchronous_two_standbys": {"standbys": 2, "settings": {"synchronous": "managed"}},
+}
+
+
+def survive_in_turn(lab, scenarios, *, settings=None, **layout) -> None:
+    """Play the scenarios on one cluster, with the shortened delays of the long run."""
+    site = FailoverdSite.build(lab, settings={**SHORTENED_SETTINGS, **(settings or {})}, **layout)
+    for scenario in scenarios:
+        print(scenario.name, survive_and_repair(scenario, site))  # noqa: T201
+    site.assert_never_two_primaries()
+
+
+def test_cluster_survives_isolation_monitor_loss_crashes_and_a_power_cut(lab):
+    survive_in_turn(lab, [SCENARIOS[number - 1] for number in IN_EVERY_RUN])
+
+
+@pytest.mark.campaign
+@pytest.mark.timeout(1500)
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_cluster_survives_every_scenario_in_turn(lab, variant):
+    survive_in_turn(lab, SCENARIOS, **VARIANTS[variant])
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: f"{s.number:02}_{s.name}")
+def test_cluster_survives_with_the_configuration_that_setup_wrote(lab, scenario):
+    print(survive(scenario, FailoverdSite.build(lab)))  # noqa: T201
