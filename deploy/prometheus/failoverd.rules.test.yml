@@ -359,3 +359,38 @@ tests:
               summary: "main: the primary pg1 was restarted"
               description: "The primary was down, and failoverd started it again. Run `failoverd report`, and look for the cause in the server's log."
               runbook_url: "docs/recovery.md#failoverdprimaryrestarted"
+  - name: hanging commits alert, a short gap does not
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_commits_hang{cluster="main"}', values: '0 1 0x3 1x12'}
+    alert_rule_test:
+      - {eval_time: 10s, alertname: FailoverdCommitsHang}
+      - {eval_time: 30s, alertname: FailoverdCommitsHang}
+      - eval_time: 80s
+        alertname: FailoverdCommitsHang
+        exp_alerts:
+          - exp_labels: {"severity": "critical", "cluster": "main"}
+            exp_annotations:
+              summary: "main: commits hang without a synchronous standby"
+              description: "The primary has fewer synchronous standbys than it requires. Bring a standby back, or change `synchronous_standby_names`."
+              runbook_url: "docs/recovery.md#failoverdcommitshang"
+  - name: one of several standbys alerts when it is down outside maintenance
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_node_up{cluster="main",node="pg1"}', values: '0x20'}
+      - {series: 'failoverd_node_up{cluster="main",node="pg2"}', values: '0x20'}
+      - {series: 'failoverd_node_up{cluster="main",node="pg3"}', values: '0x20'}
+      - {series: 'failoverd_node_up{cluster="main",node="pg4"}', values: '1x20'}
+      - {series: 'failoverd_primary{cluster="main",node="pg1"}', values: '1x20'}
+      - {series: 'failoverd_primary{cluster="main",node="pg2"}', values: '0x20'}
+      - {series: 'failoverd_maintenance_end_timestamp_seconds{cluster="main",node="pg3"}', values: '900x20'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: FailoverdStandbyDown}
+      - eval_time: 3m
+        alertname: FailoverdStandbyDown
+        exp_alerts:
+          - exp_labels: {"severity": "warning", "cluster": "main", "node": "pg2"}
+            exp_annotations:
+              summary: "main: the standby pg2 is down"
+              description: "PostgreSQL on this node has not answered for two minutes. Run `failoverd status` to see why it was not restarted."
+              runbook_url: "docs/recovery.md#failoverdstandbydown"

@@ -52,6 +52,18 @@ groups:
             Run `failoverd status` for the reason.
           runbook_url: docs/recovery.md#failoverdprimarysuspect
 
+      - alert: FailoverdCommitsHang
+        expr: >-
+          failoverd_commits_hang == 1
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.cluster }}: commits hang without a synchronous standby"
+          description: >-
+            The primary has fewer synchronous standbys than it requires. Bring a standby back, or
+            change `synchronous_standby_names`.
+          runbook_url: docs/recovery.md#failoverdcommitshang
+
       - alert: FailoverdFailoverHappened
         expr: increase(failoverd_failovers_total{outcome="succeeded",trigger!="switchover"}[10m]) > 0
         labels: {severity: warning}
@@ -120,6 +132,21 @@ groups:
             The primary was down, and failoverd started it again. Run `failoverd report`, and look
             for the cause in the server's log.
           runbook_url: docs/recovery.md#failoverdprimaryrestarted
+
+      - alert: FailoverdStandbyDown
+        expr: >-
+          failoverd_node_up == 0
+          unless on (instance, job, cluster, node) failoverd_primary == 1
+          unless on (instance, job, cluster, node) failoverd_maintenance_end_timestamp_seconds
+          unless on (instance, job, cluster) failoverd_maintenance_end_timestamp_seconds{node=""}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }}: the standby {{ $labels.node }} is down"
+          description: >-
+            PostgreSQL on this node has not answered for two minutes. Run `failoverd status` to see
+            why it was not restarted.
+          runbook_url: docs/recovery.md#failoverdstandbydown
 
       - alert: FailoverdNoStandby
         expr: >-

@@ -33,6 +33,15 @@ function update(part) {
   if (focused) document.getElementById(focused)?.focus();
 }
 
+// The clipboard needs HTTPS or localhost. Elsewhere, the button selects the command.
+document.body.classList.add("scripted");
+document.addEventListener("click", event => {
+  if (event.target.id !== "copy") return;
+  const command = document.getElementById("command");
+  getSelection().selectAllChildren(command);
+  navigator.clipboard?.writeText(command.textContent).catch(() => {});
+});
+
 const source = new EventSource("/api/v1/events");
 source.addEventListener("step", refresh);
 source.addEventListener("open", refresh);

@@ -30,11 +30,12 @@ from failoverd.observability.documents import (
 )
 from failoverd.observability.headline import (
     HISTORY,
-    NODES,
     RUNNING,
+    advice_for_hanging_commits,
     history_row,
     is_in_trouble,
     is_well,
+    node_columns,
     node_lag,
     node_notes,
     node_row,
@@ -42,8 +43,8 @@ from failoverd.observability.headline import (
     what_happened,
     what_happened_to,
 )
-from failoverd.observability.recent import WRITE
-from failoverd.text import size
+from failoverd.observability.recent import FAILED, WRITE
+from failoverd.text import capital, size, span
 
 WIDTH = 320
 CARD, NOTE, GAP, ARROW, INDENT, DEEPEST = 50, 18, 14, 32, 24, 4
@@ -126,10 +127,13 @@ def _arrow(card: _Card) -> Iterator[str]:
     if card.above is None:
         return
     x, y = card.above.x + INDENT // 2, card.y + CARD // 2
-    kind = "" if card.node["receiver"] == "streaming" else " broken"
+    streams = card.node["receiver"] == "streaming" and card.node["upstream_is_up"]
+    kind = "" if streams else " broken"
     yield f'<path class="wire{kind}" d="M{x} {card.above.y + card.above.height}V{y}H{card.x - 6}"/>'
     yield f'<path class="tip" d="M{card.x - 1} {y}l-7 -4v8z"/>'
     lag = f"{node_lag(card.node)} behind" if card.node["lag_bytes"] else "up to date"
+    if not (streams and node_lag(card.node)):
+        lag = "lag unknown" if streams else "not receiving"
     how = ", synchronous" if card.node["synchronous"] else ""
     yield _text("small", card.x + 4, card.y - 9, lag + how)
 
@@ -142,14 +146,13 @@ def _node(card: _Card, right: int) -> Iterator[str]:
     size_of = f'x="{x}" y="{y}" width="{right - x}" height="{card.height}" rx="8"'
     yield f'<rect class="card {kind}" {size_of}/>'
     if lost:
-        a, b, c, d = x + 3, y + 3, right - 3, y + card.height - 3
-        yield f'<path class="cross" d="M{a} {b}L{c} {d}M{a} {d}L{c} {b}"/>'
+        yield f'<path class="cross" d="M{right - 22} {y + 30}l10 10m0 -10l-10 10"/>'
     yield f'<g class="{kind}">'
     room = right - x - 20
     role = "primary" if is_primary else "" if node["role"] == "unknown" else node["role"]
     yield _text("name", x + 12, y + 21, card.name, room - 70)
     yield _text("role", right - 12, y + 21, role)
-    yield _text("small", x + 12, y + 39, node["address"], room)
+    yield _text("small", x + 12, y + 39, node["address"], room - 16)
     if card.note:
         kind = "small" if node["job"] != "ok" or node["maintenance"] else "small ill"
         yield _text(kind, x + 12, y + 57, card.note, room)
@@ -196,6 +199,8 @@ def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[Inciden
         for number, (label, values, least, unit) in enumerate(rows)
         for part in _row(label, values, least, unit, number * ROW)
     ]
+    if WRITE in series:
+        parts += _failures(series.get(FAILED, ()))
     top = len(rows) * ROW
     parts += _primaries(recent, status, incidents, top)
     began = datetime.fromtimestamp(recent["until"] - recent["minutes"] * 60, UTC)
@@ -223,19 +228,32 @@ def _row(
     yield f'<path class="base" d="M0 {bottom}H{WIDTH}"/><path class="curve" d="{path}"/>'
 
 
+def _failures(values: Sequence[float | None]) -> Iterator[str]:
+    """Draw a red bar over the write check for each minute in which writes were down."""
+    step = WIDTH / max(1, len(values) - 1)
+    for place, value in enumerate(values):
+        if value is not None:
+            x = min(WIDTH - 3.0, max(0.0, place * step - 1.5))
+            yield (
+                f'<rect class="outage" x="{x:.1f}" y="{LABEL}" width="3" height="{PLOT}">'
+                "<title>Writes were down</title></rect>"
+            )
+
+
 def _primaries(
     recent: RecentSeries, status: Status, incidents: Sequence[IncidentSummary], top: int
 ) -> Iterator[str]:
-    """Draw a band for each primary, newest first, back to the start of the curves."""
+    """Draw a band for each primary, newest first, back to when this daemon started."""
     yield _text("small", 1, top + 12, "Primary")
     lasts_s = recent["minutes"] * 60
     right, name = float(WIDTH), status["primary"]
+    start = WIDTH * (1 - recent["observed"] / recent["minutes"])
     for incident in [*(incident for incident in incidents if incident["new_primary"]), None]:
-        left = 0.0
+        left = start
         if incident is not None:
             ago_s = recent["until"] - datetime.fromisoformat(incident["ended"]).timestamp()
             # Keep a very recent band visible.
-            left = min(WIDTH * max(0.0, 1 - ago_s / lasts_s), right - 6)
+            left = min(max(start, WIDTH * (1 - ago_s / lasts_s)), right - 6)
         width = right - left - 2
         if name and width > 0:
             yield (
@@ -244,7 +262,7 @@ def _primaries(
             )
             if width > 9 * len(name):
                 yield _text("small", left + 8, top + 35, name)
-        if incident is None or left <= 0:
+        if incident is None or left <= start:
             return
         right, name = left, incident["old_primary"]
 
@@ -335,13 +353,17 @@ def _title(clusters: Sequence[ClusterOnPage]) -> str:
 
 
 def _urgency(status: Status) -> tuple[int, str]:
-    """Return a sort key: clusters that need an operator first, then other unhealthy ones."""
-    return 0 if is_in_trouble(status) else 2 if is_well(status) else 1, status["cluster"]
+    """Return a sort key: blocked clusters, then those in trouble, then other unhealthy ones."""
+    ranks = (bool(status["blocked"]), is_in_trouble(status), not is_well(status), True)
+    return ranks.index(True), status["cluster"]
 
 
 def _mark(status: Status) -> str:
     """Return the status icon. It is decorative, since the headline says the same."""
-    kind, sign = ("bad", "!") if is_in_trouble(status) else ("", "…")
+    is_planned = status["incident"] is not None and status["incident"]["trigger"] == "switchover"
+    kind, sign = ("", "…") if status["state"] == "starting" or is_planned else ("warn", "!")
+    if is_in_trouble(status) and (status["blocked"] or not is_planned):
+        kind, sign = "bad", "!"
     kind, sign = ("well", "✓") if is_well(status) else (kind, sign)
     return f'<span class="mark {kind}" aria-hidden="true">{sign}</span>'
 
@@ -377,7 +399,8 @@ def _cluster(cluster: ClusterOnPage) -> str:
     status = cluster.status
     name = escape(status["cluster"])
     now, forecast = map(escape, status["headline"])
-    nodes = [tuple(map(escape, node_row(node, fields))) for node, fields in status["nodes"].items()]
+    columns = node_columns([status])
+    nodes = [tuple(map(escape, node_row(*item, columns))) for item in status["nodes"].items()]
     return "".join(
         (
             f'<article id="cluster-{name}" data-live aria-labelledby="heading-{name}">',
@@ -389,12 +412,37 @@ def _cluster(cluster: ClusterOnPage) -> str:
             f'<div class="pictures"><figure>{topology(status)}</figure>',
             f"{_last_hours(cluster)}</div>",
             *_last_incident(cluster),
-            _details("nodes", "Nodes", _table(NODES, nodes)),
+            _details("nodes", "Nodes", _table(columns, nodes)),
+            _details("protection", "Protection", _protection(status)),
             *_readiness(status.get("readiness")),
             *_history(cluster),
             "</article>",
         )
     )
+
+
+def _protection(status: Status) -> str:
+    """Render the dead-man switch, the cooldown, and each node's start gate and slots."""
+    dead_man, cooldown_s = status["dead_man"], status["cooldown_remaining_s"]
+    armed = dead_man and ("armed" if dead_man["armed"] else f"not armed: {dead_man['why']}")
+    facts = {
+        "Dead-man switch": armed or "not configured",
+        "Cooldown": f"ends in {span(cooldown_s)}, or with `failoverd ack`"
+        if cooldown_s
+        else "none",
+    }
+    for name, node in status["nodes"].items():
+        facts[f"Start gate of {name}"] = node["start_gate"] or "unknown"
+        for slot in node["slots"]:
+            retains = "" if slot["retained_bytes"] is None else f", {size(slot['retained_bytes'])}"
+            facts[f"Slot {slot['name']} on {name}"] = (
+                "active" if slot["active"] else "inactive"
+            ) + retains
+    items = (
+        f"<div><dt>{escape(name)}</dt><dd>{_with_commands(text)}</dd></div>"
+        for name, text in facts.items()
+    )
+    return f"<dl>{''.join(items)}</dl>"
 
 
 def _leadership(leadership: LeadershipSummary | None) -> Iterator[str]:
@@ -408,13 +456,22 @@ def _trouble(status: Status) -> Iterator[str]:
     blocked = status["blocked"]
     if blocked is not None and blocked["advice"]:
         before, command, after = blocked["advice"].partition(blocked["command"] or "\n")
-        typed = f"<pre>{escape(command)}</pre>" if command else ""
+        typed = _command(command) if command else ""
         paragraphs = "".join(
             f"<p>{_with_commands(part)}</p>" for part in (before, after) if part.strip()
         )
         yield f'<div class="box" role="alert"><strong>What to do</strong>{paragraphs}{typed}</div>'
+    elif advice := advice_for_hanging_commits(status):
+        paragraph = f"<p>{escape(capital(advice))}.</p>"
+        yield f'<div class="box" role="alert"><strong>What to do</strong>{paragraph}</div>'
     elif status["state"] == "watching" and not is_well(status) and status["diagnosis_detail"]:
         yield f"<p>{escape(status['diagnosis_detail'])}</p>"
+
+
+def _command(command: str) -> str:
+    """Render a command that scrolls instead of wrapping. The script shows the copy button."""
+    button = '<button id="copy" type="button">Copy</button>'
+    return f'<pre id="command" tabindex="0">{escape(command)}</pre>{button}'
 
 
 def _with_commands(text: str) -> str:

@@ -20,6 +20,8 @@ from failoverd.observability.documents import CheckResult, Readiness, Status
 CHECK_S = 30.0
 """Timeout for the daemon's check, which takes at most 10 s unless the daemon is short of CPU."""
 
+UNMONITORED = "no daemon answers for this cluster, so a failed primary may not be replaced"
+
 AT_ONCE = 100
 """Maximum number of clusters checked concurrently."""
 
@@ -40,6 +42,11 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
         fail(f"unknown cluster {obj.wanted}")
     running = {} if direct else _status_of_daemon(obj.daemon)
 
+    fix = "failoverd reload" if running else "systemctl start failoverd"
+
+    def is_unmonitored(name: str) -> bool:
+        return not direct and name not in running
+
     def check_cluster(name: str) -> tuple[list[str], Readiness]:
         status = running.get(name)
         if status is not None and set(status["nodes"]) == set(configuration.clusters[name].nodes):
@@ -47,7 +54,10 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
         from failoverd.cli.check_direct import check_without_daemon
 
         readiness = asyncio.run(check_without_daemon(name, configuration))
-        return [f"{name}: checked directly from this host, without the daemon"], readiness
+        lines = [f"{name}: checked directly from this host, without the daemon"]
+        if is_unmonitored(name):
+            lines = [f"{name}: WARNING: {UNMONITORED}", f"      fix: {fix}", *lines]
+        return lines, readiness
 
     documents: dict[str, Readiness] = {}
     names = [name for name in configuration.clusters if obj.wanted in (None, name)]
@@ -57,7 +67,8 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
             for line in lines:
                 echo(line)
     if as_json:
-        click.echo(json.dumps({"clusters": documents}, indent=1))
+        unmonitored = [name for name in names if is_unmonitored(name)]
+        click.echo(json.dumps({"clusters": documents, "unmonitored": unmonitored}, indent=1))
     for name, document in documents.items():
         for line in check_lines(name, document, everything=everything):
             echo(line)

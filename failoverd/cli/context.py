@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import os
 import sys
 import time
 from collections.abc import Callable
@@ -36,6 +37,7 @@ class Context:
     ) -> None:
         self.config = config_path(config)
         self.daemon = there or socket_path(self.config, socket)
+        self._is_default = there is None and not (socket or os.environ.get("FAILOVERD_SOCKET"))
         self.wanted = cluster
         self.yes, self.wait, self.timeout_s = False, True, 0.0
 
@@ -44,7 +46,7 @@ class Context:
         try:
             status, answer = ask(self.daemon, method, where, body)
         except Unreachable as error:
-            fail(str(error), EXIT_UNREACHABLE)
+            fail(self.why_unreachable(error), EXIT_UNREACHABLE)
         except TimedOut as error:
             fail(str(error), EXIT_TIMED_OUT)
         if method == "POST" and isinstance(self.daemon, Remote) and status in NO_ACTS:
@@ -53,6 +55,20 @@ class Context:
         if status >= HTTP_FAILED:
             fail(f"the daemon failed to handle the request (HTTP {status}); see its log")
         return status, answer
+
+    def why_unreachable(self, error: Unreachable) -> str:
+        """Return the error, or point to `setup` if there is no configuration to start with."""
+        try:
+            Path(self.config).stat()
+        except FileNotFoundError:
+            if self._is_default:
+                return (
+                    f"failoverd is not set up yet: there is no {self.config}.\n"
+                    "To set it up: failoverd setup HOST..."
+                )
+        except OSError:
+            pass  # The file may exist in a directory that this user cannot read.
+        return str(error)
 
     def statuses(self) -> list[Status]:
         """Return the status of the selected cluster, or of all.

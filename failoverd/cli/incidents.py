@@ -2,16 +2,118 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
+import re
+from collections.abc import Generator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from failoverd.cli.context import Context, fail
+from failoverd.cli.client import TimedOut, Unreachable, ask
+from failoverd.cli.context import EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
 from failoverd.cli.status import table
+from failoverd.observability.documents import IncidentWithTimeline
 from failoverd.observability.headline import HISTORY, history_row
+from failoverd.text import visible
+
+if TYPE_CHECKING:
+    from failoverd.config.models import Configuration
+    from failoverd.observability.incidents import IncidentReader
 
 LISTED = 100
 """Maximum number of failovers that the daemon lists."""
+
+_QUERIES = {
+    "json": "",
+    "markdown": "?format=markdown",
+    "full": "?format=markdown&full=1",
+    "svg": "?format=svg",
+    "explanation": "/explanation",
+    "explanation_text": "/explanation?format=text",
+}
+
+
+class _FromDaemon:
+    def __init__(self, obj: Context) -> None:
+        self._obj, self._path = obj, f"/api/v1/clusters/{obj.cluster}/incidents"
+
+    def listed(self) -> list[IncidentWithTimeline]:
+        return cast("list[IncidentWithTimeline]", self._obj.ask("GET", self._path)[1]["incidents"])
+
+    def read(self, incident: str, form: str) -> Any:
+        """Return the incident in one of the forms in `_QUERIES`, or None if it does not exist."""
+        http_status, body = self._obj.ask("GET", f"{self._path}/{incident}{_QUERIES[form]}")
+        return body if http_status == 200 else None
+
+
+class _FromJournal:
+    def __init__(self, reader: IncidentReader, cluster: str) -> None:
+        self._reader, self._cluster = reader, cluster
+
+    def listed(self) -> list[IncidentWithTimeline]:
+        return self._reader.listed(self._cluster)
+
+    def read(self, incident: str, form: str) -> Any:
+        number = int(incident) if incident.isdecimal() else incident
+        match form:
+            case "json":
+                return self._reader.document(self._cluster, number)
+            case "explanation":
+                return self._reader.explained(self._cluster, number)
+            case "explanation_text":
+                return self._reader.explained_in_words(self._cluster, number)
+            case _:
+                return self._reader.text(self._cluster, number, form)
+
+
+@contextlib.contextmanager
+def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
+    """Yield the daemon's incidents or, if the daemon is stopped, those in its journal."""
+    configuration = _of_stopped_daemon(obj)
+    if configuration is None:
+        yield _FromDaemon(obj)
+        return
+    from failoverd.journal.reader import read_only
+    from failoverd.journal.schema import JournalError
+    from failoverd.observability.incidents import IncidentReader
+
+    names, directory = list(configuration.clusters), configuration.daemon.state_dir
+    if obj.wanted is None and len(names) > 1:
+        choice = f"there are several clusters ({', '.join(names)}): choose one with --cluster"
+        fail(choice, EXIT_USAGE)
+    if obj.wanted not in (None, *names):
+        fail(f"unknown cluster {obj.wanted}; the clusters are {', '.join(names)}")
+    click.echo(f"The daemon is not running. Reading its journal in {directory}.", err=True)
+    try:
+        with read_only(directory) as journal:
+            yield _FromJournal(IncidentReader(journal), obj.wanted or names[0])
+    except JournalError as error:
+        fail(str(error), EXIT_UNREACHABLE)
+
+
+def _of_stopped_daemon(obj: Context) -> Configuration | None:
+    """Return the configuration if its daemon does not respond and its journal is readable."""
+    if not isinstance(obj.daemon, str):
+        return None
+    try:
+        ask(obj.daemon, "GET", "/healthz")
+    except TimedOut:
+        return None
+    except Unreachable:
+        from failoverd.config.document import ConfigurationErrors
+        from failoverd.config.load import load
+        from failoverd.journal.reader import FILE_NAME
+
+        with contextlib.suppress(ConfigurationErrors):
+            configuration = load(Path(obj.config), check_files=False)
+            daemon = configuration.daemon
+            is_same_daemon = Path(obj.daemon) == daemon.control_socket
+            if is_same_daemon and os.access(daemon.state_dir / FILE_NAME, os.R_OK):
+                return configuration
+    return None
 
 
 @click.command()
@@ -19,15 +121,16 @@ LISTED = 100
 @click.pass_obj
 def history(obj: Context, *, as_json: bool) -> None:
     """List failovers, refusals and false alarms, newest first."""
-    _, body = obj.ask("GET", f"/api/v1/clusters/{obj.cluster}/incidents")
+    with _incidents(obj) as incidents:
+        rows = incidents.listed()
     if as_json:
-        click.echo(json.dumps(body["incidents"], indent=1))
+        click.echo(json.dumps(rows, indent=1))
         return
-    if not body["incidents"]:
+    if not rows:
         click.echo("No incidents yet.")
         return
-    click.echo("\n".join(table([HISTORY, *map(history_row, body["incidents"])])))
-    if sum(isinstance(row["id"], int) for row in body["incidents"]) >= LISTED:
+    click.echo("\n".join(table([HISTORY, *map(history_row, rows)])))
+    if sum(isinstance(row["id"], int) for row in rows) >= LISTED:
         click.echo(f"Showing the last {LISTED}. For an older one: failoverd report ID", err=True)
 
 
@@ -42,10 +145,10 @@ def report(
 ) -> None:
     """Show what happened in an incident, what it cost and what to do next.
 
-    INCIDENT is an ID from `failoverd history`. The default is the latest failover.
+    INCIDENT is an ID from `failoverd history`. The default is the current or latest incident.
     """
-    markdown = "?format=markdown&full=1" if full else "?format=markdown"
-    form = "" if as_json else "?format=svg" if as_picture else markdown
+    markdown = "full" if full else "markdown"
+    form = "json" if as_json else "svg" if as_picture else markdown
     _print_incident(obj, incident, form)
 
 
@@ -55,24 +158,27 @@ def report(
 @click.pass_obj
 def explain(obj: Context, incident: str | None, *, as_json: bool) -> None:
     """Replay an incident and show the reason for each decision."""
-    _print_incident(obj, incident, "/explanation" + ("" if as_json else "?format=text"))
+    _print_incident(obj, incident, "explanation" if as_json else "explanation_text")
 
 
-def _print_incident(obj: Context, incident: str | None, suffix: str) -> None:
-    """Print a document about the given incident, or about the latest failover."""
-    where = f"/api/v1/clusters/{obj.cluster}/incidents"
-    if incident is None:
-        _, body = obj.ask("GET", where)
-        numbers = [row["id"] for row in body["incidents"] if isinstance(row["id"], int)]
-        if not numbers:
-            if not body["incidents"]:
-                fail("No failover yet.")
-            fail(f"No failover yet. Latest event: failoverd report {body['incidents'][0]['id']}")
-        incident = str(numbers[0])
-    http_status, body = obj.ask("GET", f"{where}/{incident}{suffix}")
-    if http_status != 200:
+def _print_incident(obj: Context, incident: str | None, form: str) -> None:
+    """Print a document about the given incident, or about the current or latest one."""
+    with _incidents(obj) as incidents:
+        incident = incident or _latest(incidents.listed())
+        is_id = re.fullmatch("s?[0-9]{1,16}", incident)
+        body = incidents.read(incident, form) if is_id else None
+    if body is None:
         fail(f"There is no incident {incident}. To list them: failoverd history")
-    click.echo(body if isinstance(body, str) else json.dumps(body, indent=1))
+    click.echo(visible(body) if isinstance(body, str) else json.dumps(body, indent=1))
+
+
+def _latest(rows: list[IncidentWithTimeline]) -> str:
+    """Return the ID of the newest incident, skipping false alarms and restarts of standbys."""
+    major = [row for row in rows if row["outcome"] not in ("false_alarm", "standby_restarted")]
+    if not major:
+        latest = f" Latest event: failoverd report {rows[0]['id']}" if rows else ""
+        fail(f"No failover yet.{latest}")
+    return str(major[0]["id"])
 
 
 COMMANDS = (history, report, explain)

@@ -20,7 +20,13 @@ import click
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import Context
 from failoverd.observability.documents import BlockedStatus, Readiness, Status
-from failoverd.observability.headline import NODES, WELL, node_notes, node_row
+from failoverd.observability.headline import (
+    WELL,
+    advice_for_hanging_commits,
+    node_columns,
+    node_notes,
+    node_row,
+)
 from failoverd.text import shell_word, visible
 
 
@@ -29,8 +35,11 @@ def status_screen(status: Status) -> str:
     leadership = status["leadership"]["sentence"] if "leadership" in status else ""
     now, forecast = status.get("headline") or (status["sentence"], "")
     then = _to_do(status["blocked"]) or forecast
-    nodes = table([NODES, *(node_row(*item) for item in status["nodes"].items())])
+    columns = node_columns([status])
+    nodes = table([columns, *(node_row(*item, columns) for item in status["nodes"].items())])
     lines = [f"{status['cluster']}: {now}", *([then] if then else [])]
+    if advice := advice_for_hanging_commits(status):
+        lines.append(f"To do: {advice}.")
     lines += ["", *(f"  {line}" for line in nodes)]
     lines += [*_changed(status), *(f"  {note}" for note in node_notes(status)), *_targets(status)]
     lines += [*_trouble(status), *_planned(status)]
@@ -58,7 +67,9 @@ def _trouble(status: Status) -> list[str]:
         lines += ["", f"diagnosis: {status['diagnosis']}{f' {detail}' if detail else ''}"]
     blocked = status["blocked"]
     if blocked:
-        lines.append(f"blocked: {blocked['reason']}; next retry in {blocked['retry_in_s']:.0f} s")
+        later = f"next retry in {blocked['retry_in_s']:.0f} s"
+        retry = "retrying now" if blocked.get("retrying") else later
+        lines.append(f"blocked: {blocked['reason']}; {retry}")
         command = blocked.get("command") or ""  # An older daemon does not report it.
         if command not in blocked["advice"]:
             lines.append(f"to continue: {command}")
@@ -81,9 +92,10 @@ def _readiness(readiness: Readiness | None) -> list[str]:
 
 def node_table(statuses: Sequence[Status]) -> list[str]:
     """Return one table with the nodes of all the clusters."""
-    rows: list[tuple[str, ...]] = [("CLUSTER", *NODES)]
+    columns = node_columns(statuses)
+    rows: list[tuple[str, ...]] = [("CLUSTER", *columns)]
     for status in statuses:
-        rows += [(status["cluster"], *node_row(*item)) for item in status["nodes"].items()]
+        rows += [(status["cluster"], *node_row(*item, columns)) for item in status["nodes"].items()]
     return table(rows)
 
 
@@ -143,6 +155,8 @@ VOLATILE_KEYS = frozenset(
         "cooldown_remaining_s",
         "lag_bytes",
         "lag_s",
+        "replay_lag_bytes",
+        "writes_down_s",
         "lsn",
         "headline",
     }
@@ -172,7 +186,9 @@ def _fetch(obj: Context) -> Seen | str:
     try:
         _, body = ask(obj.daemon, "GET", "/api/v1/clusters")
         _, recent = ask(obj.daemon, "GET", "/api/v1/events", accept="application/json")
-    except (Unreachable, TimedOut) as error:
+    except Unreachable as error:
+        return obj.why_unreachable(error)
+    except TimedOut as error:
         return str(error)
     statuses = [item for item in body["clusters"] if obj.wanted in (None, item["cluster"])]
     if not statuses:
@@ -234,7 +250,7 @@ def frame(seen: Seen | str, at: str, columns: int, lines: int) -> str:
     """Return one screen: the clusters first, then as many events as fit."""
     head = f"failoverd  {at}  (Ctrl-C to quit)"
     if isinstance(seen, str):
-        body = [seen]
+        body = seen.splitlines()
     else:
         body = "\n\n".join(status_screen(item) for item in seen[0]).splitlines()
         room = max(0, lines - len(body) - 5)

@@ -353,7 +353,7 @@ class Clusters:
         readiness = _readiness(monitor) if monitor.is_of_now else readiness_document((), (), None)
         document = status_document(
             cluster, supervisor.machine, now, supervisor.policy, last, leads=standing.leads,
-            readiness=readiness,
+            readiness=readiness, ongoing=self._metrics.clusters[cluster].ongoing,
         )  # fmt: skip
         return {**document, "leadership": leadership_document(standing)}
 
@@ -411,13 +411,16 @@ class Clusters:
         self._metrics.clusters[cluster].stepped(before, event, after, clock.now(), policy)
         self.readiness[cluster].stepped()
         log.step_logged(cluster, before, event, after, entry)
+        if entry is not None:
+            self.incidents.watch_commits(cluster, entry)
         if entry is not None and entry.is_news:
             number, at = incident_of_step(before, event, after), clock.wall()
             self.live.stepped(cluster, entry, number, at)
             for restart_notice in restart_notices(cluster, after, entry, number, at):
                 self._notifications.note(restart_notice)
             notification = notice(cluster, before, after, entry, number, at, policy)
-            if notification is not None:
+            is_repeated = self._metrics.clusters[cluster].ongoing.block_is_repeated
+            if notification is not None and not (is_repeated and notification["kind"] == "blocked"):
                 self._notifications.note(notification)
             self.incidents.stepped(cluster, before, after, entry, number)
 

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from failoverd.core.facts.cluster import ClusterView, Epoch, Now, WallTime
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.explanation import Explanation, explain
-from failoverd.core.reporting.journal_entry import JournalEntry, journal_entry
+from failoverd.core.reporting.journal_entry import EntryKind, JournalEntry, journal_entry
 from failoverd.core.state.events import Event
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import StateName
@@ -51,6 +51,19 @@ class TimedEntry(NamedTuple):
 
     at: WallTime
     entry: JournalEntry
+
+
+COMMITS_RESUMED = "CommitsResumed"
+"""The `answer` of an entry that is added when an incident is read. It is never stored."""
+
+
+def commits_resumed(probed: TimedEntry) -> TimedEntry:
+    """Return the entry that marks the end of hanging commits, at the time of that probe."""
+    entry, sentence = probed.entry, "Commits no longer wait for a missing synchronous standby."
+    marker = JournalEntry(
+        EntryKind.DIAGNOSIS, entry.to_state, entry.to_state, entry.trigger, sentence
+    )
+    return TimedEntry(probed.at, replace(marker, answer=COMMITS_RESUMED))
 
 
 Told = Sequence[tuple[WallTime, JournalEntry]]

@@ -22,13 +22,20 @@ from typing import Any, TypeVar, cast
 
 from failoverd.core.facts.cluster import ClusterView, Epoch, Now, WallTime
 from failoverd.core.policy import Policy
-from failoverd.core.reporting.journal_entry import EntryKind, JournalEntry
+from failoverd.core.reporting.journal_entry import EntryKind, IncidentOutcome, JournalEntry
 from failoverd.core.state.events import Event
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import StateName
 from failoverd.durable_file import write_file
 from failoverd.journal.codec import VERSION, RecordError, dumps, loads
-from failoverd.journal.records import Basis, FalseAlarm, Record, TimedEntry, false_alarms
+from failoverd.journal.records import (
+    Basis,
+    FalseAlarm,
+    Record,
+    TimedEntry,
+    commits_resumed,
+    false_alarms,
+)
 
 DAMAGED = "journal-damaged-*.sqlite3"
 """The name pattern of damaged files that were set aside."""
@@ -594,8 +601,9 @@ class History:
     def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
         """Return an incident's entries, oldest first, starting with its first suspicion.
 
-        The middle of a long incident may be replaced by a placeholder entry. The result is empty if
-        there is no such incident.
+        The middle of a long incident may be replaced by a placeholder entry. If commits hung after
+        the promotion, an entry is added for the end of that. The result is empty if there is no
+        such incident.
         """
         rows = self._of_incident(_SELECT_ENTRIES, cluster, epoch)
         if not rows:
@@ -608,9 +616,27 @@ class History:
             [self._timed_entry(cluster, row) for row in reversed(earlier)]
         )
         entries = [self._timed_entry(cluster, row) for row in rows]
+        hanging = (
+            row[0]
+            for row, (_, entry) in zip(rows, entries, strict=True)
+            if entry.commits_hang and entry.outcome is IncidentOutcome.SUCCEEDED
+        )
+        confirmed = next(hanging, None)
         if len(entries) == 2 * EACH_END:
             entries.insert(EACH_END, _left_out(entries[EACH_END - 1]))
+        resumed = None if confirmed is None else self._commits_resumed(cluster, confirmed)
+        if resumed is not None:
+            entries.insert(sum(timed.at <= resumed.at for timed in entries), resumed)
         return (*suspicion, *entries)
+
+    def _commits_resumed(self, cluster: str, confirmed: int) -> TimedEntry | None:
+        """Return an entry for the first probe after that record in which commits did not hang."""
+        rows = self.select(
+            f"{_SELECT_ENTRIES} AND id > :after AND json_extract(entry, '$.diagnosis') = 'healthy'"
+            " AND json_extract(entry, '$.commits_hang') IS NULL ORDER BY id LIMIT 1",
+            {"cluster": cluster, "after": confirmed},
+        )
+        return commits_resumed(self._timed_entry(cluster, rows[0])) if rows else None
 
     def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
         """Return the records of an incident or false alarm (`s41`), oldest first, with bases."""
@@ -683,10 +709,13 @@ def decoding(path: Path, where: str, version: int) -> Generator[None]:
 
 
 @contextlib.contextmanager
-def older_file(path: Path) -> Iterator[History]:
-    """Open an older file only briefly, so that deleting it frees its disk space."""
+def older_file(path: Path, *, immutable: bool = True) -> Iterator[History]:
+    """Open an older file only briefly, so that deleting it frees its disk space.
+
+    The current file is not `immutable`: its last records may be only in SQLite's log.
+    """
     try:
-        db = _open(path, "ro&immutable=1")
+        db = _open(path, "ro&immutable=1" if immutable else "ro")
     except sqlite3.Error as error:
         raise corrupt(path, str(error)) from error
     with contextlib.closing(db):

@@ -15,7 +15,7 @@ import contextlib
 import os
 import sqlite3
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -27,7 +27,8 @@ from failoverd.core.state.machine import Machine
 from failoverd.journal import schema
 from failoverd.journal.codec import RecordError, loads
 from failoverd.journal.pruning import Bounds, check_some, let_go, make_room
-from failoverd.journal.records import FalseAlarm, ForeignEntry, Record, TimedEntry
+from failoverd.journal.reader import FILE_NAME, JournalReader
+from failoverd.journal.records import ForeignEntry, Record
 from failoverd.journal.schema import History, JournalCorrupt, JournalError, JournalFailed
 
 DEADLINE_S = 2.0
@@ -41,7 +42,7 @@ REPEATED_WITHIN = 8
 T = TypeVar("T")
 
 
-class Journal:
+class Journal(JournalReader):
     """One daemon's journal. It holds the lock on the state directory until `close`."""
 
     def __init__(self, directory: Path, bounds: Bounds | None = None) -> None:
@@ -50,16 +51,15 @@ class Journal:
         Raises StateDirectoryInUse, JournalCorrupt or JournalFailed.
         """
         schema.require_supported_sqlite()
-        self.directory = directory
-        self.path = directory / "journal.sqlite3"
+        path = directory / FILE_NAME
         self.alert: Callable[[str], None] = lambda _: None
         """Called, from any thread, with a message that the operator must see."""
         self._bounds = bounds or Bounds()
         with contextlib.ExitStack() as cleanup:
             self._lock = schema.lock_state_directory(directory)
             cleanup.callback(os.close, self._lock)
-            self._writer, reader = schema.open_database(self.path)
-            self._history = History(self.path, reader)
+            self._writer, reader = schema.open_database(path)
+            super().__init__(History(path, reader))
             cleanup.callback(self._close_file)
             self.identity = schema.identity_in(directory)
             """This daemon's identity. Hosts use it to distinguish our epochs from others'."""
@@ -250,46 +250,6 @@ class Journal:
         """Return the last journaled machine's age by the wall clock, or None if there is none."""
         row = self._machines.get(cluster)
         return now - row.at if row else None
-
-    def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
-        """Return `History.entries` from the newest file that has the incident."""
-        return next(
-            filter(None, self._in_each_file(lambda history: history.entries(cluster, epoch))), ()
-        )
-
-    def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
-        """Return `History.decided` from the newest file that has the incident."""
-        return next(
-            filter(None, self._in_each_file(lambda history: history.decided(cluster, number))), ()
-        )
-
-    def incidents(self, cluster: str, limit: int = 100) -> tuple[int, ...]:
-        """Return the incident numbers (epochs) from all files, newest first."""
-        numbers: set[int] = set()
-        for epochs in self._in_each_file(lambda history: history.incidents(cluster, limit)):
-            numbers.update(epochs)
-            if len(numbers) >= limit:
-                break
-        return tuple(sorted(numbers, reverse=True)[:limit])
-
-    def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
-        """Return false alarms, refusals and failures left to others to handle, oldest first."""
-        per_file = self._in_each_file(lambda history: history.doubts(cluster, limit))
-        by_number = {doubt.number: doubt for doubts in per_file for doubt in doubts}
-        return tuple(by_number[number] for number in sorted(by_number))
-
-    def older_files(self) -> list[Path]:
-        """Return the replaced journal files, starting with damaged ones, which are newer."""
-        return sorted(self.directory.glob(f"{self.path.stem}-*{self.path.suffix}"), reverse=True)
-
-    def _in_each_file(self, read: Callable[[History], T]) -> Iterator[T]:
-        """Yield the result of `read` for each file, newest first, skipping unreadable old ones."""
-        yield read(self._history)
-        for path in self.older_files():
-            with contextlib.suppress(JournalCorrupt):
-                with schema.older_file(path) as history:
-                    result = read(history)
-                yield result
 
     def transitions(self, cluster: str) -> Mapping[tuple[str, str, str], int]:
         """Return all-time transition counts by old state, new state and trigger.

@@ -47,7 +47,16 @@ ADDED: Mapping[str, frozenset[str]] = {
     "HostFacts": frozenset({"postmaster_status", "start_gate", "start_requested", "unit_crashed"}),
     "Incident": frozenset({"keep_power_on", "not_salvaged", "overrule_synchronous"}),
     "JournalEntry": frozenset(
-        {"old_primary", "old_primary_hold", "repeated", "repeated_until", "restarts"}
+        {
+            "commits_hang",
+            "failed_s_ago",
+            "last_worked_s_ago",
+            "old_primary",
+            "old_primary_hold",
+            "repeated",
+            "repeated_until",
+            "restarts",
+        }
     ),
     "Look": frozenset({"code"}),
     "Machine": frozenset({"gates", "powering_off", "restarts", "unproved_since"}),
@@ -68,7 +77,7 @@ ADDED: Mapping[str, frozenset[str]] = {
         }
     ),
     "Reverting": frozenset({"has_successor", "lacks_wal"}),
-    "ServerFacts": frozenset({"collations"}),
+    "ServerFacts": frozenset({"collations", "pending_restart", "settings_loaded"}),
     "SyncGuarantee": frozenset({"impostor"}),
     "Suspect": frozenset({"counted"}),
 }

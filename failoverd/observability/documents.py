@@ -44,6 +44,10 @@ class Takeover(TypedDict):
     old_primary: str | None
     new_primary: str | None
     outage_s: float | None
+    """From the first failed probe until the new primary was seen to accept commits."""
+    outage_min_s: float | None
+    outage_max_s: float | None
+    """The bounds of what applications saw. The upper one is None if it is not known."""
     lost_bytes: int | None
     loss_proven: bool
 
@@ -87,6 +91,8 @@ class BlockedStatus(TypedDict):
     advice: str
     command: str
     command_effect: NotRequired[str]
+    retrying: bool
+    """Whether the blocked step is being retried. `state` is then the state of that step."""
     retry_in_s: float
 
 
@@ -189,6 +195,19 @@ class NodeStatus(TypedDict):
     lag_bytes: int | None
     lag_s: float | None
     synchronous: bool
+    sync_state: str | None
+    """The standby's `sync_state` on the primary, or None if that is not known now."""
+    replay_lag_bytes: int | None
+    version: str | None
+    pending_restart: list[str]
+    last_role: str
+    """The role in which the server last answered."""
+    stale: bool
+    """Whether the last probe is too old to describe the present."""
+    lag_is_current: bool
+    """False while the primary does not answer. The lag is then relative to its last position."""
+    upstream_is_up: bool
+    """False if the node that this one follows does not answer, whatever `receiver` says."""
     replay_backlog_bytes: int | None
     replay: str
     replay_paused: bool
@@ -257,6 +276,10 @@ class Status(TypedDict):
     diagnosis_sentence: str | None
     diagnosis_detail: str
     fault: str
+    writes_down_s: float | None
+    """For how long writes are known to have been failing or hanging; None if they are not."""
+    commits_hang: bool
+    """Whether the primary has too few synchronous standbys to acknowledge a commit."""
     journal_failing: str
     would: str
     primary: str | None
@@ -293,4 +316,6 @@ class RecentSeries(TypedDict):
     until: float
     minutes: int
     whole: bool
+    observed: int
+    """How many of the last minutes this daemon has been running in."""
     series: dict[str, list[float | None]]

@@ -5,7 +5,7 @@ They are built from the API's documents for a cluster and its incidents.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 
 from failoverd.core.facts.cluster import WallTime
@@ -20,18 +20,44 @@ RECENT_S = 7 * 86400.0
 def headline(status: Status, now: WallTime) -> tuple[str, str]:
     """Return two lines: the current situation, and what would happen if the primary failed now."""
     last = "" if status["split_brain"] else _last_failover(status.get("last_incident"), now)
-    parts = (_situation(status, now), *_node_problems(status), last)
+    parts = (_situation(status, now), _outage(status), *_node_problems(status), last)
     return " ".join(filter(None, parts)), _forecast(status)
 
 
+def _outage(status: Status) -> str:
+    down_s = status["writes_down_s"]
+    if down_s is None or down_s < 1:
+        return ""
+    lasted = span(float(int(down_s)))
+    return f"Writes have been down for {lasted}."
+
+
 def _node_problems(status: Status) -> Iterator[str]:
-    """Yield a sentence for each node that is being restarted, or that failoverd gave up on."""
+    """Yield a sentence for each node that is being restarted, and each broken standby."""
     for name, node in status["nodes"].items():
         restart = node["restart"]
         if restart is not None and restart["phase"] == "gave_up":
             yield f"{name} does not start, and failoverd has stopped trying."
         elif restart is not None and restart["phase"] != "refused":
             yield f"{name} is being restarted."
+        elif node["expected_primary"] or node["maintenance"] or node["job"] != "ok":
+            continue
+        elif not node["up"] and node["seen_s_ago"] is not None and status["primary"] is not None:
+            yield f"The standby {name} is down."
+        elif node["role"] == "standby" and node["receiver"] != "streaming" and _is_calm(status):
+            yield f"The standby {name} is not streaming."
+
+
+def _is_calm(status: Status) -> bool:
+    return status["state"] in ("watching", "paused") and status["diagnosis"] == WELL
+
+
+def advice_for_hanging_commits(status: Status) -> str:
+    """Return what ends the wait for a synchronous standby, or "" if commits do not hang."""
+    if not status.get("commits_hang"):
+        return ""
+    primary = status["primary"]
+    return f"bring a synchronous standby back, or change synchronous_standby_names on {primary}"
 
 
 def node_notes(status: Status) -> Iterator[str]:
@@ -58,13 +84,16 @@ _RESTART_NOTES = {
 def _situation(status: Status, now: WallTime) -> str:
     primary = status["primary"]
     if status["state"] == "paused":
-        fault = f"{status['fault']}; " if status["fault"] else ""
+        problem = f"Commits on {primary} hang" if status["commits_hang"] else status["fault"]
+        fault = f"{problem}; " if problem else ""
         by = f" by {status['paused_by']}" if status["paused_by"] else ""
         until = status["paused_until"]
         ends = "" if until is None else f"for another {span(max(0.0, until - now))}, or "
         return f"{fault}failoverd is paused{by} and takes no action {ends}until `failoverd resume`."
     if primary is None or status["state"] != "watching":
         return as_sentence(str(status["sentence"]))
+    if status["commits_hang"]:
+        return f"Commits hang: {primary} is the primary, but has too few synchronous standbys."
     if is_well(status):
         return f"All is well: {primary} is the primary."
     if status["diagnosis"] == WELL:
@@ -96,10 +125,28 @@ def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
 
 def account(incident: IncidentSummary) -> str:
     """Describe a successful failover: its cause, the new primary, the outage and the loss."""
-    took_over = f"{incident['new_primary']} took over in {incident['outage_s']:.1f} s"
+    took_over = f"{incident['new_primary']} took over in {outage_text(incident)}"
     if incident["trigger"] == "switchover":
         return f"{took_over}, {_lost(incident)}."
     return f"{cause(incident)}, {took_over}, {_lost(incident)}."
+
+
+def outage_text(incident: IncidentSummary) -> str:
+    """Format the write outage, as a range if its bounds differ. Return "" if there was none."""
+    outage = incident["outage_s"]
+    if outage is None:
+        return ""
+    least, most = incident.get("outage_min_s"), incident.get("outage_max_s", outage)
+    least = outage if least is None else least
+    if most is None:
+        return f"at least {_seconds(least)}"
+    if most - least < 0.1 or _seconds(least) == _seconds(most):
+        return _seconds(most)
+    return f"{least:.1f} to {most:.1f} s" if most < 120 else f"{span(least)} to {span(most)}"
+
+
+def _seconds(seconds: float) -> str:
+    return f"{seconds:.1f} s" if seconds < 120 else span(seconds)
 
 
 def what_happened(incident: IncidentSummary) -> str:
@@ -150,7 +197,7 @@ def is_well(status: Status) -> bool:
         fault["configured"] and fault["action"] == "wait" for fault in status["coverage"].values()
     )
     flawed = status["outlook"]["obstacles"] or lapsed or any(_node_problems(status))
-    return watched and not flawed and not _fails(status)
+    return watched and not status["commits_hang"] and not flawed and not _fails(status)
 
 
 def _fails(status: Status) -> bool:
@@ -158,22 +205,50 @@ def _fails(status: Status) -> bool:
 
 
 def is_in_trouble(status: Status) -> bool:
-    """Return whether the cluster needs an operator."""
+    """Return whether writes are down, or the cluster needs an operator."""
     restarts = (node["restart"] for node in status["nodes"].values())
     gave_up = any(restart is not None and restart["phase"] == "gave_up" for restart in restarts)
-    return bool(status["blocked"] or status["split_brain"] or gave_up)
+    is_down = status["commits_hang"] or status["writes_down_s"] is not None
+    return bool(status["blocked"] or status["split_brain"] or gave_up or is_down)
 
 
 RUNNING = "running"
-NODES = ("NODE", "HOST", "ROLE", "STATE", "LAG", "SYNC")
+NODES = ("NODE", "HOST", "ROLE", "STATE", "TL", "LSN", "LAG", "REPLAY LAG", "SYNC", "VERSION")
+PENDING_RESTART = "PENDING RESTART"
+UNKNOWN = "?"
 
 
-def node_row(name: str, node: NodeStatus) -> tuple[str, ...]:
-    """Return a node's row for the columns in `NODES`. An asterisk marks the primary."""
-    marked = f"{name}*" if node["expected_primary"] else name
-    address = node.get("address", "").removesuffix(":5432")
-    synchronous = "yes" if node.get("synchronous") else ""
-    return marked, address, node["role"], node_state(node), node_lag(node), synchronous
+def node_columns(statuses: Sequence[Status]) -> tuple[str, ...]:
+    """Return the table's columns. The last one appears only if a restart is pending."""
+    nodes = (node for status in statuses for node in status["nodes"].values())
+    pending = any(node.get("pending_restart") and not node.get("stale") for node in nodes)
+    return (*NODES, PENDING_RESTART) if pending else NODES
+
+
+def node_row(name: str, node: NodeStatus, columns: Sequence[str] = NODES) -> tuple[str, ...]:
+    """Return a node's row, without values that are out of date. An asterisk marks the primary."""
+    last_role = node.get("last_role", "unknown")
+    cells = {
+        "NODE": f"{name}*" if node["expected_primary"] else name,
+        "HOST": node.get("address", "").removesuffix(":5432"),
+        "ROLE": last_role if last_role == "unknown" else f"was {last_role}",
+        "STATE": node_state(node),
+    }
+    if node["role"] != "unknown" and not node.get("stale"):
+        cells |= {
+            "ROLE": node["role"],
+            "TL": str(node["timeline"] or UNKNOWN),
+            "LSN": node["lsn"] or UNKNOWN,
+            "VERSION": node.get("version") or UNKNOWN,
+            PENDING_RESTART: ", ".join(node.get("pending_restart", ())),
+        }
+    if cells["ROLE"] == "standby":
+        cells |= {
+            "LAG": node_lag(node) or UNKNOWN,
+            "REPLAY LAG": _replay_lag(node) or UNKNOWN,
+            "SYNC": node.get("sync_state") or UNKNOWN,
+        }
+    return tuple(cells.get(column, "") for column in columns)
 
 
 def clock_time(at: float) -> str:
@@ -198,6 +273,8 @@ def node_state(node: NodeStatus) -> str:
         return "also accepts writes"
     if (rejoin_in_s := node.get("rejoin_in_s")) is not None:
         return f"rejoins in {span(rejoin_in_s)}"
+    if node.get("stale"):
+        return f"last probed {span(node['seen_s_ago'] or 0.0)} ago"
     restart = node.get("restart")
     if restart and not node["up"] and restart["phase"] != "refused":
         return "does not start" if restart["phase"] == "gave_up" else "restarting"
@@ -208,6 +285,8 @@ def node_state(node: NodeStatus) -> str:
         return f"no answer ({_words(node['fresh'])})"
     if node["host"] not in ("ok", "not_tried"):
         return f"no SSH ({_words(node['host'])})"
+    if not node.get("upstream_is_up", True):
+        return f"waiting for {node['follows']}"
     return RUNNING if node["role"] == "primary" else node["receiver"] or "not streaming"
 
 
@@ -234,11 +313,18 @@ _JOBS = {
 
 
 def node_lag(node: NodeStatus) -> str:
-    """Format a node's replication lag. Return "" for the primary, or if the lag is unknown."""
-    if node["lag_bytes"] is None:
+    """Format the WAL that a standby has not received. Return "" unless that is known now."""
+    is_current = node.get("lag_is_current", True) and not node.get("stale")
+    return size(node["lag_bytes"]) if is_current and node["lag_bytes"] is not None else ""
+
+
+def _replay_lag(node: NodeStatus) -> str:
+    """Format the WAL that a standby has not replayed, with the age of its last replayed commit."""
+    lag_bytes, age_s = node.get("replay_lag_bytes"), node.get("lag_s")
+    if lag_bytes is None or not node_lag(node):
         return ""
-    late = node.get("lag_s")
-    return size(node["lag_bytes"]) + (f", {span(late)}" if late and node["lag_bytes"] else "")
+    # On an idle primary the age grows without any lag, and the write check is a few bytes.
+    return size(lag_bytes) + (f", {span(age_s)}" if age_s and lag_bytes >= 1 << 20 else "")
 
 
 HISTORY = ("WHEN (UTC)", "WHAT HAPPENED", "OLD PRIMARY", "NEW PRIMARY", "OUTAGE", "LOST", "ID")
@@ -267,13 +353,12 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     )
     if incident["trigger"] == "switchover":
         happened = "switchover" if new else f"switchover: {happened}"
-    outage = incident["outage_s"]
     return (
         incident["began"][:19].replace("T", " "),
         happened,
         old if new else "",
         new or "",
-        "" if outage is None else f"{outage:.1f} s" if outage < 100 else span(outage),
+        outage_text(incident),
         lost_text(incident),
         str(incident["id"]),
     )

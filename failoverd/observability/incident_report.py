@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from failoverd.clock import iso_time
+from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.cluster import CommandRun, NodeName, WalLoss, WallTime
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.failover.election import Election
@@ -24,7 +25,7 @@ from failoverd.core.state.results import ANSWERS, Fenced, Result
 from failoverd.core.state.states import StateName
 from failoverd.durable_file import write_file
 from failoverd.journal.codec import encode
-from failoverd.journal.records import Told
+from failoverd.journal.records import COMMITS_RESUMED, Told
 from failoverd.observability.documents import (
     IncidentSummary,
     IncidentWithTimeline,
@@ -33,6 +34,7 @@ from failoverd.observability.documents import (
 )
 from failoverd.observability.headline import (
     lost_text,
+    outage_text,
     what_happened,
     what_happened_to,
 )
@@ -332,7 +334,9 @@ def _loss_steps(records: Told, old: str) -> list[str]:
 
 
 _STATES_WITH_REASON = frozenset({StateName.BLOCKED, StateName.REVERTING})
-_RESULTS_QUOTED = frozenset({ANSWERS[results.Repointed], ANSWERS[results.Rejoined]})
+_RESULTS_QUOTED = frozenset(
+    {ANSWERS[results.Repointed], ANSWERS[results.Rejoined], COMMITS_RESUMED}
+)
 
 
 def outage_began(records: Told) -> WallTime:
@@ -345,6 +349,59 @@ def outage_began(records: Told) -> WallTime:
         and (entry.answer == ANSWERS[results.Checkpointed] or entry.target)
     ]
     return prepared[-1] if prepared else records[0][0]
+
+
+class Outage(NamedTuple):
+    """The measured length of a write outage, and its bounds."""
+
+    measured_s: float | None = None
+    min_s: float | None = None
+    max_s: float | None = None
+
+
+def outage(records: Told) -> Outage:
+    """Return the outage, including any time spent blocked and commits that hung afterwards."""
+    confirmed = next((r for r in records if r[1].to_state is StateName.SETTLING), None)
+    if confirmed is None:
+        return Outage()
+
+    def times(answer: str) -> list[WallTime]:
+        return [at for at, entry in records if entry.answer == answer]
+
+    earliest, measured, latest = _outage_start(records)
+    ended: float = confirmed[0]
+    first_end = min([ended, *times(ANSWERS[results.Promoted])[-1:]])
+    redirected = (
+        at
+        for at, entry in records
+        if entry.from_state is StateName.SETTLING and entry.answer == ANSWERS[results.Redirected]
+    )
+    last_end: float | None = max([ended, *redirected])
+    if confirmed[1].commits_hang:
+        resumed = times(COMMITS_RESUMED)
+        first_end, ended = ended, max([ended, *resumed])
+        last_end = max(ended, last_end or ended) if resumed else None
+    return Outage(
+        round(ended - measured, 3),
+        round(max(0.0, first_end - latest), 3),
+        None if earliest is None or last_end is None else round(last_end - earliest, 3),
+    )
+
+
+def _outage_start(records: Told) -> tuple[float | None, float, float]:
+    """Return the earliest possible start (None if unknown), the measured one, and the latest."""
+    decided_at, decided = _decided(records)
+    began = outage_began(records)
+    fenced_at = next((at for at, entry in records if entry.to_state is StateName.ELECTING), began)
+    if decided.diagnosis in FINE:  # The primary served until failoverd stopped it.
+        return began, began, max(began, fenced_at)
+    worked_s_ago, failed_s_ago = decided.last_worked_s_ago, decided.failed_s_ago
+    measured = began if failed_s_ago is None else decided_at - failed_s_ago
+    if worked_s_ago is None:
+        return None, measured, measured
+    # A primary that was never seen failing writes may have served until it was fenced.
+    latest = max(measured, fenced_at) if failed_s_ago is None else measured
+    return min(measured, decided_at - worked_s_ago), measured, latest
 
 
 MOST_STEPS = 24
@@ -366,11 +423,12 @@ def course(records: Told, old: str | None, new: str | None) -> list[Milestone]:
 
 def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iterator[str]:
     moved = entry.from_state is not entry.to_state
+    is_confirmation = entry.from_state is StateName.BLOCKED and entry.to_state is StateName.ELECTING
     if entry.restarts:
         yield from (on_one_line(result.sentence) for result in entry.restarts)
     elif first and entry.to_state is StateName.SUSPECT:
         yield f"{old} does not respond normally"
-    elif first or (moved and entry.to_state in _STATES_WITH_REASON):
+    elif first or (moved and (entry.to_state in _STATES_WITH_REASON or is_confirmation)):
         yield on_one_line(entry.statement)
     elif moved and entry.from_state is StateName.SUSPECT and entry.to_state is StateName.FENCING:
         yield f"Failover started: {what_happened_to(old, entry.diagnosis)}"
@@ -381,7 +439,8 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     elif entry.answer == ANSWERS[results.Promoted]:
         yield f"{new} is promoted"
     elif entry.answer == ANSWERS[results.Confirmed]:
-        yield f"{new} accepts writes"
+        waits = ", but commits wait for a synchronous standby" if entry.commits_hang else ""
+        yield f"{new} accepts writes{waits}"
     elif entry.answer == ANSWERS[results.Redirected]:
         yield f"Applications are redirected to {new}" + (
             f" by {entry.target}" if entry.target else ""
@@ -474,12 +533,14 @@ def line(cluster: str, number: Number, records: Told) -> IncidentWithTimeline:
 def _takeover(records: Told) -> Takeover:
     """Return the old and the new primary, the length of the outage, and the loss."""
     confirmed = next(((a, e) for a, e in records if e.to_state is StateName.SETTLING), None)
-    election, loss = last_election(records), last_loss(records)
+    election, loss, length = last_election(records), last_loss(records), outage(records)
     fenced = (entry.runs for _, entry in records if entry.answer == ANSWERS[Fenced] and entry.runs)
     return {
         "old_primary": _old_primary(records) or next((runs[0].node for runs in fenced), None),
         "new_primary": election.candidate if election and confirmed is not None else None,
-        "outage_s": None if confirmed is None else round(confirmed[0] - outage_began(records), 3),
+        "outage_s": length.measured_s,
+        "outage_min_s": length.min_s,
+        "outage_max_s": length.max_s,
         "lost_bytes": None if loss is None else loss.lost_bytes,
         "loss_proven": loss is not None and loss.proven,
     }
@@ -582,7 +643,7 @@ def _figures(head: IncidentSummary) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
     yield f"- Began {began} UTC and took {head['duration_s']:.1f} s; {head['trigger']}"
     if head["new_primary"]:
-        yield f"- Write outage measured by failoverd: {head['outage_s']:.1f} s"
+        yield f"- Write outage: {outage_text(head)}"
         yield f"- Lost: {lost_text(head)}"
 
 

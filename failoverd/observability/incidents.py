@@ -11,36 +11,86 @@ from collections import Counter
 from typing import Any
 
 from failoverd.core.facts.cluster import Epoch
-from failoverd.core.reporting.journal_entry import JournalEntry
+from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Settling, Suspect
+from failoverd.journal.reader import JournalReader
 from failoverd.journal.records import Replayed, Told, replay
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import explanation, log
 from failoverd.observability import incident_report as report
 from failoverd.observability.documents import IncidentSummary, IncidentWithTimeline
+from failoverd.observability.headline import WELL
 from failoverd.observability.incident_report import Number
 
 KEPT_REPORTS = 200
 
 
-class Incidents:
-    """The incidents of all clusters of one daemon."""
+class IncidentReader:
+    """Reads incidents from a journal. The command line uses it while the daemon is stopped."""
 
-    def __init__(self, journal: Journal) -> None:
-        self._journal = journal
-        self._listed: dict[str, tuple[int, list[IncidentWithTimeline]]] = {}
-        self._latest: dict[str, IncidentSummary] = {}
-        self._versions: Counter[str] = Counter()
-        self._lock = threading.Lock()
+    def __init__(self, journal: JournalReader) -> None:
+        self._reader = journal
 
     def told(self, cluster: str, number: Number) -> Told:
         """Return the records of one incident, or nothing if it does not exist."""
         if isinstance(number, int):
-            return self._journal.entries(cluster, number)
-        matches = (d.told for d in self._journal.doubts(cluster) if f"s{d.number}" == number)
+            return self._reader.entries(cluster, number)
+        matches = (d.told for d in self._reader.doubts(cluster) if f"s{d.number}" == number)
         return next(matches, ())
+
+    def listed(self, cluster: str) -> list[IncidentWithTimeline]:
+        """Return all incidents of the cluster, newest first."""
+        begun = [
+            report.line(cluster, epoch, self.told(cluster, epoch))
+            for epoch in self._reader.incidents(cluster)
+        ]
+        suspicions = [
+            report.line(cluster, f"s{doubt.number}", doubt.told)
+            for doubt in self._reader.doubts(cluster)
+        ]
+        return sorted(
+            [*begun, *suspicions], key=lambda incident: str(incident["began"]), reverse=True
+        )
+
+    def document(self, cluster: str, number: Number) -> dict[str, Any] | None:
+        records = self.told(cluster, number)
+        return report.document(cluster, number, records) if records else None
+
+    def text(self, cluster: str, number: Number, form: str) -> str | None:
+        """Return the report as `markdown`, as `full` Markdown with the evidence, or as `svg`."""
+        records = self.told(cluster, number)
+        if not records:
+            return None
+        if form == "svg":
+            return report.svg(cluster, number, records)
+        return report.markdown(cluster, number, records, full=form == "full")
+
+    def explained(self, cluster: str, number: Number) -> dict[str, Any] | None:
+        """Return each decision of the incident, replayed from its recorded inputs."""
+        replayed = self._replayed(cluster, number)
+        return explanation.document(cluster, number, replayed) if replayed else None
+
+    def explained_in_words(self, cluster: str, number: Number) -> str | None:
+        replayed = self._replayed(cluster, number)
+        return explanation.text(cluster, number, replayed) if replayed else None
+
+    def _replayed(self, cluster: str, number: Number) -> list[Replayed]:
+        return [replay(record) for record in self._reader.decided(cluster, number)]
+
+
+class Incidents(IncidentReader):
+    """The incidents of all clusters of one daemon."""
+
+    def __init__(self, journal: Journal) -> None:
+        super().__init__(journal)
+        self._journal = journal
+        self._listed: dict[str, tuple[int, list[IncidentWithTimeline]]] = {}
+        self._latest: dict[str, IncidentSummary] = {}
+        self._versions: Counter[str] = Counter()
+        self._commits_hang: set[str] = set()
+        self._lock = threading.Lock()
 
     def listed(self, cluster: str) -> list[IncidentWithTimeline]:
         """Return all incidents of the cluster, newest first."""
@@ -48,7 +98,7 @@ class Incidents:
             version = self._versions[cluster]
             cached_version, incidents = self._listed.get(cluster, (-1, []))
             if cached_version != version:
-                incidents = self._list(cluster)
+                incidents = super().listed(cluster)
                 self._listed[cluster] = (version, incidents)
             return incidents
 
@@ -61,19 +111,6 @@ class Incidents:
     def latest_known(self, cluster: str) -> IncidentSummary | None:
         """Return the last failover or switchover from the cache, without reading the journal."""
         return self._latest.get(cluster)
-
-    def _list(self, cluster: str) -> list[IncidentWithTimeline]:
-        begun = [
-            report.line(cluster, epoch, self.told(cluster, epoch))
-            for epoch in self._journal.incidents(cluster)
-        ]
-        suspicions = [
-            report.line(cluster, f"s{doubt.number}", doubt.told)
-            for doubt in self._journal.doubts(cluster)
-        ]
-        return sorted(
-            [*begun, *suspicions], key=lambda incident: str(incident["began"]), reverse=True
-        )
 
     def stepped(
         self,
@@ -104,6 +141,20 @@ class Incidents:
             if over or confirmed:
                 self.write_soon(cluster, number, say=over)
 
+    def watch_commits(self, cluster: str, entry: JournalEntry) -> None:
+        """Rewrite the last report once the commits that hung after its promotion go through."""
+        if entry.outcome is IncidentOutcome.SUCCEEDED and entry.commits_hang:
+            self._commits_hang.add(cluster)
+        elif cluster in self._commits_hang and entry.diagnosis == WELL and not entry.commits_hang:
+            self._commits_hang.discard(cluster)
+            self.changed(cluster)
+            self._journal.in_background(lambda: self._rewrite_latest(cluster))
+
+    def _rewrite_latest(self, cluster: str) -> None:
+        latest = self.latest_known(cluster)
+        if latest is not None:
+            self._write(cluster, latest["id"], say=False)
+
     def changed(self, cluster: str) -> None:
         """Invalidate the cached list of the cluster. This never blocks."""
         self._versions[cluster] += 1
@@ -114,31 +165,6 @@ class Incidents:
             self._listed.pop(cluster, None)
             self._latest.pop(cluster, None)
             self._versions.pop(cluster, None)
-
-    def document(self, cluster: str, number: Number) -> dict[str, Any] | None:
-        records = self.told(cluster, number)
-        return report.document(cluster, number, records) if records else None
-
-    def text(self, cluster: str, number: Number, form: str) -> str | None:
-        """Return the report as `markdown`, as `full` Markdown with the evidence, or as `svg`."""
-        records = self.told(cluster, number)
-        if not records:
-            return None
-        if form == "svg":
-            return report.svg(cluster, number, records)
-        return report.markdown(cluster, number, records, full=form == "full")
-
-    def explained(self, cluster: str, number: Number) -> dict[str, Any] | None:
-        """Return each decision of the incident, replayed from its recorded inputs."""
-        replayed = self._replayed(cluster, number)
-        return explanation.document(cluster, number, replayed) if replayed else None
-
-    def explained_in_words(self, cluster: str, number: Number) -> str | None:
-        replayed = self._replayed(cluster, number)
-        return explanation.text(cluster, number, replayed) if replayed else None
-
-    def _replayed(self, cluster: str, number: Number) -> list[Replayed]:
-        return [replay(record) for record in self._journal.decided(cluster, number)]
 
     def write_soon(self, cluster: str, number: Number | None, *, say: bool) -> None:
         """Write a report in a thread, and log its path if `say` is true.

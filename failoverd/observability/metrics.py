@@ -50,6 +50,7 @@ from failoverd.core.readiness.recovery_time import Fault, Objective
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reporting.journal_entry import IncidentOutcome, loss_of, outcome_of, trigger_of
+from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import restart_results
 from failoverd.core.state import states
 from failoverd.core.state.effects import Fence, MeasureLoss, Redirect, Salvage
@@ -58,10 +59,11 @@ from failoverd.core.state.jobs import Job, TargetJob, leads_to_primary
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import EffectFailed, LossMeasured, Salvaged
-from failoverd.core.state.states import Blocked, BlockReason, State, StateName, name_of
+from failoverd.core.state.states import BlockReason, State, StateName, name_of
 from failoverd.core.transitions import declared_transitions
 from failoverd.observability.incident_report import UNDER_WAY
 from failoverd.observability.log import DROPPED
+from failoverd.observability.ongoing import Ongoing
 from failoverd.observability.status_document import lag_bytes, role_of
 
 BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1, 2, 5, 10, 30, 60, 120, 300)
@@ -127,6 +129,7 @@ class ClusterMetrics:
     """The time of the step that produced `machine`."""
     earlier: tuple[tuple[Machine, Now], ...] = ()
     """Two earlier snapshots of the machine, at least one detection threshold apart."""
+    ongoing: Ongoing = field(default_factory=Ongoing)
     leads: bool = True
     checks: tuple[Check, ...] = ()
     objectives: tuple[Objective, ...] = ()
@@ -172,6 +175,7 @@ class ClusterMetrics:
     ) -> None:
         """Update the counters for one step."""
         self.machine, self.now, self.policy, self._preview = after, now, policy, None
+        self.ongoing.stepped(event, after, now)
         patience_s = policy.failures * policy.interval_s
         if not self.earlier or now.monotonic - self.earlier[-1][1].monotonic >= patience_s:
             self.earlier = (*self.earlier[-1:], (after, now))
@@ -466,8 +470,8 @@ def _maintenance(cluster: ClusterMetrics) -> Samples:
 
 
 def _blocked(cluster: ClusterMetrics) -> Samples:
-    state = cluster.machine.state
-    return _one_of(BlockReason, state.reason if isinstance(state, Blocked) else None)
+    block = cluster.ongoing.block_of(cluster.machine)
+    return _one_of(BlockReason, None if block is None else block.reason)
 
 
 def _covered(cluster: ClusterMetrics) -> Samples:
@@ -508,6 +512,11 @@ METRICS = (
         "failoverd_diagnosis", "gauge", ("diagnosis",),
         "1 for the current diagnosis of the primary (docs/detection.md).",
         lambda cluster: _one_of(Diagnosis, _diagnosis(cluster)),
+    ),
+    Metric(
+        "failoverd_commits_hang", "gauge", (),
+        "1 if the primary has fewer synchronous standbys than it requires, so that commits hang.",
+        lambda cluster: _single(lacks_synchronous_standbys(cluster.machine)),
     ),
     Metric(
         "failoverd_timeline", "gauge", (),
@@ -594,7 +603,7 @@ METRICS = (
     ),
     Metric(
         "failoverd_blocked", "gauge", ("reason",),
-        "1 for the reason why a failover is blocked (docs/recovery.md).",
+        "1 for the reason why a failover is blocked, also during its retries (docs/recovery.md).",
         _blocked,
     ),
     Metric(

@@ -9,6 +9,7 @@ import math
 from array import array
 
 from failoverd.core.facts.cluster import Instant, NodeReport, Now, Outcome
+from failoverd.core.reporting.outage import CANNOT_WRITE, lacks_synchronous_standbys
 from failoverd.core.state.machine import Machine
 from failoverd.observability.documents import RecentSeries
 from failoverd.observability.status_document import lag_bytes
@@ -18,6 +19,8 @@ MINUTES = 360
 LEAST_SHOWN = 10
 WRITE = ""
 """The name of the write check series (ms). Lag series (bytes) are named after their standby."""
+FAILED = " failed"
+"""The name of the series that has a value for each minute in which a write was not possible."""
 
 
 class RecentHours:
@@ -32,8 +35,12 @@ class RecentHours:
             self.note(
                 WRITE, (report.write.ended_at - report.write.began_at) * 1000, report.began_at
             )
+        primary = machine.memory.primary
+        is_down = machine.diagnosis in CANNOT_WRITE or lacks_synchronous_standbys(machine)
+        if report.name == primary and machine.looked_at and is_down:
+            self.note(FAILED, 1.0, report.began_at)
         lag = lag_bytes(report, machine)
-        if lag is not None:
+        if lag is not None and machine.view.server(primary) is not None:
             self.note(report.name, lag, report.began_at)
 
     def note(self, name: str, value: float, at: Instant) -> None:
@@ -66,6 +73,7 @@ class RecentHours:
             "until": now.wall,
             "minutes": shown,
             "whole": last - self._first >= MINUTES,
+            "observed": min(shown, last - self._first + 1),
             "series": {
                 name: [None if math.isnan(series[at]) else series[at] for at in minutes]
                 for name, series in self._series.items()

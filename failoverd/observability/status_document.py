@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, diagnose, fault_text
 from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
@@ -33,6 +34,7 @@ from failoverd.core.reporting.advice import (
     why_not_to_stop_yet,
 )
 from failoverd.core.reporting.health import is_synchronous
+from failoverd.core.reporting.outage import CANNOT_WRITE, lacks_synchronous_standbys, outage_start
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
 from failoverd.core.state.jobs import NodeJob
@@ -54,6 +56,10 @@ from failoverd.observability.documents import (
     TargetStatus,
 )
 from failoverd.observability.headline import headline
+from failoverd.observability.ongoing import Ongoing
+
+STALE_AFTER_POLLS = 3
+"""A probe is stale once this many polls, each with its full timeout, should have followed it."""
 
 
 def readiness_document(
@@ -99,7 +105,7 @@ def changes(before: tuple[Check, ...], after: tuple[Check, ...]) -> list[tuple[V
     return messages
 
 
-def status_document(
+def status_document(  # noqa: PLR0913 - all but four are optional
     name: str,
     machine: Machine,
     now: Now,
@@ -108,23 +114,29 @@ def status_document(
     *,
     leads: bool = True,
     readiness: Readiness | None = None,
+    ongoing: Ongoing | None = None,
 ) -> Status:
     """Return the status of a cluster. Durations are seconds, and LSNs are in PostgreSQL's format.
 
     A daemon that is not the leader refuses every command, so it suggests none. `readiness` holds
-    the results of the latest checks.
+    the results of the latest checks. With `ongoing`, a block is also reported during its retries.
     """
     diagnosis = diagnose(machine.view, machine.memory, policy) if machine.looked_at else None
     preview = preview_failover(machine, now, policy)
+    ongoing = ongoing or Ongoing()
+    block = ongoing.block_of(machine)
+    as_blocked = machine if block is None else replace(machine, state=block)
     document: Status = {
         "cluster": name,
         "state": str(name_of(machine.state)),
-        "sentence": state_sentence(machine),
+        "sentence": state_sentence(as_blocked),
         "since_s": round(max(0.0, now.monotonic - machine.entered_at), 3),
         "diagnosis": str(diagnosis) if diagnosis is not None else None,
         "diagnosis_sentence": ROW_OF[diagnosis].sentence if diagnosis is not None else None,
         "diagnosis_detail": _detail(machine, now, policy),
         "fault": fault_text(machine.memory.primary, diagnosis),
+        "writes_down_s": _writes_down_s(machine, now, policy, ongoing),
+        "commits_hang": lacks_synchronous_standbys(machine),
         "journal_failing": machine.view.journal_failing,
         "would": machine.state.would if isinstance(machine.state, Suspect) else "",
         "primary": machine.memory.primary,
@@ -136,7 +148,9 @@ def status_document(
         "paused_by": machine.paused_by,
         "paused_until": machine.paused_until,
         "cooldown_remaining_s": round(cooldown_remaining_s(machine, now, policy), 1),
-        "blocked": _blocked(machine, now, policy, leads=leads),
+        "blocked": _blocked(
+            as_blocked, now, policy, leads=leads, retrying=block is not machine.state
+        ),
         "incident": _incident(machine),
         "split_brain": machine.split_brain or None,
         "scheduled": _scheduled(machine, now),
@@ -167,6 +181,14 @@ def status_document(
         document["readiness"] = readiness
     document["headline"] = headline(document, now.wall)
     return document
+
+
+def _writes_down_s(machine: Machine, now: Now, policy: Policy, ongoing: Ongoing) -> float | None:
+    since = ongoing.commits_hang_since
+    start = outage_start(machine, policy) if machine.diagnosis in CANNOT_WRITE else None
+    if start is not None:
+        since = start.failed_by or start.last_worked or machine.entered_at
+    return None if since is None else round(max(0.0, now.monotonic - since), 1)
 
 
 def _incident(machine: Machine) -> ActiveIncident | None:
@@ -211,7 +233,9 @@ def _dead_man(machine: Machine, now: Now, policy: Policy) -> DeadManStatus | Non
     }
 
 
-def _blocked(machine: Machine, now: Now, policy: Policy, *, leads: bool) -> BlockedStatus | None:
+def _blocked(
+    machine: Machine, now: Now, policy: Policy, *, leads: bool, retrying: bool
+) -> BlockedStatus | None:
     state = machine.state
     if not isinstance(state, Blocked):
         return None
@@ -221,6 +245,7 @@ def _blocked(machine: Machine, now: Now, policy: Policy, *, leads: bool) -> Bloc
         "advice": advice_to_unblock(machine, policy) if leads else "",
         "command": command_to_unblock(machine, policy) if leads else "",
         "command_effect": effect_of_unblocking(machine, policy) if leads else "",
+        "retrying": retrying,
         "retry_in_s": round(max(0.0, state.retry_at - now.monotonic), 1),
     }
 
@@ -261,6 +286,9 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
     server, position = report.server, None
     if server is not None:
         position = server.received_lsn if server.in_recovery else server.written_lsn
+    follows, primary = _follows(server, policy), machine.view.server(machine.memory.primary)
+    upstream = None if follows is None else machine.view.nodes.get(NodeName(follows))
+    stale_after_s = STALE_AFTER_POLLS * (policy.interval_s + policy.timeout_s)
     job, hold = machine.jobs.get(name), hold_of(machine, name)
     may_boot = hold is not None and hold is not Hold.STANDBY_SIGNAL and not report.heard
     return {
@@ -276,10 +304,18 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "lag_bytes": lag_bytes(report, machine),
         "lag_s": server.replay_lag_s if server is not None and server.in_recovery else None,
         "synchronous": is_synchronous(machine, name),
+        "sync_state": _sync_state(name, machine),
+        "replay_lag_bytes": _replay_lag_bytes(report, machine),
+        "version": None if server is None else "{}.{}".format(*divmod(server.version, 10_000)),
+        "pending_restart": [] if server is None else list(server.pending_restart),
+        "last_role": role_of(replace(report, server=server or report.last_server)),
+        "stale": bool(report.round) and now.monotonic - report.began_at > stale_after_s,
+        "lag_is_current": primary is not None and not primary.in_recovery,
+        "upstream_is_up": upstream is None or upstream.heard,
         "replay_backlog_bytes": backlog_bytes(server),
         "replay": backlog_sentence(server, machine.memory.replay_stands.get(name)),
         "replay_paused": server is not None and server.replay_paused,
-        "follows": _follows(server, policy),
+        "follows": follows,
         "receiver": server.receiver.status if server is not None and server.receiver else None,
         "slots": [
             {
@@ -309,6 +345,21 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "boot_warning": hold_text(name, hold) if hold is not None and may_boot else "",
         "changed": changed_identity(machine.memory, report),
     }
+
+
+def _sync_state(node: NodeName, machine: Machine) -> str | None:
+    primary, server = machine.view.server(machine.memory.primary), machine.view.server(node)
+    if primary is None or server is None or not server.in_recovery:
+        return None
+    name = machine.memory.name_on_primary(node)
+    states = (sender.sync_state for sender in primary.senders if sender.application_name == name)
+    is_async = not primary.synchronous_standby_names or node in machine.memory.upstreams
+    return next(states, "async" if is_async else None) or None
+
+
+def _replay_lag_bytes(report: NodeReport, machine: Machine) -> int | None:
+    lag = lag_bytes(report, machine)
+    return None if lag is None else lag + backlog_bytes(report.server)
 
 
 def _restart(node: NodeName, machine: Machine, policy: Policy) -> RestartStatus | None:

@@ -37,6 +37,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        current_setting('server_version_num')::int as version,
        floor(extract(epoch from pg_postmaster_start_time()))::bigint::text as started,
        pg_backend_pid() as backend_pid,
+       pg_conf_load_time()::text as settings_loaded,
        case when r.told then current_setting('data_directory') end as data_directory,
        case when r.in_recovery then null else pg_current_wal_lsn() end::text as written_lsn,
        case when r.in_recovery
@@ -118,6 +119,11 @@ The versions do not change while a server runs. Source: PostgreSQL documentation
 Notes.
 """
 
+PENDING_RESTART = """
+select string_agg(name, ' ' order by name) as names from pg_settings where pending_restart
+"""
+"""Scanning pg_settings is slow, so this runs only after the configuration was loaded again."""
+
 WRITE_CHECK = """
 begin;
 set local synchronous_commit = local;
@@ -163,6 +169,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         replay_lag_s=row["replay_lag"],
         upstream_host=upstream_host,
         upstream_port=upstream_port,
+        settings_loaded=row.get("settings_loaded") or "",
     )
 
 
@@ -239,6 +246,8 @@ class SqlProbe:
         self._held: SqlSession | None = None
         self._last_fresh = NOT_TRIED
         self._collations = ""
+        self._settings_loaded = ""
+        self._pending_restart: tuple[str, ...] = ()
         self._connecting: asyncio.Task[tuple[Look, SqlSession | None]] | None = None
         self._ends_at: float | None = None
         """The deadline of the query in the persistent session, or None if no query is running."""
@@ -276,7 +285,19 @@ class SqlProbe:
                 await session.close()
             self._last_fresh = fresh
         write = await self._write(server, timeout_s) if write_check else NOT_TRIED
+        if server is not None and server.settings_loaded != self._settings_loaded:
+            server = await self._with_pending_restart(server, timeout_s)
         return SqlRound(held, self._last_fresh, write, server)
+
+    async def _with_pending_restart(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
+        """Read the settings that need a restart. If that fails, the next round tries again."""
+        if self.held is None:
+            return server
+        answer = await self.held.row(PENDING_RESTART, timeout_s=timeout_s)
+        if answer.ok:
+            self._settings_loaded = server.settings_loaded
+            self._pending_restart = tuple((answer.row.get("names") or "").split())
+        return replace(server, pending_restart=self._pending_restart)
 
     def connect_now(self, min_timeout_s: float) -> None:
         """Start a new connection alongside the running query, with the same deadline."""
@@ -311,7 +332,9 @@ class SqlProbe:
             moment = self._monotonic()
             return Look(Outcome.LOST, moment, moment, "the monitoring session was closed"), None
         look, server = await _query_status(held, self._monotonic, timeout_s)
-        return look, server and replace(server, collations=self._collations)
+        return look, server and replace(
+            server, collations=self._collations, pending_restart=self._pending_restart
+        )
 
     async def _write(self, server: ServerFacts | None, timeout_s: float) -> Look:
         if server is None or server.in_recovery or self._held is None:
@@ -324,7 +347,7 @@ class SqlProbe:
     def _hold(self, session: SqlSession) -> None:
         if self._held is not None:
             self._held.terminate()
-        self._held = session
+        self._held, self._settings_loaded = session, ""
         session.on_death(self._on_death)
 
     async def close(self) -> None:

@@ -35,7 +35,8 @@ class Reported(Cluster, Watched):
         return served(self.metrics)[f"failoverd_{name}", key]
 
     def status(self):
-        return status_document("main", self.machine, self.now, self.policy)
+        ongoing = self.metrics.clusters["main"].ongoing
+        return status_document("main", self.machine, self.now, self.policy, ongoing=ongoing)
 
     def promotes_pg2(self, confirmed=CONFIRMED, **fence):
         """Complete the failover that has begun. `fence` overrides fields of the fence proof."""

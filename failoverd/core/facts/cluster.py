@@ -234,6 +234,10 @@ class ServerFacts:
     upstream_port: int = 5432
     collations: str = ""
     """The versions of the collation libraries. Empty if they are unknown or none are used."""
+    settings_loaded: str = ""
+    """When the monitoring session last loaded the configuration files."""
+    pending_restart: tuple[str, ...] = ()
+    """Settings that were changed, and take effect only after a restart."""
 
 
 class ControlState(enum.StrEnum):

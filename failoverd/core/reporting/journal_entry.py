@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 import operator
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 
 from failoverd.core.diagnosis.diagnosis import diagnose
 from failoverd.core.diagnosis.forks import fork_advice, rewound_bytes
@@ -30,6 +30,7 @@ from failoverd.core.reconcile.dead_man import dead_man_change_text
 from failoverd.core.reconcile.restarts import restart_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
+from failoverd.core.reporting.outage import lacks_synchronous_standbys, outage_start
 from failoverd.core.reporting.recovery import Hold, RestartResult, hold_of, restart_results
 from failoverd.core.reporting.sentences import (
     ADVICE_SEPARATOR,
@@ -173,6 +174,12 @@ class JournalEntry:
     """What keeps the old primary from starting as a primary, if this step confirmed a failover."""
     restarts: tuple[RestartResult, ...] = ()
     """The restarts that this step completed or gave up."""
+    last_worked_s_ago: float | None = None
+    """If this step begins to replace a failed primary: how long ago it was last known to work."""
+    failed_s_ago: float | None = None
+    """In the same step: for how long it is known to have been failing."""
+    commits_hang: bool = False
+    """Whether the primary has too few synchronous standbys to acknowledge a commit."""
 
     @property
     def statement(self) -> str:
@@ -232,6 +239,7 @@ def journal_entry(
     number = incident_of_step(before, event, after)
     outcome = outcome_of(before, event, after)
     succeeded = outcome is IncidentOutcome.SUCCEEDED
+    last_worked_s_ago, failed_s_ago = _outage_ages(before, after, policy)
     return JournalEntry(
         kind=_kind(before, event, after),
         from_state=name_of(before.state),
@@ -256,7 +264,24 @@ def journal_entry(
         old_primary=_old_primary(before, after, outcome),
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
         restarts=restart_results(before, after),
+        last_worked_s_ago=last_worked_s_ago,
+        failed_s_ago=failed_s_ago,
+        commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
     )
+
+
+def _outage_ages(
+    before: Machine, after: Machine, policy: Policy
+) -> tuple[float | None, float | None]:
+    """Return how long ago the primary last worked and first failed, if a failover begins."""
+    if before.incident is not None or after.incident is None:
+        return None, None
+    start = outage_start(replace(after, state=before.state), policy)
+    worked, failed = (
+        None if at is None else round(max(0.0, after.entered_at - at), 3)
+        for at in start or (None, None)
+    )
+    return worked, failed
 
 
 def _old_primary(

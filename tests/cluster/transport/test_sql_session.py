@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 from dataclasses import replace
 
@@ -9,7 +10,7 @@ import pytest
 
 from failoverd.core.facts.cluster import Look, Outcome
 from failoverd.demo import postgres
-from failoverd.probe.server import STATUS, server_facts
+from failoverd.probe.server import STATUS, SqlProbe, server_facts
 from failoverd.transport.postgres import SETTINGS, SqlAddress, SqlAnswer, connect
 from tests.cluster.harness import servers
 from tests.cluster.harness.pooler import PROGRAM, pgbouncer
@@ -181,3 +182,25 @@ async def test_prepared_statements_of_two_clients_on_one_backend_do_not_collide(
     assert (await other.again("select 2 as it", timeout_s=5)).row["it"] == 2
     assert (await session.again("select 1 as it", timeout_s=5)).row["it"] == 1
     await session.close()
+
+
+async def test_changed_setting_is_reported_as_pending_restart_until_it_is_reset(primary):
+    probe = SqlProbe(address(primary.port), monotonic, lambda: None)
+
+    async def until_pending(names):
+        async with asyncio.timeout(20):
+            while True:
+                polled = await probe.round(5, write_check=False, fresh_due=False)
+                if polled.server is not None and polled.server.pending_restart == names:
+                    return
+
+    try:
+        await until_pending(())
+        postgres.sql(
+            primary, "alter system set max_files_per_process = 777; select pg_reload_conf()"
+        )
+        await until_pending(("max_files_per_process",))
+        postgres.sql(primary, "alter system reset max_files_per_process; select pg_reload_conf()")
+        await until_pending(())
+    finally:
+        await probe.close()

@@ -104,7 +104,7 @@ def test_cascading_standby_is_drawn_below_its_upstream():
     }
     text = topology({**status, "nodes": {**nodes, "pg3": below}})
     assert text.count('class="wire"') == 2
-    assert "5 MB, 3 s behind, synchronous" in text
+    assert "5 MB behind, synchronous" in text
 
 
 def test_replication_cycle_is_drawn():
@@ -159,7 +159,7 @@ def test_charts_show_write_check_lag_and_primary():
 def test_blocked_failover_is_an_alert_with_unblocking_command():
     text = page([shown(blocked())], [])
     assert 'role="alert"' in text
-    assert "<p>turn pg1 off, then: </p><pre>failoverd confirm-fenced pg1 --accept-loss " in text
+    assert '<p>turn pg1 off, then: </p><pre id="command" tabindex="0">failoverd confirm-' in text
 
 
 def test_server_output_is_html_escaped():

@@ -1,0 +1,70 @@
+"""Reads incidents from the current journal file and from older ones. It writes nothing."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Generator, Iterator
+from pathlib import Path
+from typing import TypeVar
+
+from failoverd.journal import schema
+from failoverd.journal.records import FalseAlarm, Record, TimedEntry
+from failoverd.journal.schema import History, JournalCorrupt
+
+FILE_NAME = "journal.sqlite3"
+
+T = TypeVar("T")
+
+
+class JournalReader:
+    def __init__(self, history: History) -> None:
+        self.path = history.path
+        self.directory = history.path.parent
+        self._history = history
+
+    def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
+        """Return `History.entries` from the newest file that has the incident."""
+        return next(
+            filter(None, self._in_each_file(lambda history: history.entries(cluster, epoch))), ()
+        )
+
+    def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
+        """Return `History.decided` from the newest file that has the incident."""
+        return next(
+            filter(None, self._in_each_file(lambda history: history.decided(cluster, number))), ()
+        )
+
+    def incidents(self, cluster: str, limit: int = 100) -> tuple[int, ...]:
+        """Return the incident numbers (epochs) from all files, newest first."""
+        numbers: set[int] = set()
+        for epochs in self._in_each_file(lambda history: history.incidents(cluster, limit)):
+            numbers.update(epochs)
+            if len(numbers) >= limit:
+                break
+        return tuple(sorted(numbers, reverse=True)[:limit])
+
+    def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
+        """Return false alarms, refusals and failures left to others to handle, oldest first."""
+        per_file = self._in_each_file(lambda history: history.doubts(cluster, limit))
+        by_number = {doubt.number: doubt for doubts in per_file for doubt in doubts}
+        return tuple(by_number[number] for number in sorted(by_number))
+
+    def older_files(self) -> list[Path]:
+        """Return the replaced journal files, starting with damaged ones, which are newer."""
+        return sorted(self.directory.glob(f"{self.path.stem}-*{self.path.suffix}"), reverse=True)
+
+    def _in_each_file(self, read: Callable[[History], T]) -> Iterator[T]:
+        """Yield the result of `read` for each file, newest first, skipping unreadable old ones."""
+        yield read(self._history)
+        for path in self.older_files():
+            with contextlib.suppress(JournalCorrupt):
+                with schema.older_file(path) as history:
+                    result = read(history)
+                yield result
+
+
+@contextlib.contextmanager
+def read_only(directory: Path) -> Generator[JournalReader]:
+    """Open the journal without locking the state directory. Raises JournalCorrupt."""
+    with schema.older_file(directory / FILE_NAME, immutable=False) as history:
+        yield JournalReader(history)

@@ -1,0 +1,48 @@
+"""Conditions that outlast a single state of the machine, tracked only for reporting."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from failoverd.core.facts.cluster import Instant, Now
+from failoverd.core.reporting.outage import lacks_synchronous_standbys
+from failoverd.core.state.events import Command, Event
+from failoverd.core.state.machine import Machine
+from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Promoting, State
+
+
+@dataclass(slots=True)
+class Ongoing:
+    block: Blocked | None = None
+    """The current block. It is kept while the step that was blocked is being retried."""
+    block_is_repeated: bool = False
+    """Whether the last step ended a retry with the same block as before."""
+    commits_hang_since: Instant | None = None
+
+    def stepped(self, event: Event, after: Machine, now: Now) -> None:
+        state, block = after.state, self.block
+        self.block_is_repeated = (
+            block is not None and isinstance(state, Blocked) and state.reason is block.reason
+        )
+        if isinstance(state, Blocked):
+            self.block = state
+        elif block is not None and (isinstance(event, Command) or not _is_retry(block, state)):
+            self.block = None
+        if not lacks_synchronous_standbys(after):
+            self.commits_hang_since = None
+        elif self.commits_hang_since is None:
+            self.commits_hang_since = now.monotonic
+
+    def block_of(self, machine: Machine) -> Blocked | None:
+        """Return the block that the machine is in, or is retrying."""
+        if isinstance(machine.state, Blocked):
+            return machine.state
+        is_retried = self.block is not None and _is_retry(self.block, machine.state)
+        return self.block if is_retried else None
+
+
+def _is_retry(block: Blocked, state: State) -> bool:
+    """Return whether the state repeats the step that was blocked, without having passed it."""
+    if block.reason is BlockReason.PROMOTION_PENDING and block.returns_to is not None:
+        return isinstance(state, (Fencing, Promoting, Confirming))
+    return type(state) is type(block.returns_to)
