@@ -4,6 +4,8 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from failoverd.core.facts.cluster import Epoch, NodeName, Timeline
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
@@ -49,6 +51,7 @@ async def test_killed_servers_come_back_in_their_roles_and_repeating_is_harmless
     assert postgres.sql(primary, "select count(*) from kept;") == "1"
 
 
+@pytest.mark.long
 async def test_primary_is_not_started_beside_a_node_that_was_promoted_and_crashed(primary, standby):
     context = effect_context(primary, standby)
     crash(primary)
@@ -60,6 +63,7 @@ async def test_primary_is_not_started_beside_a_node_that_was_promoted_and_crashe
     assert_refused(await perform(START_PRIMARY, context), primary, "later timeline 2")
 
 
+@pytest.mark.long
 async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary, standby):
     context, snapshot = effect_context(primary, standby), primary.directory / "snapshot"
     shutil.copytree(primary.data_dir / "pg_wal", snapshot)
@@ -70,6 +74,7 @@ async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary,
     assert_refused(await perform(START_PRIMARY, context), primary, "restored from a snapshot")
 
 
+@pytest.mark.long
 async def test_node_that_does_not_respond_must_be_excused(primary, standby):
     context = effect_context(primary, standby)
     crash(primary)
@@ -80,6 +85,7 @@ async def test_node_that_does_not_respond_must_be_excused(primary, standby):
     assert isinstance(await perform(excused, context), Restarted)
 
 
+@pytest.mark.long
 async def test_standby_with_a_recovery_target_is_not_started(primary, standby):
     context = effect_context(primary, standby)
     postgres.sql(standby, "alter system set recovery_target = 'immediate';")
@@ -87,6 +93,7 @@ async def test_standby_with_a_recovery_target_is_not_started(primary, standby):
     assert_refused(await perform(START_STANDBY, context), standby, "recovery_target is set")
 
 
+@pytest.mark.long
 async def test_failed_start_quotes_the_servers_log(primary, standby):
     context = effect_context(primary, standby)
     postgres.sql(standby, "alter system set shared_preload_libraries = 'missing_library';")

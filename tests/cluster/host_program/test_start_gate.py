@@ -53,6 +53,7 @@ async def test_gate_holds_a_primary_only_while_it_is_closed(primary):
     assert not is_held(gate)
 
 
+@pytest.mark.long
 async def test_closed_gate_lets_a_standby_pass(standby):
     assert not is_held(await closed_gate(standby))
 
@@ -125,11 +126,13 @@ def wait_for_markers(server, count):
     wait_until(lambda: postgres.sql(server, MARKERS) == str(count), f"{count} markers")
 
 
+@pytest.mark.long
 async def test_switch_has_no_marker_while_the_gate_is_open(arm, primary):
     assert (await arm(gate="open")).field("marked") == ""
     assert postgres.sql(primary, MARKERS) == "0"
 
 
+@pytest.mark.long
 async def test_killed_watcher_takes_its_marker_off_the_standby(arm, standby):
     answer = await arm()
     wait_for_markers(standby, 1)
@@ -149,6 +152,7 @@ async def test_switch_that_disarms_itself_leaves_no_marker_and_a_running_primary
     wait_for_markers(standby, 0)
 
 
+@pytest.mark.long
 async def test_frozen_standby_shows_the_marker_of_a_primary_that_was_lost(arm, primary, standby):
     answer, host = await arm(), host_client(standby)
     wait_for_markers(standby, 1)

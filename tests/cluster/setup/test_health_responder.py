@@ -49,6 +49,7 @@ def primary(primary):
     return primary
 
 
+@pytest.mark.long
 def test_checks_follow_the_role_of_each_server(primary, standby):
     assert passed(primary) == {"/primary", "/read-only", "/read-only-sync", "/health"}
     assert passed(standby) == {"/replica", "/read-only", "/async", "/health"}
@@ -86,6 +87,7 @@ def test_fenced_primary_that_starts_in_recovery_serves_no_reads(primary):
     assert passed(primary) == {"/health"}
 
 
+@pytest.mark.long
 def test_lag_limits_fail_while_replay_is_behind_and_pass_on_an_idle_primary(primary, standby):
     postgres.sql(standby, "select pg_wal_replay_pause()")
     postgres.sql(primary, "create table t as select generate_series(1, 50000)")
@@ -99,6 +101,7 @@ def test_lag_limits_fail_while_replay_is_behind_and_pass_on_an_idle_primary(prim
     assert answer(standby, "/replica?lag=300ms") == (200, "")
 
 
+@pytest.mark.long
 def test_stalled_stream_is_not_mistaken_for_an_idle_primary(primary, standby):
     wait_for_status(standby, "/replica?lag=300ms", 200)
     os.kill(int(postgres.sql(primary, "select pid from pg_stat_replication")), signal.SIGSTOP)
