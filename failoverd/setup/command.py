@@ -491,7 +491,11 @@ def _run_check(local: Shell, file: Path) -> int:
     program = (
         [sys.argv[0]] if os.access(sys.argv[0], os.X_OK) else [sys.executable, "-m", "failoverd"]
     )
-    result = local.run(shlex.join([*program, "-c", str(file), "check"]))
+    command = shlex.join([*program, "-c", str(file), "check"])
+    result = local.run(command)
+    if result.status != 0 and _has_service(local):
+        # A daemon that has just started may not have probed the hosts yet.
+        result = local.run(f"sleep 3; {command}")
     click.echo(f"\n{result.output}{result.errors}", nl=False)
     if not _has_service(local):
         click.echo(f"\nStart it: failoverd -c {shlex.quote(str(file))} run")
