@@ -39,6 +39,7 @@ read_unit_crashed() {
 	[ -n "$UNIT" ] || return 0
 	unit_exit=$(timeout -k 1 3 systemctl show -p ActiveState -p Result -p ExecMainStatus "$UNIT" 2>/dev/null </dev/null 9<&-)
 	case $unit_exit in
+	*Result=protocol*) UNIT_CRASHED=yes ;; # the last start failed before it wrote a PID file
 	*ExecMainStatus=0* | *Result=timeout*) ;; # after a timeout, systemd kills a server that it was told to stop
 	*ActiveState=failed*) UNIT_CRASHED=yes ;;
 	esac

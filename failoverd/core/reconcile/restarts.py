@@ -203,7 +203,9 @@ def _track(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Server
         return _track_start(restart, machine, node, now)
     if report.server is not None:
         return replace(restart, phase=RestartPhase.RUNNING, retry_at=None)
-    if restart.phase is RestartPhase.FAILED and (why := why_not_restart(machine, node, policy)):
+    # A failover waits for the primary's next attempt. A standby's host is not probed in each round.
+    is_awaited = restart.phase is RestartPhase.FAILED and restart.as_primary
+    if is_awaited and (why := why_not_restart(machine, node, policy)):
         return replace(restart, phase=RestartPhase.REFUSED, why=f"{restart.why}; {why}")
     return restart
 

@@ -181,6 +181,14 @@ def test_three_failed_starts_end_the_attempts_until_acknowledged():
     assert restarted_nodes(cluster) == [(PG2, False)]
 
 
+def test_failed_start_of_a_standby_is_retried_after_a_round_without_a_host_probe():
+    cluster = healthy_cluster(PAIR).sees(primary(), down_standby()).answered(Restart, DID_NOT_START)
+    earlier = cluster.machine.view.report(PG2).host
+    cluster.sees(primary(), lambda name, at: replace(down_standby()(name, at), host=earlier))
+    cluster.sees(primary(), down_standby(postmaster_pid=None))
+    assert restarted_nodes(cluster) == [(PG2, False)]
+
+
 def test_start_that_does_not_last_counts_as_failed():
     cluster = healthy_cluster(PAIR)
     for _ in range(3):
