@@ -15,12 +15,11 @@ import argparse
 import json
 import random
 import statistics
-import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from pathlib import Path
 
 from bench import patroni
@@ -30,7 +29,6 @@ from tests.lab.harness.lab import Lab
 from tests.lab.harness.ledger import Ledger
 from tests.lab.harness.server import BIN_DIR, DATA_DIR, DatabaseHost
 
-ROOT = Path(__file__).parents[1]
 COMMITS_A_SECOND = 200
 SEED = 20260101
 PHASE = random.Random(SEED)
@@ -217,7 +215,7 @@ def row(fault: str, count: int, *, with_patroni: bool) -> str:
     outage = _figures(_outages(ours))
     cells = [str(count), detected, outage, _predicted(ours)]
     cells += [_against(ours, results.get(method)) for method in (by_hand, by_patroni)]
-    return f"| {fault}: {FAULTS[fault].means} | {' | '.join(cells)} | {stamp()} |"
+    return f"| {fault}: {FAULTS[fault].means} | {' | '.join(cells)} |"
 
 
 def _outages(trials: Sequence[Trial]) -> list[float]:
@@ -247,12 +245,12 @@ def _figures(seconds: list[float]) -> str:
 
 HEAD = """\
 | fault | trials | detected, median / max | write outage, median / max | worst case, computed \
-| against the floor | against Patroni | when |
-|---|---|---|---|---|---|---|---|"""
+| against the baseline | against Patroni |
+|---|---|---|---|---|---|---|"""
 NOTES = """\
-- *The floor* is somebody who knows at once what has happened and sits at both hosts: guard, kill,
-  promote, and nothing looked at. *2 × 0.12* means twice as long as its 0.12 s.
-- *Patroni* 4.1 with one etcd is as quick as it can be set: `loop_wait: 1`, `ttl: 20`,
+- The *baseline* is a script that writes the guard, kills the server and promotes, with no
+  detection or checks. *2 × 0.12* means twice its median of 0.12 s.
+- *Patroni* 4.1 runs with one etcd and its fastest settings: `loop_wait: 1`, `ttl: 20` and
   `primary_start_timeout: 0`."""
 BEGIN, END = "<!-- failover: begin -->", "<!-- failover: end -->"
 
@@ -269,15 +267,6 @@ def write(page: Path, rows: Sequence[str]) -> None:
 
 def _fault_of(line: str) -> str:
     return line.removeprefix("| ").partition(":")[0]
-
-
-def stamp() -> str:
-    commit = subprocess.run(
-        ["git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"],
-        capture_output=True, text=True, check=True,
-    ).stdout.strip()  # fmt: skip
-    today = datetime.now(UTC).date().isoformat()
-    return f"{today}, {commit}"
 
 
 def main() -> None:

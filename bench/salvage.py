@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.failover import COMMITS_A_SECOND, SEED, stamp
+from bench.failover import COMMITS_A_SECOND
 from tests.lab.harness.cluster import Watched, watched
 from tests.lab.harness.held_back import fill, hold_back
 from tests.lab.harness.host import UNPRIVILEGED
@@ -92,7 +92,7 @@ def write(page: Path, table: str) -> None:
 
 
 HEAD = """\
-| behind by | trials | brought over | in salvage, median / max | `ssh a cat \\| ssh b cat` \
+| behind by | trials | copied | in salvage, median / max | `ssh a cat \\| ssh b cat` \
 | write outage, median / max |
 |---|---|---|---|---|---|"""
 
@@ -109,7 +109,7 @@ def main() -> None:
         rows.append(row(int(megabytes), options.trials))
         print(rows[-1], flush=True)
     if options.write is not None:
-        caption = f"Seconds; {stamp()}, seed {SEED}, `make bench-salvage`."
+        caption = "Times are in seconds. Measured with `make bench-salvage`."
         write(options.write, "\n".join([caption, "", HEAD, *rows]))
 
 

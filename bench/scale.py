@@ -28,7 +28,6 @@ import urllib.request
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -459,9 +458,9 @@ def reset_pair(pair: Pair) -> None:
 
 
 HEAD = """\
-| clusters | interval | fresh | share of a core | ms a round | rounds a second | late > 50 ms \
-| 99 % below (s) | late beside a failover | all metrics read in (s) | RSS (MB) | descriptors \
-| all watched after (s) |
+| clusters | interval | fresh interval | CPU (cores) | CPU ms per round | rounds per second \
+| late > 50 ms | p99 lateness (s) | late during a failover | scrape time (s) | RSS (MB) \
+| descriptors | startup (s) |
 |---|---|---|---|---|---|---|---|---|---|---|---|---|"""
 BEGIN, END = "<!-- scale: begin -->", "<!-- scale: end -->"
 
@@ -483,15 +482,11 @@ def imports() -> list[str]:
     return [f"Imports: {total_ms:.0f} ms in all; by package: {slowest}."]
 
 
-def stamp(options: argparse.Namespace) -> str:
-    commit = subprocess.run(
-        ["git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"],
-        capture_output=True, text=True, check=True,
-    ).stdout.strip()  # fmt: skip
-    today, load = datetime.now(UTC).date().isoformat(), os.getloadavg()[0]
+def caption(options: argparse.Namespace) -> str:
+    """Return the sentence above the table that says how it was measured."""
     return (
-        f"{today}, {commit}, {os.cpu_count()} cores, one of them the daemon's;"
-        f" {options.pairs} pairs; final load {load:.0f}. {options.note}".rstrip()
+        f"One run per row with `make bench-scale`, on {os.cpu_count()} cores (one for the daemon)"
+        f" and {options.pairs} real pairs. {options.note}".rstrip()
     )
 
 
@@ -527,7 +522,7 @@ def main() -> None:
             rows.append(measure(bed, load, options).row())
             print(rows[-1], flush=True)
             if options.write is not None:
-                write(options.write, [stamp(options), "", *rows])
+                write(options.write, [caption(options), "", *rows])
     print(*imports(), flush=True)
 
 

@@ -11,7 +11,6 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from bench.failover import stamp
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.planned import planned, wait_until_all_stream
 
@@ -61,7 +60,7 @@ def main() -> None:
         text = options.write.read_text()
         before, _, rest = text.partition(BEGIN)
         _, _, after = rest.partition(END)
-        caption = f"Seconds; {stamp()}, `make bench-switchover`."
+        caption = "Times are in seconds. Measured with `make bench-switchover`."
         table = "\n".join([caption, "", HEAD, *rows])
         options.write.write_text(f"{before}{BEGIN}\n{table}\n{END}{after}")
 
