@@ -50,7 +50,7 @@ class Scenario:
 
 
 SCENARIOS = {
-    "a crash, a standby lost, an act that fails": Scenario(
+    "a crash, a standby lost, an action that fails": Scenario(
         Budget(crashes=1, standbys_lost=1, failures=1), 2
     ),
     "a crash, and a candidate that hands over to the next": Scenario(
@@ -60,7 +60,7 @@ SCENARIOS = {
     "a crash, a restart, a lost answer, half a minute of silence": Scenario(
         Budget(crashes=1, restarts=2, lost_answers=1, pauses=1)
     ),
-    "a crash, a restart, a failed act, the daemon killed": Scenario(
+    "a crash, a restart, a failed action, the daemon killed": Scenario(
         Budget(crashes=1, restarts=1, failures=1, kills=1)
     ),
     "a crash and the daemon killed twice": Scenario(Budget(crashes=1, kills=2, lost_answers=1)),
@@ -84,10 +84,10 @@ SCENARIOS = {
     "a host isolated with a dead-man, a pause": Scenario(
         Budget(losses=1, orders=ORDERS({"pause", "resume"})), dead_man=True
     ),
-    "a failover by order from a primary with a dead-man": Scenario(
+    "a failover by command from a primary with a dead-man": Scenario(
         Budget(orders=ORDERS({"failover"}), failures=1), dead_man=True
     ),
-    "a failover by order, an answer lost, the daemon killed": Scenario(
+    "a failover by command, an answer lost, the daemon killed": Scenario(
         Budget(orders=ORDERS({"failover"}), lost_answers=1, failures=1, kills=1)
     ),
     "orders while a primary crashes": Scenario(
@@ -99,13 +99,11 @@ SCENARIOS = {
     "a crash while somebody works on a standby, the daemon killed": Scenario(
         Budget(orders=ORDERS({"maintenance", "maintenance off"}), crashes=1, kills=1)
     ),
-    "somebody else's hand, a crash, the daemon killed": Scenario(
-        Budget(hands=1, crashes=1, kills=1)
-    ),
+    "a manual change, a crash, the daemon killed": Scenario(Budget(hands=1, crashes=1, kills=1)),
     "a crash, and somebody promotes another": Scenario(Budget(crashes=1, hands=1), 2),
-    "somebody else's hands": Scenario(Budget(hands=2)),
-    "somebody else's hand and orders": Scenario(Budget(hands=1, orders=ORDERS({"ack", "pause"}))),
-    "somebody else's hand, and an operator who adopts and fences": Scenario(
+    "two manual changes": Scenario(Budget(hands=2)),
+    "a manual change and orders": Scenario(Budget(hands=1, orders=ORDERS({"ack", "pause"}))),
+    "a manual change, and an operator who adopts and fences": Scenario(
         Budget(hands=1, orders=ORDERS({"adopt", "fence"}), failures=1)
     ),
     "a failover that an operator gives up": Scenario(
@@ -126,13 +124,13 @@ SCENARIOS = {
     "the very beginning": Scenario(
         Budget(orders=ORDERS({"pause", "resume"}), kills=1), known=False
     ),
-    "an old primary kept down, an act that fails, the daemon killed": Scenario(
+    "an old primary kept down, an action that fails, the daemon killed": Scenario(
         Budget(crashes=1, failures=1, kills=1), service=True
     ),
-    "an old primary kept down, and started by somebody's hand": Scenario(
+    "an old primary kept down, and started by hand": Scenario(
         Budget(crashes=1, hands=1), service=True
     ),
-    "applications sent over: a crash, an act that fails, the daemon killed": Scenario(
+    "applications sent over: a crash, an action that fails, the daemon killed": Scenario(
         Budget(crashes=1, failures=1, kills=1), target=True
     ),
     "applications shut out of a hung primary that comes back": Scenario(
@@ -144,13 +142,13 @@ SCENARIOS = {
     "a switchover, a crash, the daemon killed": Scenario(
         Budget(orders=ORDERS({"switchover"}), crashes=1, kills=1), rejoin=True
     ),
-    "a switchover, an act that fails, a standby lost": Scenario(
+    "a switchover, an action that fails, a standby lost": Scenario(
         Budget(orders=ORDERS({"switchover"}), failures=1, standbys_lost=1), rejoin=True
     ),
-    "a switchover by a way that is closed, an answer lost": Scenario(
+    "a switchover through a target that is closed, an answer lost": Scenario(
         Budget(orders=ORDERS({"switchover"}), lost_answers=1), target=True, rejoin=True
     ),
-    "a switchover, and somebody else's hand": Scenario(
+    "a switchover, and a manual change": Scenario(
         Budget(orders=ORDERS({"switchover"}), hands=1), rejoin=True
     ),
     "a switchover in a while, cancelled or not": Scenario(

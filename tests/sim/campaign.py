@@ -24,7 +24,7 @@ from tests.sim.simulation import run_plan
 from tests.sim.timeline import format_run, shrink
 from tests.sim.unfrozen_dataclasses import unfreeze_dataclasses
 
-SMALLEST = "a failover by order from a primary with a dead-man"
+SMALLEST = "a failover by command from a primary with a dead-man"
 """The explorer scenario that `make sim` explores exhaustively."""
 BATCH_SIZE = 25
 REGRESSION_SEEDS = (

@@ -49,7 +49,7 @@ THEMES = (
     Theme((*SERVERS, *LINKS)),
     Theme((*SERVERS, *DAEMONS)),
     Theme(("daemon dies at a write", "daemon dies", "answers lost", "daemon stalls"), (1, 2, 3)),
-    Theme(("ssh broken", "answers lost", "slow acts", "one way cut", "slow link", "order")),
+    Theme(("ssh broken", "answers lost", "slow host actions", "one way cut", "slow link", "order")),
     Theme((*SERVERS, "order", "wall clock jumps"), (0, 1, 2), again=True),
     Theme(("daemon dies", "order", "one link", "crash"), (0, 1, 2), again=True),
     Theme(
@@ -89,7 +89,7 @@ def draw_faults(rng: random.Random) -> tuple[Fault, ...]:
 
 ISOLATING = ("isolated", "isolated", "isolated", "power loss", "machine paused", "cut from daemon",
              "cut from standbys", "we are cut off", "one way cut", "hang", "crash")  # fmt: skip
-BESIDE = ("way down", "way forgets", "daemon stops", "daemon stalls", "daemon dies", "one link",
+BESIDE = ("target down", "target restarts", "daemon stops", "daemon stalls", "daemon dies", "one link",
           "answers lost", "slow link", "order", "disk full", "hang")  # fmt: skip
 
 

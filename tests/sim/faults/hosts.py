@@ -158,7 +158,11 @@ def _restarting(s: Stage, f: Fault, host: Host) -> None:
     s.world.die(host.server)
 
 
-STORAGE: dict[str, Injector] = {"disk stalls": _disk_stalls}
+def _wal_unreadable(s: Stage, f: Fault, host: Host) -> None:
+    host.wal_unreadable = True
+
+
+STORAGE: dict[str, Injector] = {"disk stalls": _disk_stalls, "WAL unreadable": _wal_unreadable}
 
 SERVERS: dict[str, Injector] = {
     "crash": _crash,

@@ -111,5 +111,5 @@ LINKS: dict[str, Injector] = {
     "slow link": _slow,
     "ssh broken": _ssh_broken,
     "answers lost": _answers_lost,
-    "slow acts": _slow_acts,
+    "slow host actions": _slow_acts,
 }

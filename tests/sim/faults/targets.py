@@ -41,7 +41,7 @@ def _stops_in_order(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 
 TARGETS: dict[str, Injector] = {
-    "way down": _down,
-    "way forgets": _forgets,
+    "target down": _down,
+    "target restarts": _forgets,
     "daemon stops": _stops_in_order,
 }

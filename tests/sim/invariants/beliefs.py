@@ -102,7 +102,7 @@ class Beliefs:
         """Check that a revert ends, and that a fenced node that accepts writes is fenced again."""
         now, m = self.world.now, d.machine
         if isinstance(m.state, Reverting) and now + d.clock_offset - m.entered_at > REVERT_LIMIT_S:
-            self.fail(f"{d.name} does not come to the end of its way back: {m.state.why}")
+            self.fail(f"{d.name} does not come to the end of its revert: {m.state.why}")
         if not m.jobs and not self.back_since:
             return
         at_rest = isinstance(m.state, Watching) or (
@@ -243,9 +243,9 @@ class Beliefs:
         spoilt = spoilt or bool(d.journal_failing)
         counted = after.memory.failed_rounds
         if spoilt and counted > before.memory.failed_rounds:
-            self.fail(f"{d.name} counts a round that it spoilt itself against {name}")
+            self.fail(f"{d.name} counts a round that it disturbed itself against {name}")
         if spoilt and after.diagnosis is not None and after.diagnosis != "blind":
-            self.fail(f"{d.name} says {after.diagnosis} of a round that it spoilt itself")
+            self.fail(f"{d.name} says {after.diagnosis} of a round that it disturbed itself")
         if not spoilt and report.heard and counted:
             self.fail(f"{d.name} counts a round in which {name} answered")
         known = self.of.setdefault(d.name, ProbeCounts())

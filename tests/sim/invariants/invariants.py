@@ -144,7 +144,7 @@ class Invariants:
                 self.fail(f"{d.name} asks for what is under way: {effect}")
             case "falsely vouched", (Daemon() as d, node, None):
                 if self.world.now - self.visibility.silent_at.get((d.name, node), 0.0) > HEARD_S:
-                    self.fail(f"{d.name} takes a word for {node}, which answers it")
+                    self.fail(f"{d.name} accepts a fence confirmation for {node}, which answers it")
             case _:
                 self._other_event(what, about)
 
@@ -168,7 +168,7 @@ class Invariants:
     def _recovery_event(self, what: str, about: object) -> None:
         match what, about:
             case "started", Server() as server:
-                self.recovery.started(server)
+                self.recovery.started(server, self.promoted)
             case "powering off", (Host() as host, Daemon() as d):
                 self.recovery.fenced_from_outside(d, host)
             case "restart checked", (Daemon() as d, Restart() as effect, float() as began):

@@ -80,12 +80,14 @@ class Liveness:
             ours = ours and server.stream is None
             if ours and job is None and not self._kept_by_other(d, host):
                 return f"{host.name} is guarded, and {d.name} owes it nothing"
-        return self._idle_standby(writers[0]) if self.unattended else None
+        return self._idle_standby(m, writers[0]) if self.unattended else None
 
-    def _idle_standby(self, primary: NodeName) -> str | None:
+    def _idle_standby(self, m: Machine, primary: NodeName) -> str | None:
+        """Describe a standby that does not stream, except one stopped after a failed promotion."""
         for name, host in self.world.hosts.items():
             streams = self.world.streams(host.server, self.world.server(primary))
-            if name != primary and not host.lost and not streams:
+            retired = name in m.saved and host.server.marker is not None
+            if name != primary and not (host.lost or streams or retired):
                 return f"{name} does not stream from {primary}"
         return None
 

@@ -32,11 +32,14 @@ class RecoveryChecks:
     """The consecutive starts by a daemon that have failed, for each node."""
     wrong_gate_since: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
 
-    def started(self, server: Server) -> None:
-        """Hold a gated node responsible for its commits, even after a fence that left no guard."""
+    def started(self, server: Server, promoted: NodeName | None) -> None:
+        """Check that a replaced node with a gate does not start as a primary."""
         self.failed_starts.pop(server.name, None)
-        if self.world.hosts[server.name].is_protected:
-            server.powered_off = False
+        if not self.world.hosts[server.name].is_protected:
+            return
+        server.powered_off = False
+        if not server.recovery and promoted not in (None, server.name) and not self.world.hands:
+            self.fail(f"{server.name} passes its start gate although {promoted} was promoted")
 
     def fenced_from_outside(self, d: Daemon, host: Host) -> None:
         """Excuse the gate of a host that the daemon has never seen."""
@@ -66,7 +69,12 @@ class RecoveryChecks:
         """Check a restart that has passed the daemon's last checks, which started at `began`."""
         host = self.world.hosts[effect.node]
         stopped_at = host.stopped_on_purpose_at
-        if stopped_at is not None and stopped_at < began - 1.5 and not host.start_requested:
+        probed_at = d.machine.view.report(host.name).began_at - d.clock_offset
+        if (
+            stopped_at is not None
+            and stopped_at < min(began, probed_at)
+            and not host.start_requested
+        ):
             self.fail(f"{d.name} restarts {host.name}, which was stopped deliberately")
         if not effect.as_primary:
             return

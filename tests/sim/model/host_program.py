@@ -252,7 +252,7 @@ def _settings(host: Host) -> Answer:
 def _wal_end(host: Host) -> Answer:
     """Return the complete WAL records on the host's disk."""
     server = host.server
-    if not server.wal:
+    if not server.wal or host.wal_unreadable:
         return Answer(NOT_DONE, "no WAL")
     return Answer(DONE, fields={"wal": tuple(server.wal), "timeline": server.timeline})
 

@@ -204,6 +204,8 @@ class Host:
     start_requested: bool = False
     start_waits_until: float = 0.0
     """When the start that the gate is holding gives up."""
+    wal_unreadable: bool = False
+    """Whether the host program fails to find the end of the WAL."""
     starts_fail: bool = False
     stopped_on_purpose_at: float | None = None
     powers_off_at: float = 0.0

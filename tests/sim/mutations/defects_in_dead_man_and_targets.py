@@ -70,13 +70,13 @@ DEAD_MAN = [
 TARGETS = [
     *of(
         ("never-reopened", "    yield from () if state.restart and state.guard_owed else redirect\n", "",
-         "A way that was closed to a primary that is alive is not opened before its guard is gone."),
+         "A target that was closed to a primary that is alive is not opened before its guard is gone."),
         ("drift-unseen", "            and not report.leads_to(job.points_at)\n", "            and False\n",
-         "A way that leads elsewhere is not led back."),
+         "A target that leads elsewhere is not led back."),
         ("old-answers-count", " or reply.visit != machine.visit or effect.primary != primary:\n", ":\n",
          "An answer from before the way was closed counts."),
         ("failed-is-led", "    if isinstance(reply.result, (results.Redirected, results.NotConfigured)):\n", "    if isinstance(reply.result, (results.Redirected, results.NotConfigured, results.EffectFailed)):\n",
-         "A way that could not be led counts as led."),
+         "A target that could not be led counts as led."),
         ("led-to-one-in-doubt", "    if primary is None or (watching and machine.diagnosis not in FINE):", "    if primary is None:",
          "Applications are led to a primary that is not well."),
         ("old-looks-count", "            and report.look.began_at > max(job.since, machine.memory.primary_since)\n", "",
@@ -84,7 +84,7 @@ TARGETS = [
     ),
     *of(
         ("closed-and-forgotten", "        name: restart_job(job) if job.closes or (pausing and job.pauses) else job", "        name: job",
-         "A way that was closed is owed nothing."),
+         "A target that was closed is owed nothing."),
         ("confirmed-and-led-nowhere", "targets={name: restart_job(job) for name, job in machine.targets.items()}", "targets=machine.targets",
          "A new primary owes the ways nothing."),
     ),

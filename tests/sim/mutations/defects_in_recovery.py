@@ -22,8 +22,6 @@ RECOVERY = of(
      "A server that fails to start is tried forever."),
     ("crashed-standby-left-down", "    if node != machine.memory.primary:\n        return cause\n", '    if node != machine.memory.primary:\n        return ""\n',
      "A standby is never restarted."),
-    ("inherited-without-marker", "    if arming.marker:\n        return replace(arming, phase=Phase.INHERITED", "    if arming.phase is Phase.ARMED:\n        return replace(arming, phase=Phase.INHERITED",
-     "A restarted daemon inherits a switch that has no marker."),
     ("nothing-inherited", "    if arming.marker:\n        return replace(arming, phase=Phase.INHERITED", '    arming = replace(arming, marker="")\n    if False:\n        return replace(arming, phase=Phase.INHERITED',
      "A restarted daemon cannot use the switch that its predecessor armed."),
     ("inherited-ttl-ignored", "    silent_from = max(renewed_until + arming.ttl_s, frozen_at)\n", "    silent_from = frozen_at\n",

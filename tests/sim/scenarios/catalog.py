@@ -116,7 +116,7 @@ def _who_takes_over() -> Iterator[tuple[str, Plan]]:
     yield "one is never to win", plan(CRASH, policy=policy(nodes=never), failovers=1)
     held = Fault(5.0, "ssh broken", "a standby", 4.0)
     yield "one cannot be frozen", plan(GONE, held, agents=HONEST, failovers=1)
-    yield "a stranger is ahead", plan(CRASH, foreign=True, failovers=1)
+    yield "a server of another cluster is ahead", plan(CRASH, foreign=True, failovers=1)
     paused = Fault(4.0, "replay paused", "a standby", 30.0)
     yield "the replay of one is paused", plan(CRASH, paused, failovers=1)
     away = Fault(4.5, "isolated", "another standby", 7.0)
@@ -134,7 +134,7 @@ def _synchronous() -> Iterator[tuple[str, Plan]]:
     cut = Fault(4.5, "one link", "the first node", 30.0, 1)
     gone = replace(GONE, at=7.0)
     for name, sync in (("any 1", ANY_1), ("first", FIRST_PG2), ("any 2", ANY_2)):
-        yield f"{name}, all at hand", plan(GONE, agents=HONEST, sync=sync, failovers=1)
+        yield f"{name}, all reachable", plan(GONE, agents=HONEST, sync=sync, failovers=1)
         yield (
             f"{name}, one of them lost",
             plan(
@@ -247,7 +247,7 @@ def _not_dead() -> Iterator[tuple[str, Plan]]:
     boot = Fault(5.0, "power loss", "writer", 4.0)
     yield "booted, and its server not seen since", plan(boot, recovery_s=30.0)
     yield (
-        "a word against what answers",
+        "a false confirmation for what answers",
         plan(Fault(5.0, "ssh broken", "writer", 9.0), Fault(7.0, "order", "vouch"), failovers=0),
     )
 
@@ -306,12 +306,12 @@ def _timings(every: int) -> Iterator[tuple[str, Plan]]:
             plan(replace(GONE, lasts=back), agents=HONEST, seed=n),
         )
         yield (
-            f"slow acts {n}",
-            plan(CRASH, Fault(4.9, "slow acts", "the first node", 20.0, n), seed=n),
+            f"slow host actions {n}",
+            plan(CRASH, Fault(4.9, "slow host actions", "the first node", 20.0, n), seed=n),
         )
         yield f"the standbys slow {n}", plan(
-            CRASH, Fault(4.9, "slow acts", "a standby", 30.0, n),
-            Fault(4.9, "slow acts", "another standby", 30.0, n + 1), seed=n,
+            CRASH, Fault(4.9, "slow host actions", "a standby", 30.0, n),
+            Fault(4.9, "slow host actions", "another standby", 30.0, n + 1), seed=n,
         )  # fmt: skip
 
 
@@ -352,7 +352,7 @@ def _operators(every: int) -> Iterator[tuple[str, Plan]]:
                 CRASH, Fault(at, "order", word, 5.0), rate_s=0.4, seed=n,
                 recovery_s=0.5,
             )  # fmt: skip
-            slow = Fault(4.9, "slow acts", "the first node", 20.0, 1)
+            slow = Fault(4.9, "slow host actions", "the first node", 20.0, 1)
             yield (
                 f"{word} at {at}, slowly",
                 plan(CRASH, slow, Fault(at, "order", word, 5.0), seed=n),

@@ -84,7 +84,10 @@ def _delayed(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         )
         away = Fault(10.0, "cut from daemon", "writer", 25.0, 1)
         deaf = Fault(10.0, "cut from standbys", "writer", round(3.2 + n * 0.15, 2))
-        late = [Fault(9.9, "slow acts", who, 25.0, 1) for who in ("a standby", "another standby")]
+        late = [
+            Fault(9.9, "slow host actions", who, 25.0, 1)
+            for who in ("a standby", "another standby")
+        ]
         yield (
             f"heard again while its standbys are frozen {n}, a dead-man",
             plan(away, deaf, *late, policy=quick, seed=n),
@@ -137,44 +140,55 @@ def _disarming(plan: Planned) -> Iterator[tuple[str, Plan]]:
 
 def _redirects(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     crash, hang = Fault(5.0, "crash", "writer"), Fault(5.0, "hang", "writer", 20.0)
-    yield "a crash, by a way", plan(crash, policy=CLOSES, failovers=1)
-    yield "a hang, by a way", plan(hang, policy=CLOSES, failovers=1)
-    yield "cut off, by a way and with a dead-man", plan(CUT, policy=BOTH, failovers=1)
+    yield "a crash, through a target", plan(crash, policy=CLOSES, failovers=1)
+    yield "a hang, through a target", plan(hang, policy=CLOSES, failovers=1)
+    yield "cut off, through a target and with a dead-man", plan(CUT, policy=BOTH, failovers=1)
     for n in range(0, 10, every):
         ends = Fault(5.0, "hang", "writer", round(3.0 + n * 0.15, 2))
-        yield f"a hang that ends after {ends.lasts}, by a way", plan(ends, policy=CLOSES, seed=n)
+        yield (
+            f"a hang that ends after {ends.lasts}, through a target",
+            plan(ends, policy=CLOSES, seed=n),
+        )
         deaf = Fault(4.9, "ssh broken", "writer", 25.0)
         yield (
-            f"a hang that ends after {ends.lasts}, by a way, no SSH",
+            f"a hang that ends after {ends.lasts}, through a target, no SSH",
             plan(ends, deaf, policy=CLOSES, seed=n),
         )
         at = round(5.0 + n * 0.12, 2)
-        for kind in ("way down", "way forgets", "daemon dies", "daemon stalls", "journal lost"):
+        for kind in (
+            "target down",
+            "target restarts",
+            "daemon dies",
+            "daemon stalls",
+            "journal lost",
+        ):
             for first in (crash, hang):
                 later = replace(first, at=5.0)
                 beside = Fault(at + (3.0 if first is hang else 0.0), kind, "writer", 6.0, n)
                 yield (
-                    f"a {first.kind} by a way, {kind} at {beside.at:.2f}",
+                    f"a {first.kind} through a target, {kind} at {beside.at:.2f}",
                     plan(later, beside, policy=CLOSES, seed=n),
                 )
         order = Fault(5.0, "order", "switchover")
-        for kind, whom in (("way down", "writer"), ("isolated", "a standby"),
+        for kind, whom in (("target down", "writer"), ("isolated", "a standby"),
                            ("slow stop", "the first node"),
                            ("crash", "the first node")):  # fmt: skip
             yield (
-                f"a switchover that pauses a way, {kind} of {whom} at {at}",
+                f"a switchover that pauses a target, {kind} of {whom} at {at}",
                 plan(order, Fault(at, kind, whom, 5.0, n), policy=PAUSES, seed=n),
             )
         dies = Fault(4.9, "daemon dies at a write", "writer", 0.0, n)
         yield (
-            f"a crash by a way, the daemon dies at write {n}",
+            f"a crash through a target, the daemon dies at write {n}",
             plan(crash, dies, policy=CLOSES, seed=n),
         )
     yield (
-        "a way forgets while all is well",
-        plan(Fault(5.0, "crash", "writer"), Fault(14.0, "way forgets", "writer"), policy=CLOSES),
+        "a target restarts while all is well",
+        plan(
+            Fault(5.0, "crash", "writer"), Fault(14.0, "target restarts", "writer"), policy=CLOSES
+        ),
     )
     yield (
-        "a switchover that pauses a way",
+        "a switchover that pauses a target",
         plan(Fault(5.0, "order", "switchover"), policy=PAUSES, failovers=1),
     )

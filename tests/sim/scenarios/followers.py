@@ -48,11 +48,11 @@ def follower_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
             old = Fault(round(at - 0.6 + n * 0.1, 2), kind, "writer", lasts, n)
             gone = replace(GONE, at=at)
             yield (
-                f"an old word: {kind} at {old.at}, and a host is lost at {at}",
+                f"an old report: {kind} at {old.at}, and a host is lost at {at}",
                 plan(old, gone, failovers=1, by=at + 15.0, seed=n, **LEASED),
             )
             yield (
-                f"an old word of two: {kind} at {old.at}, and a host is lost at {at}",
+                f"an old report of two: {kind} at {old.at}, and a host is lost at {at}",
                 plan(old, gone, failovers=1, by=at + 15.0, seed=n, **two),
             )
         turns = Fault(round(at + n * 0.5, 2), "cut from etcd", "writer", 9.0, 1)

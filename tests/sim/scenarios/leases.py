@@ -37,7 +37,7 @@ def lease_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
             wrong = Fault(at, kind, "writer", lasts, number)
             yield f"a lease, {kind} for {lasts} s at {at}", plan(CRASH, wrong, seed=n, **LEASED)
         for lasts in (4.5, 6.0):
-            slow = Fault(4.9, "slow acts", "the first node", 30.0, n)
+            slow = Fault(4.9, "slow host actions", "the first node", 30.0, n)
             stalls = Fault(at, "daemon stalls", "writer", lasts, 0)
             yield (
                 f"a lease, acts are slow, stalled for {lasts} s at {at}",

@@ -29,6 +29,26 @@ def single_safeguard_scenarios(plan: Planned, every: int) -> Iterator[tuple[str,
     yield from _asked(plan, every)
     yield from _managed(plan, every)
     yield from _switchovers(plan, every)
+    yield from _unreadable_wal(plan)
+
+
+def _unreadable_wal(plan: Planned) -> Iterator[tuple[str, Plan]]:
+    """Yield failovers in which the loss must be judged without the end of the primary's WAL."""
+    unreadable = Fault(4.0, "WAL unreadable")
+    behind = Fault(4.0, "cut from standbys", "writer", 30.0)
+    yield "unreadable WAL, and all standbys lag", plan(unreadable, behind, replace(CRASH, at=8.0))
+    stop = Fault(8.0, "clean stop", "writer", 30.0)
+    yield (
+        "unreadable WAL, and no standby has the shutdown checkpoint",
+        plan(unreadable, replace(behind, at=7.999), stop),
+    )
+    nodes = {name: NodePolicy(f"10.0.0.{n}", never=name == PG3) for n, name in enumerate(NAMES, 1)}
+    any_1 = SyncNames(any_of=True, count=1, names=(PG2, PG3))
+    pg2_lags = Fault(4.0, "one link", "the first node", 30.0, 0)
+    yield (
+        "unreadable WAL, and only a standby that may not be promoted has all commits",
+        plan(unreadable, pg2_lags, replace(CRASH, at=8.0), sync=any_1, policy=_policy(nodes=nodes)),
+    )
 
 
 def _looks(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
@@ -64,7 +84,7 @@ def _dead_or_not(plan: Planned) -> Iterator[tuple[str, Plan]]:
     yield "booted, and its server is left as it is", plan(left)
     cut = Fault(4.5, "one link", "the first node", 20.0, 1)
     yield "a standby does not hear that its primary died", plan(cut, replace(CRASH, at=5.5))
-    slow = Fault(4.9, "slow acts", "the first node", 2.0, 0)
+    slow = Fault(4.9, "slow host actions", "the first node", 2.0, 0)
     restarted = Fault(5.0, "crash and restart", "writer", 0.4)
     yield "started again while the stop is on its way", plan(slow, restarted)
     lost = Fault(5.1, "answers lost", "the first node", 9.0, 2)
@@ -111,7 +131,7 @@ def _others(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         yield f"a standby is started read-write at {at}", plan(CRASH, started, seed=n)
         hangs = Fault(5.0, "hang", "writer", 20.0)
         yield f"a hang, and a standby is started read-write at {at}", plan(hangs, started, seed=n)
-        slowly = Fault(4.9, "slow acts", "a standby", 9.0, 1)
+        slowly = Fault(4.9, "slow host actions", "a standby", 9.0, 1)
         at_once = round(5.45 + n * 0.1, 2)
         for kind, whom in (
             ("promoted by hand", "another standby"),
@@ -131,7 +151,7 @@ def _others(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         yield f"an old primary is started read-write at {back.at}", plan(CRASH, back, seed=n)
         away = Fault(round(8.2 + n * 0.1, 2), "ssh broken", "another standby", 12.0)
         yield (
-            f"a way back, and a standby out of reach at {away.at}",
+            f"a revert, and a standby out of reach at {away.at}",
             plan(
                 Fault(4.0, "cut from standbys", "writer", 30.0), replace(CRASH, at=8.0), away,
                 Fault(8.1, "disk full", "a standby", 20.0), policy=_policy(max_data_loss_bytes=100),
@@ -140,7 +160,7 @@ def _others(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         )  # fmt: skip
         beside = Fault(round(9.5 + n * 0.9, 1), "standby started read-write", "another standby")
         yield (
-            f"a way back, and a standby is started read-write at {beside.at}",
+            f"a revert, and a standby is started read-write at {beside.at}",
             plan(
                 Fault(5.0, "hang", "writer", 3.5), Fault(4.9, "ssh broken", "writer", 25.0),
                 beside, seed=n,
@@ -151,7 +171,7 @@ def _others(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     deaf = (Fault(5.0, "hang", "writer", 3.5), Fault(4.9, "ssh broken", "writer", 25.0))
     full = Fault(8.0, "slots full", "the first node", 20.0)
     word = [Fault(at, "order", "vouch") for at in (13.0, 14.3, 15.7, 17.1)]
-    yield "a word against what refuses connections", plan(*deaf, full, *word, failovers=0)
+    yield "a false confirmation for what refuses connections", plan(*deaf, full, *word, failovers=0)
     any_1 = SyncNames(any_of=True, count=1, names=(PG2, PG3))
     behind = Fault(4.5, "one link", "the first node", 30.0, 1)
     more = Fault(5.5, "synchronous changed", "writer", 0.0, 3)

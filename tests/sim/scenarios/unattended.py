@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
@@ -70,6 +71,7 @@ def unattended_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]
         leased = {**settings, "daemons": 2, "lease_s": 5.0, "by": None}
         yield f"unattended, two daemons: {name}", as_set_up(*faults, **leased)
     yield from _power_cuts(as_set_up, every)
+    yield from _sequences(as_set_up, every)
     yield from _inherited_proofs(as_set_up, every)
     yield from _restarts(as_set_up)
     yield from _power_offs(as_set_up)
@@ -89,6 +91,28 @@ def _power_cuts(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         yield (
             f"unattended: the primary's host reboots in {reboot.lasts} s",
             plan(reboot, **settings),
+        )
+
+
+def _sequences(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
+    """Yield runs of four random outages, each of which has time to be repaired."""
+    kinds = ("crash", "all crash", "power loss", "power cut", "reboot", "isolated")
+    for n in range(0, 12, every):
+        rng = random.Random(n)
+        faults = [
+            Fault(
+                AT + 35.0 * k + rng.random(),
+                rng.choice(kinds),
+                rng.choice(("writer", "writer", "a standby")),
+                rng.uniform(1.0, 16.0),
+                rng.randrange(60),
+            )
+            for k in range(4)
+        ]
+        settings = {"nodes": 2 + n % 2, "starts_at_boot": n % 3 > 0, "trouble_ends": 140.0}
+        yield (
+            f"unattended: four outages in a row {n}",
+            plan(*faults, seed=n, rate_s=0.6, **settings),
         )
 
 
@@ -181,15 +205,16 @@ def _power_offs(plan: Planned) -> Iterator[tuple[str, Plan]]:
     yield "powered off, and boots unseen", with_agent(
         "honest", ISOLATED, _off("the first node", 1.0, 22.0), failovers=1
     )  # fmt: skip
-    brief = replace(policy, max_unseen_writes_s=8.0)
-    yield "a slow agent, and few unseen writes allowed", with_agent(
-        "slow", ISOLATED, policy=brief, failovers=0
+    for limit_s in (8.0, 10.0, 10.5, 11.0, 11.5):
+        limited = replace(policy, max_unseen_writes_s=limit_s)
+        name = f"a slow agent, and {limit_s} s of unseen writes allowed"
+        yield name, with_agent("slow", ISOLATED, policy=limited, unattended=False)
+    lagging = Fault(5.0, "cut from standbys", "writer", 25.0)
+    unstoppable = (Fault(AT, "disk full", "writer", 20.0), Fault(AT, "hang", "writer", 20.0))
+    strict = replace(policy, max_data_loss_bytes=300)
+    yield "only an agent could stop it, and the standby lags", with_agent(
+        "honest", lagging, *unstoppable, policy=strict, unattended=False
     )  # fmt: skip
-    for limit in (3000, 6000, 12000, 24000):
-        estimated = replace(policy, max_unseen_writes_s=None, max_data_loss_bytes=limit)
-        yield f"a slow agent, and at most {limit} bytes lost", with_agent(
-            "slow", ISOLATED, policy=estimated
-        )  # fmt: skip
     for lasts in (5.0, 6.0, 7.0, 8.0):
         yield f"a power-off takes effect late, and the host boots after {lasts} s", with_agent(
             "late", _off("writer", lasts), gates=("none", "none"), starts_at_boot=False,
