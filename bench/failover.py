@@ -1,6 +1,6 @@
-"""Measure the write outage for each fault with failoverd, with Patroni, and at the floor.
+"""Measure the write outage for each fault with failoverd, with Patroni, and as a baseline.
 
-The floor is a script that knows of the fault immediately and runs on both hosts: it guards, kills
+The baseline is a script that knows of the fault at once and runs on both hosts: it guards, kills
 and promotes without any checks. The three take turns, each trial in a fresh lab, so that machine
 load affects them equally and their ratios are comparable. Requires root.
 
@@ -47,7 +47,7 @@ class Fault:
     strike: Callable[[Lab, DatabaseHost], None]
     watch: Callable[[Lab], Watched]
     compared: bool = False
-    """Whether the floor and Patroni are measured too."""
+    """Whether the baseline and Patroni are measured too."""
 
 
 def plain(lab: Lab) -> Watched:

@@ -37,13 +37,13 @@ WHEN = {
 
 def states() -> str:
     """Return a table of the states and the rule of each."""
-    lines = ["| state | what holds |", "|---|---|"]
+    lines = ["| state | rule |", "|---|---|"]
     return "\n".join([*lines, *(f"| `{state}` | {RULES[state]} |" for state in StateName)])
 
 
 def diagnoses() -> str:
     """Return a table of the diagnoses, in the order in which they are tested."""
-    lines = ["| diagnosis | what is seen | calls for a failover |", "|---|---|---|"]
+    lines = ["| diagnosis | the primary's condition | triggers a failover |", "|---|---|---|"]
     lines += [f"| `{row.diagnosis}` | {row.sentence} | {WHEN[row.fails_over]} |" for row in ROWS]
     return "\n".join(lines)
 

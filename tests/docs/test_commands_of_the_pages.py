@@ -19,7 +19,8 @@ NOT_RUN = {
     "make demo": "tests/cluster/test_demo.py runs what it runs",
     "make test": "it is what runs the tests",
     "make package": "packaging/build, which tests/lab/install/test_package.py runs",
-    "scp failoverd-host": "tests/lab/install/test_installed_program.py puts it there without scp",
+    "ssh-keygen": "tests/lab/install/test_newcomer.py creates its credentials in the same way",
+    "< failoverd-host.pg1": "tests/lab/install/test_installed_program.py installs it directly",
 }
 """Text that identifies each block that no test runs, and the reason."""
 CONFIG = """\

@@ -1,8 +1,10 @@
 """Extract the commands in README.md and docs/ that tests run.
 
-A block's info string selects the test. `sh run` is self-contained and is run by
-tests/docs/test_commands_of_the_pages.py. `sh lab` is run by tests/lab/install/test_newcomer.py. `sh
-run by FILE` is run by that file, on real servers.
+An HTML comment on the line above a block selects the test, so that readers do not see it:
+
+- `<!-- run -->`: the block is self-contained; tests/docs/test_commands_of_the_pages.py runs it.
+- `<!-- lab -->`: tests/lab/install/test_newcomer.py runs it.
+- `<!-- run by FILE -->`: that file runs it on real servers.
 """
 
 from __future__ import annotations
@@ -15,10 +17,10 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
 PAGES = (README, *sorted((ROOT / "docs").rglob("*.md")))
-FENCED = re.compile(r"^```sh (\w+)(?: (\w+))?\n(.*?)^```", re.MULTILINE | re.DOTALL)
+FENCED = re.compile(r"^<!-- (\w+)(?: (\w+))? -->\n```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
-BY = re.compile(r"^```\w+ run by (\S+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
-UNMARKED = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
+BY = re.compile(r"^<!-- run by (\S+) -->\n```\w+\n(.*?)^```", re.MULTILINE | re.DOTALL)
+UNMARKED = re.compile(r"(?<!-->\n)^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -41,7 +43,15 @@ def _shown(rest: str) -> tuple[str, ...]:
         return ()
     lines = following.partition("\n```")[0].splitlines()
     parts = [re.escape(" ".join(line.removesuffix("...").split())) for line in lines]
-    return tuple(re.sub(r"(?<![\w.])\d+(\\\.\d+)?", r"[\\d.]+", part) for part in parts if part)
+    return tuple(_with_any_numbers(part) for part in parts if part)
+
+
+def _with_any_numbers(pattern: str) -> str:
+    """Let each number and LSN match any other. A range also matches a single number."""
+    number = r"[\d.]+"
+    pattern = re.sub(r"(?<![\w.])\d+(\\\.\d+)?", lambda _: number, pattern)
+    pattern = pattern.replace(f"{number}/{number}", r"\w+/\w+")
+    return pattern.replace(rf"{number}\ to\ {number}", f"{number}( to {number})?")
 
 
 def blocks(mark: str) -> Iterator[Block]:

@@ -47,8 +47,9 @@ def test_every_alert_has_severity_and_annotations():
         assert set(rule["annotations"]) == {"summary", "description", "runbook_url"}, name
 
 
-def test_runbooks_and_alerts_match_one_to_one():
-    assert {page.stem for page in monitored.RUNBOOKS.glob("*.md")} == set(ALERTS)
+def test_runbook_pages_that_released_alerts_link_to_remain():
+    pages = {page.stem for page in monitored.RUNBOOKS.glob("*.md")}
+    assert pages == {*WANTED, "FailoverdPaused"}
 
 
 def test_alerts_panels_and_legends_query_only_served_metrics(exposition):
