@@ -192,4 +192,4 @@ def reload_during_failover(running):
     wait_for(lambda: running.known()[CLUSTER]["state"] == "watching", "it is done", timeout_s=60)
     assert running.reload(**{CLUSTER: None}).returncode == 0
     assert set(running.known()) == {"third"}
-    assert "pending actions were not carried out: pg1 (kept out)" in running.log
+    assert "pending actions were not carried out: pg1 (fenced)" in running.log

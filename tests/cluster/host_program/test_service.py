@@ -156,7 +156,7 @@ async def test_failed_start_command_is_reported_with_its_output(primary):
     start = script(primary, "start", "echo no such container >&2; exit 3")
     answer = await host_client(primary).act("start", start_command=start)
     assert (answer.exit_status, answer.field("verdict")) == (11, "not_started")
-    assert answer.field("reason").endswith("/start ended with 3: no such container")
+    assert answer.field("reason").endswith("/start exited with status 3: no such container")
 
 
 async def test_hung_start_command_is_killed_at_its_timeout(primary):
