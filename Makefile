@@ -104,7 +104,7 @@ system-packages: ## install the system packages that the lab needs (Debian; root
 lab: .venv/ready ## run the tests on lab hosts with real sshd and injected faults (root)
 	$(BIN)/pytest $(AT_ONCE_IN_LAB) -m '(lab or systemd) and not campaign' tests
 
-bench: .venv/ready ## measure the write outage per fault against the floor and Patroni; updates docs/performance.md (root)
+bench: .venv/ready ## measure the write outage per fault against a baseline and Patroni; updates docs/performance.md (root)
 	$(BIN)/python -m bench.failover --trials $(or $(TRIALS),5) --write docs/performance.md
 	$(MAKE) bench-unattended
 
