@@ -208,7 +208,7 @@ def reload_configuration(obj: Context) -> None:
 
 
 @cli.command()
-@click.option("--version", "major", type=click.IntRange(13, 18), default=17,
+@click.option("--version", "major", type=click.IntRange(13, 19), default=17,
               help="Major version of PostgreSQL.")  # fmt: skip
 @click.option("--user", default="failoverd", help="Name of the monitoring role.")
 @click.option("--managed", is_flag=True, help="Add the grants for `synchronous: managed`.")
