@@ -161,5 +161,7 @@ new_log_errors() {
 why_not_started() {
 	words=$(new_log_errors)
 	printf '%s' "${SAID:-${words:-see its log}}"
+	# Errors before the logging collector starts go only to the journal, which we may not read.
+	[ -n "$words" ] || [ -z "${UNIT-}" ] || printf '%s' "; for its output, run as root: journalctl -u $UNIT"
 	[ -z "$SAID" ] || [ -z "$words" ] || printf '; %s' "$words"
 }

@@ -112,7 +112,9 @@ def test_three_failed_starts_end_in_giving_up_with_the_servers_log(site):
         return [record["event"] for record in site.log_records() if words in record["event"]]
 
     (gave_up,) = site.wait(lambda: events("stopped trying"), "failoverd gives up")
-    assert "no_such_library" in gave_up
+    # PGDG's unit sends an error this early only to the journal, which postgres may not read.
+    has_log_file = isinstance(standby, DebianServer)
+    assert ("no_such_library" if has_log_file else f"journalctl -u {standby.service}") in gave_up
     journal = standby.run(["journalctl", "--no-pager", "-o", "cat", "-u", standby.service]).stdout
     assert journal.count(f"Failed to start {standby.service}") == 3
     settings.write_text(working)
