@@ -14,6 +14,7 @@ from failoverd.core.diagnosis.diagnosis import stopped_long_enough_at
 from failoverd.core.facts.cluster import (
     Epoch,
     Instant,
+    Lsn,
     NodeName,
     Now,
     WalEnd,
@@ -101,6 +102,12 @@ def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
         ):
             return replace(machine, frozen_by_others=machine.frozen_by_others | {node})
         case effects.Freeze(node=node), results.FrozenAt(frozen):
+            return replace(machine, frozen={**machine.frozen, node: frozen})
+        case effects.Salvage(candidate=node), results.NotSalvaged(damaged_at=Lsn() as end) if (
+            node in machine.frozen
+        ):
+            frozen = machine.frozen[node]
+            frozen = replace(frozen, position=end, received=frozen.received or frozen.position)
             return replace(machine, frozen={**machine.frozen, node: frozen})
         case effects.Promote(candidate=node), results.StillAlive():
             # The final check failed before the promotion request was sent.

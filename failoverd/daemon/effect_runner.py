@@ -14,7 +14,7 @@ from failoverd.core.state.results import EffectFailed, Result
 from failoverd.daemon.journaled_machine import EffectsToStart, effect_queue
 from failoverd.effects.context import JUST_NOW_S, EffectContext
 from failoverd.effects.perform import perform
-from failoverd.effects.salvage import nothing_missing
+from failoverd.effects.salvage import immediate_result
 
 EFFECT_GRACE_S = 15.0
 
@@ -73,7 +73,7 @@ class EffectRunner:
         The result of a speculative effect is returned only once.
         """
         if isinstance(effect, Salvage):
-            return nothing_missing(effect)
+            return immediate_result(effect, self._context())
         if effect not in self._ahead or not self._ahead[effect][1].done():
             return None
         task = self._take_ahead(effect)

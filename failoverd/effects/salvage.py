@@ -27,6 +27,7 @@ from failoverd.effects.context import (
     failure_text,
     wal_on_disk,
 )
+from failoverd.effects.received_wal import find_damage, replay_position, was_seen_replayed
 from failoverd.text import size, span
 from failoverd.transport.host import BLOCK, HostAnswer, HostExit, read_stream, write_stream
 
@@ -34,23 +35,24 @@ CHUNK = 16 * 1024 * 1024
 CHECKED_S = 10.0
 """Timeout for reading the candidate's WAL, unless a quarter of the remaining time is longer."""
 
-REPLAYED = """
-select pg_last_wal_replay_lsn()::text as lsn from pg_control_system()
- where pg_is_in_recovery() and system_identifier::text = $1
-"""
-
 PROGRESS_EVERY_S = 1.0
 MAX_LOGGED_CALLS = 12
 """How many calls are logged individually. Later successful calls appear only in the total."""
 
 
 def nothing_missing(effect: Salvage) -> Salvaged | None:
-    """Return a result right away if the fence has shown that the candidate has all the WAL."""
+    """Return a result if the fence has shown that the candidate has received all the WAL."""
     end = effect.known_end
     if end is None or effect.position is None or effect.position < end.end:
         return None
     summary = _has_all_wal_text(effect, end)
     return Salvaged(_no_loss(summary), Evidence(summary), end)
+
+
+def immediate_result(effect: Salvage, context: EffectContext) -> Salvaged | None:
+    """Return a result without any I/O if there is nothing to copy and nothing to verify."""
+    is_replayed = effect.position and was_seen_replayed(context, effect.candidate, effect.position)
+    return nothing_missing(effect) if is_replayed else None
 
 
 def _has_all_wal_text(effect: Salvage, end: WalEnd) -> str:
@@ -65,10 +67,22 @@ async def salvage(
     effect: Salvage, context: EffectContext
 ) -> Salvaged | NotSalvaged | NotConfigured:
     """Copy all missing WAL, or report what is known about the gap. Safe to repeat."""
-    if effect.source is None or effect.position is None:
-        return NotConfigured(Evidence("salvage: no source to copy WAL from"))
-    source = Attempt(context, effect.source, "", effect.epoch)
-    return await _WalCopy(effect, source, effect.position).run()
+    no_source = NotConfigured(Evidence("salvage: no source to copy WAL from"))
+    if effect.position is None:
+        return no_source
+    began = context.monotonic()
+    candidate = Attempt(context, effect.candidate, "", effect.epoch)
+    limit_s = max(CHECKED_S, context.limits.salvage_s / 4)
+    if damaged_at := await find_damage(candidate, effect.position, effect.timeline, limit_s):
+        why = (
+            f"{effect.candidate} has received WAL up to {effect.position}, but it is damaged at"
+            f" {damaged_at}. Check the disk of {effect.candidate}"
+        )
+        return NotSalvaged(candidate.evidence(why), damaged_at=damaged_at)
+    if effect.source is None:
+        return no_source
+    copy = _WalCopy(effect, candidate.at(effect.source), effect.position, began)
+    return nothing_missing(effect) or await copy.run()
 
 
 class _Failed(Exception):  # noqa: N818  # named after the outcome
@@ -82,12 +96,12 @@ class _Failed(Exception):  # noqa: N818  # named after the outcome
 class _WalCopy:
     """The state of one salvage attempt."""
 
-    def __init__(self, effect: Salvage, source: Attempt, position: Lsn) -> None:
+    def __init__(self, effect: Salvage, source: Attempt, position: Lsn, began: float) -> None:
         self._effect = effect
         self._position = position
         self._context, self._runs = source.context, source.runs
         self._source, self._candidate = source, source.at(effect.candidate)
-        self._began = self._reported_at = self._context.monotonic()
+        self._began = self._reported_at = began
         self._from = self._at = self._stop = 0
         """WAL byte offsets: where the copy starts, how far it has got, and where it ends."""
         self._candidate_wal: WalOnDisk | None = None
@@ -139,9 +153,7 @@ class _WalCopy:
         Earlier WAL may be gone: the candidate replays what arrives and removes it at a
         restartpoint.
         """
-        identifier = self._context.memory.system_identifier
-        answer = await self._candidate.select(REPLAYED, identifier, at_hand=True)
-        replayed = Lsn.parse(answer.row.get("lsn") or "0/0")
+        replayed = await replay_position(self._candidate) or Lsn(0)
         start = max(self._position, min(replayed, end.last_record))
         return await self._read(self._candidate, start, max(CHECKED_S, self._left_s / 4))
 

@@ -44,6 +44,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Fence": frozenset({"keep_power_on"}),
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
     "Fencing": frozenset({"confirmed"}),
+    "Frozen": frozenset({"received"}),
     "HostFacts": frozenset({"postmaster_status", "start_gate", "start_requested", "unit_crashed"}),
     "Incident": frozenset({"keep_power_on", "not_salvaged", "overrule_synchronous"}),
     "JournalEntry": frozenset(
@@ -62,6 +63,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Machine": frozenset({"gates", "powering_off", "restarts", "unproved_since"}),
     "Memory": frozenset({"forked", "installations", "maintenance", "moved"}),
     "NodeReport": frozenset({"installation"}),
+    "NotSalvaged": frozenset({"damaged_at"}),
     "OperatorFailover": frozenset({"overrule_synchronous"}),
     "OperatorPause": frozenset({"reason"}),
     "OperatorVouches": frozenset({"accept_loss_bytes", "off_since", "overrule_synchronous"}),

@@ -553,6 +553,8 @@ class Frozen:
     position: Lsn
     timeline: Timeline
     saved: SavedSettings
+    received: Lsn | None = None
+    """The position that it had confirmed to the primary, if its WAL is damaged at `position`."""
 
 
 @dataclass(frozen=True, slots=True)

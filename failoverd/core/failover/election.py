@@ -282,7 +282,8 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
         else:
             prefix = "is in maintenance, and " if report.name in memory.maintenance else ""
             refused[report.name] = f"{prefix}{position}"
-    holders = [_guarantee_holders(g, view, memory, positions) for g in _guarantees_to_hold(memory)]
+    confirmed = _confirmed_positions(positions, terms.frozen or {})
+    holders = [_guarantee_holders(g, view, memory, confirmed) for g in _guarantees_to_hold(memory)]
     guarantees = [guarantee for guarantee in holders if guarantee is not None]
     promised = frozenset(name for guarantee in guarantees for name in guarantee.promised)
     old_primary = view.report(memory.primary).last_server
@@ -308,6 +309,14 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
             return Election(first.name, first.position, loss, {**refused, **outranked})
         refused[first.name] = reason
     return Election(None, None, None, refused)
+
+
+def _confirmed_positions(
+    positions: Mapping[NodeName, Lsn], frozen: Mapping[NodeName, Frozen]
+) -> Mapping[NodeName, Lsn]:
+    """Return how far each standby acknowledged commits, even if that WAL is now damaged."""
+    damaged = {name: standby.received for name, standby in frozen.items() if standby.received}
+    return {name: max(usable, damaged.get(name, usable)) for name, usable in positions.items()}
 
 
 def _judge_loss(

@@ -13,7 +13,7 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import FenceProof, Lsn, NodeName, ProofKind, WalEnd, WalLoss
 from failoverd.core.failover.election import Election, elect, wal_loss
 from failoverd.core.failover.fence_proof import fence_after_expiry, go_back, with_wal_end
-from failoverd.core.failover.preconditions import election_terms
+from failoverd.core.failover.preconditions import election_terms, final_election
 from failoverd.core.policy import Policy
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import NotSalvaged, Result, Salvaged
@@ -68,6 +68,8 @@ def after_salvage(
             return promote_or_revert(replace(state, loss=loss), None, machine, policy)
         case Salvaged(end=end):
             return promote_or_revert(state, None if end is None else end.end, machine, policy)
+        case NotSalvaged(damaged_at=Lsn()):
+            return _elect_again(state, machine, policy)
         case NotSalvaged(end=end, may_retry=may_retry):
             state = replace(state, proof=_with_end(state, end, machine))
             if may_retry and state.attempt + 1 < ATTEMPTS:
@@ -82,6 +84,14 @@ def after_salvage(
         if state.source is not None:
             return state
     return promote_or_revert(state, None, machine, policy)
+
+
+def _elect_again(state: Salvaging, machine: Machine, policy: Policy) -> Salvaging | Reverting:
+    """Repeat the election, because the candidate has less usable WAL than it reported."""
+    election = final_election(machine.incident, machine, policy, state.proof, machine.frozen)
+    if election.candidate is None:
+        return go_back(state.proof, BlockReason.NO_CANDIDATE, election.sentence, machine)
+    return start_salvage(state.proof, election, machine, policy)
 
 
 def fence_after_salvage(

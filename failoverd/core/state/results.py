@@ -62,6 +62,8 @@ class NotSalvaged:
     """The end of the source's WAL if it could be read, in which case the loss is known."""
     may_retry: bool = False
     """Whether the copy was interrupted. The WAL that arrived is kept, and a retry may finish it."""
+    damaged_at: Lsn | None = None
+    """Where the candidate's own WAL becomes unreadable, if that is before its received position."""
 
 
 @dataclass(frozen=True, slots=True)

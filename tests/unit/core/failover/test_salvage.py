@@ -350,3 +350,34 @@ def test_second_fence_resumes_reading_wal_within_same_incident(epoch, start):
     context = world(None)
     context.wal[PG1] = WalOnDisk(epoch, END, 16 * MEGABYTE, 8192)
     assert _wal_arguments(fence, context)["start"] == str(start)
+
+
+DAMAGED = NotSalvaged(WORDS, damaged_at=Lsn(HERE - MEGABYTE))
+
+
+def elected_under_guarantee(policy, **proof_options):
+    """Return a daemon that has elected pg2, the synchronous standby, after a crash."""
+    standbys = [name for name in (PG2, PG3) if name in policy.nodes]
+    daemon = watching(policy, primary=healthy(sync="pg2", senders=(sender("pg2"),)))
+    for _ in range(2):
+        daemon.sees(dead(), *(cut_off() for _ in standbys), after=0.21)
+    daemon.fenced(**proof_options).froze(dict.fromkeys(standbys, HERE))
+    assert daemon.state.candidate == PG2
+    return daemon
+
+
+def test_damaged_wal_is_salvaged_from_the_point_of_damage():
+    daemon = elected_under_guarantee(PAIR).answered(Salvage, DAMAGED)
+    assert isinstance(daemon.state, Salvaging)
+    assert (daemon.state.source, daemon.state.position) == (PG1, DAMAGED.damaged_at)
+    assert isinstance(daemon.answered(Salvage, WHOLE).state, Promoting)
+
+
+def test_intact_standby_is_preferred_to_one_with_damaged_wal():
+    daemon = elected_under_guarantee(TRIO).answered(Salvage, DAMAGED)
+    assert (daemon.state.candidate, daemon.state.position) == (PG3, Lsn(HERE))
+
+
+def test_synchronous_standby_is_not_promoted_at_damage_that_cannot_be_repaired():
+    daemon = elected_under_guarantee(PAIR).answered(Salvage, DAMAGED)
+    assert isinstance(daemon.answered(Salvage, UNREADABLE).state, Reverting)
