@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import PurePosixPath
-
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.readiness.fixes import as_root, here
 from failoverd.core.readiness.survey import (
@@ -77,7 +75,7 @@ MISREPORTED_AS_OFF = {
 
 def fence_agent(survey: Survey) -> Check | None:
     """No fence agent is known to report a suspended machine, or an unknown state, as off."""
-    agents = [PurePosixPath(rung.program).name for rung in survey.means.rungs if rung.program]
+    agents = [rung.program.rpartition("/")[2] for rung in survey.means.rungs if rung.program]
     if not agents:
         return None
     for agent in agents:

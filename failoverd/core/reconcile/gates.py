@@ -3,7 +3,8 @@
 A closed gate lets a server start as a primary only with a permit from failoverd, and lets standbys
 pass. It is closed on every node, so that it is already closed when a standby is promoted. It is
 open only where failoverd will not replace the server: on the primary during a pause, and in observe
-mode. A node that was replaced keeps its gate closed in any case.
+mode. A node that was replaced keeps its gate closed in any case, and an observer opens only the
+gates that it closed itself.
 """
 
 from __future__ import annotations
@@ -62,6 +63,9 @@ def _next_gate(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Ga
     if seen in (GateState.NONE, GateState.UNSUPPORTED) or (seen is None and gate is None):
         return None
     closed = not _may_be_open(machine, node, policy)
+    is_ours = gate is not None and (gate.closed or not gate.confirmed)
+    if not closed and not is_ours and mode_of(machine, policy) is Mode.OBSERVE:
+        return None  # Another daemon may rely on this gate.
     if gate is None or gate.closed != closed:
         return Gate(closed, since=now.monotonic)
     if gate.confirmed and seen is not None and (seen is GateState.CLOSED) != closed:

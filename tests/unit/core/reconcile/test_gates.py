@@ -9,7 +9,7 @@ from failoverd.core.policy import Mode
 from failoverd.core.state.effects import ArmDeadMan, SetGate
 from failoverd.core.state.events import OperatorPause, OperatorResume
 from failoverd.core.state.jobs import Job, NodeJob
-from tests.support.builders import FAILED, PAIR, PG1, PG2, healthy
+from tests.support.builders import FAILED, PAIR, PG1, PG2, Daemon, healthy
 from tests.support.unattended import UNATTENDED, Cluster, healthy_cluster, on_host, primary, standby
 
 
@@ -57,6 +57,14 @@ def test_observe_mode_opens_every_gate_except_a_replaced_nodes():
     cluster.machine = cluster.machine.with_job(PG2, NodeJob(Job.OWED_GUARD, Epoch(1)))
     cluster.policy = replace(PAIR, mode=Mode.OBSERVE)
     assert requests(cluster.wakes(0.1)) == {PG1: False}
+
+
+def test_observer_leaves_the_gates_of_another_daemon_closed():
+    observer = Daemon(replace(PAIR, mode=Mode.OBSERVE))
+    for _ in range(3):
+        observer.sees(primary(GateState.CLOSED), standby())
+    assert observer.machine.memory.primary == PG1
+    assert requests(observer) == {}
 
 
 def test_gate_that_someone_opened_is_closed_again():
