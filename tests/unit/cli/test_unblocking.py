@@ -9,7 +9,7 @@ import pytest
 
 from failoverd import clock
 from failoverd.cli.status import status_screen
-from failoverd.core.facts.cluster import Lsn, Timeline, WalEnd
+from failoverd.core.facts.cluster import Lsn, Outcome, Timeline, WalEnd
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.advice import advice_to_unblock, command_to_unblock
@@ -31,6 +31,7 @@ from failoverd.observability.status_document import status_document
 from tests.support.builders import (
     FAILED,
     HERE,
+    PAIR,
     PG1,
     PG2,
     WORDS,
@@ -239,3 +240,17 @@ def test_unblocking_command_is_in_notification_and_journal_entry():
     assert command in entry.sentence
     notification = notice("main", before, after, entry, 1, daemon.now.wall, daemon.policy)
     assert command in notification["advice"]
+
+
+@pytest.mark.parametrize("command", ["failover", "confirm-fenced pg1"])
+def test_overruling_the_guarantee_reaches_the_incident_with_its_reason(command):
+    daemon = watching(PAIR, primary=healthy(sync="pg9"))
+    cluster = Cluster(daemon, gone(), cut_off(reach=Outcome.TIMED_OUT))
+    cluster.goes_on()
+    line = f"failoverd {command} --overrule-synchronous"
+    assert cluster.types(line)[1] == 2
+    cluster.types(f"{line} --reason 'pg9 was scrapped'")
+    incident = daemon.machine.incident
+    is_promoted = daemon.machine.memory.primary == PG2
+    assert is_promoted == command.startswith("confirm-fenced")
+    assert is_promoted or incident.overrule_synchronous

@@ -3,21 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
 
 from failoverd import clock
-from failoverd.core.facts.cluster import Epoch, Instant
-from failoverd.core.facts.dead_man import Arming, DeadMan, HostClockReading, Phase, ServerRun
+from failoverd.config import models
+from failoverd.config.models import OwnCommand
+from failoverd.core.facts.cluster import CommandRun, Epoch, Instant, Outcome
+from failoverd.core.facts.dead_man import (
+    HOLD_MARGIN_S,
+    HOLD_S,
+    Arming,
+    DeadMan,
+    HostClockReading,
+    Phase,
+    ServerRun,
+)
 from failoverd.core.policy import StepLimits
 from failoverd.core.state.effects import Fence, StopMode
+from failoverd.core.state.results import Fenced
 from failoverd.effects import fence
 from failoverd.effects.context import Attempt, EffectContext, Node
 from failoverd.effects.fence import AfterNoProof, NoProof, advice, commands
+from failoverd.transport.host import HostAnswer
 from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
-from tests.support.builders import PG1, PG2, PG3, watching
+from tests.support.builders import PG1, PG2, PG3, proof, watching
 from tests.support.node_config import node
 
 FENCE = Fence(PG1, StopMode.IMMEDIATE, Epoch(2))
@@ -80,6 +93,55 @@ def test_dead_man_rung_has_no_proof_if_named_standby_was_removed(monkeypatch):
     monkeypatch.setattr(fence, "FROZEN_WITHIN_S", 0.0)
     failure = answer(armed(standby=PG3))
     assert "pg3 is no longer in the configuration" in str(failure)
+
+
+class MarkerHost:
+    """A standby's host that gives a fixed answer about the dead-man switch's marker."""
+
+    def __init__(self, **fields):
+        self.fields = {name: (value,) for name, value in fields.items()}
+
+    async def call(self, verb, arguments, **_):
+        assert (verb, arguments["arming"]) == ("dead_man_marker", "m1")
+        return HostAnswer(Outcome.OK, 0, self.fields, CommandRun(PG2, verb, "", 0.0, 0))
+
+
+@pytest.mark.parametrize(
+    ("replayed", "marked", "problem"),
+    [("true", "1", None), ("true", "0", "had been disarmed"), ("false", "1", "still replaying")],
+)
+def test_marker_counts_only_if_present_after_all_wal_is_replayed(
+    monkeypatch, replayed, marked, problem
+):
+    monkeypatch.setattr(fence, "REPLAYED_WITHIN_S", 0.0)
+    context = world(None)
+    standby = replace(context.nodes[PG2], host=MarkerHost(replayed=replayed, marked=marked))
+    attempt = Attempt(replace(context, nodes={**context.nodes, PG2: standby}), PG1, "no_proof")
+    with pytest.raises(NoProof, match=problem) if problem else nullcontext():
+        asyncio.run(fence._check_markers(replace(armed().arming, marker="m1"), attempt))
+
+
+def test_slow_fence_command_is_cancelled_while_the_dead_man_proof_still_holds(monkeypatch):
+    tried = []
+
+    async def try_rung(rung, effect, attempt):
+        tried.append(rung.name)
+        if isinstance(rung, OwnCommand):
+            await asyncio.Event().wait()
+        return proof(clock.monotonic())
+
+    monkeypatch.setattr(fence, "_try_rung", try_rung)
+    usable_s = HOLD_S - HOLD_MARGIN_S - fence.FROZEN_WITHIN_S - fence.FIRES_WITHIN_S
+    now = clock.boottime()
+    context = replace(
+        world(replace(armed(), acknowledged_at=Instant(now - usable_s + 0.05))),
+        boottime=lambda: now,
+    )
+    rungs = (OwnCommand.model_construct(), models.DeadMan.model_construct())
+    nodes = {**context.nodes, PG1: replace(context.nodes[PG1], rungs=rungs)}
+    result = asyncio.run(fence.fence(FENCE, replace(context, nodes=nodes)))
+    assert isinstance(result, Fenced)
+    assert tried == ["command", "dead_man"]
 
 
 # The advice matches how the server is managed.
