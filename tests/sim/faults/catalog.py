@@ -89,8 +89,8 @@ def draw_faults(rng: random.Random) -> tuple[Fault, ...]:
 
 ISOLATING = ("isolated", "isolated", "isolated", "power loss", "machine paused", "cut from daemon",
              "cut from standbys", "we are cut off", "one way cut", "hang", "crash")  # fmt: skip
-BESIDE = ("target down", "target restarts", "daemon stops", "daemon stalls", "daemon dies", "one link",
-          "answers lost", "slow link", "order", "disk full", "hang")  # fmt: skip
+BESIDE = ("target down", "target restarts", "daemon stops", "daemon stalls", "daemon dies",
+          "one link", "answers lost", "slow link", "order", "disk full", "hang")  # fmt: skip
 
 
 def draw_isolation(rng: random.Random) -> tuple[Fault, ...]:
