@@ -9,8 +9,8 @@ OTHERS = [
     *of(
         (
             "promise-dropped",
-            "guarantee = SyncGuarantee(names, synchronous, earlier=earlier, since=written)",
-            "guarantee = SyncGuarantee(names, synchronous, since=written)",
+            "names, synchronous, earlier=earlier, since=written,",
+            "names, synchronous, since=written,",
             "A changed promise voids the one that was in force.",
         ),
     ),
