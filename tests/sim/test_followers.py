@@ -54,7 +54,7 @@ def test_invariants_catch_an_old_report_taken_for_a_new_one(monkeypatch):
     note = PeerReports.note
 
     def noted_now(self, found, asked_at):
-        self._asked_before_at = asked_at
+        self._previous_read_at = asked_at
         note(self, found, asked_at)
 
     monkeypatch.setattr(PeerReports, "note", noted_now)
