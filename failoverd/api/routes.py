@@ -242,7 +242,9 @@ def _number(text: str) -> Number:
         return int(text)
     if text[:1] == "s" and text[1:].isdecimal() and len(text) < DIGITS:
         return text
-    raise web.HTTPNotFound(reason="expected an incident number such as 3, or a false alarm's: s41")
+    raise web.HTTPNotFound(
+        reason="expected an incident number such as 3, or an event ID such as s41"
+    )
 
 
 async def _role(request: web.Request) -> web.Response:

@@ -101,12 +101,12 @@ class ProcedureStep(enum.StrEnum):
     """The steps of a manual failover, as the report's checklist names them."""
 
     FENCE = "The old primary is stopped and cannot take writes"
-    FREEZE = "The standby was read-only and stood still"
-    SALVAGE = "The standby holds all that the old primary's disk holds"
+    FREEZE = "The standby was detached from the old primary"
+    SALVAGE = "The standby has all the WAL from the old primary's disk"
     PROMOTE = "The standby was promoted"
-    READ_LOG = "The new primary's own log says so"
+    READ_LOG = "The new primary's log shows the promotion"
     CONFIRM = "A new timeline and a committed write were seen"
-    REDIRECT = "Applications were sent over"
+    REDIRECT = "Applications were redirected"
     REPOINT = "Other standbys follow the new primary"
     REJOIN = "The old primary is a standby again"
 

@@ -90,17 +90,38 @@ def carry_out(plan: Sequence[Step], shells: Mapping[str, Shell], record: Record)
         yield step
 
 
+EARLIER_TITLES = {
+    "the service failoverd: started, and in the boot": "enable and start failoverd.service",
+    "the password of its role": "the monitoring role's password",
+    "the password for replication": "the replication role's password",
+    "the keys of the hosts": "the SSH host keys",
+    "which watches (no superuser)": "for monitoring (not a superuser)",
+    "by which an old primary comes back as a standby": "for rejoining an old primary as a standby",
+    "all that failoverd may run there": "the host program, the only command that failoverd may run",
+    "for that program alone": "restricted to that program",
+    "a standby that was away for a while finds its WAL": "lets a standby catch up after a disconnect",
+}
+"""Phrases that earlier releases recorded in step titles, with their current wording."""
+
+
+def _current_title(title: str) -> str:
+    for earlier, current in EARLIER_TITLES.items():
+        title = title.replace(earlier, current)
+    return title
+
+
 class Record:
     """The changes that `setup` has made, stored in a file that only its owner can read.
 
-    Entries are identified by node and step title, so titles must not be reworded.
+    Entries are identified by node and step title, so a reworded title goes into EARLIER_TITLES.
     """
 
     def __init__(self, local: Shell, folder: str) -> None:
         self._local = local
         self._path = f"{folder}/setup.json"
         written = _read_file(local, self._path)
-        self.made: list[dict[str, str]] = json.loads(written) if written else []
+        stored: list[dict[str, str]] = json.loads(written) if written else []
+        self.made = [{**entry, "title": _current_title(entry["title"])} for entry in stored]
 
     def add(self, step: Step, target: str) -> None:
         """Record a reversible step, replacing any earlier entry with the same node and title."""

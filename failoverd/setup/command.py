@@ -380,7 +380,7 @@ def _final_steps(
     changes_locally = any(step.node == "" for step in (*earlier, *final))
     is_stopped = local.run("systemctl is-active failoverd").status != 0
     if starts and _has_service(local) and (changes_locally or is_stopped):
-        title = "the service failoverd: started, and in the boot"
+        title = "enable and start failoverd.service"
         final.append(Step("", title, "service", undoes_partly=True))
     return final
 
@@ -398,8 +398,8 @@ def _plan(cluster: Cluster, local: Shell, servers: Sequence[Member]) -> list[Ste
     daemon = _daemon_user(local)
     for file, content, title in (
         (cluster.ssh.key, secrets.private_key, "failoverd's own SSH key"),
-        (password, f"{secrets.password}\n", "the password of its role"),
-        (replication, f"{secrets.replication_password}\n", "the password for replication"),
+        (password, f"{secrets.password}\n", "the monitoring role's password"),
+        (replication, f"{secrets.replication_password}\n", "the replication role's password"),
     ):
         if file is not None and local.run(f"test -s {shlex.quote(str(file))}").status != 0:
             what = f"{file}: {title}"
@@ -426,7 +426,7 @@ def _health_steps(
 
 def _known_hosts(path: str, servers: Sequence[Member]) -> Step:
     """Return the step that stores host keys read over the operator's verified SSH logins."""
-    lines, title = [], [f"{path}: the keys of the hosts"]
+    lines, title = [], [f"{path}: the SSH host keys"]
     for member in servers:
         shell = member.host.machine
         at = shell.address if shell.port == 22 else f"[{shell.address}]:{shell.port}"

@@ -149,7 +149,7 @@ def monitoring_role(primary: Member, user: str, secret: str) -> Step:
     name, promote = sql_literal(user), "pg_catalog.pg_promote(boolean, integer)"
     exists = user in primary.server.sql["passwords"]
     return role(
-        primary, user, "which watches (no superuser)", secret,
+        primary, user, "for monitoring (not a superuser)", secret,
         f"pg_has_role({name}, 'pg_monitor', 'member')"
         f" and has_function_privilege({name}, '{promote}', 'execute')",
         grants(primary.server.major, user, password=secret, exists=exists),
@@ -160,7 +160,7 @@ def monitoring_role(primary: Member, user: str, secret: str) -> Step:
 def replication_role(primary: Member, user: str, secret: str) -> Step:
     exists = user in primary.server.sql["passwords"]
     return role(
-        primary, user, "by which an old primary comes back as a standby", secret,
+        primary, user, "for rejoining an old primary as a standby", secret,
         f"has_function_privilege({sql_literal(user)}, 'pg_catalog.{OF_PG_REWIND[-1]}', 'execute')",
         replication_grants(user, password=secret, exists=exists),
         "".join(
@@ -182,7 +182,7 @@ def access_rules(member: Member, rules: Sequence[str]) -> Step:
 
 def host_program(member: Member, text: str) -> Step:
     path = member.host.program
-    title = f"{path}: all that failoverd may run there"
+    title = f"{path}: the host program, the only command that failoverd may run"
     made = f"# First, on failoverd's host: failoverd host-program {member.name} > failoverd-host\n"
     return replace(
         new_file(member.name, title, path, text, mode="755"),
@@ -194,7 +194,7 @@ def authorized_key(member: Member, public_key: str) -> Step:
     address, path = member.host.machine.seen_from, member.host.program
     return Step(
         member.name,
-        f"failoverd's key for {member.server.owner}, from {address}, for that program alone",
+        f"failoverd's key for {member.server.owner}, from {address}, restricted to that program",
         "authorized_key",
         {**_server_arguments(member), "from": address, "command": path, "key": public_key},
     )
@@ -217,7 +217,7 @@ def kept_wal(member: Member) -> Step:
     reload = "select pg_reload_conf() \\g /dev/null\n"
     return _sql(
         member,
-        "wal_keep_size = 1GB: a standby that was away for a while finds its WAL",
+        "wal_keep_size = 1GB: lets a standby catch up after a disconnect",
         "select current_setting('wal_keep_size') = '1GB'",
         f"alter system set wal_keep_size = '1GB';\n{reload}",
         f"alter system reset wal_keep_size;\n{reload}",

@@ -44,7 +44,7 @@ def test_application_behind_haproxy_follows_failover(lab, fault):
     wait_for_new_primary(w)
     went_on(w)
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "[x] Applications were sent over: haproxy: backend postgres routes to pg2" in report
+    assert "[x] Applications were redirected: haproxy: backend postgres routes to pg2" in report
     assert lab.monitor.metric("failoverd_redirect_leads_to_primary", target="haproxy") == 1
     closed = "haproxy: postgres/pg1 is in maintenance"
     assert (closed in w.daemon.log_text) == (fault == "hung")

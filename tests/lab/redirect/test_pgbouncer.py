@@ -57,7 +57,7 @@ def test_application_behind_pgbouncer_follows_failover(lab, fault, mode):
     assert not pooler.paused
     went_on(w)
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "[x] Applications were sent over: pgbouncer: postgres at 192.0.2.12:5432" in report
+    assert "[x] Applications were redirected: pgbouncer: postgres at 192.0.2.12:5432" in report
     assert 'RESUME "postgres"' in report
     assert ADMIN_PASSWORD not in report + w.daemon.log_text
     assert "host=192.0.2.12" in pooler.databases
@@ -135,7 +135,7 @@ def test_failover_kills_transaction_on_unreachable_server(lab):
     assert not pooler.paused
     report = lab.monitor.failoverd("report", "--full").stdout
     assert 'KILL "postgres"' in report
-    assert "[x] Applications were sent over: pgbouncer: postgres at 192.0.2.12:5432" in report
+    assert "[x] Applications were redirected: pgbouncer: postgres at 192.0.2.12:5432" in report
     went_on(w)
     output, _ = session.communicate("select 2;\n", timeout=10)
     assert "server closed the connection" in output or "terminating" in output, output

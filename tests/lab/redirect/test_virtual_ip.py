@@ -58,7 +58,7 @@ def test_application_using_virtual_ip_follows_failover(lab, fault):
     assert not has_address(w.pg1)
     went_on(w)
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "[x] Applications were sent over: virtual_ip: 192.0.2.100/24 is on pg2" in report
+    assert "[x] Applications were redirected: virtual_ip: 192.0.2.100/24 is on pg2" in report
 
 
 @pytest.mark.campaign

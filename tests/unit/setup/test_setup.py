@@ -322,3 +322,12 @@ def test_undo_is_refused_while_a_failover_has_pending_work(
     assert refused.exit_code == 1
     assert f"The last failover of main has unfinished work {detail}" in refused.output
     assert (tmp_path / "made").read_text() == "text"
+
+
+def test_step_recorded_under_its_earlier_title_is_replaced_not_duplicated(tmp_path):
+    path = str(tmp_path / "known_hosts")
+    earlier = known_hosts(path, ["pg1 key"], f"{path}: the keys of the hosts")
+    Record(Shell(""), str(tmp_path)).add(earlier, "")
+    record = Record(Shell(""), str(tmp_path))
+    record.add(known_hosts(path, ["pg1 key"], f"{path}: the SSH host keys"), "")
+    assert len(record.made) == 1
