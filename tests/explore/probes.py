@@ -9,6 +9,7 @@ from failoverd.core.facts.cluster import (
     ClusterView,
     ControlState,
     Epoch,
+    GateState,
     Guard,
     HostFacts,
     HostReport,
@@ -99,6 +100,7 @@ def server_facts(world: World, name: NodeName, now: Instant) -> ServerFacts:
 
 def host_facts(server: Server, now: Instant) -> HostFacts:
     runs = server.process in (UP, HUNG)
+    is_standby = server.recovery and server.gate is not GateState.UNSUPPORTED
     return HostFacts(
         seen_at=now,
         boot_id=f"boot {server.boot}",
@@ -113,7 +115,7 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
         postmaster_pid=None if server.process == CLEAN else 1,
         postmaster_started="1",
         listener=runs,
-        guard=Guard.OURS if server.guard else Guard.NONE,
+        guard=Guard.OURS if server.guard else Guard.FOREIGN if is_standby else Guard.NONE,
         guard_epoch=Epoch(server.guard) if server.guard else None,
         epoch=Epoch(server.epoch),
         dead_man=FIRED if server.fired else "armed" if server.dead_man else "",

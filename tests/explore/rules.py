@@ -74,6 +74,7 @@ def asked_for(effect: Effect, node: Node) -> None:
                 assert old.guard or old.process != UP, f"{proof.node} is not fenced"
         case Fence(node=name) if not m.promotion_requested and name == m.memory.primary:
             heard = [n for n in node.seen.names if n != name and node.seen[n].process == UP]
+            heard = heard or [r.name for r in m.view.others(name) if r.answers]
             by_order = m.incident is not None and m.incident.trigger != Trigger.AUTOMATIC
             assert heard or m.incident is None or by_order or node.vouched or m.saved, (
                 "fenced with no standby that answers"
