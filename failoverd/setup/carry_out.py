@@ -99,7 +99,7 @@ EARLIER_TITLES = {
     "by which an old primary comes back as a standby": "for rejoining an old primary as a standby",
     "all that failoverd may run there": "the host program, the only command that failoverd may run",
     "for that program alone": "restricted to that program",
-    "a standby that was away for a while finds its WAL": "lets a standby catch up after a disconnect",
+    "a standby that was away for a while finds its WAL": "lets a disconnected standby catch up",
 }
 """Phrases that earlier releases recorded in step titles, with their current wording."""
 

@@ -217,7 +217,7 @@ def kept_wal(member: Member) -> Step:
     reload = "select pg_reload_conf() \\g /dev/null\n"
     return _sql(
         member,
-        "wal_keep_size = 1GB: lets a standby catch up after a disconnect",
+        "wal_keep_size = 1GB: lets a disconnected standby catch up",
         "select current_setting('wal_keep_size') = '1GB'",
         f"alter system set wal_keep_size = '1GB';\n{reload}",
         f"alter system reset wal_keep_size;\n{reload}",
