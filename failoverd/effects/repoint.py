@@ -106,7 +106,8 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
     settings = settings_to_restore([(CONNINFO, conninfo), (SLOT, slot), *delays])
     attempt.done(await attempt.act_now("follow", limit_s, **settings))
     with_slot = f" with its slot {slot}" if slot else ""
-    return Repointed(attempt.evidence(f"{node.name} now follows {upstream.name}{with_slot}"))
+    sentence = f"{node.name} is now configured to follow {upstream.name}{with_slot}"
+    return Repointed(attempt.evidence(sentence))
 
 
 def _conninfo(own: str, upstream: Node) -> str:

@@ -32,6 +32,7 @@ from failoverd.core.facts.cluster import (
     WalLoss,
 )
 from failoverd.core.facts.dead_man import ASKS_BYTES_S
+from failoverd.core.facts.loss_statement import NOT_KNOWN, unproven_loss_text
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.policy import Policy
 from failoverd.text import listed, size, span
@@ -347,7 +348,6 @@ def _judge_loss(
 
 
 ACKNOWLEDGED_ARE_SAFE = "no acknowledged commit is lost, thanks to synchronous replication"
-NOT_KNOWN = "the amount of data lost is unknown"
 OVERRULED = "acknowledged commits may be missing, since the synchronous guarantee was overruled"
 LOWERED = "acknowledged commits may be missing, since commits did not wait for enough standbys"
 
@@ -522,10 +522,9 @@ def wal_loss(
         f", since the primary may have kept writing for {span(unseen_s)} after it was last seen"
     )
     detail = unseen if unseen_s >= 1 else ""
-    sentence = f"up to about {size(lost)} of WAL may be lost{detail}"
-    if not lost:
-        sentence = "no data loss is expected" if proof is None else f"{NOT_KNOWN}{detail}"
-    return WalLoss(lost, False, sentence)
+    if proof is None and not lost:
+        return WalLoss(0, False, "no data loss is expected")
+    return WalLoss(lost, False, f"{unproven_loss_text(lost)}{detail}")
 
 
 def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant:

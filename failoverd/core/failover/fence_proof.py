@@ -28,7 +28,8 @@ from failoverd.core.facts.cluster import (
     WalEnd,
     WalLoss,
 )
-from failoverd.core.failover.election import NOT_KNOWN, Election, eligible_position
+from failoverd.core.facts.loss_statement import NOT_KNOWN
+from failoverd.core.failover.election import Election, eligible_position
 from failoverd.core.failover.preconditions import block, final_election, trial_election
 from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.policy import Policy

@@ -102,7 +102,7 @@ def lag(survey: Survey, node: NodeName) -> Check | None:
     lost = wal_loss(server.received_lsn, survey.memory, None).lost_bytes
     limit = survey.policy.max_data_loss_bytes
     if lost <= limit:
-        return passes(f"if it took over now, {size(lost) if lost else 'nothing'} would be lost")
+        return passes(f"at the last probe it lacked {size(lost) if lost else 'none'} of the WAL")
     message = f"it lags by {size(lost)} of WAL, more than failover.max_data_loss"
     fix = here("failoverd status --watch", f"check the network, disk and WAL replay of {node}")
     if survey.policy.salvage and survey.policy.disk_first:
@@ -291,7 +291,7 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
             "its recovery_target_timeline is not latest: it would not follow another primary",
             alter_system(node, "recovery_target_timeline", "'latest'", restart=True),
         )
-    return passes(f"it follows {facts.upstream_host} as {server.own_name}")
+    return passes(f"it is configured to follow {facts.upstream_host} as {server.own_name}")
 
 
 def _replicates_elsewhere(

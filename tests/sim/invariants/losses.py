@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from failoverd.core.facts.cluster import NodeName, ProofKind
-from failoverd.core.failover.election import ACKNOWLEDGED_ARE_SAFE, NOT_KNOWN
+from failoverd.core.facts.loss_statement import NOT_KNOWN
+from failoverd.core.failover.election import ACKNOWLEDGED_ARE_SAFE
 from failoverd.core.reporting.journal_entry import loss_of
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Confirming

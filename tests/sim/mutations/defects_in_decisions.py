@@ -177,8 +177,8 @@ ELECTION = of(
     ),
     (
         "estimate-is-proof",
-        '{detail}"\n    return WalLoss(lost, False, sentence)',
-        '{detail}"\n    return WalLoss(lost, True, sentence)',
+        'WalLoss(lost, False, f"{unproven_loss_text',
+        'WalLoss(lost, True, f"{unproven_loss_text',
         "An estimated loss is said to be proven.",
     ),
     (

@@ -186,7 +186,7 @@ def test_failed_salvage_reports_estimate_if_wal_end_is_unknown():
     daemon = salvaging(lag=4096).answered(Salvage, UNREADABLE)
     assert isinstance(daemon.state, Promoting)
     assert not daemon.state.loss.proven
-    assert daemon.state.loss.sentence.startswith("up to about")
+    assert daemon.state.loss.sentence.startswith("an estimated")
 
 
 def test_accepted_loss_allows_promotion_after_failed_salvage():
