@@ -116,6 +116,7 @@ clusters:
       #      backend: postgres          # one server per node, with the same name; or servers: {pg1: a}
       #      agent: {listen: 192.0.2.1, ports: {pg1: 9201, pg2: 9202}}
       #      timeout: 3s
+      #      readers: {max_lag: 5s, fallback: primary, backend: postgres_read}
       #  - name: haproxy2               # alternative: a single server whose address is updated
       #    haproxy: {host: 192.0.2.5, backend: pg, server: primary, addresses: {pg1: 192.0.2.11}}
       #  - pgbouncer:
@@ -128,12 +129,14 @@ clusters:
       #      transport: ssh             # or local
       #      ssh: {user: pgbouncer}
       #      pause_timeout: 2s
+      #      readers: {suffix: _read, file: /etc/pgbouncer/failoverd-read.ini}
       #  - virtual_ip: {address: 192.0.2.100/24, interface: eth0, interfaces: {pg2: eth1}, become: sudo -n}
       #  - dns:
       #      server: 192.0.2.53
       #      zone: example.com
       #      record: primary
       #      ttl: 5
+      #      readers: {record: replica, fallback: none}
       #      key: {name: failoverd, algorithm: hmac-sha256, secret: {file: /etc/failoverd/tsig}}
       #  - command: {argv: [/usr/local/bin/redirect], check: false}
     # health_checks: {listen: 192.0.2.1, ports: {pg1: 8001, pg2: 8002}}   # docs/load-balancers.md

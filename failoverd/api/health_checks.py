@@ -12,7 +12,13 @@ from http import HTTPStatus
 
 from failoverd.config.models import HealthChecks
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName
-from failoverd.core.reporting.health import CheckKind, HealthCheck, why_check_fails
+from failoverd.core.reporting.health import (
+    MAX_POSITIONS,
+    CheckKind,
+    HealthCheck,
+    record_position,
+    why_check_fails,
+)
 from failoverd.core.state.machine import Machine
 from failoverd.observability import log
 
@@ -31,7 +37,7 @@ MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE = 64, 16
 """The limits for each port, which keep a flood from using up the daemon's file descriptors."""
 REQUEST_TIMEOUT_S = 5.0
 LISTEN_RETRY_S = 5.0
-SAMPLE_INTERVAL_S, MAX_SAMPLES = 0.25, 600
+SAMPLE_INTERVAL_S = 0.25
 
 _REQUEST_LINE = re.compile(r"([A-Z][!-~]*) (/[!-~]*) HTTP/1\.[01]")
 _END_OF_HEADERS = re.compile(rb"\n\r?\n")
@@ -94,7 +100,7 @@ async def serve_health_checks(
     """Answer health checks until cancelled. A port that is in use is logged and retried."""
     if settings is None:
         return
-    positions: deque[tuple[Instant, Lsn]] = deque(maxlen=MAX_SAMPLES)
+    positions: deque[tuple[Instant, Lsn]] = deque(maxlen=MAX_POSITIONS)
     async with asyncio.TaskGroup() as group:
         group.create_task(_sample_primary(machine, positions))
         for node, port in settings.ports.items():
@@ -107,13 +113,7 @@ async def _sample_primary(
 ) -> None:
     """Record each new WAL position of the primary, from which lag in time is computed."""
     while True:
-        memory = machine().memory
-        lsn, at = memory.primary_lsn, memory.primary_lsn_at
-        if lsn is not None and at is not None:
-            while positions and positions[-1][1] > lsn:  # a new primary can start further back
-                positions.pop()
-            if not positions or positions[-1][1] < lsn:
-                positions.append((at, lsn))
+        record_position(positions, machine())
         await asyncio.sleep(SAMPLE_INTERVAL_S)
 
 

@@ -40,6 +40,7 @@ from failoverd.observability.headline import (
     node_notes,
     node_row,
     node_state,
+    read_routing_notes,
     what_happened,
     what_happened_to,
 )
@@ -409,6 +410,7 @@ def _cluster(cluster: ClusterOnPage) -> str:
             *_leadership(status.get("leadership")),
             *_trouble(status),
             *(f"<p>{_with_commands(note)}</p>" for note in node_notes(status)),
+            *(f"<p>{escape(note)}</p>" for note in read_routing_notes(status)),
             f'<div class="pictures"><figure>{topology(status)}</figure>',
             f"{_last_hours(cluster)}</div>",
             *_last_incident(cluster),

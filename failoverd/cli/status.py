@@ -26,6 +26,7 @@ from failoverd.observability.headline import (
     node_columns,
     node_notes,
     node_row,
+    read_routing_notes,
 )
 from failoverd.text import shell_word, visible
 
@@ -117,6 +118,7 @@ def _targets(status: Status) -> list[str]:
         if target["owed"] and target["retry_in_s"] is not None:
             retry = f"next retry in {target['retry_in_s']} s"
             lines.append(f"    failed {target['failures']} times, {retry}")
+    lines += [f"  {note}" for note in read_routing_notes(status)]
     return ["", "applications:", *lines] if lines else []
 
 

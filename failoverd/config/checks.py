@@ -33,6 +33,11 @@ def check_targets(name: str, cluster: models.Cluster) -> Iterator[Problem]:
         names.add(target.called)
         for kind, section in target.written().items():
             yield from _check_target_nodes(section, cluster, (*at, kind))
+        if target.pgbouncer is not None and target.pgbouncer.readers is not None:
+            ports = {node_settings(cluster, node).postgres.port for node in cluster.nodes}
+            if len(ports) > 1:
+                problem = "needs all nodes on one port, because a PgBouncer database has only one"
+                yield (*at, "pgbouncer", "readers"), f"{problem}; write it on another target"
 
 
 def _check_target_nodes(

@@ -544,6 +544,46 @@ class AgentCheck(Section):
     """Maps each node to the `agent-port` of its HAProxy server."""
 
 
+class Readers(Section):
+    """The settings of read routing that all kinds of target share."""
+
+    max_lag: Span = duration("5s")
+    """Replay lag above which a standby stops serving reads. It returns at half of this."""
+    fallback: Literal["primary", "none"] = "primary"
+    """Where reads go while no standby is fit: `primary` or `none`."""
+
+
+class HaproxyReaders(Readers):
+    """Keeps a second backend pointed at the standbys that are fit for reads."""
+
+    backend: Word | None = None
+    """Backend for reads, with one server per node. Defaults to the target's, plus `_read`."""
+
+
+class PgBouncerReaders(Readers):
+    """Keeps a second set of databases pointed at the standbys that are fit for reads."""
+
+    suffix: DatabaseWords = "_read"
+    """Appended to the name of each of the target's `databases` to name its copy for reads."""
+    file: AbsolutePath | None = None
+    """A second file that PgBouncer includes. Defaults to the target's, as in failoverd-read.ini."""
+
+
+class DnsReaders(Readers):
+    """Keeps a second name pointed at the standbys that are fit for reads."""
+
+    record: RecordName | None = None
+    """Record name for reads. Defaults to the target's plus `-read`, or to `read` for `@`."""
+
+
+_SAME_AS_WRITES = "uses the same {} for reads as for writes"
+
+
+def _parameter_names(parameters: str) -> set[str]:
+    """Return the keys of a PgBouncer connection string."""
+    return set(re.findall(r"([^\s=']+)\s*=", re.sub("'[^']*'", "", parameters)))
+
+
 class Haproxy(Section):
     """Redirects applications through HAProxy's runtime API."""
 
@@ -571,6 +611,8 @@ class Haproxy(Section):
     """Makes failoverd answer HAProxy's agent checks."""
     timeout: Span = duration("3s")
     """Timeout for one request to HAProxy."""
+    readers: HaproxyReaders | None = None
+    """Also routes reads to standbys (docs/redirect.md#reads)."""
 
     @model_validator(mode="after")
     def _check_exclusive_keys(self) -> Self:
@@ -578,7 +620,14 @@ class Haproxy(Section):
             raise WrongValueError("must have exactly one address", "socket, or host and port")
         if self.server is not None and self.servers:
             raise WrongValueError("has both server and servers", "only one of them")
+        if self.readers is not None and self.readers.backend == self.backend:
+            raise WrongValueError(_SAME_AS_WRITES.format("backend"), "another one under readers")
         return self
+
+    def for_reads(self, readers: HaproxyReaders) -> Self:
+        """Return these settings with the backend for reads."""
+        backend = readers.backend or f"{self.backend}_read"
+        return self.model_copy(update={"backend": backend, "server": None})
 
 
 class PgBouncer(Section):
@@ -614,13 +663,15 @@ class PgBouncer(Section):
     """
     timeout: Span = duration("5s")
     """Timeout for one request to PgBouncer."""
+    readers: PgBouncerReaders | None = None
+    """Also routes reads to standbys (docs/redirect.md#reads)."""
 
     @model_validator(mode="after")
     def _check_databases(self) -> Self:
         for name, parameters in self.databases.items():
             if any(character < " " or character == "\x7f" for character in parameters):
                 raise WrongValueError(f"databases: {name} has control characters", "one line")
-            keys = set(re.findall(r"([^\s=']+)\s*=", re.sub("'[^']*'", "", parameters)))
+            keys = _parameter_names(parameters)
             if "password" in keys:
                 raise WrongValueError(
                     "databases contains a password", "it in PgBouncer's auth_file"
@@ -630,6 +681,28 @@ class PgBouncer(Section):
                     "databases contains a host or a port", "only the other parameters"
                 )
         return self
+
+    @model_validator(mode="after")
+    def _check_readers(self) -> Self:
+        reads = None if self.readers is None else self.for_reads(self.readers)
+        if reads is not None and reads.file == self.file:
+            raise WrongValueError(_SAME_AS_WRITES.format("file"), "another one under readers")
+        if reads is not None and reads.databases.keys() & self.databases.keys():
+            raise WrongValueError(
+                _SAME_AS_WRITES.format("database name"), "another suffix under readers"
+            )
+        return self
+
+    def for_reads(self, readers: PgBouncerReaders) -> Self:
+        """Return these settings with the databases and the file for reads."""
+        databases = {
+            name + readers.suffix: (
+                options if "dbname" in _parameter_names(options) else f"dbname={name} {options}"
+            ).strip()
+            for name, options in self.databases.items()
+        }
+        file = readers.file or self.file.parent / f"{self.file.stem}-read{self.file.suffix}"
+        return self.model_copy(update={"databases": databases, "file": file})
 
 
 class VirtualIp(Section):
@@ -677,6 +750,19 @@ class Dns(Section):
     """The IP address at which applications reach each node. Defaults to the node's `host`."""
     timeout: Span = duration("3s")
     """Timeout for one request to the name server."""
+    readers: DnsReaders | None = None
+    """Also routes reads to standbys (docs/redirect.md#reads)."""
+
+    @model_validator(mode="after")
+    def _check_readers(self) -> Self:
+        if self.readers is not None and (self.readers.record or "").lower() == self.record.lower():
+            raise WrongValueError(_SAME_AS_WRITES.format("record"), "another one under readers")
+        return self
+
+    def for_reads(self, readers: DnsReaders) -> Self:
+        """Return these settings with the record for reads."""
+        default = "read" if self.record == "@" else f"{self.record}-read"
+        return self.model_copy(update={"record": readers.record or default})
 
 
 class RedirectCommand(Section):

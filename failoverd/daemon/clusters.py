@@ -44,7 +44,7 @@ from failoverd.core.state.restart import restore_machine
 from failoverd.core.state.states import Blocked, Starting, StateName, name_of
 from failoverd.daemon.audit_log import Audit
 from failoverd.daemon.cluster_tasks import ClusterTasks, Work, start_times
-from failoverd.daemon.connections import nodes_of, redirect_targets
+from failoverd.daemon.connections import nodes_of, read_targets, redirect_targets
 from failoverd.daemon.dead_man_renewal import RenewalResult
 from failoverd.daemon.dry_run import dry_run_document
 from failoverd.daemon.journaled_machine import StepDone
@@ -355,6 +355,8 @@ class Clusters:
             cluster, supervisor.machine, now, supervisor.policy, last, leads=standing.leads,
             readiness=readiness, ongoing=self._metrics.clusters[cluster].ongoing,
         )  # fmt: skip
+        if readers := supervisor.read_routing.status():
+            document["readers"] = readers
         return {**document, "leadership": leadership_document(standing)}
 
     def told(self) -> list[str]:
@@ -389,6 +391,7 @@ class Clusters:
     def metrics(self, wanted: Collection[str] = ()) -> Iterator[bytes]:
         for name, supervisor in self.supervisors.items():
             self._metrics.clusters[name].leads = supervisor.leadership.standing.leads
+            self._metrics.clusters[name].readers = supervisor.read_routing.status()
         return exposition(self._metrics, wanted)
 
     def recent(self, cluster: str) -> RecentSeries:
@@ -587,4 +590,6 @@ def cluster_setup(
         node: replace(connection, is_left_out=is_left_out(section, node))
         for node, connection in nodes_of(name, completed, shared.lines).items()
     }
-    return ClusterSetup(to_policy(completed), nodes, redirect_targets(completed))
+    return ClusterSetup(
+        to_policy(completed), nodes, redirect_targets(completed), read_targets(completed)
+    )

@@ -16,11 +16,18 @@ from failoverd.config.policy import ladder_of, merge_sections, node_settings, pa
 from failoverd.core.facts.cluster import NodeName, TargetName
 from failoverd.core.policy import Mode
 from failoverd.core.readiness.survey import Login
+from failoverd.core.reporting.read_pool import ReadPolicy
 from failoverd.effects.context import Node, RedirectTarget
 from failoverd.effects.redirect.command import CommandTarget
 from failoverd.effects.redirect.dns import DnsName
 from failoverd.effects.redirect.haproxy import Haproxy
 from failoverd.effects.redirect.pgbouncer import PgBouncer
+from failoverd.effects.redirect.readers import (
+    DnsReaders,
+    HaproxyReaders,
+    PgBouncerReaders,
+    ReadTarget,
+)
 from failoverd.effects.redirect.virtual_ip import VirtualIp
 from failoverd.host_program.program import installed
 from failoverd.transport.addresses import NodeAddresses
@@ -172,6 +179,27 @@ def _redirect_target(target: section.Target, cluster: Cluster) -> RedirectTarget
         return DnsName(target.dns, _addresses(cluster, target.dns.addresses))
     assert target.command is not None
     return CommandTarget(target.command)
+
+
+def read_targets(cluster: Cluster) -> Mapping[TargetName, tuple[ReadTarget, ReadPolicy]]:
+    """Build the read side of each redirect target that has `readers`, without connecting."""
+    targets: dict[TargetName, tuple[ReadTarget, ReadPolicy]] = {}
+    for target in cluster.redirect:
+        settings = target.haproxy or target.pgbouncer or target.dns
+        if settings is None or settings.readers is None:
+            continue
+        addresses = _addresses(cluster, settings.addresses)
+        reads: ReadTarget
+        if isinstance(settings, section.Haproxy):
+            reads = HaproxyReaders(settings.for_reads(settings.readers), addresses)
+        elif isinstance(settings, section.PgBouncer):
+            host = _pgbouncer_host(target.called, settings, cluster)
+            reads = PgBouncerReaders(settings.for_reads(settings.readers), addresses, host)
+        else:
+            reads = DnsReaders(settings.for_reads(settings.readers), addresses)
+        policy = ReadPolicy(settings.readers.max_lag, settings.readers.fallback == "primary")
+        targets[TargetName(target.called)] = reads, policy
+    return targets
 
 
 def _pgbouncer_host(name: str, settings: section.PgBouncer, cluster: Cluster) -> Host:

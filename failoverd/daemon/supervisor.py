@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from failoverd import clock
@@ -57,6 +57,7 @@ from failoverd.daemon.leadership import (
 )
 from failoverd.daemon.poll_schedule import SharedResources
 from failoverd.daemon.polling import Polling, TargetLooks
+from failoverd.daemon.read_routing import Readers, ReadRouting
 from failoverd.effects.context import EffectContext, Node, RedirectTarget, WalOnDisk
 from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
@@ -96,6 +97,7 @@ class ClusterSetup:
     policy: Policy
     nodes: Mapping[NodeName, Node]
     targets: Mapping[TargetName, RedirectTarget]
+    readers: Readers = field(default_factory=dict)
 
 
 class Supervisor:
@@ -114,6 +116,8 @@ class Supervisor:
         self.policy, self.nodes, self._targets = setup.policy, setup.nodes, setup.targets
         self.leadership = leadership
         self._target_probes = TargetLooks(self._effect_context)
+        self._readers = setup.readers
+        self.read_routing = ReadRouting(self, self._effect_context)
         self._observer = observer
         self._queue: asyncio.Queue[
             Event | _SubmittedCommand | ClusterSetup | LeadershipChange | None
@@ -174,8 +178,10 @@ class Supervisor:
                 self.policy, self.nodes, self._targets = (
                     pending.policy, pending.nodes, pending.targets,
                 )  # fmt: skip
+                self._readers = pending.readers
             async with asyncio.TaskGroup() as group:
                 background = [*self._polling.begin(group), *self._target_probes.begin(group)]
+                background += self.read_routing.begin(group, self._readers)
                 background.append(group.create_task(self._renewals.run()))
                 background.append(group.create_task(self.leadership.run(self._queue.put_nowait)))
                 await self._consume(group)
@@ -201,6 +207,7 @@ class Supervisor:
             await node.host.close()
         for target in self._targets.values():
             await target.disconnect()
+        await self.read_routing.disconnect()
 
     async def _consume(self, group: asyncio.TaskGroup) -> None:
         """Handle events until the daemon may stop or a pending reload may be applied."""
@@ -327,6 +334,7 @@ class Supervisor:
                         self._effects.end_salvage()
                     self._effects.begin(group, request)
         self.stepped_at = clock.monotonic()
+        self.read_routing.stepped()
         if done and primary != self.machine.memory.primary:
             self._polling.look_at_everyone()
             self._target_probes.hasten()

@@ -456,7 +456,7 @@ class RedirectAttempt:
         self.runs.append(answer.run)
         return answer
 
-    def of_an_act(self, effect: Redirect, probe: HostAnswer) -> dict[str, str]:
+    def of_an_act(self, epoch: Epoch, probe: HostAnswer) -> dict[str, str]:
         """Return the arguments that tie an action to its epoch and expire it after `probe`."""
         try:
             expires = str(int((probe.seconds("uptime") + ACT_LIFETIME_S) * 100))
@@ -465,7 +465,7 @@ class RedirectAttempt:
         return {
             "system_identifier": self.context.memory.system_identifier or "",
             "owner": self.context.owner,
-            "epoch": str(effect.epoch),
+            "epoch": str(epoch),
             "boot_id": probe.field("boot_id"),
             "expires": expires,
         }

@@ -252,6 +252,21 @@ class TargetStatus(TypedDict):
     retry_in_s: float | None
 
 
+class ReadersStatus(TypedDict):
+    """Where one redirect target routes reads."""
+
+    nodes: Sequence[str]
+    """The nodes that served reads when the target last answered."""
+    fallback: bool
+    """Whether the primary is one of them."""
+    wanted: Sequence[str] | None
+    """The nodes that should serve reads, or None if this daemon does not change the pool now."""
+    excluded: Mapping[str, str]
+    """Why each other standby serves no reads."""
+    error: str
+    """Why the last attempt to probe or change the target failed, or an empty string."""
+
+
 class LeadershipSummary(TypedDict):
     """Which daemon leads the cluster."""
 
@@ -304,6 +319,8 @@ class Status(TypedDict):
     nodes: dict[str, NodeStatus]
     targets: dict[str, TargetStatus]
     last_incident: IncidentSummary | None
+    readers: NotRequired[Mapping[str, ReadersStatus]]
+    """The targets that have `readers`. It is absent if there are none."""
     readiness: NotRequired[Readiness]
     headline: NotRequired[tuple[str, str]]
     """The current situation, and what would happen if the primary failed."""

@@ -397,3 +397,18 @@ def _response(coverage: FaultCoverage) -> str:
             return "it would be restarted"
         case _:
             return f"no standby would take over: {coverage['why']}"
+
+
+def read_routing_notes(status: Status) -> list[str]:
+    """Return sentences that say where each target routes reads, and why not to other standbys."""
+    notes = []
+    for name, pool in status.get("readers", {}).items():
+        nodes = " and ".join(pool["nodes"]) or "no node"
+        if pool["error"]:
+            notes.append(f"Read routing through {name} is failing: {pool['error']}.")
+        else:
+            is_fallback = pool["fallback"] and pool["wanted"] == pool["nodes"]
+            why = ", the primary, because no standby is fit" if is_fallback else ""
+            notes.append(f"Reads through {name} go to {nodes}{why}.")
+        notes += [f"Not to {node}: {reason}." for node, reason in pool["excluded"].items()]
+    return notes

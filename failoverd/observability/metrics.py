@@ -61,6 +61,7 @@ from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import EffectFailed, LossMeasured, Salvaged
 from failoverd.core.state.states import BlockReason, State, StateName, name_of
 from failoverd.core.transitions import declared_transitions
+from failoverd.observability.documents import ReadersStatus
 from failoverd.observability.incident_report import UNDER_WAY
 from failoverd.observability.log import DROPPED
 from failoverd.observability.ongoing import Ongoing
@@ -131,6 +132,7 @@ class ClusterMetrics:
     """Two earlier snapshots of the machine, at least one detection threshold apart."""
     ongoing: Ongoing = field(default_factory=Ongoing)
     leads: bool = True
+    readers: Mapping[str, ReadersStatus] = field(default_factory=dict)
     checks: tuple[Check, ...] = ()
     objectives: tuple[Objective, ...] = ()
     looks: dict[NodeName, tuple[NodeReport, Machine]] = field(default_factory=dict)
@@ -443,6 +445,12 @@ def _targets(cluster: ClusterMetrics) -> Samples:
         yield (target,), leads_to_primary(job, seen, machine.memory.primary)
 
 
+def _read_pools(cluster: ClusterMetrics) -> Samples:
+    for target, pool in cluster.readers.items():
+        for node in cluster.policy.nodes:
+            yield (target, node), node in pool["nodes"]
+
+
 def _checks(cluster: ClusterMetrics) -> Samples:
     failed = failing(cluster.checks)
     return (((name,), name not in failed) for name in NAMES)
@@ -726,6 +734,16 @@ METRICS = (
         "failoverd_redirects_total", "counter", ("target", "outcome"),
         "Attempts to redirect applications to the primary: `led` (verified), `failed`.",
         lambda cluster: _counted(cluster.redirects, cluster.policy.targets, ("led", "failed")),
+    ),
+    Metric(
+        "failoverd_read_pool_member", "gauge", ("target", "node"),
+        "1 if the target routed reads to this node when it last answered; only with `readers`.",
+        _read_pools,
+    ),
+    Metric(
+        "failoverd_read_pool_failing", "gauge", ("target",),
+        "1 if the target's read pool cannot be probed or changed; only with `readers`.",
+        lambda cluster: (((name,), bool(pool["error"])) for name, pool in cluster.readers.items()),
     ),
     # Readiness.
     Metric(

@@ -71,8 +71,8 @@ async def addresses(zone: Dns) -> list[str]:
     return sorted(ips)
 
 
-async def lead(zone: Dns, address: str) -> None:
-    """Replace all of the name's address records with this one, in a single update."""
+async def lead(zone: Dns, *ips: str) -> None:
+    """Replace all of the name's address records with these, in a single update."""
     dns = _modules()
     try:
         keyring = dns.tsigkeyring.from_text({zone.key.name: reveal(zone.key.secret)})
@@ -82,10 +82,11 @@ async def lead(zone: Dns, address: str) -> None:
         update = dns.update.UpdateMessage(
             zone.zone, keyring=keyring, keyalgorithm=f"{zone.key.algorithm}."
         )
-        kind = "A" if ipaddress.ip_address(address).version == 4 else "AAAA"
         for record_type in ("A", "AAAA"):
             update.delete(zone.record, record_type)
-        update.add(zone.record, zone.ttl, kind, address)
+        for ip in ips:
+            kind = "A" if ipaddress.ip_address(ip).version == 4 else "AAAA"
+            update.add(zone.record, zone.ttl, kind, ip)
         answer = await _send(zone, update)
         if answer.rcode() != dns.rcode.NOERROR:
             raise DnsFailed(

@@ -24,7 +24,8 @@ files that only their owner can read. An external program or a step fails if it 
 ORDER = (
     "Cluster", "Node", "Postgres", "Sql", "Secret", "Ssh", "Detection", "Failover", "Fencing",
     "Rung", "Agent", "OwnCommand", "DeadMan", "NodeAgent", "Limits", "Target", "Haproxy",
-    "AgentCheck", "PgBouncer", "VirtualIp", "Dns", "DnsKey", "RedirectCommand", "Replication",
+    "AgentCheck", "HaproxyReaders", "PgBouncer", "PgBouncerReaders", "VirtualIp", "Dns", "DnsKey",
+    "DnsReaders", "RedirectCommand", "Replication",
     "Switchover", "HealthChecks",
     "Daemon", "Tls", "Log", "Leadership", "Notify", "Webhook", "NotifyCommand",
 )  # fmt: skip
@@ -69,6 +70,9 @@ _KEY = {
     "Haproxy": "clusters.NAME.redirect[].haproxy",
     "AgentCheck": "clusters.NAME.redirect[].haproxy.agent",
     "PgBouncer": "clusters.NAME.redirect[].pgbouncer",
+    "HaproxyReaders": "clusters.NAME.redirect[].haproxy.readers",
+    "PgBouncerReaders": "clusters.NAME.redirect[].pgbouncer.readers",
+    "DnsReaders": "clusters.NAME.redirect[].dns.readers",
     "VirtualIp": "clusters.NAME.redirect[].virtual_ip",
     "Dns": "clusters.NAME.redirect[].dns",
     "DnsKey": "clusters.NAME.redirect[].dns.key",

@@ -7,6 +7,7 @@ checks on a database host. Source: Patroni documentation, "Patroni REST API".
 from __future__ import annotations
 
 import enum
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -41,9 +42,22 @@ class HealthCheck:
 Positions = Sequence[tuple[Instant, Lsn]]
 """The primary's recent WAL positions, oldest first, each with the time it was first seen."""
 
+MAX_POSITIONS = 600
+
 _ADMIT_PRIMARY = frozenset({CheckKind.PRIMARY, CheckKind.READ_ONLY, CheckKind.READ_ONLY_SYNC})
 _NOT_ACCEPTING = frozenset({Outcome.REFUSED, Outcome.STARTING_UP, Outcome.SHUTTING_DOWN})
 _AFTER_FENCE = (states.Electing, states.Salvaging, states.Promoting, states.Confirming)
+
+
+def record_position(positions: deque[tuple[Instant, Lsn]], machine: Machine) -> None:
+    """Append the primary's WAL position if it is new. Lag in time is computed from these."""
+    lsn, at = machine.memory.primary_lsn, machine.memory.primary_lsn_at
+    if lsn is None or at is None:
+        return
+    while positions and positions[-1][1] > lsn:  # a new primary can start further back
+        positions.pop()
+    if not positions or positions[-1][1] < lsn:
+        positions.append((at, lsn))
 
 
 def why_check_fails(
@@ -135,10 +149,8 @@ def _why_lag_fails(
 ) -> str:
     if check.max_lag_bytes is None and check.max_lag_ms is None:
         return ""
-    # A position that the primary reached after the standby was probed is not lag.
-    earlier = [(at, lsn) for at, lsn in positions if at <= server.seen_at]
-    replayed = server.replayed_lsn
-    if not earlier or replayed is None or not _is_streaming(machine, server):
+    earlier, replayed = _comparable(machine, server, positions), server.replayed_lsn
+    if not earlier or replayed is None:
         return "the lag is unknown"
     lag_bytes = max(earlier[-1][1], server.received_lsn or replayed) - replayed
     if check.max_lag_bytes is not None and lag_bytes > check.max_lag_bytes:
@@ -149,6 +161,23 @@ def _why_lag_fails(
     if lag_s is None:
         return "the lag is unknown"
     return f"the lag is {lag_s * 1000:.0f} ms" if lag_s * 1000 > check.max_lag_ms else ""
+
+
+def standby_lag_s(machine: Machine, node: NodeName, positions: Positions) -> float | None:
+    """Return the lag that `?lag=5s` limits, or None if it is unknown."""
+    server = machine.view.server(node)
+    if server is None or server.replayed_lsn is None:
+        return None
+    earlier = _comparable(machine, server, positions)
+    return _lag_s(server, server.replayed_lsn, earlier) if earlier else None
+
+
+def _comparable(machine: Machine, server: ServerFacts, positions: Positions) -> Positions:
+    """Return the positions that a standby's lag is measured against: none unless it streams."""
+    if not _is_streaming(machine, server):
+        return ()
+    # A position that the primary reached after the standby was probed is not lag.
+    return [(at, lsn) for at, lsn in positions if at <= server.seen_at]
 
 
 def _lag_s(server: ServerFacts, replayed: Lsn, positions: Positions) -> float | None:

@@ -295,7 +295,7 @@ class PgBouncer(RedirectTarget):
         wanted = self.lines(effect.primary)
         read = await self._done(attempt, mode="read")
         if _content(read) != wanted:
-            action = attempt.of_an_act(effect, read)
+            action = attempt.of_an_act(effect.epoch, read)
             await self._done(attempt, mode="write", lines=wanted, **action)
 
     async def _call(self, attempt: RedirectAttempt, **extra: str) -> HostAnswer:

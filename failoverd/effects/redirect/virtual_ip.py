@@ -63,14 +63,14 @@ class VirtualIp(RedirectTarget):
             )
         unknown = [node for node, answer in answers.items() if not answer.done]
         for node in [n for n, answer in answers.items() if n != primary and _has_address(answer)]:
-            action = attempt.of_an_act(effect, answers[node])
+            action = attempt.of_an_act(effect.epoch, answers[node])
             removed = await self._call(node, attempt, mode="remove", ask="no", **action)
             if not removed.done:
                 raise RedirectFailed(
                     f"could not remove the address from {node}: {_failure_text(removed)}"
                 )
         fresh = await self._call(primary, attempt, mode="look") if unknown else answers[primary]
-        action, ask = attempt.of_an_act(effect, fresh), "yes" if unknown else "no"
+        action, ask = attempt.of_an_act(effect.epoch, fresh), "yes" if unknown else "no"
         added = await self._call(primary, attempt, mode="add", ask=ask, **action)
         if not added.done:
             raise RedirectFailed(f"could not add the address to {primary}: {_failure_text(added)}")

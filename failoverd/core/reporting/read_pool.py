@@ -1,0 +1,208 @@
+"""Decide which nodes serve reads through a redirect target.
+
+A standby is fit if it passes the `/replica` health check (health.py), is not delayed, and has a
+known lag within the limit. The pool is not journaled: it follows from the journaled machine, and
+the target itself remembers the members for a daemon that restarts or takes over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+
+from failoverd.core.diagnosis.diagnosis import GONE, Diagnosis
+from failoverd.core.facts.cluster import Instant, NodeName
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.reporting.health import (
+    CheckKind,
+    HealthCheck,
+    Positions,
+    standby_lag_s,
+    why_check_fails,
+)
+from failoverd.core.state import states
+from failoverd.core.state.jobs import RECORDED
+from failoverd.core.state.machine import Machine, mode_of
+
+ENTRY_SHARE = 0.5
+"""The share of the lag limit that a standby must be within to enter the pool."""
+
+REENTRY_S = 5.0
+"""How long a standby that was removed must be fit without interruption before it returns."""
+
+CATCH_UP_S = 30.0
+"""How long a member has to reconnect and catch up after a failover."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReadPolicy:
+    """The `readers` settings of one redirect target."""
+
+    max_lag_s: float
+    falls_back: bool
+    """Whether the primary serves reads while no standby is fit."""
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A standby in the pool."""
+
+    answered_at: Instant
+    fit_at: Instant
+    """When it was last known to be within the lag limit, or a failover last excused it."""
+    catching_up: bool = False
+    """Whether it has not been within the lag limit since a failover."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReadPool:
+    """The nodes that should serve reads, and the history that the next decision needs."""
+
+    standbys: Mapping[NodeName, Member] = field(default_factory=dict[NodeName, Member])
+    fallback: NodeName | None = None
+    """The primary, or the node being promoted, if it serves reads because no standby is fit."""
+    excluded: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
+    """Why each other standby serves no reads."""
+    unfit_at: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
+    """When each standby that was removed was last unfit."""
+
+    @property
+    def nodes(self) -> frozenset[NodeName]:
+        return frozenset(self.standbys if self.fallback is None else {self.fallback})
+
+
+def may_route_reads(machine: Machine, policy: Policy) -> bool:
+    """Return whether the leader may change a read pool now."""
+    observing = mode_of(machine, policy) is Mode.OBSERVE and not machine.in_procedure
+    paused = isinstance(machine.state, states.Paused)
+    return not (observing or paused or machine.view.journal_failing)
+
+
+def resume_pool(
+    routed: Collection[NodeName], machine: Machine, now: Instant, policy: Policy
+) -> ReadPool | None:
+    """Adopt the nodes that a target routes reads to. Return None until every node is probed."""
+    if not all(machine.view.report(node).round for node in policy.nodes):
+        return None
+    return ReadPool({node: Member(now, now) for node in routed})
+
+
+def next_pool(
+    pool: ReadPool,
+    machine: Machine,
+    positions: Positions,
+    now: Instant,
+    policy: Policy,
+    readers: ReadPolicy,
+) -> ReadPool:
+    """Return the pool that follows from the latest probes."""
+    standbys: dict[NodeName, Member] = {}
+    excluded: dict[NodeName, str] = {}
+    unfit_at = dict(pool.unfit_at)
+    for node in sorted(policy.nodes.keys() - {machine.memory.primary}):
+        member, reason = pool.standbys.get(node), _why_barred(machine, node)
+        lag_s = standby_lag_s(machine, node, positions)
+        if member is not None and not reason:
+            fit = lag_s is not None and lag_s <= readers.max_lag_s
+            member = _updated(member, machine, node, now, fit=fit)
+            if _stays(member, machine, lag_s, now, policy):
+                standbys[node] = member
+                continue
+        limit_s = readers.max_lag_s * (ENTRY_SHARE if member is None else 1.0)
+        reason = reason or _why_lag_is_unfit(machine, node, lag_s, limit_s)
+        if reason:
+            excluded[node] = reason
+            if member is not None or node in unfit_at:
+                unfit_at[node] = now
+        elif node in unfit_at and now - unfit_at[node] < REENTRY_S:
+            excluded[node] = f"this standby returns once it has been fit for {REENTRY_S:g} s"
+        else:
+            standbys[node] = Member(now, now)
+            unfit_at.pop(node, None)
+    fallback = _fallback(pool, machine) if readers.falls_back and not standbys else None
+    excluded = {node: reason for node, reason in excluded.items() if node != fallback}
+    return ReadPool(standbys, fallback, excluded, unfit_at)
+
+
+def _is_replaced(machine: Machine, node: NodeName) -> bool:
+    return node in machine.jobs and machine.jobs[node].job in RECORDED
+
+
+def _why_barred(machine: Machine, node: NodeName) -> str:
+    """Return why the node must leave the pool at once whatever its lag, or an empty string."""
+    server = machine.view.server(node)
+    if _is_replaced(machine, node):
+        return "this node has been fenced or replaced"
+    if node in machine.promotion_requested:
+        return "this standby is being promoted"
+    if server is None:
+        return ""
+    if server.apply_delay_ms:
+        return "this standby is delayed"
+    return why_check_fails(HealthCheck(CheckKind.REPLICA), machine, node, ())
+
+
+def _why_lag_is_unfit(machine: Machine, node: NodeName, lag_s: float | None, limit_s: float) -> str:
+    if machine.view.server(node) is None:
+        return "PostgreSQL does not answer"
+    if lag_s is None:
+        return "the lag is unknown: this standby is not streaming, or the primary does not answer"
+    return "" if lag_s <= limit_s else f"the lag is {lag_s:.1f} s, above {limit_s:g} s"
+
+
+def _primary_answers(machine: Machine) -> bool:
+    return machine.memory.primary is not None and machine.primary_report.writable
+
+
+def _is_failing_over(machine: Machine) -> bool:
+    """Return whether the standbys have no primary to stream from, or are being given a new one."""
+    if isinstance(machine.state, states.Blocked) and _primary_answers(machine):
+        return False
+    is_down = machine.diagnosis in GONE or machine.diagnosis is Diagnosis.RECOVERING
+    return is_down or machine.in_procedure or machine.is_redirecting or not machine.looked_at
+
+
+def _updated(
+    member: Member, machine: Machine, node: NodeName, now: Instant, *, fit: bool
+) -> Member:
+    """Record the latest probe of a member. This daemon's own blindness is not held against it."""
+    blind = machine.diagnosis is Diagnosis.BLIND
+    if blind or machine.view.server(node) is not None:
+        member = replace(member, answered_at=now)
+    if blind or _is_failing_over(machine):
+        return replace(member, fit_at=now, catching_up=True)
+    return replace(member, fit_at=now, catching_up=False) if fit else member
+
+
+def _stays(
+    member: Member, machine: Machine, lag_s: float | None, now: Instant, policy: Policy
+) -> bool:
+    """Return whether a member keeps serving reads.
+
+    Unknown lag is tolerated briefly, because a standby loses its stream before the failure of the
+    primary is diagnosed.
+    """
+    unfit_s = now - member.fit_at
+    if now - member.answered_at > policy.threshold_s:
+        return False
+    if member.catching_up or not _primary_answers(machine):
+        return unfit_s <= CATCH_UP_S
+    return unfit_s <= (policy.threshold_s if lag_s is None else 0.0)
+
+
+def _fallback(pool: ReadPool, machine: Machine) -> NodeName | None:
+    """Return the node that serves reads while no standby is fit, if there is one."""
+    primary, state = machine.memory.primary, machine.state
+    if machine.in_procedure and machine.promotion_requested:
+        # The candidate is about to become the fallback, so its sessions are not interrupted.
+        serving = sorted(machine.promotion_requested & pool.nodes)
+        return next((node for node in serving if not _is_replaced(machine, node)), None)
+    if primary is None or _is_replaced(machine, primary) or machine.other_writers:
+        return None
+    is_fencing = isinstance(state, states.Fencing) and state.preparation is states.Preparation.DONE
+    if is_fencing or (isinstance(state, states.Starting) and state.resuming):
+        return None
+    if not machine.looked_at:  # It was confirmed a moment ago.
+        return primary
+    fails = why_check_fails(HealthCheck(CheckKind.PRIMARY), machine, primary, ())
+    return None if fails else primary

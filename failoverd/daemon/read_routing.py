@@ -1,0 +1,169 @@
+"""Keeps each redirect target's read pool up to date, in tasks that a failover never waits for."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+
+from failoverd import clock
+from failoverd.core.facts.cluster import Instant, Lsn, NodeName, TargetName
+from failoverd.core.reporting.health import MAX_POSITIONS, record_position
+from failoverd.core.reporting.read_pool import (
+    ReadPolicy,
+    ReadPool,
+    may_route_reads,
+    next_pool,
+    resume_pool,
+)
+from failoverd.daemon.polling import WatchedCluster
+from failoverd.effects.context import EffectContext
+from failoverd.effects.redirect.readers import ReadTarget, Routed, route_reads
+from failoverd.observability import log
+from failoverd.observability.documents import ReadersStatus
+
+VERIFY_EVERY_S = 5.0
+RETRY_S = 2.0
+
+Readers = Mapping[TargetName, tuple[ReadTarget, ReadPolicy]]
+
+
+@dataclass(slots=True)
+class _Route:
+    """The state of read routing through one target."""
+
+    target: ReadTarget
+    policy: ReadPolicy
+    pool: ReadPool | None = None
+    """The latest decision, or None while this daemon may not or cannot decide."""
+    routed: Routed | None = None
+    """The target's last answer, or None if it has never answered."""
+    is_probed: bool = False
+    applied: frozenset[NodeName] | None = None
+    """The nodes that this daemon last routed reads to, unless an attempt has failed since."""
+    error: str = ""
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def wanted(self) -> frozenset[NodeName] | None:
+        return None if self.pool is None else self.pool.nodes
+
+    @property
+    def is_pending(self) -> bool:
+        wanted = self.wanted
+        return wanted is not None and (self.applied, self.routed) != (wanted, Routed(wanted))
+
+
+class ReadRouting:
+    """Routes the reads of one cluster. Without `readers` in the configuration, it runs no task."""
+
+    def __init__(self, watched: WatchedCluster, context: Callable[[], EffectContext]) -> None:
+        self._watched = watched
+        self._context = context
+        self._routes: dict[TargetName, _Route] = {}
+        self._positions: deque[tuple[Instant, Lsn]] = deque(maxlen=MAX_POSITIONS)
+        self._stepped = asyncio.Event()
+
+    def begin(self, group: asyncio.TaskGroup, readers: Readers) -> list[asyncio.Task[None]]:
+        """Start the tasks. The caller must cancel them."""
+        self._routes = {name: _Route(*settings) for name, settings in readers.items()}
+        tasks = [group.create_task(self._maintain(*item)) for item in self._routes.items()]
+        return [*tasks, group.create_task(self._decide_after_steps())] if tasks else []
+
+    def stepped(self) -> None:
+        self._stepped.set()
+
+    async def disconnect(self) -> None:
+        for route in self._routes.values():
+            await route.target.disconnect()
+
+    def status(self) -> dict[str, ReadersStatus]:
+        """Return where each target routes reads."""
+        primary = self._watched.machine.memory.primary
+        return {name: _status(route, primary) for name, route in self._routes.items()}
+
+    def _may_act(self) -> bool:
+        watched = self._watched
+        return watched.leadership.may_act() and may_route_reads(watched.machine, watched.policy)
+
+    async def _decide_after_steps(self) -> None:
+        while True:
+            await self._stepped.wait()
+            self._stepped.clear()
+            record_position(self._positions, self._watched.machine)
+            for route in self._routes.values():
+                self._decide(route)
+
+    def _decide(self, route: _Route) -> None:
+        if not (route.is_probed and self._may_act()):
+            route.pool = route.applied = None
+            return
+        machine, policy, now = self._watched.machine, self._watched.policy, clock.monotonic()
+        before, routed = route.wanted, () if route.routed is None else route.routed.nodes
+        pool = route.pool or resume_pool(routed, machine, now, policy)
+        if pool is not None:
+            route.pool = next_pool(pool, machine, self._positions, now, policy, route.policy)
+        if route.wanted != before:
+            route.changed.set()
+
+    async def _maintain(self, name: TargetName, route: _Route) -> None:
+        """Apply each decision, and verify the target regularly in case it was restarted."""
+        while True:
+            route.changed.clear()
+            nodes = route.wanted if route.is_pending and self._may_act() else None
+            context = replace(self._context(), may_act=self._may_act)
+            epoch = self._watched.machine.epoch
+            answer = await route_reads(name, route.target, nodes, epoch, context)
+            self._record(name, route, nodes, answer)
+            if nodes is None and route.is_pending and self._may_act():
+                continue
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_S if route.error else VERIFY_EVERY_S):
+                    await route.changed.wait()
+
+    def _record(
+        self,
+        name: TargetName,
+        route: _Route,
+        nodes: frozenset[NodeName] | None,
+        answer: Routed | str,
+    ) -> None:
+        """Store the result of an attempt to route reads to `nodes`, or of a probe, and log it."""
+        cluster, before, earlier_error = self._context().cluster, route.routed, route.error
+        route.is_probed, route.error = True, answer if isinstance(answer, str) else ""
+        if isinstance(answer, Routed):
+            route.routed = answer
+            if nodes is not None and answer != Routed(nodes):
+                route.error = f"it did not accept the change to {_listed(nodes)}"
+        if route.error:
+            route.applied = None
+            if route.error != earlier_error:
+                log.logger().warning(
+                    f"Read routing through {name} failed: {route.error}. Retrying.", cluster=cluster
+                )
+        elif nodes is not None:
+            route.applied = nodes
+            if answer != before or earlier_error:
+                excluded = {} if route.pool is None else route.pool.excluded
+                reasons = "".join(f" Not {node}: {why}." for node, why in excluded.items())
+                log.logger().info(
+                    f"Reads through {name} go to {_listed(nodes)}.{reasons}", cluster=cluster
+                )
+
+
+def _listed(nodes: frozenset[NodeName]) -> str:
+    return " and ".join(sorted(nodes)) or "no node"
+
+
+def _status(route: _Route, primary: NodeName | None) -> ReadersStatus:
+    nodes = frozenset[NodeName]() if route.routed is None else route.routed.nodes
+    excluded = {} if route.pool is None else route.pool.excluded
+    return {
+        "nodes": sorted(nodes),
+        "fallback": primary in nodes,
+        "wanted": None if route.wanted is None else sorted(route.wanted),
+        "excluded": {str(node): reason for node, reason in excluded.items()},
+        "error": route.error,
+    }

@@ -1,0 +1,176 @@
+"""Read and change the nodes that a redirect target routes reads to.
+
+Each class is configured with the backend, databases or name for reads, and shares no connection or
+file with the target for writes. It therefore cannot delay a redirect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import logging
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Protocol
+
+from failoverd.core.facts.addresses import canonical_address
+from failoverd.core.facts.cluster import Epoch, NodeName, TargetName
+from failoverd.effects.context import NOT_LEADING, EffectContext, RedirectAttempt, RedirectFailed
+from failoverd.effects.redirect.dns import DnsName
+from failoverd.effects.redirect.haproxy import Haproxy
+from failoverd.effects.redirect.pgbouncer import PgBouncer
+from failoverd.transport import dns
+from failoverd.transport.error_outcomes import os_error_text
+
+MARK = "; written by failoverd: its databases serve reads (docs/redirect.md)"
+
+REQUESTS = 6
+"""The deadline of one attempt, as a multiple of the target's timeout for one request."""
+
+
+@dataclass(frozen=True, slots=True)
+class Routed:
+    """Where a target routes reads."""
+
+    nodes: frozenset[NodeName]
+    is_irregular: bool = False
+    """Whether it also routes to an address that is no node, or its parts disagree."""
+
+
+class ReadTarget(Protocol):
+    """Whatever routes reads. Its methods raise RedirectFailed, DnsFailed or OSError."""
+
+    @property
+    def timeout_s(self) -> float: ...
+
+    async def routed(self, attempt: RedirectAttempt) -> Routed:
+        """Return where reads go now."""
+
+    async def route(
+        self, nodes: Collection[NodeName], epoch: Epoch, attempt: RedirectAttempt
+    ) -> None:
+        """Route reads to exactly these nodes. Repeating the call changes nothing."""
+
+    async def disconnect(self) -> None: ...
+
+
+async def route_reads(
+    name: TargetName,
+    target: ReadTarget,
+    nodes: Collection[NodeName] | None,
+    epoch: Epoch,
+    context: EffectContext,
+) -> Routed | str:
+    """Route reads to `nodes` unless that is None. Return where they go, or an error message."""
+    attempt = RedirectAttempt(name, context, target.timeout_s)
+    try:
+        async with asyncio.timeout(REQUESTS * target.timeout_s):
+            if nodes is not None:
+                await target.route(nodes, epoch, attempt)
+            return await target.routed(attempt)
+    except (RedirectFailed, dns.DnsFailed) as error:
+        return str(error)
+    except TimeoutError:
+        return "timed out"
+    except OSError as error:
+        return f"cannot connect: {os_error_text(error)}"
+    except Exception as error:  # A defect in read routing must not interrupt a failover.
+        logging.getLogger(__name__).exception("unexpected error while routing reads by %s", name)
+        return f"internal error in failoverd ({type(error).__name__}); see its log"
+
+
+def _require_leadership(attempt: RedirectAttempt) -> None:
+    if not attempt.context.may_act():
+        raise RedirectFailed(NOT_LEADING)
+
+
+class HaproxyReaders(Haproxy):
+    """An HAProxy backend with one server per node. The others are kept in maintenance."""
+
+    async def routed(self, attempt: RedirectAttempt) -> Routed:
+        servers = await self._servers(attempt)
+        return Routed(frozenset(n for n, name in self.servers.items() if servers[name].admitted))
+
+    async def route(
+        self, nodes: Collection[NodeName], _epoch: Epoch, attempt: RedirectAttempt
+    ) -> None:
+        """Enable the new servers first, so that clients that are disconnected can reconnect."""
+        servers = await self._servers(attempt)
+        opening, closing = list[str](), list[str]()
+        for node, name in sorted(self.servers.items()):
+            if node not in nodes:
+                closing += self._commands_to_close(name)
+            elif not servers[name].admitted:
+                opening += self._commands_to_open(servers[name])
+        _require_leadership(attempt)
+        if opening or closing:
+            await self._send([*opening, *closing], attempt)
+
+
+class PgBouncerReaders(PgBouncer):
+    """PgBouncer databases with a list of hosts. They are undefined while no node serves reads."""
+
+    async def routed(self, attempt: RedirectAttempt) -> Routed:
+        async with self._processes(attempt) as processes:
+            answers = [await console.run("SHOW DATABASES") for (console,) in processes]
+        nodes = {
+            (canonical_address(host), str(port)): node
+            for node, (host, port) in self.addresses.items()
+        }
+        destinations: set[frozenset[NodeName | None]] = set()
+        for answer in answers:
+            if answer.error:
+                raise RedirectFailed(f"SHOW DATABASES: {answer.error}")
+            rows = {row.get("name", ""): row for row in answer.rows}
+            for row in (rows.get(name, {}) for name in self.databases):
+                hosts = [canonical_address(h) for h in row.get("host", "").split(",") if h]
+                destinations.add(frozenset(nodes.get((h, row.get("port", ""))) for h in hosts))
+        reached = {node for destination in destinations for node in destination}
+        is_irregular = len(destinations) > 1 or None in reached
+        return Routed(frozenset(node for node in reached if node is not None), is_irregular)
+
+    async def route(
+        self, nodes: Collection[NodeName], epoch: Epoch, attempt: RedirectAttempt
+    ) -> None:
+        """Write the file, then reload. The file comes first in case PgBouncer is down."""
+        lines, read = self.read_lines(nodes), await self._done(attempt, mode="read")
+        if read.field("content_b64") != base64.b64encode(lines.encode()).decode():
+            action = attempt.of_an_act(epoch, read)
+            # The host stores the epoch under this name. A separate one cannot race with a redirect.
+            action["system_identifier"] += "-read"
+            await self._done(attempt, mode="write", lines=lines, **action)
+        async with self._processes(attempt) as processes:
+            for (console,) in processes:
+                _require_leadership(attempt)
+                if error := (await console.run("RELOAD")).error:
+                    raise RedirectFailed(f"RELOAD: {error}")
+        if nodes and not (await self.routed(attempt)).nodes:
+            names = " and ".join(self.databases)
+            raise RedirectFailed(f"it has no database {names}: does it include {self.config.file}?")
+
+    def read_lines(self, nodes: Collection[NodeName]) -> str:
+        """Return the content of the file. The configuration ensures that all nodes share a port."""
+        addresses = [self.addresses[node] for node in sorted(nodes)]
+        hosts = ",".join(host for host, _ in addresses)
+        rows = [
+            f"{name} = host={hosts} port={addresses[0][1]} {options}"
+            for name, options in sorted(self.databases.items())
+            if addresses
+        ]
+        return "\n".join([MARK, "[databases]", *rows, ""])
+
+
+class DnsReaders(DnsName):
+    """A DNS name with one address record for each node that serves reads."""
+
+    async def routed(self, _attempt: RedirectAttempt) -> Routed:
+        records = {canonical_address(ip) for ip in await dns.addresses(self.config)}
+        nodes = {canonical_address(host): node for node, (host, _) in self.addresses.items()}
+        matching = frozenset(nodes[ip] for ip in records if ip in nodes)
+        return Routed(matching, is_irregular=not records <= nodes.keys())
+
+    async def route(
+        self, nodes: Collection[NodeName], _epoch: Epoch, attempt: RedirectAttempt
+    ) -> None:
+        _require_leadership(attempt)
+        await dns.lead(self.config, *(self.addresses[node][0] for node in sorted(nodes)))
