@@ -1,7 +1,7 @@
 """Read and change the nodes that a redirect target routes reads to.
 
 Each class is configured with the backend, databases or name for reads, and shares no connection or
-file with the target for writes. It therefore cannot delay a redirect.
+lock with the target for writes. A redirect therefore never waits for it.
 """
 
 from __future__ import annotations
@@ -136,8 +136,6 @@ class PgBouncerReaders(PgBouncer):
         lines, read = self.read_lines(nodes), await self._done(attempt, mode="read")
         if read.field("content_b64") != base64.b64encode(lines.encode()).decode():
             action = attempt.of_an_act(epoch, read)
-            # The host stores the epoch under this name. A separate one cannot race with a redirect.
-            action["system_identifier"] += "-read"
             await self._done(attempt, mode="write", lines=lines, **action)
         async with self._processes(attempt) as processes:
             for (console,) in processes:
