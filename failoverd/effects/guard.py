@@ -22,6 +22,7 @@ from failoverd.effects.context import (
     failure_text,
 )
 from failoverd.effects.fence import UNSEEN
+from failoverd.effects.own_primary import accepts_our_writes
 from failoverd.text import they
 
 SYSTEMCTL_S = 30.0
@@ -106,7 +107,7 @@ async def unfence(effect: Unfence, context: EffectContext) -> Unfenced:
     """Restart the old primary read-write. This is valid only if no standby was asked to promote."""
     attempt = Attempt(context, effect.node, "not_unguarded", effect.epoch)
     # Another daemon may have promoted a standby in the meantime.
-    roles = await attempt.of_others(Attempt.answers_as_primary)
+    roles = await attempt.of_others(accepts_our_writes)
     writing = [name for name, is_primary in roles.items() if is_primary]
     if writing:
         sentence = (
@@ -116,6 +117,9 @@ async def unfence(effect: Unfence, context: EffectContext) -> Unfenced:
     # A unit with Restart= may have started it under our guard, as a standby with no upstream.
     await _unguard(attempt, context.limits.fence_s, mode=StopMode.FAST, fast_seconds="5")
     facts = await attempt.look("not_started")
+    if facts.system_identifier != context.memory.system_identifier:
+        why = f"its data directory belongs to another cluster ({facts.system_identifier})"
+        raise attempt.not_done(why, "not_started")
     if not facts.processes:
         limit_s = context.limits.start_s + START_GRACE_S
         attempt.done(await attempt.act("start", facts, limit_s), "not_started")

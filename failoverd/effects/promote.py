@@ -30,6 +30,7 @@ from failoverd.effects.context import (
     failure_text,
 )
 from failoverd.effects.fence import still_off
+from failoverd.effects.own_primary import accepts_our_writes
 from failoverd.effects.prepare_primary import alter_system
 from failoverd.text import size, span
 from failoverd.transport.postgres import SqlSession
@@ -151,7 +152,7 @@ async def _check_proof(effect: Promote, attempt: Attempt, expiry: _Expiry | None
 
 async def _check_no_other_primary(effect: Promote, attempt: Attempt) -> None:
     """Raise NotDone if another node accepts writes, as it may if this daemon was suspended."""
-    for name, writes in (await attempt.of_others(Attempt.answers_as_primary)).items():
+    for name, writes in (await attempt.of_others(accepts_our_writes)).items():
         if writes and name == effect.proof.node:
             raise attempt.still_alive(f"{name} is accepting writes again")
         if writes:

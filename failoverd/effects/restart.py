@@ -9,6 +9,7 @@ from failoverd.core.state.effects import Restart, SetGate
 from failoverd.core.state.results import NOT_STARTED, GateSet, Restarted
 from failoverd.effects.context import LAST_LOOK_S, Attempt, EffectContext, failure_text
 from failoverd.effects.guard import START_GRACE_S
+from failoverd.effects.own_primary import accepts_our_writes
 from failoverd.transport.host import HostAnswer
 
 STANDBY = """
@@ -54,7 +55,7 @@ async def _check_not_promoted(effect: Restart, other: Attempt) -> Lsn | None:
     """Raise NotDone if this other node may have been promoted. Return how far it has replayed."""
     name = other.name
     if name in effect.fenced | effect.unreachable:
-        if await other.answers_as_primary():
+        if await accepts_our_writes(other):
             raise other.not_done(f"{name} accepts writes")
         return None
     timeline = str(effect.timeline)

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import asyncpg
 import asyncssh
 
-from failoverd.core.facts.cluster import HOST_KEY, Outcome
+from failoverd.core.facts.cluster import CANNOT_FORK, HOST_KEY, Outcome
 from failoverd.text import shortened
 
 CANNOT_CONNECT_NOW = "57P03"
@@ -91,6 +91,8 @@ _SSH_MISCONFIGURED = (
 def sql_outcome(error: BaseException, *, connecting: bool) -> Failure:
     """Classify an error from a connection attempt or a statement."""
     match error:
+        case _ if connecting and (message := _fork_failure(error)):
+            return Failure(Outcome.FAILING, message, CANNOT_FORK)
         case asyncpg.PostgresError():
             outcome = _server_error_outcome(error, connecting=connecting)
             return Failure(outcome, _message(error), error.sqlstate or "")
@@ -106,6 +108,21 @@ def sql_outcome(error: BaseException, *, connecting: bool) -> Failure:
             return Failure(Outcome.LOST, _message(error))
         case _:
             return Failure(os_outcome(error), _message(error))
+
+
+def _fork_failure(error: BaseException) -> str:
+    """Return the message for a postmaster that could not fork, or "" for any other error.
+
+    PostgreSQL sends no other error in reply to a TLS request. asyncpg withholds its text there,
+    because it is not authenticated. Source: src/backend/postmaster/postmaster.c,
+    report_fork_failure_to_client.
+    """
+    if isinstance(error, ConnectionError) and "error response during SSL exchange" in str(error):
+        return "it sent an error before TLS began, as it does when it cannot fork a new process"
+    for candidate in (error, error.__cause__):
+        if isinstance(candidate, asyncpg.PostgresError) and candidate.sqlstate == CANNOT_FORK:
+            return _message(candidate).removesuffix(f" ({CANNOT_FORK})")
+    return ""
 
 
 def _server_error_outcome(error: asyncpg.PostgresError, *, connecting: bool) -> Outcome:

@@ -24,7 +24,7 @@ import asyncpg.protocol.protocol
 from cryptography import x509
 
 from failoverd.config.certificates import RenewedContext, verifying_context
-from failoverd.core.facts.cluster import SPOKE, Instant, Look, Outcome, WallTime
+from failoverd.core.facts.cluster import CANNOT_FORK, SPOKE, Instant, Look, Outcome, WallTime
 from failoverd.transport.addresses import resolve
 from failoverd.transport.error_outcomes import Failure, sql_outcome
 
@@ -66,9 +66,17 @@ class _Protocol(asyncpg.protocol.Protocol):
     _rest = b""
     _ahead = 0
     """The remaining bytes of a message whose beginning has already been forwarded."""
+    _is_first_message = True
 
     def data_received(self, data: bytes) -> None:  # type: ignore[override]
         data, self._rest = self._rest + data, b""
+        if self._is_first_message and len(data) >= MESSAGE_HEAD:
+            if _is_fork_failure(data):
+                if b"\0" not in data:
+                    self._rest = data
+                    return
+                data = _as_error_response(data[1:].partition(b"\0")[0])
+            self._is_first_message = False
         at, forwarded = self._ahead, []
         begun = 0
         while len(data) - at >= MESSAGE_HEAD:
@@ -90,6 +98,24 @@ class _Protocol(asyncpg.protocol.Protocol):
 
 MESSAGE_HEAD = 5
 """The size of a message header (type and length). Source: PostgreSQL, "Message Formats"."""
+
+
+def _is_fork_failure(data: bytes) -> bool:
+    """Return whether a server's first bytes are an error with text in place of a length.
+
+    The postmaster reports a failed fork in this format of protocol 2, which asyncpg cannot parse.
+    """
+    is_text = min(data[1:MESSAGE_HEAD]) >= ord(" ")
+    return data[:1] == b"E" and is_text and len(data) <= LONGEST_FORK_FAILURE
+
+
+LONGEST_FORK_FAILURE = 1000
+"""The size of the postmaster's buffer for that message."""
+
+
+def _as_error_response(text: bytes) -> bytes:
+    body = b"SFATAL\0C%s\0M%s\0\0" % (CANNOT_FORK.encode(), text.strip())
+    return b"E" + struct.pack("!i", len(body) + 4) + body
 
 
 def _in_utf8(message: bytes) -> bytes:

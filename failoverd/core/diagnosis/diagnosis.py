@@ -26,7 +26,9 @@ from failoverd.core.diagnosis.memory import (
     streams_directly,
     writable_servers,
 )
+from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import (
+    CANNOT_FORK,
     SILENT,
     SPOKE,
     ClusterView,
@@ -109,7 +111,7 @@ def split_brain(view: PrimaryView) -> bool:
 
 def demoted(view: PrimaryView) -> bool:
     """Return whether the primary is in recovery, or has a standby.signal that is not our guard."""
-    if view.primary.held_by_our_guard:
+    if view.primary.held_by_our_guard or other_cluster_at(view.memory, view.primary):
         return False
     if view.primary.server is not None:
         return view.primary.server.in_recovery
@@ -117,9 +119,10 @@ def demoted(view: PrimaryView) -> bool:
 
 
 def misconfigured(view: PrimaryView) -> bool:
-    server = view.primary.server
-    if server is not None and server.system_identifier != view.memory.system_identifier:
-        return view.memory.system_identifier is not None
+    if other_cluster_at(view.memory, view.primary):
+        return True
+    if view.primary.server is not None and view.memory.system_identifier is None:
+        return False
     if Outcome.MISCONFIGURED in (view.primary.held.outcome, view.primary.fresh.outcome):
         return True
     # Our role lacks a privilege. Ignore the last write check if the server no longer answers.
@@ -207,6 +210,8 @@ def connections_hang(view: PrimaryView) -> bool:
 
 
 def half_hung(view: PrimaryView) -> bool:
+    if view.primary.fresh.code == CANNOT_FORK:
+        return True  # The sessions that applications already have keep working.
     return connections_hang(view) and (view.primary.held.ok or somebody_hears(view))
 
 

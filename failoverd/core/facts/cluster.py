@@ -142,6 +142,12 @@ BECOME = "become"
 HOST_PROGRAM = "host_program"
 """Failure code: the host program, installed as the SSH key's forced command, refused the call."""
 
+CANNOT_FORK = "53F00"
+"""Failure code: the postmaster could not start a process for the connection.
+
+PostgreSQL sends no SQLSTATE for this, so we use a free one of the class "insufficient resources".
+"""
+
 SPOKE = frozenset(
     {
         Outcome.OK,

@@ -157,8 +157,8 @@ def more_advanced_standbys(
 def interrupted_by_writable(
     proof: FenceProof, machine: Machine, policy: Policy, attempt: int = 0
 ) -> Fencing | None:
-    old = machine.view.report(proof.node)
-    if old.writable and old.server is not None and old.server.seen_at > proof.proved_at:
+    old = machine.view.server(proof.node)
+    if proof.node in machine.writers and old is not None and old.seen_at > proof.proved_at:
         why = f"{proof.node} is accepting writes again"
         return fence_again(proof.node, machine, policy, why, attempt)
     return None
@@ -302,7 +302,7 @@ def while_fence_is_pending(
         return ended
     if machine.promotion_requested:
         # Skip the backoff if the old primary is writable while a promotion is pending.
-        due = due or machine.primary_report.writable
+        due = due or machine.memory.primary in machine.writers
         return fencing if due and not machine.unexpected_writers else state
     if machine.paused_by is not None:
         return give_up_fence(fencing, machine, machine.paused_by)

@@ -17,6 +17,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, OVERRIDABLE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.memory import with_installation
+from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import (
     ControlState,
     Evidence,
@@ -29,6 +30,7 @@ from failoverd.core.facts.cluster import (
     WalLoss,
     WallTime,
 )
+from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.election import Election, writes_until_loss
 from failoverd.core.failover.fence_proof import after_proof, fence_again, give_up_fence
 from failoverd.core.failover.preconditions import (
@@ -93,7 +95,7 @@ def confirmed_fence(
     proof = _proof(machine, command)
     election = _elect(machine, command, proof, policy)
     accepted, shown_since = command.accept_loss_bytes, machine.unproved_since
-    if shown_since is None and isinstance(machine.state, Blocked):
+    if shown_since is None and isinstance(machine.state, (Blocked, Suspect)):
         shown_since = machine.state.since
     if election.candidate or accepted is None or command.off_since or shown_since is None:
         return proof, election
@@ -120,8 +122,9 @@ def _elect(
 
 def _confirmed_incident(machine: Machine, command: events.OperatorVouches) -> Incident:
     """Return the current incident, or a new one, with what the confirmation accepts."""
+    diagnosis = Diagnosis.MISCONFIGURED if is_displaced(machine) else Diagnosis.UNREACHABLE
     incident = machine.incident or new_incident(
-        machine, events.Trigger.COMMAND, Diagnosis.UNREACHABLE, command.by
+        machine, events.Trigger.COMMAND, diagnosis, command.by
     )
     if command.overrule_synchronous:
         incident = replace(incident, overrule_synchronous=command.reason)
@@ -137,6 +140,8 @@ def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
     off_since, doubt = command.off_since, machine.memory.doubt
     if off_since is None and doubt is not None:
         off_since = doubt.began_at if doubt.dead_at is None else doubt.dead_at
+    elif off_since is None and is_displaced(machine):
+        off_since = machine.primary_report.began_at
     evidence = f"{command.by} confirmed that {command.node} is off: {command.reason}"
     if command.off_since is not None:
         seconds = machine.primary_report.began_at - command.off_since
@@ -255,7 +260,7 @@ def _paused_message(state: Paused) -> str:
     return f"failoverd is paused by {state.by}. To resume: failoverd resume"
 
 
-_IN_PROGRESS = "a failover is in progress. To follow it: failoverd status --watch"
+_IN_PROGRESS = "a failover is in progress. Try again when it has finished"
 _OBSERVE_MODE = "failover.mode is observe, so failoverd only monitors"
 
 
@@ -361,6 +366,11 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
         )
     if not machine.writers:
         return "there is no writable primary to follow. For details: failoverd status"
+    if other_cluster_at(machine.memory, report):
+        return (
+            f"{node} holds another cluster, which failoverd never overwrites. Stop that server, and"
+            " restore the node's own data directory or copy the primary with pg_basebackup"
+        )
     if report.writable:
         return f"{node} accepts writes. Stop it first: failoverd fence {node}"
     if job is not None and job.job is Job.REJOINING:
@@ -393,7 +403,8 @@ def _refuse_failover(
         return _OBSERVE_MODE
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if diagnosis not in OVERRIDABLE:
-        return describe(machine.memory.primary, diagnosis)
+        way_out = ". For the next step: failoverd status" if is_displaced(machine) else ""
+        return describe(machine.memory.primary, diagnosis) + way_out
     return _refuse_failover_loss(machine, command, policy)
 
 
@@ -434,13 +445,12 @@ def _refuse_confirmation(
         # The node counts as promoted. No other node may be promoted until it is known to be off.
         responds = machine.view.report(node).heard
         return f"{node} is responding, so it is not off" if responds else None
-    if _unproved_fence(machine) is None and not _is_blocked_before_fence(machine):
+    if _unproved_fence(machine) is None and not _may_confirm_before_fence(machine, policy):
         return "no failover is waiting for a fence confirmation"
     if node != machine.memory.primary:
         return f"the failover needs a fence confirmation for {machine.memory.primary}, not {node}"
-    diagnosis = diagnose(machine.view, machine.memory, policy)
-    if machine.primary_report.heard or diagnosis in _ALIVE_OR_BLIND:
-        return describe(node, diagnosis)
+    if alive := _why_primary_may_run(machine, policy):
+        return alive
     if machine.promotion_requested:
         return None
     if not machine.in_procedure and (obstacle := why_nobody_is_promoted(machine)) is not None:
@@ -448,9 +458,21 @@ def _refuse_confirmation(
     return _refuse_time(machine, command) or _refuse_loss(machine, command, policy)
 
 
-def _is_blocked_before_fence(machine: Machine) -> bool:
-    """Return whether the primary is unreachable and its failover was refused before any fence."""
+def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
+    """Return the evidence against a confirmation that the primary is off, or ""."""
+    diagnosis = diagnose(machine.view, machine.memory, policy)
+    report, displaced = machine.primary_report, is_displaced(machine)
+    if (report.heard and not displaced) or diagnosis in _ALIVE_OR_BLIND:
+        return describe(report.name, diagnosis)
+    return why_real_primary_may_run(machine, policy) if displaced else ""
+
+
+def _may_confirm_before_fence(machine: Machine, policy: Policy) -> bool:
+    """Return whether the primary is displaced, or is unreachable and its failover was refused."""
     is_blocked = isinstance(machine.state, Blocked) and not machine.in_procedure
+    if is_displaced(machine):
+        is_waiting = is_blocked or isinstance(machine.state, Suspect)
+        return is_waiting and mode_of(machine, policy) is not Mode.OBSERVE
     return is_blocked and machine.diagnosis is Diagnosis.UNREACHABLE
 
 
@@ -636,6 +658,8 @@ def _confirm_fence(
     if fencing is not None:
         return replace(machine, incident=incident), after_proof(fencing, proof, machine, policy)
     why = describe(node, Diagnosis.UNREACHABLE)
+    if is_displaced(machine):
+        why = f"another cluster has taken the place of {node}"
     fencing = Fencing(incident, node, StopMode.IMMEDIATE, machine.standbys(policy), why)
     return machine, replace(fencing, confirmed=replace(proof, epoch=incident.epoch))
 

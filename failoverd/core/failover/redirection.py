@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.cluster import Instant, NodeName, Now, in_seconds
+from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.policy import Policy
 from failoverd.core.state import states
 from failoverd.core.state.effects import CloseTarget, Redirect
@@ -19,7 +20,7 @@ from failoverd.core.state.machine import Machine
 def redirect_effects(machine: Machine) -> tuple[Redirect, ...]:
     """Return the redirects that are due. There are none until the primary is known and healthy."""
     primary, watching = machine.memory.primary, isinstance(machine.state, states.Watching)
-    if primary is None or (watching and machine.diagnosis not in FINE):
+    if primary is None or (watching and machine.diagnosis not in FINE) or is_displaced(machine):
         return ()
     return tuple(
         Redirect(primary, name, machine.epoch, machine.targets[name].attempt)

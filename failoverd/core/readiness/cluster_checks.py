@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from failoverd.core.diagnosis.memory import writable_servers
 from failoverd.core.facts.cluster import NodeName, Outcome, WallTime
 from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
@@ -31,7 +32,7 @@ BACKUPS = frozenset({"pg_basebackup", "pg_receivewal", "pg_rewind", "barman", "p
 
 def one_primary(survey: Survey) -> Check | None:
     """Exactly one node accepts writes."""
-    writable = sorted(name for name, report in survey.view.nodes.items() if report.writable)
+    writable = sorted(writable_servers(survey.view, survey.memory))
     message = (
         f"{they(writable, 'accepts', 'accept')} writes" if writable else "no node accepts writes"
     )

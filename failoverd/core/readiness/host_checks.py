@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import re
 
-from failoverd.core.facts.cluster import BECOME, HOST_KEY, HOST_PROGRAM, Look, NodeName, Outcome
+from failoverd.core.diagnosis.other_cluster import other_cluster_at
+from failoverd.core.facts.cluster import (
+    BECOME,
+    CANNOT_FORK,
+    HOST_KEY,
+    HOST_PROGRAM,
+    Look,
+    NodeName,
+    Outcome,
+)
 from failoverd.core.policy import Mode, Policy, RejoinChoice
 from failoverd.core.readiness.fixes import (
     RELOAD,
@@ -292,6 +301,10 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
     look = survey.server_look(node)
     if look.ok:
         return passes("PostgreSQL is responding")
+    if survey.view.server(node) is None and (
+        other := other_cluster_at(survey.memory, survey.view.report(node))
+    ):
+        return _holds_other_cluster(survey, node, other)
     if node in survey.fenced:
         return _fenced(survey, node)
     if _silent(survey, node):
@@ -302,6 +315,12 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
     if look.outcome is Outcome.OUR_FAULT:
         return fails(message, OURS)
     return fails(message, _sql_fix(survey, node, look))
+
+
+def _holds_other_cluster(survey: Survey, node: NodeName, identifier: str) -> Check:
+    restore = f"restore the data directory of {node}, or copy the primary with pg_basebackup"
+    fix = survey.to_do if node == survey.primary and survey.to_do else restore
+    return fails(f"its data directory belongs to another cluster ({identifier})", here(fix))
 
 
 def _fenced(survey: Survey, node: NodeName) -> Check:
@@ -340,6 +359,12 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         rule = hba_rule(database, user, address)
         file = "\"$(psql -Atc 'show hba_file')\""
         return as_postgres(node, f"echo {shell_word(rule)} >> {file} && {psql(RELOAD)}")
+    if look.code == CANNOT_FORK:
+        return as_root(
+            node,
+            'free -m; pgrep -c -u postgres; prlimit --nproc -p "$(pgrep -o -x postgres)"',
+            "free some memory, or raise the process limit (TasksMax and LimitNPROC in its unit)",
+        )
     if look.outcome is Outcome.MISCONFIGURED:
         primary = survey.primary or "the primary"
         return here(

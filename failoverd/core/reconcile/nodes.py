@@ -20,6 +20,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.diagnosis.memory import Memory, follows_primary_directly, streams_directly
+from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
     NodeName,
@@ -278,7 +279,7 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
         report = machine.view.report(node)
         if job.job not in LEFT_OUT or job.failures >= TRIES or node not in policy.nodes:
             continue
-        if node in machine.memory.forked:
+        if node in machine.memory.forked or other_cluster_at(machine.memory, report):
             continue  # It may hold the only copy of some commits.
         if node in machine.memory.maintenance or not report.host.look.ok or report.writable:
             continue

@@ -16,6 +16,7 @@ from dataclasses import replace
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
+from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.operator_commands import (
     as_command,
     command_refusal,
@@ -25,13 +26,13 @@ from failoverd.core.failover.operator_commands import (
     with_reading_time,
 )
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
-from failoverd.core.policy import Choice, Policy
+from failoverd.core.policy import Choice, Mode, Policy
 from failoverd.core.reconcile.split_brain import split_brain_text, stale_writers
 from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job
-from failoverd.core.state.machine import Machine
+from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Suspect
-from failoverd.text import span
+from failoverd.text import as_sentence, span
 
 
 def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> str:
@@ -43,7 +44,8 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
     if condition is None:
         return ""
     if condition in _NO_FAILOVER:
-        return "This alone does not trigger a failover."
+        advice = advice_for_displaced_primary(machine, policy)
+        return f"To do: {advice}" if advice else "This alone does not trigger a failover."
     manual_reason = _why_not_automatic(condition, machine, policy)
     if manual_reason:
         command = command_by_hand(machine, policy)
@@ -56,6 +58,28 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
         FailsOver.AFTER_RECOVERY_LIMIT: policy.recovery_limit_s,
     }.get(condition, policy.threshold_s)
     return f"If this lasts for {span(after_s)}, {preview.candidate} will be promoted."
+
+
+def advice_for_displaced_primary(machine: Machine, policy: Policy) -> str:
+    """Return what to do about another cluster in the primary's place, or "" if there is none."""
+    if not is_displaced(machine) or machine.in_procedure:
+        return ""
+    if alive := why_real_primary_may_run(machine, policy):
+        return alive
+    primary = machine.primary_report.name
+    restore = f"check the data volume and the address of {primary}"
+    if machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE:
+        return f"{restore}. No standby can take over while failoverd only monitors"
+    refusals = []
+    for confirmation in _confirmations(primary, machine, policy):
+        refusal = command_refusal(machine, confirmation, policy)
+        if refusal is None:
+            return (
+                f"{restore}. To let a standby take over, make sure that the real primary is off and"
+                f" stays off, then: {as_command(confirmation)}"
+            )
+        refusals.append(refusal)
+    return f"{restore}. {as_sentence(refusals[0])}"
 
 
 def command_by_hand(machine: Machine, policy: Policy) -> str:
@@ -297,7 +321,9 @@ def _confirmations(node: NodeName, machine: Machine, policy: Policy) -> Iterator
 
 
 def _needs_confirmation(machine: Machine, policy: Policy) -> bool:
-    """Return whether the primary is unreachable and its fencing ladder could not fence it."""
+    """Return whether the primary is displaced, or is unreachable and cannot be fenced."""
+    if is_displaced(machine):
+        return True
     if machine.diagnosis is not Diagnosis.UNREACHABLE:
         return False
     arming, gate = machine.dead_man, machine.gates.get(machine.primary_report.name)

@@ -1,0 +1,35 @@
+"""Handle a displaced primary: one whose place has been taken by another cluster.
+
+failoverd never stops the other cluster's server (rule 2), and cannot tell whether the real primary
+is alive elsewhere. Only an operator's `confirm-fenced` lets a standby take over.
+"""
+
+from __future__ import annotations
+
+from failoverd.core.diagnosis.memory import streams_directly
+from failoverd.core.diagnosis.other_cluster import other_cluster_at
+from failoverd.core.policy import Policy
+from failoverd.core.state.machine import Machine
+from failoverd.text import they
+
+
+def is_displaced(machine: Machine) -> bool:
+    """Return whether another cluster is at the primary's address."""
+    return machine.looked_at and bool(other_cluster_at(machine.memory, machine.primary_report))
+
+
+def why_real_primary_may_run(machine: Machine, policy: Policy) -> str:
+    """Return the evidence that a displaced primary is alive elsewhere, or "" if there is none."""
+    primary = machine.primary_report.name
+    streaming = [
+        report.name
+        for report in machine.view.others(primary)
+        if streams_directly(report, primary, policy)
+        and not other_cluster_at(machine.memory, report)
+    ]
+    if not streaming:
+        return ""
+    return (
+        f"{they(streaming, 'still streams', 'still stream')} from the real primary. Correct the"
+        f" host, port and postgres.data_dir of {primary} in the configuration"
+    )
