@@ -19,6 +19,7 @@ USAGE='usage: failoverd-start-gate [--state-dir DIR] [--unit UNIT] [--register |
 WAIT_CS=2000
 NOTICE_CS=300
 OVERRIDE_CS=6000
+RECOVERY_CS=360000
 
 log() { printf 'failoverd-start-gate: %s\n' "$1" >&2; }
 
@@ -104,6 +105,31 @@ wait_for_permit() {
 	hold "not starting $DATA without a permit. failoverd will start it if it is still the primary."
 }
 
+# After an override the server runs without a dead-man switch, but the standbys still show the old
+# switch's marker, which failoverd would take as a fence proof. Wait for the server, then drop it.
+drop_markers() {
+	exec </dev/null >/dev/null 2>&1
+	trap '' HUP
+	began=$NOW
+	while [ -L "$GATE/permit" ]; do
+		sleep 0.1 && read_clock && [ "$((NOW - began))" -lt "$OVERRIDE_CS" ] || return
+	done
+	while sleep 0.1 && read_clock && [ "$((NOW - began))" -lt "$RECOVERY_CS" ] && [ -d "$DATA" ]; do
+		# The layout of postmaster.pid is in src/include/utils/pidfile.h.
+		{ read -r pid && read -r _ && read -r _ && read -r port && read -r socket && read -r _ &&
+			read -r _ && read -r status; } <"$DATA/postmaster.pid" || continue
+		[ "$status" = ready ] || continue
+		server=$(readlink "/proc/$pid/exe") || continue
+		"${server%/*}/psql" -X -w -h "$socket" -p "$port" -d postgres -v ON_ERROR_STOP=1 <<-'END' && return
+			set search_path = pg_catalog;
+			set synchronous_commit = local;
+			select format('drop view %s', oid::regclass) from pg_class where relpersistence = 't'
+			   and relkind = 'v' and starts_with(relname, 'failoverd_armed_') \gexec
+		END
+		sleep 5
+	done
+}
+
 # Release a start that is waiting, or else start the unit. Without a unit, the caller starts it.
 finish_override() {
 	[ -n "$UNIT" ] && [ "$(id -u)" = 0 ] && exec systemctl start "$UNIT"
@@ -151,6 +177,7 @@ case $ACTION in
 register) mkdir -p "$GATE" || exit 1 ;;
 override)
 	{ mkdir -p "$GATE" && write_link "$BOOT_ID,$((NOW + OVERRIDE_CS))" permit; } || exit 1
+	(drop_markers) &
 	finish_override
 	;;
 pass)

@@ -7,6 +7,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -65,6 +66,21 @@ async def test_logged_override_command_allows_exactly_one_start(primary):
         subprocess.run(shlex.split(logged.partition("run: ")[2]), check=True, capture_output=True)
         assert start.wait(30) == 0
     assert is_held(gate)
+
+
+async def test_override_drops_the_marker_that_a_crash_left_behind(primary):
+    gate = await closed_gate(primary)
+    create = "create temp view failoverd_armed_1 as select; select pg_sleep(600);"
+    with ThreadPoolExecutor() as pool:
+        pool.submit(postgres.sql, primary, create)
+        wait_until(lambda: postgres.sql(primary, MARKERS) == "1", "the marker exists")
+        postgres.sql(primary, "checkpoint;")
+        postgres.stop(primary, "immediate")
+    with (primary.data_dir / "postgresql.auto.conf").open("a") as settings:
+        settings.write("autovacuum = off\n")  # it would drop the orphaned view too
+    assert gate.run("--override") == 0
+    subprocess.run([gate.start_script], check=True)
+    wait_until(lambda: postgres.sql(primary, MARKERS) == "0", "the marker is gone")
 
 
 async def test_restart_releases_a_waiting_start_and_verifies_the_start_path(primary):
