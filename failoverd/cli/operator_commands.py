@@ -209,7 +209,9 @@ def fence(obj: Context, node: str) -> None:
         to_be_stopped = now["nodes"][node]["job"] in ("owed_fence", "owed_guard")
         return now["state"] != "fencing" and not to_be_stopped
 
-    obj.follow(over)
+    if obj.follow(over)["nodes"][node]["job"] != "quarantined":
+        click.echo(f"failoverd has not verified that {node} is stopped. Check: failoverd status")
+        return
     click.echo(f"{node} is stopped. To bring it back as a standby: failoverd rejoin {node}")
 
 

@@ -57,6 +57,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "repeated",
             "repeated_until",
             "restarts",
+            "undo_incomplete",
         }
     ),
     "Look": frozenset({"code"}),

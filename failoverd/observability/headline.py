@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 
 from failoverd.core.facts.cluster import WallTime
+from failoverd.core.facts.loss_statement import unproven_loss_text
 from failoverd.observability.documents import FaultCoverage, IncidentSummary, NodeStatus, Status
 from failoverd.text import as_sentence, listed, size, span
 
@@ -168,7 +169,6 @@ def what_happened_to(primary: str, diagnosis: str) -> str:
     return f"{primary} {_HAPPENED.get(diagnosis, 'did not respond normally')}"
 
 
-UNPROVEN = "and no data is known to be lost"
 _HAPPENED = {
     "crashed": "crashed",
     "stopped": "was shut down",
@@ -187,7 +187,7 @@ def _lost(incident: IncidentSummary) -> str:
         return "and the data loss is not known yet"
     if proven:
         return f"and {size(lost)} of WAL were lost" if lost else "and no data was lost"
-    return f"and at most {size(lost)} of WAL may be lost" if lost else UNPROVEN
+    return f"and {unproven_loss_text(lost)}"
 
 
 def is_well(status: Status) -> bool:
@@ -197,7 +197,14 @@ def is_well(status: Status) -> bool:
         fault["configured"] and fault["action"] == "wait" for fault in status["coverage"].values()
     )
     flawed = status["outlook"]["obstacles"] or lapsed or any(_node_problems(status))
-    return watched and not status["commits_hang"] and not flawed and not _fails(status)
+    seen = all(map(_was_seen_working, status["nodes"].values()))
+    return watched and seen and not status["commits_hang"] and not flawed and not _fails(status)
+
+
+def _was_seen_working(node: NodeStatus) -> bool:
+    """Return whether a recent probe reached the node in its role. Maintenance excuses a node."""
+    has_role = node["expected_primary"] or node["job"] == "ok"
+    return bool(node["maintenance"]) or (has_role and node["up"] and not node.get("stale"))
 
 
 def _fails(status: Status) -> bool:
@@ -278,6 +285,8 @@ def node_state(node: NodeStatus) -> str:
     restart = node.get("restart")
     if restart and not node["up"] and restart["phase"] != "refused":
         return "does not start" if restart["phase"] == "gave_up" else "restarting"
+    if node["job"] == "quarantined" and not node.get("held_by", True):
+        return "replaced, fence not verified"
     silent = node.get("fresh") not in ("ok", None) or node.get("being_replaced")
     if node["job"] != "ok" and not (silent and node["job"] in _WAITING_JOBS):
         return job_state(node["job"])
@@ -373,7 +382,7 @@ def lost_text(incident: IncidentSummary) -> str:
         return "not known yet"
     if proven:
         return size(lost) if lost else "nothing"
-    return f"at most {size(lost)}" if lost else "probably nothing"
+    return f"{size(lost)} (estimate)" if lost else "unknown"
 
 
 def _forecast(status: Status) -> str:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from failoverd.clock import iso_time
-from failoverd.core.diagnosis.diagnosis import FINE
+from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import CommandRun, NodeName, WalLoss, WallTime
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.failover.election import Election
@@ -258,6 +258,11 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
             if any(entry.trigger == "automatic" and entry.outcome for _, entry in records):
                 steps.append(ACKNOWLEDGE)
             return [*filter(None, steps)]
+        case IncidentOutcome.CANCELLED if any(entry.undo_incomplete for _, entry in records):
+            return [
+                "When the failover was cancelled, the cluster was not yet back in its earlier"
+                " state. Run `failoverd status` to see what is still pending."
+            ]
         case IncidentOutcome.CANCELLED:
             return [f"No action is needed: all changes were undone, and {old} was not replaced."]
         case IncidentOutcome.REVERTED | IncidentOutcome.REFUSED | IncidentOutcome.OBSERVED:
@@ -370,7 +375,8 @@ def outage(records: Told) -> Outage:
 
     earliest, measured, latest = _outage_start(records)
     ended: float = confirmed[0]
-    first_end = min([ended, *times(ANSWERS[results.Promoted])[-1:]])
+    # The server may accept writes long before failoverd reads the result of the promotion.
+    first_end: float = next((at for at, e in records if e.to_state is StateName.PROMOTING), ended)
     redirected = (
         at
         for at, entry in records
@@ -388,6 +394,10 @@ def outage(records: Told) -> Outage:
     )
 
 
+_SERVES_NO_CLIENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.RECOVERING})
+"""Diagnoses in which the primary fails for every client, not only for failoverd."""
+
+
 def _outage_start(records: Told) -> tuple[float | None, float, float]:
     """Return the earliest possible start (None if unknown), the measured one, and the latest."""
     decided_at, decided = _decided(records)
@@ -397,11 +407,14 @@ def _outage_start(records: Told) -> tuple[float | None, float, float]:
         return began, began, max(began, fenced_at)
     worked_s_ago, failed_s_ago = decided.last_worked_s_ago, decided.failed_s_ago
     measured = began if failed_s_ago is None else decided_at - failed_s_ago
-    if worked_s_ago is None:
-        return None, measured, measured
-    # A primary that was never seen failing writes may have served until it was fenced.
-    latest = max(measured, fenced_at) if failed_s_ago is None else measured
-    return min(measured, decided_at - worked_s_ago), measured, latest
+    if decided.diagnosis in _SERVES_NO_CLIENT:
+        latest = measured
+    elif decided.diagnosis == Diagnosis.STOPPED:  # Sessions keep committing in a smart shutdown.
+        latest = max(measured, decided_at)
+    else:  # It may have served other clients until it was fenced.
+        latest = max(measured, fenced_at)
+    earliest = None if worked_s_ago is None else min(measured, decided_at - worked_s_ago)
+    return earliest, measured, latest
 
 
 MOST_STEPS = 24

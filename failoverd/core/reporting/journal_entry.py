@@ -44,6 +44,7 @@ from failoverd.core.reporting.sentences import (
     with_advice,
 )
 from failoverd.core.state import effects, events, results, states
+from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import BlockReason, StateName, name_of
 from failoverd.text import as_sentence, size
@@ -172,6 +173,8 @@ class JournalEntry:
     """
     old_primary_hold: Hold | None = None
     """What keeps the old primary from starting as a primary, if this step confirmed a failover."""
+    undo_incomplete: bool = False
+    """Whether this step cancelled a failover without restoring the cluster to its earlier state."""
     restarts: tuple[RestartResult, ...] = ()
     """The restarts that this step completed or gave up."""
     last_worked_s_ago: float | None = None
@@ -250,6 +253,7 @@ def journal_entry(
         diagnosis=diagnose(after.view, after.memory, policy) if after.looked_at else "",
         outcome=outcome,
         election=election,
+        undo_incomplete=outcome is IncidentOutcome.CANCELLED and not _is_undone(before, after),
         target=target,
         target_result=result.evidence.sentence if result is not None and target else "",
         answer="" if result is None else results.ANSWERS[type(result)],
@@ -268,6 +272,13 @@ def journal_entry(
         failed_s_ago=failed_s_ago,
         commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
     )
+
+
+def _is_undone(before: Machine, after: Machine) -> bool:
+    """Return whether the primary is the same, and no node or target still has to be restored."""
+    pending = any(job.job is Job.OWED_UNGUARD for job in after.jobs.values())
+    same_primary = after.memory.primary == before.memory.primary
+    return same_primary and not (pending or after.saved or after.targets_to_redirect)
 
 
 def _outage_ages(

@@ -198,7 +198,7 @@ QUESTIONS = [
     (all_is_well, "is it safe now?", "status", "If pg1 crashed, pg2 would take over."),
     (failed_over, "what happened?", "status", "pg1 crashed, pg2 took over in 1.0 to 2.0 s"),
     (failed_over, "is data lost?", "notice", "The amount of data lost is unknown, since"),
-    (failed_over, "is data lost?", "status", "no data is known to be lost"),
+    (failed_over, "is data lost?", "status", "the amount of data lost is unknown"),
     (failed_over, "is it safe now?", "status", "no standby would take over: pg1 must first rejoin"),
     (failed_over, "when is pg1 back?", "status", "rejoins in 60 s"),
     (failed_over, "may I start pg1?", "check", "failoverd rejoin pg1   # never start it manually"),

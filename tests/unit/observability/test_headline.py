@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from failoverd.core.state.events import OperatorPause
+from failoverd.observability.headline import is_well, node_state
 from failoverd.observability.incident_report import summary
 from failoverd.observability.status_document import status_document
 from tests.support.scripted_failover import Story, failover
@@ -24,10 +25,30 @@ def test_healthy_headline_names_primary_and_candidate():
     assert forecast.startswith("If pg1 crashed, pg2 would take over. If its host were lost, no ")
 
 
+@pytest.mark.parametrize(
+    "standby", [{"stale": True}, {"up": False, "seen_s_ago": None}, {"job": "diverged"}], ids=str
+)
+def test_all_is_well_needs_a_recent_probe_of_every_node(standby):
+    story = Story().all_well()
+    status = status_document("main", story.machine, story.now, story.policy, None)
+    assert is_well(status)
+    status["nodes"]["pg2"].update(standby)
+    assert not is_well(status)
+
+
+@pytest.mark.parametrize(
+    ("held_by", "state"), [("standby_signal", "fenced"), (None, "replaced, fence not verified")]
+)
+def test_node_is_called_fenced_only_while_something_is_seen_to_hold_it(held_by, state):
+    story = failover()
+    status = status_document("main", story.machine, story.now, story.policy, None)
+    assert node_state({**status["nodes"]["pg1"], "held_by": held_by}) == state
+
+
 def test_headline_after_failover_gives_its_age_and_data_loss():
     now, forecast = headline_of(failover(), after_s=180)
     assert now.startswith("pg2 is the primary. Failed over 3 min ago: pg1 crashed, pg2 took over")
-    assert now.endswith("no data is known to be lost.")
+    assert now.endswith("the amount of data lost is unknown.")
     assert "no standby would take over: failoverd is still probing pg1" in forecast
 
 

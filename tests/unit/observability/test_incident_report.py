@@ -11,7 +11,7 @@ import pytest
 
 from failoverd.core.facts.cluster import Evidence
 from failoverd.core.policy import Mode
-from failoverd.core.reporting.journal_entry import incident_of_step
+from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
 from failoverd.core.state.events import (
     OperatorAdopts,
     OperatorPause,
@@ -19,6 +19,7 @@ from failoverd.core.state.events import (
     OperatorVouches,
     Replied,
 )
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import DivergenceMeasured, EffectFailed, Salvaged, StillAlive
 from failoverd.core.state.states import StateName
 from failoverd.core.wanted_effects import effects_of_state
@@ -115,6 +116,15 @@ def test_backticks_in_output_do_not_end_the_code_block(succeeded):
 def test_report_contains_no_password(succeeded):
     text = report.markdown("main", 1, succeeded) + json.dumps(report.document("main", 1, succeeded))
     assert "hunter2" not in text
+
+
+def test_cancelled_failover_with_pending_work_is_not_called_undone():
+    story = Story().all_well().primary_dies().answers(StillAlive)
+    before, event, after, _, now = story.steps[-1]
+    pending = after.with_job(PG1, NodeJob(Job.OWED_UNGUARD, after.epoch))
+    last = journal_entry(before, event, pending, story.policy)
+    steps = report.document("main", 1, [*entries_of(story)[:-1], (now.wall, last)])["next"]
+    assert "not yet back in its earlier state" in steps[0]
 
 
 def test_cancelled_failover_reports_that_nothing_changed():
@@ -337,7 +347,7 @@ def test_history_row_has_the_same_columns_for_every_outcome(succeeded):
     rows = [history_row(report.summary("main", n, story)) for n, story in enumerate(stories)]
     assert {len(row) for row in rows} == {len(HISTORY)}
     assert rows[0][1:] == (
-        "failover: pg1 crashed", "pg1", "pg2", "0.4 to 0.7 s", "probably nothing", "0",
+        "failover: pg1 crashed", "pg1", "pg2", "0.4 to 0.7 s", "unknown", "0",
     )  # fmt: skip
     assert [row[1] for row in rows[1:]] == [
         "false alarm about pg1", "in progress: pg1 crashed", "cancelled, pg1 was not replaced",

@@ -35,6 +35,13 @@ def test_outage_begins_between_the_last_good_probe_and_the_first_failed_one():
     assert outage_text(row) == "1.0 to 2.0 s"
 
 
+def test_unreachable_primary_may_have_served_until_it_was_fenced():
+    cluster = crashed(reported(NO_RESTARTS, GateState.NONE)).promotes_pg2()
+    records = cluster.happened[cluster.machine.epoch]
+    row = summary("main", 1, [(r.at, replace(r.entry, diagnosis="unreachable")) for r in records])
+    assert outage_text(row) == "0.0 to 2.0 s"
+
+
 def test_outage_includes_the_time_blocked_by_the_cooldown():
     cluster = reported(NO_RESTARTS, GateState.NONE)
     cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
