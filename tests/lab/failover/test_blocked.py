@@ -27,6 +27,7 @@ def test_blocked_failover_continues_when_ssh_returns(lab):
     w = blocked_without_fence_proof(lab)
     lab.heal()
     w.wait_until_failed_over(60)
+    w.assert_outage_was_reported()
     assert w.pg1.processes("postgres") == []
     w.ledger.wait_for(600)
     assert w.ledger.check(w.pg2).lost == ()
@@ -58,6 +59,7 @@ def test_confirm_fenced_unblocks_failover(lab):
     w.pg1.kill9_all()
     lab.monitor.failoverd("confirm-fenced", "pg1", "--reason", "I pulled its plug", "--yes")
     w.wait_until_failed_over(40)
+    w.assert_outage_was_reported()
     assert (
         f"{UNPRIVILEGED} confirmed that pg1 is off"
         in lab.monitor.failoverd("report", "--full").stdout

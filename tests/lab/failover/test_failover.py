@@ -22,6 +22,7 @@ def test_failed_primary_is_replaced_without_losing_commits(lab, fault):
     w = watched(lab)
     FAULTS[fault](w.pg1)
     w.wait_until_failed_over()
+    w.assert_outage_was_reported()
     w.ledger.wait_for(600)
     account = w.ledger.check(w.pg2)
     assert account.lost == ()

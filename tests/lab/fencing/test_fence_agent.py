@@ -40,6 +40,7 @@ def test_isolated_host_is_powered_off_before_promotion(lab):
     writer = w.pg1.spawn(["sh", "-c", LOCAL_WRITER], user="postgres")
     lab.link_down(w.pg1)
     w.wait_until_failed_over(40)
+    w.assert_outage_was_reported()
     assert not controller.is_on
     assert w.pg1.processes() == []
     writer.communicate(timeout=10)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -13,6 +14,8 @@ from tests.lab.harness.monitor import Daemon
 from tests.lab.harness.server import START_LOG, DatabaseHost
 
 FAILED_OVER_S = 30
+SCHEDULING_S = 0.5
+"""How much later than the application the daemon may see an event on a busy machine."""
 
 
 @dataclass(slots=True)
@@ -37,6 +40,21 @@ class Watched:
             "pg2 is the primary",
         )
         self.ledger.wait_for_node("pg2", 15)
+
+    def assert_outage_was_reported(self) -> None:
+        """Check that the application's last outage lies within the range in the last report."""
+        pairs = itertools.pairwise(self.ledger.acknowledgements())
+        *_, measured_s = ((b.at_ns - a.at_ns) / 1e9 for a, b in pairs if a.node != b.node)
+        report = self.wait(
+            lambda: (last := self.status()["last_incident"]) and last["outage_max_s"] and last,
+            10,
+            "the report has both bounds of the outage",
+        )
+        least_s, most_s = report["outage_min_s"], report["outage_max_s"]
+        late_s = self.ledger.notices_within_s if report["diagnosis"] != "crashed" else 0.0
+        assert least_s - SCHEDULING_S <= measured_s <= most_s + late_s + SCHEDULING_S, (
+            f"measured {measured_s:.2f} s, reported {least_s} to {most_s} s"
+        )
 
     def failovers_begun(self) -> float:
         """Return how often the daemon has entered the fencing state, for any trigger."""

@@ -78,6 +78,8 @@ class Ledger:
     """One run of the application. `directory` is its home as seen from outside the host."""
 
     def __init__(self, host: Host, directory: Path, number: int, settings: Settings) -> None:
+        self.notices_within_s = settings.write_timeout_s + settings.connect_timeout_s
+        """How long the application itself may need to give up on a silent server."""
         self._log = directory / Path(settings.log).name
         self._errors = directory / f"errors-{number}.txt"
         with self._errors.open("wb") as errors:
