@@ -5,12 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from structlog.testing import capture_logs
 
 from failoverd.core.facts.cluster import Evidence, GateState, ProofKind
 from failoverd.core.policy import OnCrash
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.daemon.notifications import restart_notices
+from failoverd.observability import log
 from failoverd.observability.incidents import Incidents
 from tests.support.builders import PAIR, WORDS
 from tests.support.reported import reported
@@ -107,6 +109,10 @@ def test_giving_up_quotes_the_server_log_everywhere():
     assert "gave up restarting pg2" in output["history"]
     assert all(FATAL in text for text in (output["status"], output["report"], notice["sentence"]))
     assert notice["kind"] == "restart_failed"
+    _, last = cluster.journal[-1]
+    with capture_logs() as lines:
+        log.step_logged("main", last.basis.before, last.basis.event, last.machine, last.entry)
+    assert [(line["log_level"], FATAL in line["event"]) for line in lines] == [("error", True)]
     assert cluster.metric("restart_given_up", node="pg2") == 1
     assert cluster.metric("restarts_total", node="pg2", role="standby") == 0
 
