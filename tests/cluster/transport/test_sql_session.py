@@ -184,7 +184,7 @@ async def test_prepared_statements_of_two_clients_on_one_backend_do_not_collide(
     await session.close()
 
 
-async def test_changed_setting_is_reported_as_pending_restart_until_it_is_reset(primary):
+async def test_changed_setting_is_reported_as_pending_restart_until_it_is_set_back(primary):
     probe = SqlProbe(address(primary.port), monotonic, lambda: None)
 
     async def until_pending(names):
@@ -200,7 +200,9 @@ async def test_changed_setting_is_reported_as_pending_restart_until_it_is_reset(
             primary, "alter system set max_files_per_process = 777; select pg_reload_conf()"
         )
         await until_pending(("max_files_per_process",))
-        postgres.sql(primary, "alter system reset max_files_per_process; select pg_reload_conf()")
+        postgres.sql(
+            primary, "alter system set max_files_per_process = 1000; select pg_reload_conf()"
+        )
         await until_pending(())
     finally:
         await probe.close()
