@@ -201,7 +201,7 @@ class ApplicationHost(Host):
         self.home = directory / "home"
         self.home.mkdir(parents=True)
         os.chown(self.home, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
-        self._ledgers: list[Ledger] = []
+        self.ledgers: list[Ledger] = []
         trees = python_tree.trees()
         super().__init__(name, address, directory, read_only=trees, writable={HOME: self.home})
 
@@ -218,7 +218,7 @@ class ApplicationHost(Host):
 
         `rate` is the total commits per second of all writers, or None for no limit.
         """
-        number = len(self._ledgers) + 1
+        number = len(self.ledgers) + 1
         settings = Settings(
             nodes={node.name: node.address for node in nodes},
             port=PORT,
@@ -233,10 +233,10 @@ class ApplicationHost(Host):
             write_timeout_s=write_timeout_s,
         )
         ledger = Ledger(self, self.home, number, settings)
-        self._ledgers.append(ledger)
+        self.ledgers.append(ledger)
         return ledger
 
     def stop(self) -> None:
-        for ledger in self._ledgers:
+        for ledger in self.ledgers:
             ledger.stop()
         super().stop()

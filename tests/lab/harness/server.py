@@ -7,6 +7,7 @@ import os
 import pwd
 import shutil
 import signal
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -135,6 +136,8 @@ class DatabaseHost(Host):
     server_log = SERVER_LOG
     read_only: Sequence[Path] = ()
     """Additional directories of the machine to mount read-only at their own paths."""
+    down_at: float | None = None
+    """The Unix time at which a test killed or suspended the server, unless it undid that."""
 
     def __init__(self, name: str, address: str, directory: Path) -> None:
         self.home = directory / "home"
@@ -263,6 +266,7 @@ class DatabaseHost(Host):
         self.pg_ctl("stop", "-m", mode, "-w", "-t", str(timeout_s), "-s")
 
     def pg_ctl(self, *words: str) -> None:
+        self.down_at = None
         # Redirect the output to a file, or a started server would hold our pipe open.
         script = '"$@" >"$HOME/pg_ctl.log" 2>&1 </dev/null'
         command = ["sh", "-c", script, "sh", f"{self.bin_dir}/pg_ctl", *words[:1], "-D", DATA_DIR]
@@ -342,6 +346,7 @@ class DatabaseHost(Host):
         """Send SIGKILL to every process of the server."""
         signal_all(self, "postgres", signal.SIGKILL)
         wait_until(lambda: not self.processes("postgres"), 20, f"{self.name} has no server left")
+        self.down_at = time.time()
 
     def sigstop_all(self) -> None:
         """Suspend every process of the server. Its ports stay open, but nothing responds."""
@@ -351,6 +356,7 @@ class DatabaseHost(Host):
             return {process.state for process in self.processes("postgres")} <= {"T", "Z"}
 
         wait_until(stopped, 20, f"the server of {self.name} is frozen")
+        self.down_at = time.time()
 
     def sigstop_postmaster(self) -> None:
         """Suspend only the postmaster. New connections hang, while open sessions keep working."""
@@ -365,6 +371,7 @@ class DatabaseHost(Host):
         os.kill(startup.outer_pid, signal.SIGSTOP)
 
     def sigcont_all(self) -> None:
+        self.down_at = None
         signal_all(self, "postgres", signal.SIGCONT)
         wait_for_processes(self, "postgres", "RSDIZ", 20)
 
