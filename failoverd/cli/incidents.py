@@ -138,7 +138,7 @@ def history(obj: Context, *, as_json: bool) -> None:
 @click.argument("incident", required=False)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option("--svg", "as_picture", is_flag=True, help="Print the timeline as an SVG image.")
-@click.option("--full", is_flag=True, help="Add the evidence, and every command that was run.")
+@click.option("--full", is_flag=True, help="Also show the probe results and every command run.")
 @click.pass_obj
 def report(
     obj: Context, incident: str | None, *, as_json: bool, as_picture: bool, full: bool

@@ -175,7 +175,7 @@ def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
         return ""
     time_left_s = _time_before_dead_man_s(attempt)
     too_late = time_left_s is not None and time_left_s <= 0
-    return effect.keep_power_on or ("the dead-man switch's proof would expire" if too_late else "")
+    return effect.keep_power_on or ("the dead-man switch must be tried now" if too_late else "")
 
 
 def _time_before_dead_man_s(attempt: Attempt) -> float | None:
@@ -196,7 +196,7 @@ async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> F
         async with asyncio.timeout(_time_before_dead_man_s(attempt) if is_slow else None):
             return await _try_rung(rung, effect, attempt)
     except TimeoutError:
-        raise NoProof("it was cancelled before the dead-man switch's proof expired") from None
+        raise NoProof("it was cancelled, to leave time to fence by the dead-man switch") from None
 
 
 async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:

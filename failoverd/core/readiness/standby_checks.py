@@ -229,7 +229,7 @@ def collations(survey: Survey, node: NodeName, server: ServerReadiness) -> Check
         not (facts.collations and primary_facts.collations)
         or facts.collations == primary_facts.collations
     ):
-        return passes("no collation version is known to differ from the primary's")
+        return passes("its collation versions match the primary's, or could not be read")
     return warns(
         f"its collation versions ({facts.collations}) differ from the primary's"
         f" ({primary_facts.collations}): after its promotion, text indexes may miss rows",

@@ -49,8 +49,8 @@ RULES: Mapping[StateName, str] = {
         "The standby with the most WAL is elected. Replication is paused while they are compared."
     ),
     StateName.SALVAGING: (
-        "The candidate's missing WAL is copied from the old primary's disk. Otherwise the loss must"
-        " be within `max_data_loss`."
+        "The candidate's missing WAL is copied from the old primary's disk. If that fails, the loss"
+        " must be within `max_data_loss`."
     ),
     StateName.PROMOTING: (
         "A promotion cannot be undone, so no other standby is promoted until this one is proven to"
