@@ -386,8 +386,9 @@ def reverting(
             state = replace(state, guard_owed=False)
         case Replied(effect=effects.DisarmDeadMan()):
             pass
-        case Replied(result=results.EffectFailed()):
-            state = replace(state, retry_at=retry_at(now, state.attempt))
+        case Replied(effect=effect, result=results.EffectFailed(evidence=evidence)):
+            error = evidence.sentence if isinstance(effect, effects.Unfence) else state.start_error
+            state = replace(state, retry_at=retry_at(now, state.attempt), start_error=error)
         case _ if state.retry_at is not None and now.monotonic >= state.retry_at:
             state = replace(state, retry_at=None, attempt=state.attempt + 1)
         case _:
@@ -423,7 +424,8 @@ def _why_not_started(state: Reverting, *, barred: bool) -> tuple[str, str]:
             "restore the missing files to its pg_wal (the WAL archive may have them), then:"
             f" failoverd unfence {state.primary}"
         )
-    return "it failed to start", start_by_hand_advice(state.primary)
+    error = f" ({state.start_error})" if state.start_error else ""
+    return f"it failed to start{error}", start_by_hand_advice(state.primary)
 
 
 def paused(

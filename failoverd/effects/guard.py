@@ -132,7 +132,7 @@ def _why_it_cannot_start(node: Node, facts: HostFacts) -> str:
     states = [state for pid, state in facts.processes if pid == facts.postmaster_pid]
     if not states:
         leftovers = ", but processes from an earlier run remain" if facts.processes else ""
-        return f"PostgreSQL is not running on {node.name}{leftovers}"
+        return f"PostgreSQL is not running on {node.name}{leftovers}{facts.log_quote}"
     pid = facts.postmaster_pid
     stopped = f"{node.name} was suspended by a signal; resume it with: kill -CONT {pid}"
     return stopped if states[0] in SUSPENDED else ""

@@ -156,8 +156,10 @@ async def _wait_for_streaming(
     if _seconds(status) <= STREAMS_WITHIN_S and not hopeless:
         return Rejoining(True, attempt.evidence(_progress(attempt.name, status)))
     if method == "copy":
+        _, facts = await attempt.status()
         raise attempt.not_done(
             f"{attempt.name} was rebuilt from a base backup but is not streaming from {primary}"
+            f"{'' if facts is None else facts.log_quote}"
         )
     return await _start(attempt, primary, "copy")
 

@@ -15,7 +15,17 @@ import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-_FIRST = ("prologue", "arguments", "observe", "may_act", "gate", "dead_man", "status", "reach")
+_FIRST = (
+    "prologue",
+    "arguments",
+    "observe",
+    "may_act",
+    "gate",
+    "dead_man",
+    "last_error",
+    "status",
+    "reach",
+)
 """The files that come first in the program: the most frequent verbs and their dependencies."""
 
 LEAVING_A_PROCESS = {"dead_man_arm": "dead_man_watch", "rejoin_start": "rejoin_run"}

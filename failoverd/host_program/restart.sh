@@ -70,7 +70,7 @@ verb_restart() {
 	esac
 	check_not_held_down
 	note_log
-	say last_error "$(tail -n 50 "$LOG" 2>/dev/null | last_words)"
+	say_last_error
 	[ "$FD_mode" != primary ] || permit_or_finish
 	exec 9<&- # recovery may take long, and a fence must not wait for it
 	start_and_finish

@@ -131,26 +131,6 @@ note_log() {
 	LOG_SIZE=$(stat -L -c %s "$LOG" 2>/dev/null) || LOG_SIZE=0
 }
 
-newest_log() {
-	cluster=$(printf '%s' "$FD_debian_cluster" | tr / -)
-	logs=$(
-		printf '%s\n' "$FD_server_log" "$DATA/failoverd-start.log" "/var/log/postgresql/postgresql-$cluster.log"
-		while read -r _ file; do
-			case $file in /*) printf '%s\n' "$file" ;; *) printf '%s\n' "$DATA/$file" ;; esac
-		done 2>/dev/null <"$DATA/current_logfiles"
-	)
-	IFS=$LINE_END
-	# shellcheck disable=SC2086,SC2012 # one file per line
-	ls -t $logs 2>/dev/null | head -n 1
-}
-
-# Read a server log from standard input and print the last fatal error with its detail. Skip the
-# "the database system is ..." errors, which only reject clients.
-last_words() {
-	grep -E 'FATAL|PANIC|DETAIL' | grep -v 'the database system is' | tail -n 2 |
-		sed -E 's/^.*(FATAL|PANIC|DETAIL)(: *)?/\1: /' | tr '\n' ' '
-}
-
 # Print the last fatal error that the server has logged since note_log.
 new_log_errors() {
 	newest=$(newest_log) from=0

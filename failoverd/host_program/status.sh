@@ -74,5 +74,7 @@ verb_status() {
 	keep_logged_in
 	facts
 	say_dead_man
+	# A killed primary leaves postmaster.pid and no error. Its failover must not wait for the log.
+	if [ -z "$PROCESSES" ] && { [ "$GUARD" != none ] || [ -z "$PID_FILE_PID" ]; }; then say_last_error; fi
 	finish 0 seen ""
 }

@@ -45,7 +45,9 @@ ADDED: Mapping[str, frozenset[str]] = {
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
     "Fencing": frozenset({"confirmed"}),
     "Frozen": frozenset({"received"}),
-    "HostFacts": frozenset({"postmaster_status", "start_gate", "start_requested", "unit_crashed"}),
+    "HostFacts": frozenset(
+        {"last_error", "postmaster_status", "start_gate", "start_requested", "unit_crashed"}
+    ),
     "Incident": frozenset({"keep_power_on", "not_salvaged", "overrule_synchronous"}),
     "JournalEntry": frozenset(
         {
@@ -79,7 +81,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "restart_without_standbys",
         }
     ),
-    "Reverting": frozenset({"has_successor", "lacks_wal"}),
+    "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
     "ServerFacts": frozenset({"collations", "pending_restart", "settings_loaded"}),
     "SyncGuarantee": frozenset({"impostor"}),
     "Suspect": frozenset({"counted"}),

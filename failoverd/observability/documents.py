@@ -233,6 +233,8 @@ class NodeStatus(TypedDict):
     """`closed`, `open` or `none`, as last seen; None if it is unknown."""
     held_by: str | None
     """For a replaced primary: `standby_signal`, `start_gate` or `nothing`."""
+    last_error: str
+    """If the server is down, the last fatal error in its log, with its detail and hint."""
     boot_warning: str
     """What happens if the host of a replaced primary boots before failoverd has stopped it."""
     changed: Mapping[str, str]

@@ -68,6 +68,9 @@ def node_notes(status: Status) -> Iterator[str]:
         notes = [node["job_detail"], node.get("boot_warning", "")]
         if restart is not None:
             notes.append(_RESTART_NOTES[restart["phase"]].format(node=name, why=restart["why"]))
+        error = node.get("last_error", "")
+        if error not in " ".join([status["sentence"], *notes]):
+            notes.append(f"{name} is down. The last error in its log is {error}")
         if window and window["reason"]:
             notes.append(f"{window['by']} put {name} into maintenance: {window['reason']}")
         yield from filter(None, notes)

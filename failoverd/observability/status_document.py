@@ -342,6 +342,7 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "restart": _restart(name, machine, policy),
         "start_gate": _start_gate(name, machine),
         "held_by": None if hold is None else str(hold),
+        "last_error": "" if report.heard or not report.host.facts else report.host.facts.last_error,
         "boot_warning": hold_text(name, hold) if hold is not None and may_boot else "",
         "changed": changed_identity(machine.memory, report),
     }

@@ -430,6 +430,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             start_gate=GateState(answer.field("start_gate")),
             start_requested=answer.field("start_requested") == "yes",
             unit_crashed=answer.field("unit_crashed") == "yes",
+            last_error=answer.field("last_error").strip(),
         )
     except (ValueError, LookupError):
         return None

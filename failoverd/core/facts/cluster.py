@@ -316,6 +316,13 @@ class HostFacts:
     """Whether the gate has held a start since the host booted, and the server is still down."""
     unit_crashed: bool = False
     """Whether a standby is down and systemd saw its postmaster being killed or failing."""
+    last_error: str = ""
+    """If the server is down, the last FATAL or PANIC in its log, with its DETAIL and HINT."""
+
+    @property
+    def log_quote(self) -> str:
+        """Return `last_error` as a clause to append to a message, or "" if there is none."""
+        return f"; the last error in its log is {self.last_error}" if self.last_error else ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -314,6 +314,8 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
         return not_known("SQL has not been probed yet")
     if look.outcome is Outcome.OUR_FAULT:
         return fails(message, OURS)
+    facts = survey.view.report(node).host.facts
+    message += "" if facts is None else facts.log_quote
     return fails(message, _sql_fix(survey, node, look))
 
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis, describe, fault_text
 from failoverd.core.diagnosis.memory import backlog_sentence
+from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import (
     Cause,
     ClusterView,
@@ -223,6 +224,9 @@ def primary_message(machine: Machine) -> str:
         message = "its dead-man switch stopped it"
     elif machine.diagnosis is Diagnosis.RECOVERING and facts is not None and facts.recovering:
         message = f"replaying {facts.recovering}"
+    elif other := other_cluster_at(machine.memory, report):
+        ours = machine.memory.system_identifier
+        message = f"another cluster is in its place: system identifier {other}, not {ours}"
     message = machine.view.journal_failing or message
     return f" ({' '.join(message.split())})" if message else ""
 

@@ -213,6 +213,8 @@ class Reverting:
     """Whether another node was promoted externally and is now down. The old primary stays down."""
     lacks_wal: bool = False
     """Whether WAL is missing from the old primary's disk. Starting it would lose that WAL."""
+    start_error: str = ""
+    """Why the last attempt to start the old primary failed, with the error from its log."""
 
     @property
     def stays_down(self) -> bool:

@@ -61,6 +61,7 @@ def test_command_in_status_promotes_the_standby(other):
     cluster = Cluster(displaced(other, cut_off()), other, cut_off())
     assert isinstance(cluster.daemon.state, Suspect)
     assert cluster.status["diagnosis"] == Diagnosis.MISCONFIGURED
+    assert OTHER in cluster.status["diagnosis_detail"]
     command = cluster.status["headline"][1].partition("then: ")[2]
     assert command.startswith("failoverd confirm-fenced pg1")
     output, exit_status = cluster.types(command.replace("...", "its volume is gone"))

@@ -1,0 +1,66 @@
+"""The error with which a server stopped is quoted from its log, with its detail and hint."""
+
+import subprocess
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from failoverd.core.facts.cluster import Evidence
+from failoverd.core.state.effects import Unfence
+from failoverd.core.state.results import EffectFailed
+from failoverd.core.state.states import Blocked, BlockReason, Reverting
+from failoverd.host_program import program
+from failoverd.observability.headline import node_notes
+from tests.support.builders import PG1, crashed, dead, healthy, watching
+from tests.support.unblocking import Cluster
+
+FUNCTIONS = (Path(program.__file__).parent / "last_error.sh").read_text()
+FATAL = "FATAL:  recovery aborted because of insufficient parameter settings"
+DETAIL = "DETAIL:  max_connections = 50 is a lower setting than on the primary server."
+HINT = "HINT:  You can restart the server after making the necessary configuration changes."
+QUOTE = " ".join(f"{FATAL} {DETAIL} {HINT}".split())
+STOP = ("LOG:  received fast shutdown request", "FATAL:  canceling authentication")
+DOWN = "LOG:  database system is shut down"
+
+
+@pytest.mark.parametrize(
+    ("entries", "quote"),
+    [
+        ((FATAL, DETAIL, HINT, "CONTEXT:  WAL redo", DOWN), QUOTE),
+        ((FATAL, DETAIL, HINT, "LOG:  process exited", "DETAIL:  of another entry"), QUOTE),
+        ((FATAL, DETAIL, HINT, "FATAL:  the database system is starting up", "HINT:  x"), QUOTE),
+        ((FATAL, DETAIL, HINT, "FATAL:  terminating connection due to postmaster exit"), QUOTE),
+        ((*STOP, DOWN, FATAL, DETAIL, HINT), QUOTE),
+        (("FATAL:  old", "HINT:  old", "PANIC:  disk is full"), "PANIC: disk is full"),
+        ((FATAL, "LOG:  database system is ready to accept connections"), ""),
+        (("FATAL:  password authentication failed", *STOP, DOWN), ""),
+    ],
+)
+def test_only_the_last_relevant_error_is_quoted(entries, quote):
+    log = "".join(f"2030-01-01 00:00:00 UTC [7] {entry}\n" for entry in entries)
+    script = f"{FUNCTIONS}\nlast_words"
+    run = subprocess.run(
+        ["sh", "-uc", script], input=log, capture_output=True, text=True, check=True
+    )
+    assert run.stdout == quote
+
+
+def test_status_quotes_a_standby_that_shut_itself_down():
+    def stopped(name, at):
+        report = dead()(name, at)
+        facts = replace(report.host.facts, last_error=QUOTE)
+        return replace(report, host=replace(report.host, facts=facts))
+
+    status = Cluster(watching().sees(healthy(), stopped), healthy(), stopped).status
+    assert f"pg2 is down. The last error in its log is {QUOTE}" in node_notes(status)
+
+
+def test_failed_revert_quotes_the_error():
+    daemon = crashed()
+    reverting = Reverting(PG1, True, BlockReason.NO_CANDIDATE, "no standby can take over")
+    daemon.machine = replace(daemon.machine, state=reverting)
+    while daemon.asked(Unfence):
+        daemon.answered(Unfence, EffectFailed("not_started", Evidence(QUOTE))).wakes(10)
+    assert isinstance(daemon.state, Blocked)
+    assert QUOTE in daemon.state.why
