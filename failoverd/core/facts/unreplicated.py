@@ -1,0 +1,64 @@
+"""The inventory of a primary's objects whose state physical replication does not carry.
+
+A standby that has all of the primary's WAL still lacks the rows of unlogged tables and the logical
+slots that are not failover slots. A standby that lacks some WAL may also lack changes that a
+subscription has already confirmed to its publisher.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+from failoverd.core.facts.cluster import Slot
+
+
+class UnreplicatedKind(enum.StrEnum):
+    UNLOGGED_TABLE = "unlogged_table"
+    LOGICAL_SLOT = "logical_slot"
+    """A permanent logical slot that is not a failover slot."""
+    SUBSCRIPTION = "subscription"
+    """A subscription that confirms changes before a standby has them."""
+    UNINSPECTED_DATABASE = "uninspected_database"
+    """A database that could not be searched for unlogged tables."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unreplicated:
+    """One object that a change of primary affects."""
+
+    kind: UnreplicatedKind
+    name: str
+    """The object's name. A table's name has its schema, and is quoted for SQL."""
+    database: str = ""
+    """The database that contains the object, or empty if that is not known."""
+    plugin: str = ""
+    """The output plugin of a logical slot, or empty if that is not known."""
+
+
+@dataclass(frozen=True, slots=True)
+class Inventory:
+    objects: tuple[Unreplicated, ...] = ()
+    unlisted_tables: int = 0
+    """The number of further unlogged tables, which are left out to keep the journal small."""
+
+    def of_kind(self, kind: UnreplicatedKind) -> tuple[Unreplicated, ...]:
+        return tuple(item for item in self.objects if item.kind is kind)
+
+    def without(self, kind: UnreplicatedKind) -> Inventory:
+        return replace(self, objects=tuple(item for item in self.objects if item.kind is not kind))
+
+    def with_slots(self, slots: Iterable[Slot]) -> Inventory:
+        """Add the logical slots that polling has seen since this inventory was collected."""
+        listed = {item.name for item in self.of_kind(UnreplicatedKind.LOGICAL_SLOT)}
+        added = (
+            Unreplicated(UnreplicatedKind.LOGICAL_SLOT, slot.name)
+            for slot in slots
+            if slot.logical and not (slot.failover or slot.temporary or slot.name in listed)
+        )
+        return replace(self, objects=(*self.objects, *added))
+
+    def affected(self, *, has_all_wal: bool) -> Inventory:
+        """Return what a promotion affects. A subscription loses nothing unless WAL is lost."""
+        return self.without(UnreplicatedKind.SUBSCRIPTION) if has_all_wal else self

@@ -1,0 +1,46 @@
+"""Check for data on the primary that physical replication does not carry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
+from failoverd.core.readiness.fixes import Fix, as_postgres
+from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, not_known, passes, warns
+from failoverd.core.reporting.unreplicated import LIST_UNLOGGED, MOST_NAMED, effects_of, psql_in
+from failoverd.text import sql_identifier
+
+
+def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
+    """The primary has no unlogged table, logical slot or subscription that a failover affects."""
+    if node != survey.primary:
+        return None
+    host = survey.found.hosts.get(node)
+    if host is None:
+        return not_known("its host did not respond over SSH")
+    if host.inventory is None:
+        return not_known("the host program did not inspect its databases")
+    if not host.inventory.objects:
+        return passes("no unlogged table, logical slot or subscription is affected by a failover")
+    return warns("; ".join(effects_of(host.inventory)), *_fixes(node, host.inventory))
+
+
+def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:
+    for table in inventory.of_kind(UnreplicatedKind.UNLOGGED_TABLE)[:MOST_NAMED]:
+        command = psql_in(table.database, f"alter table {table.name} set logged")
+        yield as_postgres(node, command, "if its rows matter; this locks and rewrites the table")
+    if inventory.of_kind(UnreplicatedKind.LOGICAL_SLOT):
+        query = "select slot_name, active_pid from pg_replication_slots where slot_type = 'logical'"
+        note = "then have each consumer use a failover slot (PostgreSQL 17), see docs/data-loss.md"
+        yield as_postgres(node, psql_in("postgres", query), note)
+    for subscription in inventory.of_kind(UnreplicatedKind.SUBSCRIPTION)[:MOST_NAMED]:
+        name = sql_identifier(subscription.name)
+        change = f"alter subscription {name} set (synchronous_commit = 'on')"
+        note = "and use a synchronous standby"
+        yield as_postgres(node, psql_in(subscription.database, change), note)
+    for database in inventory.of_kind(UnreplicatedKind.UNINSPECTED_DATABASE)[:MOST_NAMED]:
+        yield as_postgres(node, psql_in(database.name, LIST_UNLOGGED), "to inspect it yourself")
+
+
+ROWS: tuple[Row, ...] = (OfNode(unreplicated_data),)

@@ -1,0 +1,105 @@
+"""Describe the data that physical replication does not carry, and how to repair each kind."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
+from failoverd.text import listed, shell_word, sql_literal, visible
+
+MOST_NAMED = 5
+"""Maximum objects of one kind that a sentence names."""
+
+_NOUNS = {
+    UnreplicatedKind.UNLOGGED_TABLE: "unlogged table",
+    UnreplicatedKind.LOGICAL_SLOT: "logical slot",
+    UnreplicatedKind.SUBSCRIPTION: "subscription",
+    UnreplicatedKind.UNINSPECTED_DATABASE: "database",
+}
+
+_EFFECTS = {
+    UnreplicatedKind.UNLOGGED_TABLE: "a switchover or failover empties the {}",
+    UnreplicatedKind.LOGICAL_SLOT: "a switchover or failover drops the {}",
+    UnreplicatedKind.SUBSCRIPTION: "a failover that loses WAL can make the {} skip changes",
+    UnreplicatedKind.UNINSPECTED_DATABASE: "the {} could not be inspected for unlogged tables",
+}
+
+_EXCEPTIONS = {
+    UnreplicatedKind.UNLOGGED_TABLE: "the rows of the {}",
+    UnreplicatedKind.LOGICAL_SLOT: "the {}",
+    UnreplicatedKind.SUBSCRIPTION: "possibly changes received by the {}",
+    UnreplicatedKind.UNINSPECTED_DATABASE: "any unlogged tables in the uninspected {}",
+}
+
+LIST_UNLOGGED = "select oid::regclass from pg_class where relkind = 'r' and relpersistence = 'u'"
+
+
+def effects_of(inventory: Inventory) -> list[str]:
+    """Return one clause for each kind, which says what a change of primary would do to it."""
+    return [_EFFECTS[kind].format(names) for kind, names in _by_kind(inventory)]
+
+
+def exceptions_text(inventory: Inventory) -> str:
+    """Name what a promotion did not carry over, or return "" if there is nothing."""
+    return listed((_EXCEPTIONS[kind].format(names) for kind, names in _by_kind(inventory)), "")
+
+
+def qualified(loss: str, inventory: Inventory) -> str:
+    """Add to a statement about lost WAL the data that is lost although it is not in the WAL."""
+    exceptions = exceptions_text(inventory)
+    return f"{loss}, apart from {exceptions}" if exceptions else loss
+
+
+def _by_kind(inventory: Inventory) -> Iterator[tuple[UnreplicatedKind, str]]:
+    for kind, noun in _NOUNS.items():
+        objects = inventory.of_kind(kind)
+        if not objects:
+            continue
+        names = [_label(item) for item in objects[:MOST_NAMED]]
+        more = len(objects) - len(names)
+        more += inventory.unlisted_tables if kind is UnreplicatedKind.UNLOGGED_TABLE else 0
+        names += [f"{more} more"] if more else []
+        yield kind, f"{noun}{'s' if len(names) > 1 else ''} {listed(names)}"
+
+
+def _label(item: Unreplicated) -> str:
+    return visible(f"{item.name} (in {item.database})" if item.database else item.name)
+
+
+def psql_in(database: str, statement: str) -> str:
+    """Return a command that runs a statement in a database, whatever that is called."""
+    if "=" in database or ":" in database:  # psql would read the name as a connection string.
+        escaped = database.replace("\\", "\\\\").replace("'", "\\'")
+        database = f"dbname='{escaped}'"
+    return visible(f"psql -d {shell_word(database)} -c {shell_word(statement)}")
+
+
+def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
+    """Return what happened to an object and how to repair it, and the command if there is one."""
+    label = f"The {_NOUNS[item.kind]} {_label(item)}"
+    match item.kind:
+        case UnreplicatedKind.UNLOGGED_TABLE:
+            return f"{label} is empty on {primary}. Load its rows again from their source.", ""
+        case UnreplicatedKind.LOGICAL_SLOT:
+            create = (
+                "select pg_create_logical_replication_slot"
+                f"({sql_literal(item.name)}, {sql_literal(item.plugin)})"
+            )
+            return (
+                f"{label} does not exist on {primary}. Create it there, then copy the data to its"
+                " consumer again, because a new slot delivers only later changes.",
+                psql_in(item.database, create) if item.plugin else "",
+            )
+        case UnreplicatedKind.SUBSCRIPTION:
+            return (
+                f"{label} may have confirmed changes that {primary} lacks, and the publisher does"
+                " not send them again. Compare its tables with the publisher's. If they differ,"
+                " drop the subscription, truncate the tables, and create it again with"
+                " copy_data = true.",
+                "",
+            )
+        case UnreplicatedKind.UNINSPECTED_DATABASE:
+            return (
+                f"{label} could not be inspected. Any unlogged table in it is empty on {primary}.",
+                psql_in(item.name, LIST_UNLOGGED),
+            )

@@ -1,0 +1,53 @@
+"""Let connected logical consumers catch up before a switchover stops the primary.
+
+A clean shutdown sends them the remaining changes, but it blocks writes and has a short time limit.
+A backlog is therefore sent beforehand, while the primary still serves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from failoverd.core.facts.cluster import Instant
+from failoverd.effects.context import Attempt
+from failoverd.text import listed
+
+PATIENCE_S = 15.0
+"""How long to wait for consumers that make no progress."""
+
+POLL_S = 0.2
+
+BACKLOG = """
+select target::text, array_agg(name order by name) filter (where behind > 0) as slots,
+       coalesce(sum(behind) filter (where behind > 0), 0)::int8 as backlog_bytes
+  from (select coalesce($1::text::pg_lsn, pg_current_wal_flush_lsn()) as target) t
+  left join lateral (select s.slot_name::text as name, target - r.sent_lsn as behind
+                       from pg_replication_slots s
+                       join pg_stat_replication r on r.pid = s.active_pid
+                      where s.slot_type = 'logical') b on true
+ group by target
+"""
+"""The connected logical slots that have not been sent the WAL up to $1, or else up to now."""
+
+
+async def drain_logical_slots(attempt: Attempt, until: Instant) -> str:
+    """Wait until the consumers were sent all WAL written so far, and describe the result.
+
+    A consumer that is too slow does not prevent the switchover. Return "" if none is connected.
+    """
+    monotonic = attempt.context.monotonic
+    if not any(slot.logical and slot.active for slot in attempt.context.memory.slots):
+        return ""
+    target, least_bytes, progressed_at = None, None, monotonic()
+    while True:
+        answer = await attempt.select(BACKLOG, target)
+        if not answer.ok:
+            return f"the lag of its logical slots could not be read ({answer.look.outcome.words})"
+        target, backlog_bytes = answer.row["target"], answer.row["backlog_bytes"]
+        if not backlog_bytes:
+            return "no connected logical consumer has a backlog"
+        if least_bytes is None or backlog_bytes < least_bytes:
+            least_bytes, progressed_at = backlog_bytes, monotonic()
+        if monotonic() >= min(until, progressed_at + PATIENCE_S):
+            return f"the consumer of {listed(answer.row['slots'])} did not catch up"
+        await asyncio.sleep(POLL_S)

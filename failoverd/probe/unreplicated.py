@@ -1,0 +1,59 @@
+"""Parse the inventory of unreplicated data from the reply of the host program.
+
+The host program collects it (host_program/inventory.sh), because pg_hba.conf usually admits the
+monitoring role to only one database.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+
+from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
+
+MOST_TABLES = 50
+"""Maximum unlogged tables that an inventory lists. The others are only counted."""
+
+
+def parse_inventory(fields: Mapping[str, Sequence[str]]) -> Inventory | None:
+    """Return the inventory in a reply, or None if it has none or that is malformed.
+
+    A standby reports none, and neither does the host program of an earlier release.
+    """
+    try:
+        (cluster,) = map(json.loads, fields.get("inventory", ()))
+        databases = [_text(name) for name in cluster["databases"]]
+        shared = [
+            Unreplicated(UnreplicatedKind(kind), _text(name), _text(database), _text(plugin))
+            for kind, name, database, plugin in cluster["objects"]
+        ]
+    except (ValueError, KeyError, TypeError):
+        return None
+    inspected = dict(filter(None, map(_unlogged_tables, fields.get("unlogged", ()))))
+    tables = [
+        Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, name, database)
+        for database, (names, _) in inspected.items()
+        for name in names
+    ][:MOST_TABLES]
+    uninspected = [
+        Unreplicated(UnreplicatedKind.UNINSPECTED_DATABASE, name)
+        for name in databases
+        if name not in inspected
+    ]
+    total = sum(count for _, count in inspected.values())
+    return Inventory((*tables, *shared, *uninspected), max(0, total - len(tables)))
+
+
+def _unlogged_tables(line: str) -> tuple[str, tuple[list[str], int]] | None:
+    """Return a database with its first unlogged tables and their total, or None if malformed."""
+    try:
+        database, names, count = json.loads(line)
+        return _text(database), ([_text(name) for name in names], int(count))
+    except (ValueError, TypeError, OverflowError):
+        return None
+
+
+def _text(value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError("expected a string")
+    return value
