@@ -1,0 +1,43 @@
+"""The host program finds the data that replication does not carry, in every database."""
+
+from __future__ import annotations
+
+from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
+from failoverd.demo import postgres
+from failoverd.probe.unreplicated import parse_inventory
+from failoverd.text import sql_identifier, sql_literal
+from tests.cluster.harness import servers
+
+ODD = """a=b 'c' "d" \\ é"""
+
+
+async def inventory_of(server):
+    answer = await servers.host_client(server).call("readiness", address="")
+    return parse_inventory(answer.fields)
+
+
+async def test_default_pair_has_no_unreplicated_data(primary, standby):
+    assert await inventory_of(primary) == Inventory()
+    assert await inventory_of(standby) is None
+
+
+async def test_each_kind_is_found_whatever_its_database_is_called(installation, work_dir, running):
+    server = running(servers.start_primary(installation, work_dir, wal_level="logical"))
+    postgres.sql(server, f'create database {sql_identifier(ODD)}; create database "new\nline"')
+    postgres.sql(
+        server,
+        'create unlogged table "Baskets" (id int primary key); create table logged (id int)',
+        database="dbname=" + "'" + ODD.replace("\\", "\\\\").replace("'", "\\'") + "'",
+    )
+    postgres.sql(server, "select pg_create_logical_replication_slot('reports', 'pgoutput')")
+    publisher = sql_literal(f"host={server.socket_dir} port={server.port}")
+    postgres.sql(
+        server,
+        f"create subscription prices connection {publisher} publication p with (connect = false)",
+    )
+    assert (await inventory_of(server)).objects == (
+        Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, 'public."Baskets"', ODD),
+        Unreplicated(UnreplicatedKind.LOGICAL_SLOT, "reports", "postgres", "pgoutput"),
+        Unreplicated(UnreplicatedKind.SUBSCRIPTION, "prices", "postgres"),
+        Unreplicated(UnreplicatedKind.UNINSPECTED_DATABASE, "new\nline"),
+    )

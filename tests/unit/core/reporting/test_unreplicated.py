@@ -1,0 +1,83 @@
+"""Every statement that no data was lost names the data that replication does not carry."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import GateState, Lsn, Slot
+from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
+from failoverd.core.reporting.unreplicated import effects_of
+from failoverd.core.state.effects import Checkpoint
+from failoverd.core.state.events import Observed, OperatorSwitchover
+from failoverd.core.state.results import Checkpointed
+from failoverd.observability.headline import account
+from failoverd.observability.incident_report import document, markdown, summary
+from tests.support.builders import HERE, PAIR, WORDS, cut_off, dead, watching
+from tests.support.reported import reported
+
+POLICY = replace(PAIR, restart=False, can_rejoin=True)
+TABLE = Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.baskets", "shop")
+SLOT = Unreplicated(UnreplicatedKind.LOGICAL_SLOT, "reports", "shop", "pgoutput")
+SUBSCRIPTION = Unreplicated(UnreplicatedKind.SUBSCRIPTION, "prices", "shop")
+EVERYTHING = Inventory((TABLE, SLOT, SUBSCRIPTION))
+
+
+def switched_over(inventory):
+    cluster = reported(POLICY, GateState.NONE).told(OperatorSwitchover("ann"))
+    cluster.answered(Checkpoint, Checkpointed(WORDS, inventory))
+    return cluster.promotes_pg2(shutdown_checkpoint=Lsn(HERE - 100))
+
+
+def incident_of(cluster):
+    number = cluster.machine.epoch
+    return "main", number, [(r.at, r.entry) for r in cluster.happened[number]]
+
+
+def test_switchover_without_unreplicated_data_is_reported_as_lossless():
+    incident = incident_of(switched_over(Inventory()))
+    assert account(summary(*incident)).endswith("and no data was lost.")
+    assert "replicated" not in markdown(*incident)
+
+
+def test_switchover_qualifies_every_claim_and_lists_the_repairs():
+    report = markdown(*incident_of(switched_over(EVERYTHING)))
+    claims = [line for line in report.splitlines() if "no data" in line.lower()]
+    assert len(claims) >= 3
+    assert all("apart from the rows of the unlogged table public.baskets" in c for c in claims)
+    assert "- Lost: unreplicated data only" in report
+    assert """-d shop -c "select pg_create_logical_replication_slot('reports', 'pgo""" in report
+    assert "prices" not in report
+
+
+def test_failover_names_the_subscription():
+    cluster = reported(POLICY, GateState.NONE)
+    cluster.happens(Observed(cluster.machine.view, inventory=EVERYTHING))
+    assert cluster.journal[-1][1].machine.memory.inventory == EVERYTHING
+    cluster.sees(dead(), cut_off()).sees(dead(), cut_off()).promotes_pg2()
+    items = document(*incident_of(cluster))["unreplicated"]
+    assert [item["name"] for item in items] == ["public.baskets", "reports", "prices"]
+    assert cluster.machine.memory.inventory == Inventory((TABLE, SUBSCRIPTION))
+
+
+def test_polled_slot_is_added_unless_it_survives_or_is_temporary():
+    logical = Slot("new", True, "reserved", 0, logical=True)
+    slots = (
+        logical,
+        replace(logical, name=SLOT.name),
+        replace(logical, name="synchronized", failover=True),
+        replace(logical, name="copy", temporary=True),
+        replace(logical, name="pg2", logical=False),
+    )
+    assert [item.name for item in Inventory((SLOT,)).with_slots(slots).objects] == ["reports", "new"]
+
+
+def test_long_list_of_tables_is_counted():
+    tables = tuple(replace(TABLE, name=f"t{number}") for number in range(7))
+    (effect,) = effects_of(Inventory(tables, unlisted_tables=10))
+    assert effect.endswith("t4 (in shop) and 12 more")
+
+
+def test_inventory_survives_a_daemon_restart():
+    daemon = watching()
+    daemon.happens(Observed(daemon.machine.view, inventory=EVERYTHING)).restarted()
+    assert daemon.machine.memory.inventory == EVERYTHING
