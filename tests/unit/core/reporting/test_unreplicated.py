@@ -68,7 +68,10 @@ def test_polled_slot_is_added_unless_it_survives_or_is_temporary():
         replace(logical, name="copy", temporary=True),
         replace(logical, name="pg2", logical=False),
     )
-    assert [item.name for item in Inventory((SLOT,)).with_slots(slots).objects] == ["reports", "new"]
+    assert [item.name for item in Inventory((SLOT,)).with_slots(slots).objects] == [
+        "reports",
+        "new",
+    ]
 
 
 def test_long_list_of_tables_is_counted():

@@ -1,0 +1,34 @@
+"""A switchover empties unlogged tables, which is announced beforehand and reported afterwards."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.planned import planned
+from tests.lab.integrity.observing import wait_for_finding
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
+
+TABLE = "public.baskets (in shop)"
+
+
+def test_switchover_names_unlogged_table_before_and_after(lab):
+    w = planned(lab, rate=20)
+    w.wait(lambda: not w.status()["switchover_obstacles"], 60, "a switchover is possible")
+    assert "Warning" not in lab.monitor.failoverd("switchover", "--dry-run", check=False).stdout
+    w.pg1.sql("create database shop")
+    w.pg1.sql("create unlogged table baskets as select generate_series(1, 1000)", database="shop")
+    assert TABLE in lab.monitor.failoverd("switchover", "--dry-run", check=False).stdout
+    finding = wait_for_finding(lab, "unreplicated_data")
+    assert (finding["verdict"], TABLE in finding["sentence"]) == ("warn", True)
+
+    w.wait(lambda: not w.status()["switchover_obstacles"], 60, "a switchover is possible")
+    output = lab.monitor.failoverd("switchover", "--yes", timeout_s=120).stdout
+    assert TABLE in output.partition("About to stop")[0]
+    assert w.pg2.sql("select count(*) from baskets", database="shop") == "0"
+    report = lab.monitor.failoverd("report", "--full").stdout
+    assert f"{TABLE} is empty on pg2" in report
+    for text in (output, report, lab.monitor.failoverd("status").stdout, w.daemon.log_text):
+        claims = [line for line in text.splitlines() if "no data" in line.lower()]
+        assert claims, text
+        assert all(TABLE in claim for claim in claims), claims
