@@ -78,7 +78,7 @@ class DaemonControl(Source, Protocol):
     async def submit(self, cluster: str, command: Command) -> str | None: ...
     async def check(self, cluster: str) -> Readiness: ...
     async def reload(self, by: str) -> str | None: ...
-    def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]: ...
+    async def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]: ...
 
 
 LONGEST_S = 100 * 365 * 86400.0
@@ -121,7 +121,7 @@ async def _dry_run(request: web.Request) -> web.Response:
         order = parse(_peer(request), body)
     except ValueError as error:
         return _answer(f"bad request: {error}", 400)
-    return web.json_response(request.app[DAEMON].rehearsal(cluster, order))
+    return web.json_response(await request.app[DAEMON].rehearsal(cluster, order))
 
 
 async def _check(request: web.Request) -> web.Response:

@@ -359,6 +359,7 @@ def switchover(
         body["at"] = _seconds(at)
     target = to or "the best standby"
     when = "" if at is None else f", starting at {at}"
+    _warn_of_unreplicated_data(obj)
     obj.confirm(f"About to stop {old} of {obj.cluster} and promote {target}{when}.")
     if at is not None:
         obj.act("switchover", body, "Scheduled. To cancel it: failoverd switchover --cancel")
@@ -375,6 +376,7 @@ def switchover(
 def drill(obj: Context, *, to: str | None) -> None:
     """Switch over and back, and report how long writes were unavailable."""
     before, home = obj.with_primary()
+    _warn_of_unreplicated_data(obj)
     obj.confirm(f"About to switch {obj.cluster} over from {home}, and back again.")
     obj.act("switchover", {"to": to, "drill": True}, f"Accepted: {home} will be the primary again.")
     after = obj.follow(lambda now: now["scheduled"] is None)
@@ -462,6 +464,19 @@ def ack(obj: Context) -> None:
     click.echo(result(after))
 
 
+def _warn_of_unreplicated_data(obj: Context) -> bool:
+    """Print what a switchover would discard, and return whether there is anything."""
+    _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", {"switchover": True})
+    return _print_warnings(plan)
+
+
+def _print_warnings(plan: Mapping[str, Any]) -> bool:
+    warnings = plan.get("warnings", ())  # An older daemon reports none.
+    for warning in warnings:
+        click.echo(f"Warning: {as_sentence(warning)}")
+    return bool(warnings)
+
+
 def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
     """Print what the daemon would do, and exit: with 1 if it would refuse, else with 0."""
     _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", request)
@@ -475,6 +490,7 @@ def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
         click.echo(f"{number}. {step['node']} {step['does']}.")
         for command in step["commands"]:
             click.echo(f"     {command}")
+    _print_warnings(plan)
     if plan["refused"] is not None:
         click.echo(f"It would be refused now: {plan['refused']}")
     click.echo("Nothing was done.")
@@ -512,7 +528,9 @@ def maintenance(
     except ValueError as error:
         fail(f"--for: {error}", EXIT_USAGE)
     if node is not None and node == status["primary"]:
-        if switchover or _wants_switchover(status):
+        if switchover:
+            _warn_of_unreplicated_data(obj)
+        if switchover or _wants_switchover(obj, status):
             switch_over(obj, node)
         else:
             click.echo(f"{node} stays the primary. Writes will be unavailable while it is down.")
@@ -525,7 +543,7 @@ def maintenance(
     _wait_until_it_may_stop(obj, node)
 
 
-def _wants_switchover(status: Status) -> bool:
+def _wants_switchover(obj: Context, status: Status) -> bool:
     """Ask whether to switch over first, if that is possible and there is a terminal."""
     node, obstacles = status["primary"], status["switchover_obstacles"]
     click.echo(f"{node} is the primary.")
@@ -535,6 +553,8 @@ def _wants_switchover(status: Status) -> bool:
     if not sys.stdin.isatty():
         click.echo("To switch over to another node first, pass --switchover.")
         return False
+    if _warn_of_unreplicated_data(obj):
+        return click.confirm("Switch over to another node first?", default=False)
     return click.confirm("Switch over to another node first, without data loss?", default=True)
 
 

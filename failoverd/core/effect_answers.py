@@ -101,6 +101,8 @@ def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
             reason == results.FROZEN_ALREADY
         ):
             return replace(machine, frozen_by_others=machine.frozen_by_others | {node})
+        case effects.Checkpoint(), results.Checkpointed(inventory=inventory) if inventory:
+            return replace(machine, memory=replace(machine.memory, inventory=inventory))
         case effects.Freeze(node=node), results.FrozenAt(frozen):
             return replace(machine, frozen={**machine.frozen, node: frozen})
         case effects.Salvage(candidate=node), results.NotSalvaged(damaged_at=Lsn() as end) if (

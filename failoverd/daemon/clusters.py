@@ -119,6 +119,7 @@ class Clusters:
             metrics.last_incident = str(last["id"]), last["trigger"], last["outcome"]
         self.supervisors[supervisor.name] = supervisor
         self.readiness[supervisor.name] = self._readiness_monitor(supervisor)
+        supervisor.surveyed_inventory = self.readiness[supervisor.name].inventory
         self._recent[supervisor.name] = RecentHours(clock.monotonic())
 
     def _supervise(self, name: str, section: Cluster) -> NewCluster:
@@ -375,11 +376,12 @@ class Clusters:
         await monitor.look_now()
         return _readiness(monitor)
 
-    def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]:
+    async def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]:
         """Return what the command would do now, without doing it."""
         supervisor = self.supervisors[cluster]
+        inventory = await self.readiness[cluster].inventory_now()
         return dry_run_document(
-            supervisor.machine, clock.now(), supervisor.policy, supervisor.nodes, order
+            supervisor.machine, clock.now(), supervisor.policy, supervisor.nodes, order, inventory
         )
 
     def ready(self, cluster: str) -> bool:

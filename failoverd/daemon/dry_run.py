@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.preconditions import (
@@ -20,6 +21,7 @@ from failoverd.core.failover.preconditions import (
 from failoverd.core.failover.redirection import close_effects
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.nodes import upstream_for
+from failoverd.core.reporting.unreplicated import effects_of, qualified
 from failoverd.core.state.events import Order, Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Incident
@@ -37,21 +39,32 @@ def _step(step: str, node: NodeName, does: str, *commands: str) -> Step:
 
 
 def dry_run_document(
-    machine: Machine, now: Now, policy: Policy, nodes: Mapping[NodeName, Node], order: Order
+    machine: Machine,
+    now: Now,
+    policy: Policy,
+    nodes: Mapping[NodeName, Node],
+    order: Order,
+    inventory: Inventory | None = None,
 ) -> dict[str, Any]:
-    """Return the dry run as JSON. `refused` is why the command would be refused, or None."""
+    """Return the dry run as JSON. `refused` is why the command would be refused, or None.
+
+    `inventory` replaces the remembered one, if it has just been collected.
+    """
     refused = command_refusal(machine, order, policy)
     if machine.memory.primary is None:
-        return {"refused": refused, "election": None, "steps": [], "obstacles": []}
+        return {"refused": refused, "election": None, "steps": [], "obstacles": [], "warnings": []}
     incident = incident_by_order(machine, order, policy)
     election = trial_election(incident, machine, policy)
+    inventory = inventory or machine.memory.inventory.with_slots(machine.memory.slots)
+    affected = inventory.affected(has_all_wal=incident.trigger is Trigger.SWITCHOVER)
     return {
         "refused": refused,
+        "warnings": effects_of(affected),
         "obstacles": list(preview_failover(machine, now, policy).obstacles),
         "election": {
             "candidate": election.candidate,
             "position": None if election.position is None else str(election.position),
-            "loss": None if election.loss is None else election.loss.sentence,
+            "loss": None if election.loss is None else qualified(election.loss.sentence, affected),
             "refused": dict(sorted(election.refused.items())),
         },
         "steps": list(_steps(incident, machine, policy, nodes, election)),
@@ -72,6 +85,8 @@ def _steps(
     planned = incident.trigger is Trigger.SWITCHOVER
     if planned:  # These steps run while the primary is serving, and can be undone until `promote`.
         yield _step("checkpoint", old, "runs a checkpoint to shorten its shutdown", CHECKPOINT)
+        if any(slot.logical and slot.active for slot in machine.memory.slots):
+            yield _step("drain", old, "sends its connected logical consumers their backlog")
         for effect in close_effects(old, machine, pausing=True):
             does = f"gets no more writes: connections are paused or refused ({effect.target})"
             yield _step("pause", old, does)

@@ -30,6 +30,7 @@ from failoverd.core.facts.cluster import Epoch, WallTime
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.journal_entry import JournalEntry, integrity_text
+from failoverd.core.reporting.unreplicated import qualified
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Confirming, name_of
 from failoverd.durable_file import write_file
@@ -124,7 +125,9 @@ def notice(
     if kind is None:
         return None
     # Take the loss from the promotion, because the entry describes only this step.
-    loss = before.state.loss.sentence if isinstance(before.state, Confirming) else ""
+    loss = ""
+    if isinstance(before.state, Confirming):
+        loss = qualified(before.state.loss.sentence, before.left_behind)
     sentence = f"{entry.sentence} {as_sentence(capital(loss))}"
     advice = advice_to_unblock(after, policy)
     return _message(kind, sentence, advice) | _context(cluster, after, entry, incident, at)

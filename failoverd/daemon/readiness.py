@@ -16,6 +16,7 @@ from failoverd import clock
 from failoverd.config.models import Agent, AnyRung, Stop
 from failoverd.core.diagnosis.memory import backlog_bytes
 from failoverd.core.facts.cluster import Instant, Look, NodeName, Now, Outcome
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
     cooldown_remaining_s,
@@ -49,6 +50,9 @@ from failoverd.transport.addresses import resolve
 from failoverd.transport.fence_agent import PowerState, power
 
 SQL_S, HOST_S = 3.0, 8.0
+INVENTORY_S = 5.0
+"""Deadline for the inventory of a dry run. The command line waits 10 s for the whole answer."""
+
 LOOK_AGAIN_S = 2.0
 ASKED_S, BY_ITSELF_S = 7.0, 60.0
 """Deadline for all probes of one node, when requested by an operator and in the background."""
@@ -321,6 +325,30 @@ class ReadinessMonitor:
         """Return whether the last findings are still current."""
         as_configured = self._watched.nodes is self._nodes
         return as_configured and self._judged.is_still(self._situation())
+
+    def inventory(self) -> Inventory | None:
+        """Return the primary's unreplicated data as last surveyed, or None if it is not known."""
+        primary = self._watched.machine.memory.primary
+        host = None if primary is None else self._findings.hosts.get(primary)
+        return None if host is None else host.inventory
+
+    async def inventory_now(self) -> Inventory | None:
+        """Collect the primary's unreplicated data now. Return None if that is not possible."""
+        machine = self._watched.machine
+        if not machine.looked_at or self._must_wait():
+            return None
+        report = machine.primary_report
+        node = self._watched.nodes.get(report.name)
+        if node is None or report.server is None or not report.host.look.ok:
+            return None
+        arguments = {**node.arguments, "address": ""}
+        _, host = await _probe_until(
+            lambda: look_at_host_readiness(
+                node.host, arguments, clock.monotonic, clock.wall, HOST_S
+            ),
+            Instant(clock.monotonic() + INVENTORY_S),
+        )
+        return None if host is None else host.inventory
 
     def _situation(self) -> Situation:
         return situation_of(self._watched.machine, clock.now(), self._watched.policy)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
@@ -25,6 +25,7 @@ from failoverd.core.facts.cluster import (
     TargetName,
 )
 from failoverd.core.facts.dead_man import HOLD_S, HostClockReading, Phase
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
 from failoverd.core.state.events import (
@@ -135,6 +136,8 @@ class Supervisor:
             self, self._queue.put_nowait, functools.partial(observer.renewed, name)
         )
         self._wal: dict[NodeName, WalOnDisk] = {}
+        self.surveyed_inventory: Callable[[], Inventory | None] = lambda: None
+        """Returns the primary's unreplicated data according to the last readiness survey."""
         self._stopping = False
         self._stopped = False
         self._pending_setup: ClusterSetup | None = None
@@ -375,7 +378,9 @@ class Supervisor:
         view = ClusterView(
             reports, our_fault, self._journaled.journal_failing, self.leadership.others
         )
-        self._queue.put_nowait(Observed(view, self._target_probes.seen))
+        inventory = self.surveyed_inventory()
+        changed = None if inventory == self.machine.memory.inventory else inventory
+        self._queue.put_nowait(Observed(view, self._target_probes.seen, changed))
 
     def _effect_context(self) -> EffectContext:
         return EffectContext(

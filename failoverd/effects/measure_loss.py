@@ -119,6 +119,5 @@ async def measure(effect: MeasureLoss, context: EffectContext) -> LossMeasured:
         gone = answer.done or answer.field("verdict") == ANOTHER_TIMELINE
         raise attempt.not_done(failure_text(answer), GONE if gone else "")
     loss = exact_loss(WalLoss(0, True, "nothing"), wal.end, effect.switch_point)
-    return LossMeasured(
-        loss, attempt.evidence(f"Read the WAL on {effect.node}'s disk: {loss.sentence}")
-    )
+    lost = "no WAL is lost" if loss.nothing else loss.sentence
+    return LossMeasured(loss, attempt.evidence(f"Read the WAL on {effect.node}'s disk: {lost}"))

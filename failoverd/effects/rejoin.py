@@ -9,12 +9,14 @@ from __future__ import annotations
 from failoverd.config.files import SecretMissing
 from failoverd.config.models import Replication
 from failoverd.config.policy import password
-from failoverd.core.facts.cluster import NodeName, Outcome, slot_name
+from failoverd.core.facts.cluster import Instant, NodeName, Outcome, slot_name
 from failoverd.core.state.effects import Checkpoint, Rejoin
 from failoverd.core.state.results import REJOIN_FAILED, Checkpointed, Rejoined, Rejoining
 from failoverd.effects.conninfo import passfile_line, replication_options, setting, write_conninfo
 from failoverd.effects.context import Attempt, EffectContext, Node, failure_text
+from failoverd.effects.drain import drain_logical_slots
 from failoverd.effects.repoint import missing_wal
+from failoverd.probe.unreplicated import parse_inventory
 from failoverd.text import size
 from failoverd.transport.host import HostAnswer, HostExit
 
@@ -205,9 +207,10 @@ HOW = {
 
 
 async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed:
-    """Run a checkpoint on the node and wait for it to complete."""
+    """Run a checkpoint, take a current inventory, and let logical consumers catch up."""
     attempt = Attempt(context, effect.node, "no_checkpoint", effect.epoch)
     limit_s, seconds = context.limits.checkpoint_s, str(int(context.limits.checkpoint_s))
+    until = Instant(context.monotonic() + limit_s)
     done = await attempt.act_now("checkpoint_now", limit_s + STATUS_LIMIT_S, seconds=seconds)
     unarchived = attempt.done(done).number("unarchived")
     note = (
@@ -215,4 +218,6 @@ async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed
         if unarchived
         else " to speed up its shutdown"
     )
-    return Checkpointed(attempt.evidence(f"{effect.node} completed a checkpoint{note}"))
+    drained = await drain_logical_slots(attempt, until)
+    sentence = f"{effect.node} completed a checkpoint{note}{drained and f'; {drained}'}"
+    return Checkpointed(attempt.evidence(sentence), parse_inventory(done.fields))

@@ -19,6 +19,7 @@ verb_checkpoint_now() {
 		[ "$left" -ge "$least" ] || least=$left patience=$((NOW + 1500))
 	done
 	say unarchived "$left"
+	say_databases
 	finish 0 made ""
 }
 

@@ -122,19 +122,6 @@ say_unreadable() {
 		[ -r "$file" ] || [ ! -e "$file" ] || printf "unreadable=%s\n" "$file"; done' sh "$FD_data_dir"
 }
 
-# Report installed extensions whose files are missing on this host, as DATABASE.NAME.
-say_missing_extensions() {
-	script=$(
-		sql <<'END'
-select format(E'\\connect "%s"\n', replace(datname, '"', '""')) ||
-       format($$select 'missing_extension=' || %L || '.' || extname from pg_extension
-                 where extname not in (select name from pg_available_extensions);$$, datname)
-  from pg_database where datallowconn and datname !~ '[[:cntrl:]]' order by oid limit 50
-END
-	) || return 0
-	printf '%s\n' "$script" | sql 5 | grep '^missing_extension='
-}
-
 say_address() {
 	[ -n "$FD_address" ] || return 0
 	! timeout -k 1 2 ip -o addr show 2>/dev/null | grep -F " $FD_address/" | grep -q ' secondary ' || say address secondary
@@ -158,7 +145,7 @@ verb_readiness() {
 		say_free
 		say_local_sql
 		say_settings
-		say_missing_extensions
+		say_databases
 		say_unreadable
 		say unarchived "$(count_unarchived)"
 		say_epoch_kept

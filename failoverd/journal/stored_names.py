@@ -39,6 +39,7 @@ FIELDS: Mapping[str, Mapping[str, str]] = {
 
 ADDED: Mapping[str, frozenset[str]] = {
     "Arming": frozenset({"gated", "inherited_at", "marker"}),
+    "Checkpointed": frozenset({"inventory"}),
     "DeadManArmed": frozenset({"marked"}),
     "Doubt": frozenset({"stopped_at"}),
     "Fence": frozenset({"keep_power_on"}),
@@ -54,6 +55,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "commits_hang",
             "failed_s_ago",
             "last_worked_s_ago",
+            "left_behind",
             "old_primary",
             "old_primary_hold",
             "repeated",
@@ -64,9 +66,10 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Look": frozenset({"code"}),
     "Machine": frozenset({"gates", "powering_off", "restarts", "unproved_since"}),
-    "Memory": frozenset({"forked", "installations", "maintenance", "moved"}),
+    "Memory": frozenset({"forked", "installations", "inventory", "maintenance", "moved"}),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at"}),
+    "Observed": frozenset({"inventory"}),
     "OperatorFailover": frozenset({"overrule_synchronous"}),
     "OperatorPause": frozenset({"reason"}),
     "OperatorVouches": frozenset({"accept_loss_bytes", "off_since", "overrule_synchronous"}),

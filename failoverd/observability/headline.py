@@ -130,9 +130,11 @@ def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
 def account(incident: IncidentSummary) -> str:
     """Describe a successful failover: its cause, the new primary, the outage and the loss."""
     took_over = f"{incident['new_primary']} took over in {outage_text(incident)}"
+    exceptions = incident.get("not_replicated")
+    lost = f"{_lost(incident)}, apart from {exceptions}" if exceptions else _lost(incident)
     if incident["trigger"] == "switchover":
-        return f"{took_over}, {_lost(incident)}."
-    return f"{cause(incident)}, {took_over}, {_lost(incident)}."
+        return f"{took_over}, {lost}."
+    return f"{cause(incident)}, {took_over}, {lost}."
 
 
 def outage_text(incident: IncidentSummary) -> str:
@@ -378,6 +380,14 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
 
 def lost_text(incident: IncidentSummary) -> str:
     """Format the data loss for a table cell. Return "" if no standby was promoted."""
+    lost = _lost_wal_text(incident)
+    if not incident.get("not_replicated"):
+        return lost
+    has_all_wal = incident["loss_proven"] and not incident["lost_bytes"]
+    return "unreplicated data only" if has_all_wal else f"{lost}, plus unreplicated data"
+
+
+def _lost_wal_text(incident: IncidentSummary) -> str:
     lost, proven = incident["lost_bytes"], incident["loss_proven"]
     if incident["new_primary"] is None:
         return ""

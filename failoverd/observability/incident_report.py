@@ -16,9 +16,11 @@ from failoverd.clock import iso_time
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import CommandRun, NodeName, WalLoss, WallTime
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.election import Election
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import RestartResult, hold_text
+from failoverd.core.reporting.unreplicated import LIST_UNLOGGED, exceptions_text, qualified, repair
 from failoverd.core.state import results
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS, Fenced, Result
@@ -52,6 +54,25 @@ def last_election(records: Told) -> Election | None:
 
 def last_loss(records: Told) -> WalLoss | None:
     return next((entry.loss for _, entry in reversed(records) if entry.loss), None)
+
+
+def left_behind(records: Told) -> Inventory:
+    """Return the unreplicated data that the incident's promotion affected."""
+    inventories = (entry.left_behind for _, entry in records if entry.left_behind.objects)
+    return next(inventories, Inventory())
+
+
+def _repairs(inventory: Inventory, primary: str) -> Iterator[str]:
+    for item in inventory.objects:
+        advice, command = repair(item, primary)
+        yield f"- {_text(advice)}"
+        if command:
+            yield from ("", f"      {command}", "")
+    if inventory.unlisted_tables:
+        yield (
+            f"- {inventory.unlisted_tables} more unlogged tables are empty. To list them, run this"
+            f" in each database: `{LIST_UNLOGGED}`"
+        )
 
 
 def is_split(records: Told) -> bool:
@@ -255,6 +276,8 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
             steps = [_manual_step(step, old, new, records) for step in skipped] + _loss_steps(
                 records, old
             )
+            if left_behind(records).objects:
+                steps.append("Repair the data that was not replicated, as this report describes.")
             if any(entry.trigger == "automatic" and entry.outcome for _, entry in records):
                 steps.append(ACKNOWLEDGE)
             return [*filter(None, steps)]
@@ -556,6 +579,7 @@ def _takeover(records: Told) -> Takeover:
         "outage_max_s": length.max_s,
         "lost_bytes": None if loss is None else loss.lost_bytes,
         "loss_proven": loss is not None and loss.proven,
+        "not_replicated": exceptions_text(left_behind(records)),
     }
 
 
@@ -598,6 +622,11 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
         "election": None if election is None else encode(election),
         "loss": None if loss is None else encode(loss),
         "salvaged_bytes": salvaged_bytes(records),
+        "unreplicated": [
+            {**encode(item), "repair": advice, "command": command or None}
+            for item in left_behind(records).objects
+            for advice, command in [repair(item, head["new_primary"] or "the new primary")]
+        ],
         "divergences": [
             {**encode(divergence), "sentence": divergence.sentence}
             for divergence in latest(records)
@@ -663,6 +692,9 @@ def _figures(head: IncidentSummary) -> Iterator[str]:
 def _first_page(head: IncidentSummary, records: Told) -> Iterator[tuple[str, list[str]]]:
     yield "What to do next", [f"- {step}" for step in next_steps(head, records)]
     steps = course(records, head["old_primary"], head["new_primary"])
+    if (inventory := left_behind(records)).objects:
+        new = head["new_primary"] or "the new primary"
+        yield "Data that was not replicated", list(_repairs(inventory, new))
     stale = [d.node for d in latest(records) if d.commits or not d.complete]
     if stale or is_split(records):
         yield f"What only {listed(stale, 'the stale primary')} has", _stale_nodes(records)
@@ -708,7 +740,10 @@ def _loss(records: Told) -> list[str]:
     if loss is None:
         return ["No promotion was confirmed, so no loss was recorded."]
     kind = "Proven" if loss.proven else "Estimated"
-    lost = f"- {kind} (in bytes of WAL, not in commits): {_text(loss.sentence)}."
+    sentence = loss.sentence
+    if _answers(records, results.LossMeasured):  # A later measurement covers only the WAL.
+        sentence = qualified(sentence, left_behind(records))
+    lost = f"- {kind} (in bytes of WAL, not in commits): {_text(sentence)}."
     return [lost, f"- Copied from a disk before the promotion: {size(salvaged_bytes(records))}."]
 
 

@@ -26,6 +26,7 @@ from failoverd.core.readiness.survey import (
 )
 from failoverd.host_program.program import digest
 from failoverd.journal.schema import DAMAGED
+from failoverd.probe.unreplicated import parse_inventory
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
 
@@ -88,6 +89,7 @@ def host_readiness(
         mistake_at=answer.field("mistake_at"),
         unarchived=answer.number("unarchived") or 0,
         missing_extensions=answer.fields.get("missing_extension", ()),
+        inventory=parse_inventory(answer.fields),
         unreadable=answer.fields.get("unreadable", ()),
         restore_command_ends=answer.number("restore_command_ends"),
         unit=answer.field("unit"),

@@ -51,7 +51,7 @@ class Journaling:
     async def reload(self, by: str) -> str | None:
         return "nothing to reload"
 
-    def rehearsal(self, cluster, order):
+    async def rehearsal(self, cluster, order):
         return {"order": dumps(order)}
 
     def clusters(self):

@@ -14,6 +14,7 @@ from failoverd.core.facts.cluster import (
     TargetName,
     WallTime,
 )
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.policy import DeadManPolicy, TargetPolicy
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.recovery_time import Backlog, FailoverTiming, RungTiming, objectives
@@ -89,6 +90,7 @@ def host() -> HostReadiness:
         sudo=True,
         start_gate=GateStatus("closed", is_attached=True),
         login_s=0.03,
+        inventory=Inventory(),
     )
 
 

@@ -44,6 +44,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
 )
 from failoverd.core.facts.sync_guarantee import ManagedStandbys, SyncGuarantee, update_guarantee
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.policy import Policy
 from failoverd.text import size, span
 from failoverd.values import replace
@@ -261,6 +262,8 @@ class Memory:
 
     They are not promoted, repointed or rejoined automatically, and can rejoin only by a full copy.
     """
+    inventory: Inventory = field(default_factory=Inventory)
+    """The primary's data that replication does not carry, as last collected."""
     # The remaining fields are runtime observations; see `OF_ONE_PROCESS`.
     primary_since: Instant = Instant(0.0)
     """When this node became the primary. Probes that began earlier are ignored."""

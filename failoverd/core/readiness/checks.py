@@ -13,10 +13,12 @@ from failoverd.core.readiness import host_checks as host
 from failoverd.core.readiness import recovery_checks as recovery
 from failoverd.core.readiness import server_checks as server
 from failoverd.core.readiness import standby_checks as standby
+from failoverd.core.readiness import unreplicated_checks as unreplicated
 from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict
 
 ROWS: tuple[Row, ...] = (
-    *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *cluster.ROWS, *recovery.ROWS,
+    *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *unreplicated.ROWS,
+    *cluster.ROWS, *recovery.ROWS,
 )  # fmt: skip
 
 NAMES = tuple(row.judge.__name__ for row in ROWS)

@@ -19,6 +19,7 @@ from failoverd.core.facts.cluster import (
     TargetName,
     WallTime,
 )
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.fixes import Fix
@@ -152,6 +153,8 @@ class HostReadiness:
     """The number of WAL files waiting to be archived."""
     missing_extensions: tuple[str, ...] = ()
     """The extensions in use whose files this host lacks, as DATABASE.EXTENSION."""
+    inventory: Inventory | None = None
+    """The data that replication does not carry. None on a standby, or if it was not reported."""
     unreadable: tuple[str, ...] = ()
     """Files in the data directory that its owner cannot read."""
     restore_command_ends: int | None = None

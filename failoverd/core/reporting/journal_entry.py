@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 import operator
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 
 from failoverd.core.diagnosis.diagnosis import diagnose
 from failoverd.core.diagnosis.forks import fork_advice, rewound_bytes
@@ -22,6 +22,7 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import final_election
 from failoverd.core.failover.salvage import exact_loss
@@ -43,6 +44,7 @@ from failoverd.core.reporting.sentences import (
     state_change_text,
     with_advice,
 )
+from failoverd.core.reporting.unreplicated import qualified
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
@@ -183,6 +185,8 @@ class JournalEntry:
     """In the same step: for how long it is known to have been failing."""
     commits_hang: bool = False
     """Whether the primary has too few synchronous standbys to acknowledge a commit."""
+    left_behind: Inventory = field(default_factory=Inventory)
+    """The unreplicated data that the failover affected, if this step confirmed the failover."""
 
     @property
     def statement(self) -> str:
@@ -267,6 +271,7 @@ def journal_entry(
         observations=_observation_lines(before, after),
         old_primary=_old_primary(before, after, outcome),
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
+        left_behind=before.left_behind if succeeded else Inventory(),
         restarts=restart_results(before, after),
         last_worked_s_ago=last_worked_s_ago,
         failed_s_ago=failed_s_ago,
@@ -448,7 +453,8 @@ def loss_of(before: Machine, after: Machine) -> WalLoss | None:
             | states.Blocked(returns_to=states.Confirming(loss=loss, end=end)),
             states.Settling(confirmed=confirmed),
         ):
-            return exact_loss(loss, end, confirmed.switch_point)
+            exact = exact_loss(loss, end, confirmed.switch_point)
+            return replace(exact, sentence=qualified(exact.sentence, before.left_behind))
         case _:
             return None
 

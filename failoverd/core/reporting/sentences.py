@@ -24,6 +24,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.failover.election import Election
+from failoverd.core.reporting.unreplicated import qualified
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.jobs import Job, start_by_hand_advice
 from failoverd.core.state.machine import Machine
@@ -154,7 +155,7 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
             return _salvaging(state, election)
         case states.Promoting() as state:
             loss = "No data is lost" if state.loss.nothing else capital(state.loss.sentence)
-            return f"Promoting {state.candidate}. {loss}."
+            return f"Promoting {state.candidate}. {qualified(loss, after.left_behind)}."
         case states.Confirming() as state:
             return f"Checking that {state.candidate} accepts writes."
         case states.Settling() as state:
@@ -342,6 +343,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "highest_epoch": "the highest incident number on the hosts",
     "calibrations": "that a host probe can see its server",
     "standby_timelines": "a standby's timeline",
+    "inventory": "which data is not replicated",
     "forked": "which nodes have a different history",
     "promise": "the synchronous replication guarantee",
     "upstreams": "which standbys are cascaded",

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import ClusterView, Instant, NodeName, TargetName, WallTime
+from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import Result
@@ -59,6 +60,8 @@ class Observed:
         default_factory=dict[TargetName, TargetReport]
     )
     """The latest probe result of each redirect target."""
+    inventory: Inventory | None = None
+    """The primary's unreplicated data, if the readiness survey has found a change."""
 
 
 @dataclass(frozen=True, slots=True)

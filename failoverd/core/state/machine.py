@@ -40,8 +40,9 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.sync_guarantee import SyncChange
+from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.state.events import Event, Observed
+from failoverd.core.state.events import Event, Observed, Trigger
 from failoverd.core.state.jobs import (
     KEPT_OUT,
     Job,
@@ -157,6 +158,8 @@ class Machine:
         view = seen_since(event.view, self.memory.primary_since)
         memory = detect_impostor(observe(self.memory, view, policy), self.view, view, policy)
         memory = detect_forks(memory, view, policy, self.jobs)
+        if event.inventory is not None and self.incident is None:
+            memory = replace(memory, inventory=event.inventory)
         report = None if memory.primary is None else view.report(memory.primary)
         probed = report is not None and report.round > 0
         writable = report is not None and report.writable
@@ -288,6 +291,18 @@ class Machine:
         return listed(
             (f"{program} also manages {listed(n)}" for program, n in nodes_by_program.items()), ""
         )
+
+    @property
+    def left_behind(self) -> Inventory:
+        """Return the unreplicated data that the promotion in progress affects."""
+        state = self.state.returns_to if isinstance(self.state, Blocked) else self.state
+        # With synchronous replication, `loss.nothing` alone covers only acknowledged commits.
+        has_all_wal = (
+            isinstance(state, (Promoting, Confirming))
+            and state.loss.nothing
+            and state.end is not None
+        ) or (self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER)
+        return self.memory.inventory.with_slots(self.memory.slots).affected(has_all_wal=has_all_wal)
 
     def standbys(self, policy: Policy) -> tuple[NodeName, ...]:
         """Return every standby that answers, including those that cannot be promoted."""
@@ -460,6 +475,7 @@ def _after_promotion(
         promise=None,
         slots=(),
         slots_owed=machine.memory.slots,
+        inventory=machine.memory.inventory.without(UnreplicatedKind.LOGICAL_SLOT),
         seen_healthy=True,
     )
     recent = tuple(at for at in machine.failovers if at > now.wall - 86400)

@@ -17,6 +17,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import HostClockReading, ServerRun
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.unreplicated import Inventory
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +39,10 @@ class Rejoined(Answer):
     """The node streams from the primary on the primary's timeline, as confirmed by both ends."""
 
 
-class Checkpointed(Answer): ...
+@dataclass(frozen=True, slots=True)
+class Checkpointed(Answer):
+    inventory: Inventory | None = None
+    """The primary's unreplicated data at the start of the switchover, if its host reported it."""
 
 
 @dataclass(frozen=True, slots=True)

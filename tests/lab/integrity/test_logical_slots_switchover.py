@@ -1,4 +1,4 @@
-"""A switchover drops a logical slot. Its consumer is drained first, and the report has the repair."""
+"""A switchover drains the consumer of a logical slot, drops the slot, and reports the repair."""
 
 from __future__ import annotations
 

@@ -10,6 +10,7 @@ from tests.lab.integrity.observing import wait_for_finding
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
 
 TABLE = "public.baskets (in shop)"
+IN_SHOP = "\\connect shop\n"
 
 
 def test_switchover_names_unlogged_table_before_and_after(lab):
@@ -17,7 +18,7 @@ def test_switchover_names_unlogged_table_before_and_after(lab):
     w.wait(lambda: not w.status()["switchover_obstacles"], 60, "a switchover is possible")
     assert "Warning" not in lab.monitor.failoverd("switchover", "--dry-run", check=False).stdout
     w.pg1.sql("create database shop")
-    w.pg1.sql("create unlogged table baskets as select generate_series(1, 1000)", database="shop")
+    w.pg1.sql(f"{IN_SHOP}create unlogged table baskets as select generate_series(1, 1000)")
     assert TABLE in lab.monitor.failoverd("switchover", "--dry-run", check=False).stdout
     finding = wait_for_finding(lab, "unreplicated_data")
     assert (finding["verdict"], TABLE in finding["sentence"]) == ("warn", True)
@@ -25,7 +26,7 @@ def test_switchover_names_unlogged_table_before_and_after(lab):
     w.wait(lambda: not w.status()["switchover_obstacles"], 60, "a switchover is possible")
     output = lab.monitor.failoverd("switchover", "--yes", timeout_s=120).stdout
     assert TABLE in output.partition("About to stop")[0]
-    assert w.pg2.sql("select count(*) from baskets", database="shop") == "0"
+    assert w.pg2.sql(f"{IN_SHOP}select count(*) from baskets") == "0"
     report = lab.monitor.failoverd("report", "--full").stdout
     assert f"{TABLE} is empty on pg2" in report
     for text in (output, report, lab.monitor.failoverd("status").stdout, w.daemon.log_text):

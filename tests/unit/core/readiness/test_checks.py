@@ -9,6 +9,7 @@ import pytest
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, Outcome, Receiver, Sender
 from failoverd.core.facts.sync_guarantee import Impostor, SyncGuarantee
+from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import Mode, NodePolicy
 from failoverd.core.readiness.checks import NAMES, failing, run_checks
@@ -67,6 +68,8 @@ STALE = Sender("cdc", "198.51.100.7", "streaming", "async", None)
 NAMELESS = Receiver("waiting", "192.0.2.11", 5432, 0.1)
 AGENT_TIMEOUT = RungTrial("agent", False, "Connection timed out")
 LONG = Reader(4711, "report", "psql", 1200.0)
+UNLOGGED = Inventory((Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.baskets", "shop"),))
+UNINSPECTED = Inventory((Unreplicated(UnreplicatedKind.UNINSPECTED_DATABASE, "shop"),))
 NO_GATE = GateStatus("none", problem="the start gate is not installed")
 BYPASSED = GateStatus("closed", problem="the running server was not started through the gate")
 
@@ -163,6 +166,10 @@ BROKEN = [
      "would fail to restart: syntax error", "sed -i '7s/^/# /' '/a b.conf'"),
     ("extensions", of_host(PG2, missing_extensions=("app.postgis",)), FAIL, "app.postgis",
      "the primary's packages"),
+    ("unreplicated_data", of_host(PG1, inventory=UNLOGGED), WARN, "public.baskets (in shop)",
+     "alter table public.baskets set logged"),
+    ("unreplicated_data", of_host(PG1, inventory=UNINSPECTED), WARN, "could not be inspected",
+     "psql -d shop"),
     ("readable_files", of_host(PG2, unreadable=("/data/a b",)), WARN, "cannot read '/data/a b'",
      "chown postgres '/data/a b'"),
     ("disk_space", of_host(PG1, wal_free_bytes=1 << 20), FAIL, "free for WAL", "enlarge"),

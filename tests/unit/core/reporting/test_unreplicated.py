@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import GateState, Lsn, Slot
+from failoverd.core.facts.cluster import ControlState, GateState, Lsn, Slot
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.reporting.unreplicated import effects_of
 from failoverd.core.state.effects import Checkpoint
@@ -25,7 +25,9 @@ EVERYTHING = Inventory((TABLE, SLOT, SUBSCRIPTION))
 def switched_over(inventory):
     cluster = reported(POLICY, GateState.NONE).told(OperatorSwitchover("ann"))
     cluster.answered(Checkpoint, Checkpointed(WORDS, inventory))
-    return cluster.promotes_pg2(shutdown_checkpoint=Lsn(HERE - 100))
+    return cluster.promotes_pg2(
+        shutdown_checkpoint=Lsn(HERE - 100), control_state=ControlState.SHUT_DOWN
+    )
 
 
 def incident_of(cluster):
