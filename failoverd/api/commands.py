@@ -37,7 +37,10 @@ SCHEME = "Bearer "
 
 
 def require_token(file: Path) -> Any:
-    """Return middleware that requires the token. It is reread on each use, so it can rotate."""
+    """Return middleware that rejects requests without the API token.
+
+    The token file is read for each request, so the token can be changed without a restart.
+    """
 
     @web.middleware
     async def admit(request: web.Request, handler: Any) -> web.StreamResponse:
@@ -113,7 +116,7 @@ def tcp_application(daemon: DaemonControl, settings: Daemon, *limits: Any) -> we
 
 
 async def _dry_run(request: web.Request) -> web.Response:
-    """Return what the command would do, without doing it."""
+    """Return what an operator's command would do, without running it."""
     cluster = cluster_of(request)
     try:
         body = await _body(request)
@@ -155,9 +158,9 @@ def _reject_constant(word: str) -> float:
 def _number(
     body: dict[str, Any], key: str, above: float, most: float, expected: str
 ) -> float | None:
-    """Return the number at `key`, or None if absent.
+    """Return the number under `key` in the request body, or None if the key is absent.
 
-    Raises ValueError if invalid or out of range.
+    Raises ValueError if the value is invalid or out of range.
     """
     value = body.get(key)
     if value is None:
@@ -168,7 +171,7 @@ def _number(
 
 
 def _seconds(body: dict[str, Any]) -> float | None:
-    """Return the duration in `for_s`, or None."""
+    """Return the duration in the request's `for_s` field, or None if the field is absent."""
     return _number(body, "for_s", 0, LONGEST_S, "a number of seconds, at most a hundred years")
 
 
@@ -189,7 +192,7 @@ def _overrules_synchronous(body: dict[str, Any]) -> bool:
 
 
 def _candidate(body: dict[str, Any]) -> NodeName | None:
-    """Return the node to promote, or None to choose the best standby."""
+    """Return the node that the request asks to promote, or None if it leaves the choice to us."""
     to = body.get("to")
     if to is not None and not isinstance(to, str):
         raise ValueError("to: expected a node name")
@@ -294,7 +297,11 @@ def _answer(refused: str | None, status: int = 409) -> web.Response:
 
 
 def _peer(request: web.Request) -> str:
-    """Return the caller's name: the token file and address, or the Unix socket's peer user."""
+    """Return a name that identifies who sent the request.
+
+    Over TCP, it consists of the token file and the client's address. Over the Unix socket, it is
+    the client's user name.
+    """
     if ASKED_BY in request:
         return request[ASKED_BY]
     connection = request.transport.get_extra_info("socket") if request.transport else None

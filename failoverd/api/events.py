@@ -43,7 +43,7 @@ class EventStream:
     def stepped(
         self, cluster: str, entry: JournalEntry, incident: Epoch | None, at: WallTime
     ) -> None:
-        """Publish a journaled step."""
+        """Publish an event for a step of the state machine that was written to the journal."""
         fields = {"at": iso_time(at), "sentence": on_one_line(entry.sentence)}
         self.publish({**entry_fields(cluster, entry, incident), **fields})
 
@@ -59,12 +59,16 @@ class EventStream:
                 queue.put_nowait(event)
 
     def recent(self, after: int = 0) -> list[LiveEvent]:
-        """Return the remembered events numbered above `after`, oldest first."""
+        """Return the recent events whose sequence number is greater than `after`, oldest first."""
         return [event for event in self._ring if event.number > after]
 
     @contextlib.contextmanager
     def listening(self) -> Iterator[asyncio.Queue[LiveEvent | None]]:
-        """Yield a queue of future events, ended by None. Raises HTTPServiceUnavailable if full."""
+        """Register a listener, and yield the queue on which it receives new events.
+
+        None in the queue marks the end of the stream. Raises HTTPServiceUnavailable if there are
+        too many listeners.
+        """
         if len(self._listeners) >= LISTENERS:
             raise web.HTTPServiceUnavailable(reason="too many listeners")
         queue: asyncio.Queue[LiveEvent | None] = asyncio.Queue(BEHIND)

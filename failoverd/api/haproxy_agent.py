@@ -1,4 +1,6 @@
-"""Answers HAProxy's agent checks on one port per node, with one word or, if unknown, nothing.
+"""Answers HAProxy's agent checks, on one port per node.
+
+The answer is one word, or nothing if the node's state is unknown.
 
 HAProxy marks a server down only on the words `down`, `fail` and `stopped`, never on a missing
 answer. A daemon that is down or unsure therefore leaves every server as it is. Source: HAProxy,

@@ -111,7 +111,7 @@ async def serve_health_checks(
 async def _sample_primary(
     machine: Callable[[], Machine], positions: deque[tuple[Instant, Lsn]]
 ) -> None:
-    """Record each new WAL position of the primary, from which lag in time is computed."""
+    """Record each new WAL position of the primary, to compute the standbys' lag in seconds."""
     while True:
         record_position(positions, machine())
         await asyncio.sleep(SAMPLE_INTERVAL_S)

@@ -31,7 +31,7 @@ class Source(Protocol):
     def status(self, cluster: str) -> Status: ...
     def ready(self, cluster: str) -> bool: ...
     def metrics(self, wanted: Collection[str]) -> Iterator[bytes]:
-        """Yield the wanted metrics, or all, in chunks so that other tasks can run in between."""
+        """Yield the text of the requested metrics in chunks, letting other tasks run in between."""
         ...
 
     @property
@@ -139,7 +139,7 @@ def _as_page(text: str) -> web.Response:
 
 
 async def _metrics(request: web.Request) -> web.StreamResponse:
-    """Serve all metrics, or those in `name[]`, as the Prometheus client libraries do."""
+    """Serve the Prometheus metrics. The query parameter `name[]` selects some of them by name."""
     wanted = frozenset(request.query.getall("name[]", ()))
     answer = web.StreamResponse(headers={"Content-Type": "text/plain; version=0.0.4"})
     await answer.prepare(request)
@@ -155,7 +155,7 @@ async def _metrics(request: web.Request) -> web.StreamResponse:
 
 
 async def _in_turns(parts: Iterable[T]) -> AsyncIterator[list[T]]:
-    """Yield the parts in batches, letting other tasks run between batches."""
+    """Yield the parts of a response in batches, letting other tasks run between batches."""
     clock = asyncio.get_running_loop().time
     turn, ends_at = list[T](), clock() + TURN_S
     for part in parts:
@@ -248,7 +248,10 @@ def _number(text: str) -> Number:
 
 
 async def _role(request: web.Request) -> web.Response:
-    """Return 200 or 503 for a load balancer. Read docs/http-api.md before using it for writes."""
+    """Answer a load balancer's check: 200 if the node has the requested role, otherwise 503.
+
+    Read docs/http-api.md before using this to route writes.
+    """
     status = request.app[SOURCE].status(cluster_of(request))
     node = status["nodes"].get(request.match_info["node"])
     if node is None:

@@ -34,7 +34,10 @@ STREAMS = frozenset({"/api/v1/events", "/metrics"})
 
 
 class Rate:
-    """A token bucket per client address. The least recently seen addresses are forgotten."""
+    """Limits the request rate of each client address with a token bucket.
+
+    The least recently seen addresses are forgotten.
+    """
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
@@ -90,9 +93,10 @@ HANDSHAKE_S = 10.0
 
 
 class _NewConnection(asyncio.Protocol):
-    """Closes a new connection, serves it, or starts its TLS handshake.
+    """Handles a new connection: closes it if there are too many, and otherwise serves it.
 
-    The limit is enforced here because asyncio accepts many connections before it reports the first.
+    It also starts the TLS handshake, if TLS is used. The limit is enforced here because asyncio
+    accepts many connections before it reports the first.
     """
 
     def __init__(
@@ -114,7 +118,7 @@ class _NewConnection(asyncio.Protocol):
             self._start_tls(transport, self._tls.now())
 
     def _start_tls(self, transport: asyncio.Transport, tls: ssl.SSLContext) -> None:
-        """Run the handshake in our own task, because asyncio does not report one that fails."""
+        """Run the TLS handshake in our own task, because asyncio does not report failed ones."""
         accepted = transport.get_extra_info("socket")
         with contextlib.suppress(OSError):
             duplicate = socket.socket(fileno=os.dup(accepted.fileno()))
@@ -132,7 +136,7 @@ class _NewConnection(asyncio.Protocol):
 
 
 def runner_of(app: web.Application) -> web.AppRunner:
-    """Return a runner for the application that closes idle connections."""
+    """Return an aiohttp runner for the application, set up to close idle connections."""
     return web.AppRunner(app, access_log=None, shutdown_timeout=0.5, keepalive_timeout=SILENT_S)
 
 

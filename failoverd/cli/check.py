@@ -77,7 +77,7 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
 
 
 def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness]:
-    """Have the daemon run all checks now, and return its headline and the results."""
+    """Have the daemon run all readiness checks now. Return its status summary and the results."""
     http_status, document = ask(
         obj.daemon, "POST", f"/api/v1/clusters/{name}/check", timeout_s=CHECK_S
     )
@@ -105,7 +105,11 @@ WORDS = {"fail": "FAIL", "warn": "warn"}
 
 
 def check_lines(cluster: str, document: Readiness, *, everything: bool) -> Iterator[str]:
-    """Yield failures and warnings first, each distinct fix once, then a count of passed checks."""
+    """Yield the output lines of `failoverd check`.
+
+    Failures and warnings come first, and a fix that several share is printed once. The number of
+    passed checks comes last.
+    """
     shown_fixes: set[str] = set()
     for verdict, word in WORDS.items():
         for result in document["checks"]:
@@ -134,7 +138,10 @@ def _passes(cluster: str, checks: list[CheckResult]) -> Iterator[str]:
 
 
 def _unknown(cluster: str, checks: list[CheckResult], *, everything: bool) -> Iterator[str]:
-    """Yield a count of the checks that could not run or, with `everything`, each reason."""
+    """Yield a line that counts the readiness checks that could not run.
+
+    If `everything` is true, yield the names of those checks and the reasons instead.
+    """
     skipped = [result for result in checks if result["verdict"] == "unknown"]
     if skipped and not everything:
         count = "1 check" if len(skipped) == 1 else f"{len(skipped)} checks"

@@ -34,7 +34,7 @@ NODES_S = 3.0
 
 
 async def check_without_daemon(name: str, configuration: Configuration) -> Readiness:
-    """Run the readiness checks of a cluster, and return the same document as the daemon would."""
+    """Run a cluster's readiness checks, and return the results in the daemon's JSON format."""
     cluster = configuration.clusters[name]
     memory = await find_installations(name, cluster)
     cluster = with_installations(cluster, memory)
@@ -76,12 +76,15 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
 
 
 def with_found_servers(name: str, cluster: Cluster) -> Cluster:
-    """Return the cluster with the directories that its hosts report for their servers."""
+    """Return the cluster's configuration, with omitted directories detected on the hosts."""
     return with_installations(cluster, asyncio.run(find_installations(name, cluster)))
 
 
 async def find_installations(name: str, cluster: Cluster) -> Memory:
-    """Detect the directories that the configuration omits, and return them as a daemon's memory."""
+    """Detect the PostgreSQL directories that the configuration omits, by asking the hosts.
+
+    They are returned in a `Memory`, which is where a running daemon would record them.
+    """
     nodes = {n: node for n, node in nodes_of(name, cluster).items() if is_left_out(cluster, n)}
     try:
         results = await asyncio.gather(
@@ -96,7 +99,7 @@ async def find_installations(name: str, cluster: Cluster) -> Memory:
 def _machine_after_looks(
     reports: dict[NodeName, NodeReport], policy: Policy, initial: Memory
 ) -> Machine:
-    """Return the machine that a daemon would have after two polls with these results."""
+    """Return the cluster state that a daemon would have after two polls with these results."""
     view = ClusterView(reports)
     memory = replace(initial, primary=Machine(view=view).only_writer)
     # The daemon makes a test write in its second poll, but a check must not change anything.

@@ -52,7 +52,11 @@ def remote(url: str, token_file: str | None, ca_file: str | None) -> Remote:
 
 
 def socket_path(config: str | None, given: str | None) -> str:
-    """Return the path from --socket, $FAILOVERD_SOCKET, `control_socket:` or the default."""
+    """Return the path of the daemon's control socket.
+
+    It comes from the first of these that is set: --socket, $FAILOVERD_SOCKET, `control_socket` in
+    the configuration, and the default.
+    """
     if given or os.environ.get("FAILOVERD_SOCKET"):
         return given or os.environ["FAILOVERD_SOCKET"]
     try:
@@ -63,7 +67,7 @@ def socket_path(config: str | None, given: str | None) -> str:
 
 
 def _default_socket() -> str:
-    """Return the service's socket, or that of a daemon started by this user."""
+    """Return the control socket of the system service, or of a daemon started by this user."""
     own = own_socket()
     # $HOME may belong to another user, so even testing for the file may be denied.
     is_own = os.access(own, os.F_OK) and not os.access(CONTROL_SOCKET, os.W_OK)

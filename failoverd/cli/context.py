@@ -57,7 +57,10 @@ class Context:
         return status, answer
 
     def why_unreachable(self, error: Unreachable) -> str:
-        """Return the error, or point to `setup` if there is no configuration to start with."""
+        """Return the message to print when the daemon cannot be reached.
+
+        If the default configuration file does not exist, the message suggests `failoverd setup`.
+        """
         try:
             Path(self.config).stat()
         except FileNotFoundError:
@@ -71,9 +74,9 @@ class Context:
         return str(error)
 
     def statuses(self) -> list[Status]:
-        """Return the status of the selected cluster, or of all.
+        """Return the status of the selected cluster, or of all clusters if none is selected.
 
-        Exit with 1 if it does not exist.
+        Exit with status 1 if the selected cluster does not exist.
         """
         _, body = self.ask("GET", "/api/v1/clusters")
         statuses: list[Status] = body["clusters"]
@@ -105,7 +108,10 @@ class Context:
         return status, status["primary"]
 
     def act(self, verb: str, body: dict[str, Any], accepted: str = "") -> None:
-        """Send a command, and print `accepted`. Exit with 1 if the daemon refuses it."""
+        """Send a command to the daemon, and print the message `accepted` if it is accepted.
+
+        Exit with status 1 if the daemon refuses it.
+        """
         _, answer = self.ask("POST", f"/api/v1/clusters/{self.cluster}/{verb}", body)
         if not answer["ok"]:
             fail(f"refused: {answer['message']}")
@@ -123,9 +129,10 @@ class Context:
             fail("Nothing was done.")
 
     def follow(self, over: Callable[[Status], bool], timeout_s: float | None = None) -> Status:
-        """Print progress until `over` is true, and return that status. Exit with 4 on a timeout.
+        """Poll the cluster's status and print progress until `over(status)` is true.
 
-        Without `timeout_s`, the command's --timeout applies, and --no-wait exits immediately.
+        Return the last status, or exit with status 4 on a timeout. If `timeout_s` is None, the
+        command's --timeout applies, and --no-wait exits immediately.
         """
         if timeout_s is None and not self.wait:
             sys.exit(0)

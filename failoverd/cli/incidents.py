@@ -44,7 +44,10 @@ class _FromDaemon:
         return cast("list[IncidentWithTimeline]", self._obj.ask("GET", self._path)[1]["incidents"])
 
     def read(self, incident: str, form: str) -> Any:
-        """Return the incident in one of the forms in `_QUERIES`, or None if it does not exist."""
+        """Fetch an incident from the daemon, or return None if it does not exist.
+
+        `form` is a key of `_QUERIES` and selects the format.
+        """
         http_status, body = self._obj.ask("GET", f"{self._path}/{incident}{_QUERIES[form]}")
         return body if http_status == 200 else None
 
@@ -71,7 +74,7 @@ class _FromJournal:
 
 @contextlib.contextmanager
 def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
-    """Yield the daemon's incidents or, if the daemon is stopped, those in its journal."""
+    """Yield a source of incidents: the running daemon, or its journal if it is stopped."""
     configuration = _of_stopped_daemon(obj)
     if configuration is None:
         yield _FromDaemon(obj)
@@ -95,7 +98,7 @@ def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
 
 
 def _of_stopped_daemon(obj: Context) -> Configuration | None:
-    """Return the configuration if its daemon does not respond and its journal is readable."""
+    """Return the configuration if the local daemon is stopped and we can read its journal."""
     if not isinstance(obj.daemon, str):
         return None
     try:

@@ -34,7 +34,7 @@ Decorated = Callable[[Callable[..., None]], Callable[..., None]]
 
 
 def _keep(context: click.Context, option: click.Parameter, value: object) -> None:
-    """Store an option on the context, for `Context.confirm` and `Context.follow`."""
+    """Store a command-line option's value on the `Context`, for `confirm` and `follow` to use."""
     setattr(context.obj, str(option.name), value)
 
 
@@ -57,7 +57,7 @@ SERVES = frozenset({"healthy", "read_only", "sync_blocked"})
 
 
 def current_state(primary: str, now: Status) -> str:
-    """Describe a primary that was not replaced."""
+    """Describe the primary after a failover attempt that did not replace it."""
     if now["diagnosis"] in SERVES:
         return f"{primary} is still the primary."
     advice = (now["blocked"] and now["blocked"]["advice"]) or "failoverd status"
@@ -65,15 +65,16 @@ def current_state(primary: str, now: Status) -> str:
 
 
 def was_reverted(now: Status) -> bool:
-    """Return whether the failover is blocked, or a primary is serving again."""
+    """Return whether a failover attempt has ended with a working primary or in a blocked state."""
     return now["state"] == "blocked" or (now["state"] == "watching" and now["diagnosis"] in SERVES)
 
 
 def over_since(accepted_at: float) -> Callable[[Status], bool]:
-    """Return a test for the end of a command: the cluster is watching, or blocked again.
+    """Return a function that tells from a cluster's status whether a command has finished.
 
-    A blocked state that began before `accepted_at` does not count, because its retry is still to
-    come.
+    It has finished when the cluster is back to normal monitoring or is in a blocked state. A
+    blocked state that began before `accepted_at` does not count, because the daemon has yet to
+    retry.
     """
 
     def over(now: Status) -> bool:
@@ -85,7 +86,7 @@ def over_since(accepted_at: float) -> Callable[[Status], bool]:
 
 
 def result(after: Status) -> str:
-    """Return the headline: the current situation and the cost of the last failover."""
+    """Return a summary of the cluster's status, with the last failover's outage and data loss."""
     return str((after.get("headline") or [after["sentence"]])[0])
 
 
@@ -157,7 +158,7 @@ def _past_seconds(off_since: str) -> float:
 
 
 def last_time_at(local_time: time_of_day, now: float) -> float:
-    """Return the most recent moment with that local time.
+    """Return the most recent moment at which the local clock showed the given time.
 
     When daylight saving time ends, a local time occurs twice in one night.
     """
@@ -169,7 +170,7 @@ def last_time_at(local_time: time_of_day, now: float) -> float:
 
 
 def _act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepted: str) -> float:
-    """Send a command, retrying while failoverd is busy with its own attempt.
+    """Send a command, retrying while the daemon is in the middle of a failover attempt.
 
     Return the monotonic time at which the command was accepted.
     """
@@ -294,7 +295,10 @@ def _bytes_of(accept_loss: str | None) -> int | None:
 
 
 def _say_what_would_be_done(status: Status, to: str | None) -> None:
-    """Print the primary's state and what a failover would do. Exit with 1 if `to` is invalid."""
+    """Print the primary's state and what a failover would do.
+
+    Exit with status 1 if the node named by `to` is not a valid node to promote.
+    """
     outlook = status["outlook"]
     diagnosis = status["diagnosis_sentence"] or "It has not been probed yet."
     click.echo(f"{status['primary']} is the primary. {diagnosis}")
@@ -440,7 +444,7 @@ def _follow_switchover(obj: Context, old: str, timeout_s: float | None = None) -
 
 
 def _print_figures(obj: Context, number: int) -> None:
-    """Print the result of an incident from the journal: new primary, outage and loss."""
+    """Print how an incident ended: the new primary, the length of the outage and the data loss."""
     http_status, incident = obj.ask("GET", f"/api/v1/clusters/{obj.cluster}/incidents/{number}")
     if http_status != 200:
         return
@@ -478,7 +482,10 @@ def _print_warnings(plan: Mapping[str, Any]) -> bool:
 
 
 def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
-    """Print what the daemon would do, and exit: with 1 if it would refuse, else with 0."""
+    """Print what the daemon would do for a command, and exit.
+
+    The exit status is 1 if the daemon would refuse the command, and 0 otherwise.
+    """
     _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", request)
     election = plan["election"]
     if election is not None:
@@ -544,7 +551,10 @@ def maintenance(
 
 
 def _wants_switchover(obj: Context, status: Status) -> bool:
-    """Ask whether to switch over first, if that is possible and there is a terminal."""
+    """Ask the operator whether to switch over before the maintenance begins.
+
+    The question is asked only on a terminal, and only if a switchover is possible.
+    """
     node, obstacles = status["primary"], status["switchover_obstacles"]
     click.echo(f"{node} is the primary.")
     if obstacles:
@@ -589,7 +599,7 @@ def _wait_until_it_may_stop(obj: Context, node: str) -> None:
 
 
 def _commits_would_hang(status: Status, node: str) -> bool:
-    """Return whether stopping the node would block commits. An older daemon does not report it."""
+    """Return whether commits would hang if the node stopped. Older daemons do not report this."""
     window = status["nodes"][node]["maintenance"]
     return window is not None and window.get("commits_would_hang", False)
 
@@ -644,9 +654,10 @@ def accept(obj: Context, node: str) -> None:
 
 
 def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
-    """Accept a new data directory, or adopt a server that has a new system identifier.
+    """Ask for confirmation, then have the daemon accept that the node's server has changed.
 
-    Adopting also forgets the recorded directories, so they need no separate acceptance.
+    A new data directory is accepted with the `accept` command. A new system identifier needs
+    `adopt`, which also covers a new data directory.
     """
     if SYSTEM_IDENTIFIER not in changed:
         obj.confirm(f"About to accept this as the data directory of {node}.")

@@ -82,7 +82,10 @@ def start_gate() -> None:
 
 
 def _end_daemon(obj: Context, here: Shell, state_dir: Path) -> None:
-    """Stop the daemon. Raise SetupError if a failover has, or may have, unfinished work."""
+    """Stop the daemon before the setup is undone.
+
+    Raise SetupError if a failover has unfinished work, or if that cannot be checked.
+    """
     from failoverd.api.server import peer_of
     from failoverd.setup.hosts import SetupError
 

@@ -32,7 +32,7 @@ from failoverd.text import shell_word, visible
 
 
 def status_screen(status: Status) -> str:
-    """Return the headline, the table of nodes, and then any problems and scheduled work."""
+    """Return the output of `failoverd status`: summary, node table, problems and pending work."""
     leadership = status["leadership"]["sentence"] if "leadership" in status else ""
     now, forecast = status.get("headline") or (status["sentence"], "")
     then = _to_do(status["blocked"]) or forecast
@@ -52,7 +52,10 @@ def status_screen(status: Status) -> str:
 
 
 def _to_do(blocked: BlockedStatus | None) -> str:
-    """Return the advice. The command's effect follows as a shell comment, so it can be pasted."""
+    """Return the "To do" line for a cluster whose failover is blocked, or "".
+
+    If the line ends with a command, a shell comment explains its effect, so it can still be pasted.
+    """
     if blocked is None or not blocked["advice"]:
         return ""
     advice, effect = blocked["advice"], blocked.get("command_effect")
@@ -61,7 +64,10 @@ def _to_do(blocked: BlockedStatus | None) -> str:
 
 
 def _trouble(status: Status) -> list[str]:
-    """Return the diagnosis and the blocking reason, under the names that the docs use."""
+    """Return lines that name the primary's problem and the reason why a failover is blocked.
+
+    They use the identifiers under which the documentation lists them.
+    """
     lines = []
     if status["diagnosis"] not in (None, WELL):
         detail = status["diagnosis_detail"]
@@ -123,7 +129,7 @@ def _targets(status: Status) -> list[str]:
 
 
 def _changed(status: Status) -> list[str]:
-    """Return a line for each node whose identity has changed."""
+    """Return a line for each node with a change to accept, such as a new data directory."""
     return [
         f"  {name}: {' and '.join(changed.values())}. failoverd will not act on it until you run:"
         f" failoverd accept {shell_word(name)}"
@@ -222,7 +228,7 @@ def _format_update(seen: Seen | str, *, as_json: bool) -> str:
 
 
 def _at_rest(value: Any) -> Any:
-    """Return the value without the keys that change on every poll."""
+    """Return the status data without the keys that change on every poll, for comparison."""
     match value:
         case dict():
             return {
@@ -249,7 +255,7 @@ def _on_a_terminal(obj: Context) -> None:
 
 
 def frame(seen: Seen | str, at: str, columns: int, lines: int) -> str:
-    """Return one screen: the clusters first, then as many events as fit."""
+    """Return one screen of `status --watch`: the clusters, then as many events as fit."""
     head = f"failoverd  {at}  (Ctrl-C to quit)"
     if isinstance(seen, str):
         body = seen.splitlines()

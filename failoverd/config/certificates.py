@@ -85,7 +85,7 @@ class RenewedContext:
 
 @dataclass(frozen=True, slots=True)
 class CertificateFile:
-    """A configured certificate that the daemon presents or uses to verify peers."""
+    """A configured certificate file: either the daemon's own, or one used to verify peers."""
 
     path: Path
     is_needed: bool

@@ -131,9 +131,10 @@ def _check_client_certificate(sql: models.Sql) -> Iterator[tuple[str, str]]:
 
 
 def _check_node_names(name: str, cluster: models.Cluster) -> Iterator[Problem]:
-    """Check that PostgreSQL can tell the nodes apart by the names that are derived from theirs.
+    """Check that node names stay distinct in the places where PostgreSQL uses them.
 
-    synchronous_standby_names ignores case. A rejoining node uses a slot that is named after it.
+    synchronous_standby_names ignores case, and a rejoining node uses a replication slot that is
+    named after the node.
     """
     by_lowercase: dict[str, str] = {}
     by_slot: dict[str, str] = {}
@@ -157,7 +158,7 @@ KILLING_S = 5.0
 def _check_fence_limit(
     name: str, cluster: models.Cluster, all_settings: Mapping[str, models.Node]
 ) -> Iterator[Problem]:
-    """Check that `limits.fence` covers its shutdown waits, or a fence could never finish."""
+    """Check that `limits.fence` allows enough time for all the steps of stopping a server."""
     limits = cluster.limits
     commands = [
         node.postgres.command_timeout
@@ -175,7 +176,11 @@ def _check_fence_limit(
 
 
 def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
-    """Check the dead-man switch's position in the ladder and that a candidate exists."""
+    """Check the requirements of the dead-man switch, if it is one of the fencing methods.
+
+    It must be the last method, `stop` must be a method too, and at least two nodes must be eligible
+    for promotion.
+    """
     ladder = cluster.fencing.ladder
     for number, rung in enumerate(ladder):
         if rung.dead_man is None:
@@ -260,7 +265,10 @@ def _check_daemon_files(daemon: models.Daemon) -> Iterator[Problem]:
 def _check_certificates(
     section: models.Tls | models.Leadership, at: Place, build: Callable[[], object], message: str
 ) -> Iterator[Problem]:
-    """Check each file of the section and, if all pass, that `build` can load them together."""
+    """Check that a section's TLS files are usable, first one by one and then together.
+
+    `build` is the function that loads them together.
+    """
     problems = [
         ((*at, key), problem)
         for key, file in section
@@ -316,7 +324,10 @@ def _files(settings: models.Node) -> Iterator[tuple[str, str, Path | None, bool]
 
 
 def _place(at: Place, node: models.Node, name: str, section: str, key: str) -> Place:
-    """Return where the key that applies to the node is set: in the node or in the cluster."""
+    """Return the path of the key that sets a node's value, for use in an error message.
+
+    That is the node's own key if it has one, and otherwise the cluster's.
+    """
     if key in getattr(node, section).model_fields_set:
         at = (*at, "nodes", name)
     return (*at, section, key)

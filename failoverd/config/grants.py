@@ -73,12 +73,14 @@ def grants(
     password: str | None = None,
     exists: bool = False,
 ) -> str:
-    """Return one transaction that sets up the monitoring role.
+    """Return the SQL transaction that sets up the monitoring role.
 
-    It must run on the primary, in the database `sql.database`. `managed` adds the privileges for
-    `synchronous: managed`; what a version cannot grant is done on the host instead. `password` is
-    included as a SCRAM verifier, unless it is None. `exists` alters the role instead of creating
-    it.
+    It must run on the primary, in the database `sql.database`.
+
+    If `managed` is true, it also grants the privileges for `synchronous: managed`. Where a
+    PostgreSQL version cannot grant them, failoverd makes the change on the host instead.
+    `password`, if given, is included as a SCRAM verifier. If `exists` is true, the role is altered
+    instead of created.
 
     Raises ValueError for an unsupported version or an invalid role name.
     """

@@ -625,7 +625,7 @@ class Haproxy(Section):
         return self
 
     def for_reads(self, readers: HaproxyReaders) -> Self:
-        """Return these settings with the backend for reads."""
+        """Return a copy of these HAProxy settings that uses the backend for read-only traffic."""
         backend = readers.backend or f"{self.backend}_read"
         return self.model_copy(update={"backend": backend, "server": None})
 
@@ -694,7 +694,7 @@ class PgBouncer(Section):
         return self
 
     def for_reads(self, readers: PgBouncerReaders) -> Self:
-        """Return these settings with the databases and the file for reads."""
+        """Return a copy of these PgBouncer settings with the databases and file used for reads."""
         databases = {
             name + readers.suffix: (
                 options if "dbname" in _parameter_names(options) else f"dbname={name} {options}"
@@ -760,7 +760,7 @@ class Dns(Section):
         return self
 
     def for_reads(self, readers: DnsReaders) -> Self:
-        """Return these settings with the record for reads."""
+        """Return a copy of these DNS settings that uses the record for read-only traffic."""
         default = "read" if self.record == "@" else f"{self.record}-read"
         return self.model_copy(update={"record": readers.record or default})
 

@@ -68,7 +68,7 @@ def node_settings(cluster: Cluster, name: str) -> Node:
 
 
 def ladder_of(cluster: Cluster, name: str) -> tuple[AnyRung, ...]:
-    """Return the fencing ladder with the node's own fence agent options merged in."""
+    """Return a node's list of fencing methods, with its own fence agent options merged in."""
     overrides = cluster.nodes[name].agent
 
     def with_overrides(rung: AnyRung) -> AnyRung:
@@ -93,9 +93,10 @@ def is_left_out(cluster: Cluster, node: str) -> bool:
 
 
 def with_installations(cluster: Cluster, memory: Memory) -> Cluster:
-    """Return the cluster with detected values filled in for omitted `postgres` keys.
+    """Return the cluster's configuration with detected values for omitted `postgres` keys.
 
-    If a node's data directory has changed, it stays unset, so that the host refuses every action.
+    If a node's data directory has changed, that key stays unset, so that the host refuses every
+    action.
     """
     detected = {
         name: _with_detected_settings(cluster, NodeName(name), memory)
