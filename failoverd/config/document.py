@@ -13,6 +13,8 @@ from typing import Any
 
 import yaml
 
+from failoverd.text import visible
+
 
 @dataclass(frozen=True, slots=True)
 class Message:
@@ -26,7 +28,8 @@ class Message:
 
     def __str__(self) -> str:
         where = f"{self.file}:{self.line}:{self.column}" if self.line else str(self.file)
-        return f"{where}: {self.key}: {self.text}" if self.key else f"{where}: {self.text}"
+        text = f"{where}: {self.key}: {self.text}" if self.key else f"{where}: {self.text}"
+        return visible(text).replace("\n", "\\n")
 
 
 class ConfigurationErrors(Exception):  # noqa: N818  # it carries several errors

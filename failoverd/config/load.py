@@ -57,6 +57,8 @@ def _describe(detail: Mapping[str, Any], place: Place, key: str) -> tuple[str, s
     got, context = detail["input"], detail.get("ctx", {})
     if key == "ladder" and got == []:
         return "is empty", "[stop]"
+    if place == ("daemon", "listen") and type(got) is int:
+        return "is a port without an address", f"HOST:PORT, such as 127.0.0.1:{got}"
     if key == "require":
         return "is not available in this version", "proof"
     if detail["type"] == "value_error":

@@ -442,3 +442,16 @@ def test_fence_limit_must_cover_stop_command_timeout(tmp_path):
 def test_debian_cluster_must_be_version_and_name(tmp_path):
     wrong = SHORT.replace("data_dir: /data", "data_dir: /data\n      debian_cluster: main")
     assert "such as 15/main" in errors_of(tmp_path, wrong)[0]
+
+
+def test_bare_port_for_listen_is_completed_to_an_address(tmp_path):
+    (error,) = errors_of(tmp_path, SHORT + "daemon: {listen: 9188}\n")
+    assert error.endswith("(got 9188); write HOST:PORT, such as 127.0.0.1:9188")
+
+
+def test_control_characters_in_a_key_are_escaped(tmp_path):
+    file = tmp_path / "config.yaml"
+    file.write_text(SHORT.replace("pg2:", r'"pg\n\e2":'))
+    with pytest.raises(ConfigurationErrors) as raised:
+        load(file, check_files=False)
+    assert r"nodes.pg\n\x1b2: is not a valid node name" in str(raised.value)
