@@ -99,8 +99,10 @@ class LeadershipStatus:
     """The address of the leader's status page."""
     term: int = 0
     failing: str = ""
-    """Why etcd is unavailable, or empty if it works."""
+    """Why this daemon cannot take part in the election, or empty if it can."""
     others: tuple[str, ...] = ()
+    state_unreadable: bool = False
+    """Whether `failing` is about the state stored in etcd, rather than about reaching etcd."""
 
     @property
     def sentence(self) -> str:
@@ -110,6 +112,8 @@ class LeadershipStatus:
         """
         if self.kind == "none":
             return ""
+        if self.failing and self.state_unreadable:
+            return f"this daemon cannot become the leader: {self.failing}"
         if self.failing:
             effect = "automatic failover is off, and PostgreSQL keeps running"
             return f"etcd is unavailable ({self.failing}): {effect}"

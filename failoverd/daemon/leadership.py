@@ -291,6 +291,7 @@ class EtcdLeadership(Leadership):
         self._on_change: Callable[[LeadershipChange], None] = lambda _: None
         self._leader = ("", "")
         self._failing = "etcd has not been contacted yet"
+        self._state_unreadable = False
         self._others = PeerReports(journal.identity, self._daemons)
         self._primary_report: NodeReport | None = None
         self._has_new_report = asyncio.Event()
@@ -328,7 +329,9 @@ class EtcdLeadership(Leadership):
         name, address = self._leader
         failing = "" if leads else self._failing or self._lease.failing
         others = tuple(sorted(report.name for report in self.others.values() if report.name))
-        return LeadershipStatus("etcd", leads, name, address, int(self.term), failing, others)
+        return LeadershipStatus(
+            "etcd", leads, name, address, int(self.term), failing, others, self._state_unreadable
+        )
 
     def looked(self, primary: NodeReport, *, blind: bool) -> None:
         self._primary_report = primary
@@ -419,10 +422,10 @@ class EtcdLeadership(Leadership):
             self._hurry.clear()
             try:
                 await self._poll()
-                self._failing = ""
+                self._failing, self._state_unreadable = "", False
             except (EtcdFailed, JournalFailed, RecordError) as failed:
                 # Keep the other daemons' last reports, which can still hold back a failover.
-                self._failing = str(failed)
+                self._failing, self._state_unreadable = str(failed), isinstance(failed, RecordError)
             doubted = self._primary_report is not None and not self._primary_report.heard
             try:
                 async with asyncio.timeout(IN_DOUBT_S if doubted else BEAT_S):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from failoverd.core.diagnosis.memory import writable_servers
 from failoverd.core.facts.cluster import NodeName, Outcome, WallTime
 from failoverd.core.failover.preconditions import stops_within_s
@@ -82,21 +84,33 @@ def unknown_walsenders(survey: Survey) -> Check | None:
     known_names = {*survey.policy.nodes, *survey.memory.application_names.values()}
     addresses = {node.host for node in survey.policy.nodes.values()}
     unknown = sorted(
-        f"{sender.application_name or 'unnamed'} from {sender.client_address or 'localhost'}"
+        (sender.application_name, sender.client_address.partition("/")[0])
         for sender in server.senders
         if sender.application_name not in known_names | BACKUPS
         and sender.client_address.partition("/")[0] not in addresses
     )
     if not unknown:
         return passes("only nodes of this cluster stream from the primary")
+    clients = [f"{name or 'unnamed'} from {address or 'localhost'}" for name, address in unknown]
+    entries = ", ".join(_node_entry(name, address) for name, address in unknown)
     return warns(
-        f"the primary streams to clients missing from the configuration ({listed(unknown)}):"
+        f"the primary streams to clients missing from the configuration ({listed(clients)}):"
         " they would not be repointed after a failover",
         here(
-            "nodes: {NAME: {host: ITS_ADDRESS, priority: never}}",
+            f"nodes: {{{entries}}}",
             "omit priority to allow its promotion; or stop that client",
         ),
     )
+
+
+def _node_entry(application_name: str, address: str) -> str:
+    """Return a client's entry for `nodes`, with a placeholder for whatever cannot be used.
+
+    The client chooses its own name, so only a plain one is copied into text that will be pasted.
+    """
+    is_plain = re.fullmatch("[A-Za-z][A-Za-z0-9._-]{0,62}", application_name)
+    name = application_name if is_plain and application_name != "walreceiver" else "NAME"
+    return f"{name}: {{host: {address or 'ITS_ADDRESS'}, priority: never}}"
 
 
 def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
@@ -272,6 +286,9 @@ def leadership(survey: Survey) -> Check | None:
     shared = survey.shared
     if shared is None:
         return passes("this daemon is configured to run alone")
+    if shared.failing and shared.state_unreadable:
+        fix = here("failoverd --version", "on each daemon's host; upgrade to the newest of them")
+        return fails(shared.sentence, fix)
     if shared.failing:
         return fails(
             f"etcd is unavailable, so a failed primary would not be replaced: {shared.failing}",

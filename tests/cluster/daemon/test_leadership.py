@@ -359,6 +359,7 @@ async def test_daemon_does_not_lead_if_the_stored_state_is_from_a_newer_version(
             lambda: "newer failoverd" in a.candidacy.standing.sentence,
             "the version conflict is reported",
         )
+        assert "unavailable" not in a.candidacy.standing.sentence
         assert not a.leads
         await asyncio.sleep(1.5)
         assert "/t/main/leader" not in await a.client.read("/t/main/", 10.0)

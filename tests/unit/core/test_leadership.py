@@ -12,6 +12,7 @@ from failoverd.core.facts.cluster import DaemonReport, Epoch, Instant, NodeName
 from failoverd.core.leadership import (
     ACTS_EXPIRE_S,
     SHORTEST_TTL_S,
+    LeadershipStatus,
     Lease,
     Term,
     frozen_slot,
@@ -93,3 +94,8 @@ def test_frozen_slot_name_distinguishes_leaders_of_one_incident():
     assert frozen_slot(Epoch(4), A) == "failoverd_frozen_4_7"
     assert frozen_slot(Epoch(4), B) == "failoverd_frozen_4_9"
     assert frozen_slot(Epoch(4), LONER) == "failoverd_frozen_4"
+
+
+def test_unreadable_state_is_not_reported_as_an_etcd_outage():
+    status = LeadershipStatus("etcd", leads=False, failing="too new", state_unreadable=True)
+    assert status.sentence == "this daemon cannot become the leader: too new"
