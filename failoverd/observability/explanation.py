@@ -8,6 +8,7 @@ from typing import Any
 
 from failoverd.clock import iso_time
 from failoverd.core.facts.cluster import Instant
+from failoverd.core.reporting.explanation import RULES
 from failoverd.core.reporting.sentences import observation_lines
 from failoverd.core.state.events import Observed
 from failoverd.journal.codec import encode
@@ -57,7 +58,8 @@ def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
         if why is None:
             lines.append(f"  {NOT_KEPT}")
             continue
-        lines.append(f"  why:      {why.rule}")
+        if why.rule not in RULES.values():  # A state's general rule says nothing about this step.
+            lines.append(f"  why:      {why.rule}")
         looked = step.record.basis is not None and isinstance(step.record.basis.event, Observed)
         if looked and why.diagnosis not in (None, diagnosis):
             diagnosis = str(why.diagnosis)

@@ -93,6 +93,9 @@ def _stale_nodes(records: Told) -> list[str]:
     """Describe the WAL that only each stale primary has, and the commands that show it."""
     text: list[str] = []
     for divergence in latest(records):
+        if rejoin := _rejoin_of(divergence.node, records):
+            text += [f"- Before the rejoin: {_text(divergence.sentence)}. {_text(rejoin)}", ""]
+            continue
         text += [
             f"- {_text(divergence.sentence)}.",
             "  To inspect it, run this on its host as the owner of the data directory:",
@@ -103,13 +106,28 @@ def _stale_nodes(records: Told) -> list[str]:
     return text or ["No divergence was measured: its host did not respond, or there is none."]
 
 
+def _rejoin_of(node: NodeName, records: Told) -> str:
+    """Return the result of the node's rejoin, which says where its old WAL is kept, or ""."""
+    rejoins = _answers(records, results.Rejoined)
+    of_node = (entry for entry in rejoins if entry.runs and entry.runs[-1].node == node)
+    return next((on_one_line(entry.statement) for entry in of_node), "")
+
+
 def _split_brain_steps(records: Told) -> Iterator[str]:
     if records[-1][1].to_state in (StateName.BLOCKED, StateName.PAUSED):
         yield "Only one node may accept writes. Run `failoverd status` for the command to use."
     else:
         yield "Only one node accepts writes now."
     for divergence in latest(records):
-        if divergence.commits or not divergence.complete:
+        if divergence.complete and not divergence.commits:
+            continue
+        if rejoin := _rejoin_of(divergence.node, records):
+            yield (
+                f"{rejoin} The transactions that only {divergence.node} had are no longer in its"
+                " data directory. To inspect them, run pg_waldump on the WAL that was kept"
+                " (docs/recovery.md)."
+            )
+        else:
             yield (
                 f"Before {divergence.node} is rebuilt, inspect the transactions that only it has"
                 " and reapply those you need, because pg_rewind and pg_basebackup discard them."

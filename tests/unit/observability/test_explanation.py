@@ -152,3 +152,9 @@ async def test_false_alarm_is_explained_under_its_own_id(tmp_path):
     assert replay(records[0]).explanation.diagnosis == "crashed"
     assert journal.decided("main", "s999") == ()
     journal.close()
+
+
+def test_text_gives_only_reasons_that_are_specific_to_a_step():
+    text = explanation.text("main", 1, [replay(item) for item in decisions() if item.epoch])
+    reasons = [line.partition("why:")[2].strip() for line in text.splitlines() if "  why:" in line]
+    assert reasons == ["Two probes confirmed it, 0.27 s apart (minimum 0.15 s)."]

@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from failoverd.core.facts.cluster import Evidence
+from failoverd.core.facts.cluster import CommandRun, Evidence
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
 from failoverd.core.state.events import (
@@ -20,7 +20,14 @@ from failoverd.core.state.events import (
     Replied,
 )
 from failoverd.core.state.jobs import Job, NodeJob
-from failoverd.core.state.results import DivergenceMeasured, EffectFailed, Salvaged, StillAlive
+from failoverd.core.state.results import (
+    ANSWERS,
+    DivergenceMeasured,
+    EffectFailed,
+    Rejoined,
+    Salvaged,
+    StillAlive,
+)
 from failoverd.core.state.states import StateName
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.journal.records import TimedEntry, false_alarms
@@ -460,3 +467,19 @@ def test_advice_after_adopt_is_to_fence_the_other_primary():
     daemon = watching().sees(healthy(), healthy(timeline=2)).told(OperatorAdopts("me", PG2))
     daemon.sees(healthy(), healthy(timeline=2))
     assert daemon.state.advice == "failoverd fence pg1"
+
+
+def test_split_brain_report_points_at_the_kept_wal_after_the_rewind(split_brain_teller):
+    (number,) = {incident for incident, *_ in split_brain_teller.rows if incident}
+    rows = split_brain_teller.of(number)
+    at, last = rows[-1]
+    rejoined = replace(
+        last,
+        answer=ANSWERS[Rejoined],
+        sentence="pg1 was rewound. Its WAL is kept in /d.rejoin/wal-3.",
+        runs=(CommandRun(PG1, "rejoin_finish", "", 0.1),),
+    )
+    text = report.markdown("main", number, (*rows, (at, rejoined)))
+    assert "/d.rejoin/wal-3. The transactions that only pg1 had" in text
+    assert "Before pg1 is rebuilt" not in text
+    assert COMMAND not in text
