@@ -186,7 +186,7 @@ def _applications(
             yield f'<path class="tip {kind}" d="M{right + 2} {y}l7 -4v8z"/>'
 
 
-ROW, PLOT, LABEL = 58, 26, 18
+ROW, PLOT, LABEL = 72, 40, 20
 
 
 def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[IncidentSummary]) -> str:
@@ -215,18 +215,22 @@ def _row(
 ) -> Iterator[str]:
     """Draw one curve, with gaps for missing values, scaled to its maximum or at least `least`."""
     highest = max((value for value in values if value is not None), default=0.0)
+    scale = max(highest, least)
     bottom, step = top + LABEL + PLOT, WIDTH / (len(values) - 1)
     path, pen = "", "M"
     for place, value in enumerate(values):
         if value is None:
             pen = "M"
             continue
-        y = bottom - PLOT * value / max(highest, least)
+        y = bottom - PLOT * value / scale
         path += f"{pen}{place * step:.1f} {y:.1f}" + ("h0" if pen == "M" else "")
         pen = "L"
     yield _text("small", 1, top + 12, label, WIDTH - 120)
     yield _text("small role", WIDTH - 1, top + 12, f"at most {unit(highest)}")
-    yield f'<path class="base" d="M0 {bottom}H{WIDTH}"/><path class="curve" d="{path}"/>'
+    yield f'<path class="base" d="M0 {bottom}H{WIDTH}M0 {bottom - PLOT}H{WIDTH}"/>'
+    yield f'<path class="curve" d="{path}"/>'
+    yield _text("axis", 1, bottom - PLOT + 11, unit(scale))
+    yield _text("axis", 1, bottom - 3, "0")
 
 
 def _failures(values: Sequence[float | None]) -> Iterator[str]:
