@@ -134,7 +134,7 @@ class ClusterTasks:
         await watch()
 
     def arrived(self, name: str) -> None:
-        """Mark this cluster as started, and let the next queued cluster start."""
+        """Record that this cluster has finished starting, so the next queued one can start."""
         if name not in self._starting:
             return
         self._starting.discard(name)
@@ -155,7 +155,7 @@ class ClusterTasks:
         return name in self._tasks and self._tasks[name].start.is_set()
 
     def hurry(self, name: str) -> None:
-        """Start this cluster now, ahead of the queue."""
+        """Start monitoring this cluster now, without waiting for its turn."""
         if name in self._tasks:
             self._tasks[name].start.set()
 

@@ -153,7 +153,7 @@ class Clusters:
         return await self._file.compare(name, readiness)
 
     def _section_of(self, name: str) -> Cluster:
-        """Return a cluster's configuration, even if the cluster is being removed."""
+        """Return a cluster's configuration, even while a reload is removing the cluster."""
         return self._configuration.clusters.get(name) or self._leaving[name]
 
     async def run(self) -> None:
@@ -179,7 +179,10 @@ class Clusters:
         self._audit.close()
 
     def _begin(self, names: tuple[str, ...]) -> None:
-        """Stagger the clusters' starts, except during a failover or at shutdown."""
+        """Start monitoring these clusters, a short time apart to spread the load.
+
+        A cluster in a failover starts immediately. So does every cluster if the daemon is stopping.
+        """
         at_once = {n for n in names if self._stopping or self.supervisors[n].in_procedure}
         for name, after_s in start_times(names, frozenset(at_once)):
             watch, readiness = self.supervisors[name].run, self.readiness[name].run
@@ -254,7 +257,7 @@ class Clusters:
         return any(supervisor.in_procedure for supervisor in self.supervisors.values())
 
     def alive(self) -> bool:
-        """Return whether every supervisor has taken a step recently, for systemd's watchdog."""
+        """Return whether every cluster's supervisor has run recently, for systemd's watchdog."""
         oldest = clock.monotonic() - STALLED_S
         return all(
             supervisor.stepped_at > oldest
@@ -361,7 +364,10 @@ class Clusters:
         return {**document, "leadership": leadership_document(standing)}
 
     def told(self) -> list[str]:
-        """Return one status line per cluster. With many clusters, omit those in `watching`."""
+        """Return one status line per cluster.
+
+        If there are many clusters, those under normal monitoring are left out.
+        """
         few = len(self.supervisors) <= MANY_CLUSTERS
         lines = [
             f"{name}: {state_sentence(supervisor.machine)}"
@@ -377,7 +383,7 @@ class Clusters:
         return _readiness(monitor)
 
     async def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]:
-        """Return what the command would do now, without doing it."""
+        """Return what an operator's command would do now, without running it."""
         supervisor = self.supervisors[cluster]
         inventory = await self.readiness[cluster].inventory_now()
         return dry_run_document(
@@ -385,7 +391,7 @@ class Clusters:
         )
 
     def ready(self, cluster: str) -> bool:
-        """Return whether the cluster is in `watching` with a diagnosis other than `blind`."""
+        """Return whether the cluster is under normal monitoring and the daemon can observe it."""
         machine = self.supervisors[cluster].machine
         watching = name_of(machine.state) is StateName.WATCHING
         return watching and machine.diagnosis not in (None, Diagnosis.BLIND)
@@ -430,9 +436,10 @@ class Clusters:
             self.incidents.stepped(cluster, before, after, entry, number)
 
     def probed(self, cluster: str, report: NodeReport) -> None:
-        """Record a probe result.
+        """Record a probe result in the metrics and charts, and take the cluster's lock if needed.
 
-        Raises WatchedAlready if another daemon on this host manages our only cluster.
+        Raises WatchedAlready if we have only this cluster and another daemon on this host manages
+        it.
         """
         alone = self._configuration.daemon.leadership.kind == "none"
         acts = self.supervisors[cluster].policy.mode is not Mode.OBSERVE
@@ -506,7 +513,10 @@ class Changes:
 
 
 def changes(before: Configuration, after: Configuration) -> Changes:
-    """Compare two configurations. Files that they refer to are read on use and not compared."""
+    """Return the clusters that differ between two configurations.
+
+    Files that a configuration refers to are not compared, because they are read on each use.
+    """
     old, new = before.clusters, after.clusters
     return Changes(
         added=tuple(sorted(new.keys() - old.keys())),
@@ -532,8 +542,9 @@ class ConfigurationFile:
         return stat.st_ino, stat.st_size, stat.st_mtime_ns
 
     async def compare(self, cluster: str, own: DaemonHostReadiness) -> DaemonHostReadiness:
-        """Add to `own` any change on disk that affects this cluster but is not in effect yet.
+        """Check whether the file has changes for this cluster that are not in effect yet.
 
+        Return `own`, the readiness facts of the daemon's host, with a note about any such change.
         The file is parsed only once after each change.
         """
         async with self._reading:
@@ -558,7 +569,7 @@ class ConfigurationFile:
 
 
 def why_not_removed(removed: tuple[str, ...], machines: Mapping[str, Machine]) -> str | None:
-    """Return why the removal is refused if one of the clusters is in a failover, or None."""
+    """Return an error message if a cluster to be removed is in a failover, and otherwise None."""
     for name in removed:
         machine = machines[name]
         in_failover = machine.incident is not None or machine.in_procedure
@@ -571,7 +582,7 @@ def why_not_removed(removed: tuple[str, ...], machines: Mapping[str, Machine]) -
 
 
 def unfinished_jobs(machine: Machine) -> Iterator[str]:
-    """Yield the pending actions that are abandoned if monitoring stops."""
+    """Yield the pending actions that would be abandoned if the cluster were no longer monitored."""
     for node, job in sorted(machine.jobs.items()):
         if job.job is not Job.SUPERSEDED:
             yield f"{node} ({job_state(job.job)})"
@@ -586,7 +597,10 @@ def unfinished_jobs(machine: Machine) -> Iterator[str]:
 def cluster_setup(
     name: str, section: Cluster, shared: SharedResources, memory: Memory
 ) -> ClusterSetup:
-    """Build a cluster's setup. Settings that are not configured take their detected values."""
+    """Build a cluster's policy, nodes and redirect targets from its configuration.
+
+    Values detected on the hosts fill in the settings that the configuration omits.
+    """
     completed = with_installations(section, memory)
     nodes = {
         node: replace(connection, is_left_out=is_left_out(section, node))

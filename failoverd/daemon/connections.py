@@ -124,7 +124,7 @@ def _arguments(settings: NodeSettings, limits: Limits) -> dict[str, str]:
 
 
 def installed_program(cluster: Cluster, node: str) -> str:
-    """Return the program to install on a node's host: all that the daemon's key may run there."""
+    """Return the script to install on a node's host, the only one the daemon's key may run."""
     settings = node_settings(cluster, node)
     vips = [target.virtual_ip for target in cluster.redirect if target.virtual_ip is not None]
     pinned = _arguments(settings, cluster.limits)
@@ -143,7 +143,10 @@ def _seconds(duration: float) -> str:
 
 
 def _is_root(settings: NodeSettings) -> bool:
-    """Return whether we log in as root. Other users must become the data directory's owner."""
+    """Return whether commands on the node's host start as root.
+
+    Any other login user has to switch to the user that owns the data directory.
+    """
     return os.geteuid() == 0 if settings.transport == "local" else settings.ssh.user == "root"
 
 
@@ -182,7 +185,10 @@ def _redirect_target(target: section.Target, cluster: Cluster) -> RedirectTarget
 
 
 def read_targets(cluster: Cluster) -> Mapping[TargetName, tuple[ReadTarget, ReadPolicy]]:
-    """Build the read side of each redirect target that has `readers`, without connecting."""
+    """Build the objects that route read-only traffic, without connecting to anything.
+
+    There is one for each redirect target that has `readers` configured.
+    """
     targets: dict[TargetName, tuple[ReadTarget, ReadPolicy]] = {}
     for target in cluster.redirect:
         settings = target.haproxy or target.pgbouncer or target.dns

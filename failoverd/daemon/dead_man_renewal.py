@@ -1,8 +1,10 @@
 """Renews the dead-man switch on the primary's host once a second, in a separate task.
 
-A renewal makes no decision, so it does not wait for a poll and is not journaled. Each renewal is
-dated at the host's last reply. Renewals sent to a host that has stopped replying therefore do not
-extend the deadline, however late they arrive.
+The switch is a process that kills PostgreSQL if the primary becomes isolated. A renewal makes no
+decision, so it does not wait for a poll and is not journaled.
+
+Each renewal carries the time of the host's last reply. Renewals sent to a host that has stopped
+replying therefore do not extend the deadline, however late they arrive.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ RENEW_LIMIT_S = 2.0
 
 
 class RenewalResult(enum.StrEnum):
-    """The outcome of one renewal."""
+    """The outcome of one attempt to renew the dead-man switch."""
 
     ACKNOWLEDGED = "acknowledged"
     UNANSWERED = "unanswered"
@@ -64,12 +66,12 @@ class DeadManRenewal:
 
     @property
     def dead_man(self) -> DeadMan | None:
-        """Return the switch if this process armed it and it was not disarmed or lost since."""
+        """Return the dead-man switch, provided that this process armed it and it is still armed."""
         arming = self._watched.machine.dead_man
         return provable_dead_man(self._state_for(arming), arming)
 
     async def run(self) -> None:
-        """Renew until cancelled."""
+        """Keep renewing the dead-man switch until the task is cancelled."""
         while True:
             watched = self._watched
             if watched.machine.dead_man is None:
@@ -100,7 +102,11 @@ class DeadManRenewal:
             self._handle_answer(self._state, claimed, answer, latest)
 
     def _arguments(self, state: DeadMan, node: Node, now: Instant) -> dict[str, str]:
-        """Build the renewal's arguments, with a conservative expiry on the host's own clock."""
+        """Build the arguments of the host command that renews the dead-man switch.
+
+        They include the time at which the request expires, estimated conservatively on the host's
+        own clock.
+        """
         claimed, epoch = state.latest, str(state.arming.epoch)
         expires_at = Instant(now + ACT_LIFETIME_S)
         expires = sent_by_host_clock(claimed.uptime_s, claimed.answered_at, expires_at)

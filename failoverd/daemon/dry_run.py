@@ -1,6 +1,7 @@
 """Lists the steps and exact commands that a failover would run now, without running them.
 
-The commands come from the effects themselves. WAL positions and the epoch are the current ones.
+The commands come from the same code that would run them. They show the current WAL positions and
+the current epoch (the number that increases with each incident).
 """
 
 from __future__ import annotations

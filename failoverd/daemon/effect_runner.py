@@ -1,4 +1,7 @@
-"""Runs effects. Each effect replies exactly once unless it is cancelled."""
+"""Runs effects, the actions that the state machine requests, such as fencing or promotion.
+
+Each effect delivers exactly one result, unless it is cancelled.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ EFFECT_GRACE_S = 15.0
 
 
 class EffectRunner:
-    """Runs the effects of one cluster.
+    """Runs the actions (effects) that one cluster's state machine requests.
 
     Effects that share a queue, such as changes to one standby's settings, run one at a time.
     """
@@ -36,7 +39,10 @@ class EffectRunner:
         """Effects that were started speculatively, with their start times."""
 
     def begin_ahead(self, group: asyncio.TaskGroup, likely: Collection[Effect]) -> None:
-        """Start effects that will probably be wanted soon. Their results are held until then."""
+        """Start actions that the state machine will probably request soon, to save time.
+
+        Their results are kept until it does request them.
+        """
         self._cancel_ahead(but=likely)
         new = [effect for effect in likely if effect not in self._ahead]
         for effect in new:
@@ -46,14 +52,14 @@ class EffectRunner:
             self._open_shells()
 
     def _open_shells(self) -> None:
-        """Open shells in advance for fencing the primary and freezing each standby."""
+        """Open shells in advance, to stop the primary and detach the standbys from it."""
         context = self._context()
         for name, node in context.nodes.items():
             is_primary = name == context.memory.primary
             node.host.open_ahead(context.limits.fence_s if is_primary else context.limits.freeze_s)
 
     def _cancel_ahead(self, but: Collection[Effect] = ()) -> None:
-        """Cancel speculative effects, so that neither a failover nor a reload waits for them."""
+        """Cancel actions that were started in advance, so no failover or reload waits for them."""
         for effect in self._ahead.keys() - set(but):
             _, task = self._ahead.pop(effect)
             task.cancel()
@@ -68,9 +74,9 @@ class EffectRunner:
         return None
 
     def known(self, effect: Effect) -> Result | None:
-        """Return an effect's result if it is already available, or None.
+        """Return an action's result if it is available without waiting, and otherwise None.
 
-        The result of a speculative effect is returned only once.
+        The result of an action that was started in advance is returned only once.
         """
         if isinstance(effect, Salvage):
             return immediate_result(effect, self._context())
@@ -87,13 +93,13 @@ class EffectRunner:
             task.add_done_callback(self._tasks.pop)
 
     def end_salvage(self) -> None:
-        """Cancel the WAL salvage of an incident that has continued without it."""
+        """Stop copying WAL from the old primary, because the failover has moved on without it."""
         for task, (_, effect) in self._tasks.items():
             if isinstance(effect, Salvage):
                 task.cancel()
 
     def end(self) -> list[tuple[int, Effect]]:
-        """Cancel all effects, and return those that will never reply."""
+        """Cancel all running actions, and return those that will now never deliver a result."""
         self._cancel_ahead()
         cut_off = [key for task, key in self._tasks.items() if not task.done()]
         for task in self._tasks:

@@ -1,4 +1,4 @@
-"""The records that a cluster's daemons share in etcd: state machine, reports and incident log.
+"""The records that daemons share in etcd: cluster state, probe reports and incident log.
 
 A record may come from another version, so everything read is validated. This module does no I/O, so
 that both the etcd client and the simulator's store (tests/sim) can use it.
@@ -81,7 +81,7 @@ class TermRecord:
 
 @dataclass(frozen=True, slots=True)
 class SharedMachine:
-    """The state machine that the daemons share in etcd, with its group and base term."""
+    """The cluster state as stored in etcd, with its revision and the base for leadership terms."""
 
     changed: int = 0
     """The etcd revision of the last write, or 0 if it was never written."""
@@ -92,9 +92,10 @@ class SharedMachine:
 
 
 def read_shared(stored: KeyValue | None) -> SharedMachine:
-    """Parse the shared machine. Raises RecordError if a newer version or other program wrote it.
+    """Parse the cluster state that is stored in etcd.
 
-    Records are not signed: anyone who could forge one already has the daemons' etcd password.
+    Raises RecordError if a newer version or another program wrote it. Records are not signed:
+    anyone who could forge one already has the daemons' etcd password.
     """
     if stored is None:
         return SharedMachine()
@@ -132,7 +133,8 @@ def read_leader(leader: KeyValue | None) -> tuple[str, str]:
 def read_peer_report(value: str, after: Instant) -> DaemonReport | None:
     """Parse another daemon's report on the primary, or return None if it is invalid.
 
-    `after` is the earliest time, on our clock, at which the report can have been written.
+    The parameter `after` is the earliest time, on our clock, at which the report can have been
+    written.
     """
     try:
         parsed = _PeerReport.model_validate_json(value)
@@ -152,7 +154,7 @@ If any daemon is in doubt, every probe is reported.
 
 
 class PeerReports:
-    """The latest reports of the other daemons."""
+    """What the other daemons last reported about the primary."""
 
     def __init__(self, identity: str, prefix: str) -> None:
         self._identity = identity
@@ -166,9 +168,10 @@ class PeerReports:
         return any(report.blind or not report.heard for report in self.reports.values())
 
     def note(self, keys: Mapping[str, KeyValue], asked_at: Instant) -> None:
-        """Update the reports from an etcd read.
+        """Update the other daemons' reports with what was just read from etcd.
 
-        A changed report was written after our previous read, which dates it on our own clock.
+        A report that has changed was written after our previous read. That tells us its maximum age
+        without relying on the other daemon's clock.
         """
         reports: dict[str, DaemonReport] = {}
         for key, stored in keys.items():
@@ -194,13 +197,19 @@ def peer_report(name: str, look: NodeReport, *, blind: bool) -> DaemonReport:
 
 
 def peer_report_text(own: DaemonReport, now: Instant) -> str:
-    """Serialize a report with an age, not a time, so that hosts' clocks are never compared."""
+    """Serialize this daemon's report on the primary.
+
+    It carries an age instead of a timestamp, so that hosts' clocks are never compared.
+    """
     fields = {"name": own.name, "primary": own.primary, "heard": own.heard, "blind": own.blind}
     return json.dumps({**fields, "age_s": round(max(0.0, now - own.looked_at), 3)})
 
 
 class ReportSchedule:
-    """Decides when to publish a report, so that a healthy cluster is not reported every second."""
+    """Decides when to publish this daemon's report on the primary to etcd.
+
+    It avoids a write every second while the cluster is healthy.
+    """
 
     def __init__(self) -> None:
         self._published: tuple[str, bool, bool, int] | None = None
@@ -227,7 +236,7 @@ MOST = 1000
 
 @dataclass(frozen=True, slots=True)
 class RecordPosition:
-    """The position in the incident log of the last step written."""
+    """The position of the last entry written to the incident log in etcd."""
 
     series: str
     number: int
@@ -244,7 +253,10 @@ class SharedIncidentLog:
         self._series = 0
 
     def beside(self, record: Record, term: Term) -> ExtraWrites:
-        """Return the incident log writes that belong in the same transaction as this record."""
+        """Return the etcd writes that add this journal record to the shared incident log.
+
+        They belong in the same transaction that stores the cluster state.
+        """
         self._next = None
         suspected = record.entry.to_state is StateName.SUSPECT
         if not (record.epoch or suspected):
@@ -260,9 +272,9 @@ class SharedIncidentLog:
         return ExtraWrites(((key, _record_text(record)),), obsolete)
 
     def _continued(self, record: Record) -> RecordPosition | None:
-        """Return the record's position in the current series, or None if it starts a new one.
+        """Return the record's position in the current incident log, or None if it starts a new log.
 
-        A series covers one suspicion and the incident that follows from it.
+        One log covers a suspected failure and the incident that follows from it.
         """
         last = self._last
         if last is None or last.number >= MOST:
@@ -273,11 +285,11 @@ class SharedIncidentLog:
         return RecordPosition(last.series, last.number + 1, record.epoch)
 
     def written(self) -> None:
-        """Note that the writes last returned by `beside` were committed to etcd."""
+        """Record that etcd has committed the writes that the `beside` method last returned."""
         self._last = self._next or self._last
 
     def take_up(self, keys: Mapping[str, KeyValue]) -> Sequence[ForeignEntry]:
-        """Continue the former leader's log, and return its entries, oldest first."""
+        """Take over the former leader's incident log, and return its entries, oldest first."""
         self._last = None
         suffixes = sorted(key.removeprefix(self.below) for key in keys)
         series = suffixes[-1].rpartition("/")[0] if suffixes else ""
@@ -307,7 +319,7 @@ def _document(at: WallTime, epoch: Epoch, entry: JournalEntry) -> str:
 
 
 def _read(text: str) -> ForeignEntry | None:
-    """Parse an entry, or return None if it is invalid or from a newer version."""
+    """Parse an incident log entry, or return None if it is invalid or from a newer version."""
     try:
         document = _Entry.model_validate_json(text)
         if document.version > VERSION:

@@ -44,10 +44,11 @@ CLOCK_WAS_SET_S = 1.0
 
 
 def effect_queue(effect: Effect) -> str | None:
-    """Return the name of the queue that serializes this effect, or None if it starts at once.
+    """Return the name of the queue in which this action must wait, or None if it needs none.
 
-    The queues ensure that a thaw never overtakes the freeze it undoes, that a redirect target is
-    never reopened before it is closed, and that the last of two setting changes wins.
+    Actions in one queue run in order. So a standby is never reattached to its upstream before it
+    was detached, a redirect target is never reopened before it was closed, and the later of two
+    setting changes wins.
     """
     match effect:
         case ReadSettings(node=node) | Freeze(node=node) | Thaw(node=node) | Repoint(node=node):
@@ -68,7 +69,7 @@ def effect_queue(effect: Effect) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class JournalWritten:
-    """The result of a journal write. An empty `error` means success, unless `held_back` is set."""
+    """The result of a journal write. It succeeded if `error` is empty and `held_back` is false."""
 
     error: str
     at: Instant
@@ -78,7 +79,7 @@ class JournalWritten:
 
 @dataclass(frozen=True, slots=True)
 class StepDone:
-    """What a step changed, for metrics, the log and reports."""
+    """One step of the state machine: its event, and the cluster state before and after it."""
 
     before: Machine
     event: Event
@@ -88,7 +89,7 @@ class StepDone:
 
 @dataclass(frozen=True, slots=True)
 class EffectsToStart:
-    """Effects to start now. None of them is running yet."""
+    """The actions that the caller must start now. None of them is running yet."""
 
     visit: int
     effects: tuple[Effect, ...]
@@ -106,7 +107,7 @@ MOST_STEPS = 20
 
 
 class JournaledMachine:
-    """Holds one cluster's state machine, journals its steps and tracks the started effects."""
+    """Holds one cluster's state, journals each change to it, and tracks the running actions."""
 
     def __init__(
         self,
@@ -114,7 +115,10 @@ class JournaledMachine:
         machine: Machine,
         known: Callable[[Effect], Result | None] = lambda _: None,
     ) -> None:
-        """Wrap `machine`. `known` hands over an effect's result if it is already available."""
+        """Start from the cluster state `machine`.
+
+        `known` is a function that returns an action's result if it is already available.
+        """
         self.cluster = cluster
         self.machine = machine
         self._known_result = known
@@ -143,26 +147,38 @@ class JournaledMachine:
 
     @property
     def may_reload(self) -> bool:
-        """Return whether a reload is safe: not until clients are redirected to a new primary."""
+        """Return whether the configuration can be reloaded safely now.
+
+        During a failover it cannot, until clients have been redirected to the new primary.
+        """
         return self.may_stop and not (self.leads and self.machine.is_redirecting)
 
     def resume(self, policy: Policy) -> EffectsToStart:
-        """Return the effects to start for the machine's current state."""
+        """Return the actions that must be started to continue from the current cluster state."""
         return self._effects_to_start(wanted_effects(self.machine, policy) if self.leads else ())
 
     def lead(self, machine: Machine) -> None:
-        """Become the leader and resume from `machine`. The former leader's effects start again."""
+        """Become the leading daemon, and continue from the given cluster state.
+
+        The actions that the former leader was running are started again.
+        """
         self.leads, self.machine, self.journal_failing = True, machine, ""
         self._started.clear()
         self._unanswered.clear()
         self._queued.clear()
 
     def follow(self, machine: Machine) -> None:
-        """Become a follower. From now on `machine` is only used for reporting."""
+        """Stop being the leading daemon.
+
+        From now on the cluster state is used only for reporting.
+        """
         self.leads, self.machine, self.journal_failing = False, machine, ""
 
     def turn(self, event: Event, now: Now, policy: Policy) -> Turn:
-        """Decide, journal, then act on an event. A clock change is processed first."""
+        """Process an event: decide what to do, write that to the journal, and only then act.
+
+        If the clock has changed, that is processed first.
+        """
         if isinstance(event, Replied):
             # Remove it only now. Until its reply is processed the effect is still wanted, and would
             # be started a second time.
@@ -209,7 +225,10 @@ class JournaledMachine:
         return True
 
     def _decide(self, event: Event, now: Now, policy: Policy) -> tuple[list[StepDone], Step]:
-        """Step until an outside reply is needed. Return all steps and the last decision."""
+        """Advance the state machine until it has to wait for the result of an action.
+
+        Return all the steps taken and the last decision.
+        """
         steps: list[StepDone] = []
         machine, next_event = self.machine, event
         while True:
@@ -223,7 +242,7 @@ class JournaledMachine:
             machine, next_event = decided.machine, following
 
     def _known_event(self, decided: Step, now: Now) -> Event | None:
-        """Return the next event if it is already known without running an effect."""
+        """Return the state machine's next event if it is available without running an action."""
         for effect in decided.effects:
             result = self._known_result(effect)
             if result is not None:
@@ -239,7 +258,7 @@ class JournaledMachine:
                 yield Record(self.cluster, now.wall, number, done.entry, done.after, basis)
 
     def cut_off(self, effects: Collection[tuple[int, Effect]]) -> None:
-        """Forget effects that will never reply, so that they start again if still wanted."""
+        """Forget actions that will never deliver a result, so that they restart if still needed."""
         self._started.difference_update(effects)
         self._unanswered.difference_update(effects)
         self._queued.difference_update(effect for _, effect in effects)
@@ -247,14 +266,17 @@ class JournaledMachine:
     def _may_write(self, event: Event, now: Now) -> bool:
         """Return whether to attempt a journal write for this event.
 
-        While the journal is failing, polls and deadlines retry once a second. Commands and replies
-        always try.
+        While the journal is failing, poll results and timers cause at most one attempt a second.
+        Operator commands and results of actions always cause one.
         """
         periodic = isinstance(event, (Observed, DeadlinePassed))
         return not (self.journal_failing and periodic and now.monotonic < self._journal_retry_at)
 
     def _observe_only(self, event: Event, at: Instant, policy: Policy) -> Generator[StepDone]:
-        """Update the reported view without deciding, for when steps cannot be journaled."""
+        """Record probe results for status output, without making any decision.
+
+        This is used while the daemon cannot write to the journal.
+        """
         self.wake_at = Instant(at + JOURNAL_RETRY_S) if self.leads else None
         if isinstance(event, Observed):
             view = replace(event.view, journal_failing=self.journal_failing)
@@ -263,10 +285,10 @@ class JournaledMachine:
             yield StepDone(before, event, self.machine, None)
 
     def _effects_to_start(self, wanted: tuple[Effect, ...]) -> EffectsToStart:
-        """Select the effects to start: each runs once for as long as the state wants it.
+        """Return the requested actions that have not been started yet.
 
-        A state can last for months, so an effect that finished and is later wanted again starts
-        again.
+        An action runs only once while the state machine keeps requesting it. If the request ends
+        and later returns, the action runs again, because one state can last for months.
         """
         visit, now_wanted = self.machine.visit, {(self.machine.visit, effect) for effect in wanted}
         self._unanswered = {key for key in self._unanswered if key[0] == visit}

@@ -1,4 +1,4 @@
-"""Sends notifications about failovers, and what blocks them, to webhooks and commands.
+"""Notifies webhooks and commands about failovers, and about problems that block a failover.
 
 A notification is a JSON document, signed if the webhook has a secret. It stays on disk until it is
 delivered, so a restart loses none. Each receiver has its own queue and task, so an unresponsive
@@ -54,13 +54,13 @@ class QueuedNotice:
 
 
 class Spool:
-    """The on-disk queues, one directory per receiver. All methods block on the disk."""
+    """Stores undelivered notifications in one directory per receiver. Its methods do disk I/O."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     def add(self, target: str, number: int, noted_at: float, document: dict[str, Any]) -> int:
-        """Queue a notification durably, and return how many old ones were dropped for it."""
+        """Write a notification to the queue, and return how many old ones were dropped for room."""
         directory = self._directory / target
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         text = json.dumps({"noted_at": noted_at, "document": document})
@@ -71,7 +71,10 @@ class Spool:
         return max(0, len(waiting) - LONGEST)
 
     def first(self, target: str, but: Collection[Path] = ()) -> QueuedNotice | None:
-        """Return the oldest notification that is not in `but`. Invalid files are removed."""
+        """Return the receiver's oldest queued notification, or None if there is none.
+
+        The parameter `but` lists files to skip. Invalid files are deleted.
+        """
         for file in self._files(target):
             if file in but:
                 continue
@@ -117,7 +120,7 @@ def notice(
     at: WallTime,
     policy: Policy,
 ) -> dict[str, Any] | None:
-    """Return the notification for a step as JSON, or None if the step needs none.
+    """Return the JSON notification for a step of the state machine, or None if it needs none.
 
     The document is self-contained: the receiver does not need to query the daemon.
     """
@@ -136,7 +139,7 @@ def notice(
 def restart_notices(
     cluster: str, after: Machine, entry: JournalEntry, incident: Epoch | None, at: WallTime
 ) -> Iterator[dict[str, Any]]:
-    """Yield a notification for a restarted primary, and for each server that does not start."""
+    """Yield notifications about restarts: of a restarted primary, and of each failed start."""
     for result in entry.restarts:
         if result.gave_up or result.as_primary:
             kind = NoticeKind.RESTART_FAILED if result.gave_up else NoticeKind.RESTARTED
@@ -274,7 +277,10 @@ class Notifications:
         self._thread.shutdown()
 
     async def _deliver(self, name: str, receiver: Notify) -> None:
-        """Deliver in order, except that a repeatedly rejected notification is overtaken."""
+        """Deliver one receiver's notifications in order, until cancelled.
+
+        If the receiver keeps rejecting one, later notifications are sent ahead of it.
+        """
         refused: dict[Path, _Refusals] = {}
         retry_s = FIRST_AGAIN_S
         while True:

@@ -1,8 +1,8 @@
-"""Decides how often and how thoroughly each node is probed, within limits shared by all clusters.
+"""Decides how often and how thoroughly each node is probed.
 
 An SQL probe costs a fraction of a millisecond and runs in every poll. A host probe or a readiness
-probe costs a login. Their total rate is therefore capped: the more nodes there are, the less often
-each host is probed. A node in doubt gets a full probe immediately.
+probe costs a login, so their total rate across all clusters is capped: the more nodes there are,
+the less often each host is probed. A node that may have failed gets a full probe immediately.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ separate wakeups.
 
 
 def next_beat(now: Instant, interval_s: float, phase_s: float = 0.0) -> Instant:
-    """Return the first time after `now` that is a whole number of intervals from `phase_s`."""
+    """Return the next time after `now` on a schedule of fixed intervals offset by `phase_s`."""
     return Instant(phase_s + (math.floor((now - phase_s) / interval_s + 1e-6) + 1) * interval_s)
 
 
@@ -72,7 +72,7 @@ class PollBudget:
         self._clusters = itertools.count()
 
     def next_phase_s(self) -> float:
-        """Return the polling offset for the next cluster."""
+        """Return a polling offset for a new cluster, so that clusters do not poll together."""
         return next(self._clusters) // CLUSTERS_A_BEAT * BEATS_APART_S
 
     @property
@@ -85,7 +85,7 @@ class PollBudget:
         return max(SURVEY_EVERY_S if ready else SURVEY_AGAIN_S, self.nodes / SURVEYS_A_SECOND)
 
     def may_look(self, now: Instant) -> bool:
-        """Take a token for a routine host probe, or return False. Never waits."""
+        """Return whether the rate limit allows a routine host probe now, and count it if so."""
         regained = (now - self._counted_at) * HOST_LOOKS_A_SECOND
         self._tokens, self._counted_at = min(BURST, self._tokens + regained), now
         if self._tokens < 1.0:
@@ -94,7 +94,7 @@ class PollBudget:
         return True
 
     async def survey_turn(self, nodes: int) -> None:
-        """Wait until the budget allows readiness probes of this many nodes."""
+        """Wait until the rate limit on logins allows readiness probes of this many nodes."""
         now = clock.monotonic()
         turn = max(now, self._survey_at)
         self._survey_at = Instant(turn + nodes / SURVEYS_A_SECOND)
@@ -155,7 +155,10 @@ class PollSchedule:
 
 
 def is_calm(state: State) -> bool:
-    """Return whether routine polling is enough, as it is while a switchover is being prepared."""
+    """Return whether routine polling is enough in this state.
+
+    It is during normal or paused monitoring, and while a switchover is still being prepared.
+    """
     if isinstance(state, Fencing):
         return state.preparation is not Preparation.DONE
     return isinstance(state, (Watching, Paused))
@@ -166,14 +169,21 @@ DOWN_HOST_EVERY_S = 2.0
 
 
 def _may_be_down(machine: Machine, name: NodeName) -> bool:
-    """A fenced server is expected to be down, but it can rejoin only once its host is seen."""
+    """Return whether the node is unexpectedly silent, so that its host should be probed.
+
+    Silence is expected from a node in maintenance, and from a fenced server whose host is
+    reachable.
+    """
     report = machine.view.report(name)
     is_fenced = machine.kept_out(name) and report.host.look.ok
     return not (report.heard or is_fenced or name in machine.memory.maintenance)
 
 
 def _is_back(machine: Machine, name: NodeName) -> bool:
-    """Return whether a fenced node is streaming, so its host must be checked for our guard."""
+    """Return whether a fenced node is streaming from a primary again.
+
+    Its host must then be checked for the files with which failoverd made it start as a standby.
+    """
     server, job = machine.view.server(name), machine.jobs.get(name)
     streams = server is not None and server.receiver is not None and server.receiver.streams
     return streams and job is not None and job.job in RECORDED
@@ -184,7 +194,10 @@ ENDS_WITHIN_S = 0.1
 
 
 def next_look_at(machine: Machine, policy: Policy) -> Instant | None:
-    """Return when to probe the primary ahead of schedule, or None. Each time is used once."""
+    """Return the time for an extra probe of a suspect primary, or None if none is needed.
+
+    The caller runs only one probe for each time returned.
+    """
     state = machine.state
     if not isinstance(state, Suspect) or machine.memory.primary is None or not policy.fast_path:
         return None
@@ -200,10 +213,11 @@ def next_look_at(machine: Machine, policy: Policy) -> Instant | None:
 
 
 def keeps_beat(cause: Cause, *, is_primary: bool) -> bool:
-    """Return whether the next scheduled poll keeps its time after this extra poll.
+    """Return whether an extra poll leaves the time of the next regular poll unchanged.
 
-    The primary's silence is measured on the regular schedule. The exception is the second probe: a
-    failover may start after it, and must not compete with a poll for the hosts.
+    It does for the primary, because its silence is measured on the regular schedule. The probe that
+    confirms a failure of the primary does move the schedule: a failover may start right after it,
+    and must not compete with a poll for the hosts.
     """
     return is_primary and cause is not Cause.SECOND_LOOK
 
@@ -237,7 +251,10 @@ class LoopLag:
             self._timer, self._expected = None, Instant(math.inf)
 
     def worst_since(self, began: Instant) -> float:
-        """Return the worst lag in seconds since `began`, including a delay that is just ending."""
+        """Return the longest event loop delay since the time `began`, in seconds.
+
+        A delay that is only just ending is included.
+        """
         worst = max(0.0, monotonic() - self._expected)
         for at, lag in reversed(self._samples):
             if at < began:
@@ -267,7 +284,7 @@ DESCRIPTORS_A_NODE = 4
 
 @dataclass(frozen=True, slots=True)
 class SharedResources:
-    """What all clusters of the daemon share."""
+    """The limits and resources that all clusters of the daemon share."""
 
     lag: LoopLag
     pace: PollBudget
@@ -281,7 +298,7 @@ class SharedResources:
         return shared
 
     def watch(self, configuration: Configuration) -> None:
-        """Size the poll budget and the open file limit for this configuration."""
+        """Adjust the rate limit on logins and the open file limit to this configuration."""
         self.pace.nodes = sum(len(cluster.nodes) for cluster in configuration.clusters.values())
         raise_file_limit(self.pace.nodes)
 

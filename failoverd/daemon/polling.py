@@ -1,4 +1,4 @@
-"""Polls every node at its interval, and immediately when there is a reason to."""
+"""Polls every node at a fixed interval, and immediately when a failure is suspected."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ TOGETHER_S = 0.02
 
 
 class WatchedCluster(Protocol):
-    """A live view of a cluster, which reflects reloads."""
+    """Gives access to a cluster's current state and settings, which a reload may replace."""
 
     @property
     def machine(self) -> Machine: ...
@@ -110,7 +110,11 @@ class Polling:
         on_poll: Callable[[Mapping[NodeName, NodeReport]], None],
         on_late: Callable[[float], None],
     ) -> None:
-        """Set up polling. `on_report` gets each report, `on_poll` the latest of all nodes."""
+        """Set up polling with two callbacks.
+
+        `on_report` receives each node's report as it arrives. `on_poll` receives the latest reports
+        of all nodes together.
+        """
         self._watched = watched
         self._on_late = on_late
         self._shared = shared
@@ -159,7 +163,10 @@ class Polling:
             self._hurry(name, Cause.NEW_PRIMARY)
 
     def hasten(self) -> None:
-        """Schedule an early probe, to confirm a conclusive failure or see a crash finish."""
+        """Schedule an early probe of a suspect primary.
+
+        The probe either confirms a clear failure or checks whether a crashing server has exited.
+        """
         machine, policy = self._watched.machine, self._watched.policy
         due = next_look_at(machine, policy)
         if due is None or self._hastened == due:
@@ -219,7 +226,11 @@ class Polling:
         return not self._doubt and is_calm(self._watched.machine.state)
 
     def _handle_report(self, report: NodeReport) -> None:
-        """Pass on every report. Good reports are batched; a bad one goes immediately."""
+        """Pass a node's probe report to the callbacks.
+
+        Reports of healthy nodes are collected briefly and passed on together. A report of a failure
+        is passed on immediately.
+        """
         if report.name in self._unflushed:
             self._flush()
         self._reports[report.name] = report
@@ -250,7 +261,7 @@ class Polling:
                 self._hurry(name, Cause.DOUBT)
 
     def _session_died(self, name: NodeName) -> None:
-        """Poll the node now, but at most once per interval."""
+        """Poll a node whose SQL session has just closed, but at most once per polling interval."""
         watch, moment = self._watches.get(name), clock.monotonic()
         if watch is None:
             return

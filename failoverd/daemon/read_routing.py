@@ -1,4 +1,7 @@
-"""Keeps each redirect target's read pool up to date, in tasks that a failover never waits for."""
+"""Keeps read-only traffic routed to the right nodes on each proxy or DNS record.
+
+This runs in separate tasks, so a failover never waits for it.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ Readers = Mapping[TargetName, tuple[ReadTarget, ReadPolicy]]
 
 @dataclass(slots=True)
 class _Route:
-    """The state of read routing through one target."""
+    """The wanted and the actual routing of read-only traffic on one proxy or DNS record."""
 
     target: ReadTarget
     policy: ReadPolicy
@@ -109,7 +112,10 @@ class ReadRouting:
             route.changed.set()
 
     async def _maintain(self, name: TargetName, route: _Route) -> None:
-        """Apply each decision, and verify the target regularly in case it was restarted."""
+        """Keep one target's read-only traffic routed to the chosen nodes, until cancelled.
+
+        The target is also checked regularly, in case it was restarted.
+        """
         while True:
             route.changed.clear()
             nodes = route.wanted if route.is_pending and self._may_act() else None
@@ -130,7 +136,10 @@ class ReadRouting:
         nodes: frozenset[NodeName] | None,
         answer: Routed | str,
     ) -> None:
-        """Store the result of an attempt to route reads to `nodes`, or of a probe, and log it."""
+        """Store and log a target's answer about where it routes read-only traffic.
+
+        `nodes` are the nodes that it was told to use, or None if it was only queried.
+        """
         cluster, before, earlier_error = self._context().cluster, route.routed, route.error
         route.is_probed, route.error = True, answer if isinstance(answer, str) else ""
         if isinstance(answer, Routed):

@@ -1,6 +1,6 @@
 """Checks in the background, one node at a time, whether a failover would work.
 
-The checks never change the state machine, and background probes pause while an incident is open.
+The checks never change the cluster state, and background probes pause during an incident.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ AnyReadiness = TypeVar("AnyReadiness", ServerReadiness, HostReadiness)
 
 
 class ReadinessFindings(Findings):
-    """Findings, with the methods that collect them."""
+    """Probes servers, hosts and fencing methods, and stores the results for readiness checks."""
 
     async def look(self, node: Node, within_s: float = ASKED_S) -> None:
         """Probe the node's server and host concurrently."""
@@ -106,14 +106,17 @@ class ReadinessFindings(Findings):
             self.hosts[node.name] = result
 
     async def try_rungs(self, node: Node, within_s: float = ASKED_S) -> None:
-        """Test each rung of the fencing ladder without fencing anything."""
+        """Test each configured fencing method, without actually fencing a node."""
         rungs = [rung for rung in node.rungs if not isinstance(rung, Stop)]
         trials = await asyncio.gather(*(_trial(node, rung, within_s) for rung in rungs))
         self.rungs[node.name] = tuple(trials)
 
 
 async def _ipv4(host: str) -> str:
-    """Return the host's IPv4 address for the host program to find on its interfaces, or ""."""
+    """Return the host's IPv4 address, or "" if it has none.
+
+    The script that runs on the host looks for this address on its network interfaces.
+    """
     try:
         result = await resolve(host, SQL_S)
     except OSError:
@@ -124,7 +127,7 @@ async def _ipv4(host: str) -> str:
 async def _probe_until(
     probe: Callable[[], Awaitable[tuple[Look, AnyReadiness | None]]], until: Instant
 ) -> tuple[Look, AnyReadiness | None]:
-    """Run a probe, and report a timeout if it has not finished by `until`."""
+    """Run a probe, and report a timeout if it has not finished by the deadline `until`."""
     began = clock.monotonic()
     try:
         async with asyncio.timeout(max(0.0, until - began)):
@@ -136,7 +139,7 @@ async def _probe_until(
 async def _probe_with_retries(
     probe: Callable[[], Awaitable[tuple[Look, AnyReadiness | None]]], until: Instant
 ) -> tuple[Look, AnyReadiness | None]:
-    """Return the first probe that yields a result, or else the last one."""
+    """Run a probe, retrying a few times until it succeeds, and return the last attempt."""
     tries = 1
     while True:
         look, result = await _probe_until(probe, until)
@@ -168,7 +171,7 @@ _UNTRIED = {
 def survey_of(
     findings: ReadinessFindings, machine: Machine, now: Now, policy: Policy, timing: FailoverTiming
 ) -> Survey:
-    """Combine the findings with the current cluster state into the input of the checks."""
+    """Build the input of the readiness checks from the probe results and the cluster state."""
     if policy.dead_man is not None and findings.own.in_daemon:
         timing = replace(timing, dead_man_off=why_not_to_count_on(machine, now, policy))
     preview = preview_failover(machine, now, policy)
@@ -200,7 +203,10 @@ def survey_of(
 
 
 def _is_arming_pending(machine: Machine, now: Now, policy: Policy) -> bool:
-    """Return whether the dead-man switch is being armed, or only waits for the gate to close."""
+    """Return whether the dead-man switch is not armed yet but is about to be.
+
+    Either arming is in progress, or it only waits for the primary's start gate to close.
+    """
     if policy.dead_man is None or not why_not_armed(machine, now, policy):
         return False
     gate = machine.gates.get(machine.primary_report.name)
@@ -209,7 +215,11 @@ def _is_arming_pending(machine: Machine, now: Now, policy: Policy) -> bool:
 
 
 def _is_held_down(machine: Machine, node: NodeName) -> bool:
-    """Return whether a node is fenced, or is a primary being replaced whose host is reachable."""
+    """Return whether failoverd is deliberately keeping the node out of service.
+
+    That applies to a fenced node. It also applies to the primary during a failover, if its host is
+    reachable.
+    """
     report = machine.view.report(node)
     begun = machine.in_procedure and node == machine.memory.primary and report.host.look.ok
     return machine.kept_out(node) or report.has_our_guard or begun
@@ -218,7 +228,10 @@ def _is_held_down(machine: Machine, node: NodeName) -> bool:
 def objectives_now(
     machine: Machine, policy: Policy, timing: FailoverTiming
 ) -> tuple[Objective, ...]:
-    """Return the recovery objectives for the standby that is missing the least WAL."""
+    """Estimate the outage and data loss of a failover now, for the recovery objectives.
+
+    The estimate assumes that the standby that is missing the least WAL is promoted.
+    """
     backlogs = [
         Backlog(
             max(0, machine.memory.primary_lsn - server.received_lsn), backlog_bytes(server) or 0
@@ -243,7 +256,10 @@ def objectives_now(
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """The circumstances in which findings were collected. If they change, findings may be stale."""
+    """The roles and reachable nodes at the time of the readiness probes.
+
+    If these change, the probe results may be out of date.
+    """
 
     roles: tuple[object, ...] = ()
     """The primary, the work in progress and what operators have requested."""
@@ -251,9 +267,10 @@ class Situation:
     """The nodes whose server answers and has been matched with its host."""
 
     def is_still(self, now: Situation) -> bool:
-        """Return whether findings still hold.
+        """Return whether probe results collected in this situation are valid in the current one.
 
-        A returning node outdates them; a lost one does not.
+        They are out of date if roles have changed or a node has come back. Losing a node does not
+        invalidate them.
         """
         return self.roles == now.roles and now.there <= self.there
 
@@ -283,7 +300,10 @@ AGAIN_S = 0.2
 
 
 def _may_recover_soon(machine: Machine) -> Iterator[NodeName]:
-    """Yield nodes that fail a check only by their latest probe: just started, or a slow write."""
+    """Yield the nodes whose failed check may pass after the next probe.
+
+    Such a server has either just started or did not complete its latest test write.
+    """
     for report in machine.view.nodes.values():
         calibrated = report.name in machine.memory.calibrations or not report.host.look.ok
         wrote = report.write.ok or report.write.outcome is Outcome.NOT_TRIED
@@ -322,7 +342,7 @@ class ReadinessMonitor:
 
     @property
     def is_of_now(self) -> bool:
-        """Return whether the last findings are still current."""
+        """Return whether the latest results of the readiness probes are still up to date."""
         as_configured = self._watched.nodes is self._nodes
         return as_configured and self._judged.is_still(self._situation())
 
@@ -354,9 +374,10 @@ class ReadinessMonitor:
         return situation_of(self._watched.machine, clock.now(), self._watched.policy)
 
     async def run(self) -> None:
-        """Run until cancelled. An error in a check must not stop monitoring.
+        """Keep running the readiness checks until cancelled.
 
-        MemoryError is the exception: monitoring cannot work without memory, and a restart frees it.
+        An error in a check must not stop monitoring, so it is caught. Only MemoryError is raised:
+        monitoring cannot work without memory, and a restart frees it.
         """
         while True:
             try:
@@ -368,7 +389,11 @@ class ReadinessMonitor:
                 await asyncio.sleep(AGAIN_AFTER_FAULT_S)
 
     async def _round(self) -> None:
-        """Probe the nodes one by one, but all at once at the start and after a change."""
+        """Run the readiness probes on every node.
+
+        Nodes are normally probed one by one. At startup and after a change, they are probed
+        together.
+        """
         nodes = self._watched.nodes
         if self._must_wait():
             await asyncio.sleep(PAUSED_S)
@@ -395,7 +420,10 @@ class ReadinessMonitor:
                 await self._try_rungs(BY_ITSELF_S)
 
     async def _rest(self, seconds: float) -> None:
-        """Sleep until the timeout or a change, rerunning the checks that need no login."""
+        """Wait until the timeout expires or the cluster changes.
+
+        Meanwhile, keep rerunning the checks that need no login.
+        """
         rests = math.ceil(seconds / JUDGE_EVERY_S)
         for left in reversed(range(rests)):
             self._outdated.clear()
@@ -408,7 +436,7 @@ class ReadinessMonitor:
             await self._probe((), BY_ITSELF_S)
 
     def stepped(self) -> None:
-        """Wake the monitor if the supervisor's last step has outdated the findings."""
+        """Trigger new readiness probes if a change of cluster state has outdated the last ones."""
         if not self.is_of_now:
             self._outdated.set()
 
@@ -426,7 +454,7 @@ class ReadinessMonitor:
             group.create_task(self._try_rungs(ASKED_S))
 
     def _reset_if_reconfigured(self) -> None:
-        """Discard the findings if the configured nodes have changed."""
+        """Discard the results of the readiness probes if the configured nodes have changed."""
         if self._watched.nodes is not self._nodes:
             self._nodes, self._findings = self._watched.nodes, ReadinessFindings()
 
@@ -444,7 +472,10 @@ class ReadinessMonitor:
         self.judge()
 
     async def _wait_until_stable(self, probed: asyncio.Event) -> None:
-        """Wait until obstacles clear or persist, since one late probe can cause a transient one."""
+        """Wait until the reasons that would prevent a failover have cleared or proved lasting.
+
+        A single late probe can produce such a reason briefly, and that should not be reported.
+        """
         since: Instant | None = None
         while not self._must_wait():
             watched, now = self._watched, clock.now()
@@ -467,7 +498,10 @@ class ReadinessMonitor:
         self.judge()
 
     def judge(self) -> None:
-        """Evaluate the checks on the current findings. This is fast and does no I/O."""
+        """Evaluate the readiness checks on the stored probe results.
+
+        This is fast and does no I/O.
+        """
         if self._watched.nodes is not self._nodes:
             return
         watched, timing = self._watched, self._timing()

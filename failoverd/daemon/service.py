@@ -107,7 +107,7 @@ def leaf_of(errors: BaseExceptionGroup, kind: type[Exception]) -> BaseException 
 
 
 def leave_to_owner(directory: Path) -> None:
-    """When running as root, give the directory's files to its owner, who runs the service."""
+    """If running as root, chown the directory's files to its owner, who runs the service."""
     owner = directory.stat()
     if os.geteuid() == 0 != owner.st_uid:
         for file in directory.rglob("*"):
@@ -203,7 +203,10 @@ class Service:
                 return
 
     async def _notify_systemd(self) -> None:
-        """Send STATUS regularly, and WATCHDOG only while every supervisor is making progress."""
+        """Report the status to systemd regularly.
+
+        Watchdog pings are sent only while the monitoring of every cluster is making progress.
+        """
         microseconds = int(os.environ.get("WATCHDOG_USEC", "0") or "0")
         pause = min(STATUS_EVERY_S, microseconds / 2e6) if microseconds else STATUS_EVERY_S
         while True:

@@ -1,8 +1,8 @@
 """Allows only one daemon per cluster on this host.
 
-A second daemon would take over the first one's dead-man switch and epochs. As a lock, a daemon
-binds an abstract socket named after the cluster, which is released when the process exits. Source:
-unix(7).
+A second daemon would take over the first one's dead-man switch and incident numbers. As a lock, a
+daemon binds an abstract socket named after the cluster, which is released when the process exits.
+Source: unix(7).
 """
 
 from __future__ import annotations

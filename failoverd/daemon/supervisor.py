@@ -72,7 +72,7 @@ WATCHED_NO_MORE = "the cluster is no longer monitored; nothing was done"
 
 
 class Observer(Protocol):
-    """Turns steps into metrics, log lines and reports."""
+    """Turns the steps of a cluster's state machine into metrics, log lines and reports."""
 
     def stepped(self, cluster: str, step: StepDone) -> None: ...
 
@@ -213,7 +213,7 @@ class Supervisor:
         await self.read_routing.disconnect()
 
     async def _consume(self, group: asyncio.TaskGroup) -> None:
-        """Handle events until the daemon may stop or a pending reload may be applied."""
+        """Handle queued events until it is safe to stop or to apply a pending reload."""
         self._effects.begin(group, self._journaled.resume(self.policy))
         while not (self._stopping and self._journaled.may_stop):
             if self._pending_setup is not None and self._journaled.may_reload:
@@ -246,7 +246,10 @@ class Supervisor:
         return f"nothing was done: {self.leadership.standing.sentence}"
 
     def _lead(self, shared: Machine | None, group: asyncio.TaskGroup) -> None:
-        """Resume from the last leader's state, or from ours if that is missing or older."""
+        """Start acting as the leader, from the cluster state that the previous leader shared.
+
+        If that state is missing or older than this daemon's own, use our own instead.
+        """
         if not self.leadership.accept():
             return
         newest = self.machine if shared is None or shared.epoch < self.machine.epoch else shared
@@ -256,7 +259,7 @@ class Supervisor:
         self._polling.look_at_everyone()
 
     def _follow(self, shared: Machine | None) -> None:
-        """Become a follower. Running effects are cancelled before their next action."""
+        """Stop acting as the leader. Work in progress is cancelled before its next operation."""
         self._effects.end()
         now = clock.monotonic()
         self._journaled.follow(
@@ -287,7 +290,10 @@ class Supervisor:
 
     @property
     def _disarm_pending(self) -> bool:
-        """Return whether the dead-man switch must be disarmed, and no attempt has failed yet."""
+        """Return whether the dead-man switch still has to be disarmed.
+
+        After a failed attempt to disarm it, this is False.
+        """
         armed = self.machine.dead_man
         if armed is None or armed.marker:  # The next daemon can use a switch that has a marker.
             return False
@@ -307,7 +313,7 @@ class Supervisor:
             return DeadlinePassed()
 
     async def _step_or_retry(self, event: Event, group: asyncio.TaskGroup) -> None:
-        """Process an event. If it is an effect's reply and journaling fails, retry it later."""
+        """Process an event. If an action's result cannot be journaled, process it again later."""
         if await self._step(event, group) or not isinstance(event, Replied):
             return
         if not self._journaled.leads:
@@ -316,7 +322,10 @@ class Supervisor:
         loop.call_later(JOURNAL_RETRY_S, self._queue.put_nowait, event)
 
     async def _step(self, event: Event, group: asyncio.TaskGroup) -> bool:
-        """Decide, journal, then act. Return False if the step was not journaled or applied."""
+        """Process one event: decide, write the decision to the journal, then start its actions.
+
+        Return False if the decision was not journaled or not applied.
+        """
         primary = self.machine.memory.primary
         turn = self._journaled.turn(event, clock.now(), self.policy)
         done, written = False, None
