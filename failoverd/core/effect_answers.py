@@ -1,7 +1,7 @@
 """Record the results of effects, and schedule retries for the jobs that are still pending.
 
 Every reply passes through `record_answer` first. If the current state requested the effect,
-transitions.py then chooses the next state from the updated machine.
+transitions.py then chooses the next state from the updated cluster state.
 """
 
 from __future__ import annotations
@@ -63,17 +63,21 @@ GIVEN_UP_AFTER = 7
 
 
 def record_answer(machine: Machine, reply: Replied, now: Now) -> Machine:
-    """Update the job that requested the effect, and the failover if it is waiting for the reply."""
+    """Record the result of an action in the cluster state.
+
+    This updates the background job that requested the action, and the failover if it is waiting for
+    this result.
+    """
     record_job = JOB_BEHIND.get(type(reply.effect), _record_node_job)
     machine = record_job(machine, reply, reply.effect, now)
     return _record_finding(machine, reply, now) if is_awaited(reply, machine) else machine
 
 
 def is_awaited(reply: Replied, machine: Machine) -> bool:
-    """Return whether the current state is waiting for this reply; stale replies decide nothing.
+    """Return whether the current state is still waiting for the result of this action.
 
-    Standbys are frozen concurrently with the fence, so those replies still count in the next state,
-    unless the standby has been thawed in the meantime.
+    Standbys are detached from the primary while it is being fenced, so those results still count in
+    the state that follows, unless the standby has been reattached in the meantime.
     """
     match reply.effect:
         case effects.MeasureDivergence() | effects.SetGate() | effects.Restart():
@@ -91,7 +95,7 @@ def is_awaited(reply: Replied, machine: Machine) -> bool:
 
 
 def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
-    """Store what the effect discovered, before the next state is chosen."""
+    """Store what a finished action found out, before the next state is chosen."""
     match reply.effect, reply.result:
         case effects.ReadSettings(node=node), results.SettingsRead(saved):
             # Keep the first reading: a later one may contain the values that the freeze wrote.
@@ -203,7 +207,10 @@ def _record_redirection(
 def _record_synchronous(
     machine: Machine, reply: Replied, effect: effects.SetSynchronous, now: Now
 ) -> Machine:
-    """Schedule a retry, in case the new setting is not seen in effect by then."""
+    """Record an attempt to set synchronous_standby_names, and schedule a retry.
+
+    The retry runs only if no probe has shown the new setting in effect by then.
+    """
     change = machine.synchronous
     if change is None or change.names != effect.names:
         return machine
@@ -254,14 +261,17 @@ def _record_fence(machine: Machine, reply: Replied, effect: effects.Fence, now: 
 
 
 def _record_freeze(machine: Machine, reply: Replied, effect: effects.Freeze, _: Now) -> Machine:
-    """Schedule a thaw for a freeze whose reply arrived late, whether or not it succeeded."""
+    """Schedule a standby to be reattached if the result of detaching it arrived too late.
+
+    This applies whether or not the attempt to detach it succeeded.
+    """
     late = reply.visit != machine.visit
     saved = {effect.node: effect.saved, **machine.saved}
     return replace(machine, saved=saved) if late else machine
 
 
 def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now) -> Machine:
-    """Update the node job that `reconcile/nodes.py` or a rejoin created."""
+    """Update a node's background job, such as a rejoin, with the result of an action."""
     node = effects.node_of(effect)
     job = machine.jobs.get(node)
     remaining = None if job is None else _job_after(reply, job, machine.epoch, now)
@@ -282,7 +292,10 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
 
 
 def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob | None:
-    """Return the remaining job, or None if it is done. A reply to another job changes nothing."""
+    """Return what remains of a node's job after an action's result, or None if it is done.
+
+    The result of an action that belongs to another job changes nothing.
+    """
     match reply.effect, job.job, reply.result:
         case (effects.Unguard() | effects.Unfence()) as asked, Job.OWED_UNGUARD, (
             results.Unguarded() | results.Unfenced()
@@ -367,7 +380,8 @@ def _record_thaw(machine: Machine, reply: Replied, effect: effects.Thaw, now: No
 def _mark_attached(machine: Machine, node: NodeName, now: Now) -> Machine:
     """Record when the standby was reattached.
 
-    Older probes still show it frozen, and must not be taken as the work of another daemon.
+    Older probes still show it detached, and must not be read as evidence that another daemon
+    detached it.
     """
     thawed_at = {**machine.memory.thawed_at, node: now.monotonic}
     memory = replace(machine.memory, thawed_at=thawed_at)
@@ -395,7 +409,7 @@ Retried = TypeVar("Retried", TargetJob, DivergenceCount, SyncChange, LossToMeasu
 
 
 def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
-    """Return the next deadline. The daemon sleeps until then, and the simulator jumps there."""
+    """Return the time of the next timeout or retry, until which the daemon may sleep."""
     # Ignore overdue retries, which would cause a busy loop. The next probe picks them up.
     deadlines = [at for at in _retry_times(machine) if at > now.monotonic]
     if machine.scheduled is not None and now.wall < machine.scheduled.at:
@@ -470,7 +484,10 @@ def _resumed(pending: Retried, now: Now) -> Retried:
 
 
 def _resumed_job(job: NodeJob, node: NodeName, machine: Machine, now: Now) -> NodeJob:
-    """Clear the job's expired timers. Mark a repointed standby that cannot follow as diverged."""
+    """Clear a node job's expired retry timers, so that the job runs again.
+
+    A standby that cannot follow the new primary because it has extra WAL is marked as diverged.
+    """
     if is_due(job.keep_down_at, now):
         job = replace(job, keep_down_at=None)
     if not is_due(job.retry_at, now):

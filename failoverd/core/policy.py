@@ -16,7 +16,7 @@ class Mode(enum.StrEnum):
 
 
 class Choice(enum.StrEnum):
-    """The operator's choice for a diagnosis where failing over is a judgment call."""
+    """What the operator has configured for a kind of failure that may not justify a failover."""
 
     FAILOVER = "failover"
     WAIT = "wait"
@@ -64,7 +64,7 @@ class NodePolicy:
 
 @dataclass(frozen=True, slots=True)
 class TargetPolicy:
-    """The capabilities of a redirect target, apart from pointing at another node."""
+    """What a redirect target, such as HAProxy, can do besides pointing at another node."""
 
     closes: bool = False
     """Whether it can immediately cut connections to a primary that is being fenced."""
@@ -74,7 +74,7 @@ class TargetPolicy:
 
 @dataclass(frozen=True, slots=True)
 class DeadManPolicy:
-    """Settings of the dead-man switch (`dead_man` in the fencing ladder)."""
+    """The settings of the dead-man switch, which stops a primary that has become isolated."""
 
     ttl_s: float
     standbys: frozenset[NodeName] | None = None
@@ -83,7 +83,7 @@ class DeadManPolicy:
 
 @dataclass(frozen=True, slots=True)
 class StepLimits:
-    """Timeouts in seconds, after which a step counts as failed and is retried."""
+    """The timeouts of the steps of a failover, in seconds. A step that times out is retried."""
 
     fence_s: float = 20.0
     freeze_s: float = 5.0
@@ -102,9 +102,9 @@ class StepLimits:
 class Policy:
     """The settings of one cluster: how it is monitored, and when to fail over.
 
-    The policy is journaled together with the machine, so its fields are a stored format. A new
-    field needs a default and an entry in `ADDED` in journal/stored_names.py. A renamed field needs
-    an entry in `FIELDS`. The same applies to the classes nested in it.
+    The policy is journaled together with the cluster state, so its fields are a stored format. A
+    new field needs a default and an entry in `ADDED` in journal/stored_names.py. A renamed field
+    needs an entry in `FIELDS`. The same applies to the classes nested in it.
     """
 
     nodes: Mapping[NodeName, NodePolicy]

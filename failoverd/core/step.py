@@ -38,7 +38,7 @@ class Step:
 
 
 def step(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Step:
-    """Process one event. Return the new machine, the effects to run and the next deadline."""
+    """Process one event. Return the new cluster state, the actions to run and the next deadline."""
     machine = remember(machine, event, now, policy)
     machine = update_duties(machine, event, now, policy)
     machine = decide(machine, event, now, policy)
@@ -46,7 +46,7 @@ def step(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Ste
 
 
 def remember(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Machine:
-    """Record an observation, the reply of an effect or a clock change in the machine."""
+    """Record probe results, the result of an action or a clock change in the cluster state."""
     match event:
         case events.Observed():
             return machine.with_view(event, policy)

@@ -172,7 +172,10 @@ def watching(
 def suspect(
     state: Suspect, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Watching | Suspect | Fencing | Starting | Paused | Blocked:
-    """Start a failover after two conclusive probes, or once the failure has lasted long enough."""
+    """Handle a suspected failure of the primary, and start a failover once it is confirmed.
+
+    It is confirmed by two conclusive probes, or by lasting long enough.
+    """
     successor = watching(Watching(), machine, event, now, policy)
     if not isinstance(successor, Suspect):
         # Being blind says nothing about the primary, so the suspicion remains.
@@ -268,7 +271,7 @@ def _after_failed_fence(
 def electing(
     state: Electing, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Electing | Salvaging | Fencing | Starting | Reverting:
-    """Wait until the standbys are frozen, then choose the one that has received the most WAL."""
+    """Wait until the standbys are detached, then choose the one that has received the most WAL."""
     interrupted = interruption(state.proof, machine, now, policy)
     if interrupted is not None:
         return interrupted
@@ -299,7 +302,7 @@ def electing(
 def salvaging(
     state: Salvaging, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Salvaging | Promoting | Fencing | Starting | Reverting:
-    """Copy the WAL that the candidate lacks, or establish that the loss is within the limit."""
+    """Copy the WAL that the chosen standby lacks, or establish that losing it is acceptable."""
     # Do not abort a salvage that outlasts the fence proof. The fence is proved again afterwards.
     interrupted = interruption(state.proof, machine, now, policy, lasting=True)
     if interrupted is not None:
@@ -360,7 +363,7 @@ def confirming(
 def settling(
     state: Settling, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Settling | Watching:
-    """Wait until applications are redirected to the new primary, or until the timeout."""
+    """Wait until applications are redirected to the new primary, or until that wait times out."""
     pending = machine.targets_to_redirect
     # If no targets are configured, wait for the reply that reports this.
     answered = isinstance(event, Replied) and isinstance(event.effect, effects.Redirect)
@@ -440,7 +443,10 @@ def paused(
 def blocked(
     state: Blocked, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Blocked | Watching | Suspect | Starting | Fencing | Confirming | Reverting | Paused:
-    """Wait until the primary recovers or the obstacle is gone, and retry when due."""
+    """Handle the blocked state: wait until the primary recovers or the obstacle is gone.
+
+    The failover is retried when its timer expires.
+    """
     due = now.monotonic >= state.retry_at and not needs_newer_look(state, machine, now)
     if due:
         state = replace(state, retry_at=in_seconds(now, RETRY_S))
@@ -464,7 +470,10 @@ def blocked(
 def blocked_before_fence(
     state: Blocked, machine: Machine, event: Event, now: Now, policy: Policy, *, due: bool
 ) -> Blocked | Watching | Suspect | Starting | Fencing | Reverting | Paused:
-    """Handle a block in which nothing has been changed yet: diagnose again, and retry when due."""
+    """Handle a failover that was blocked before it changed anything.
+
+    Diagnose the primary again, and retry the failover when its timer expires.
+    """
     if diagnose(machine.view, machine.memory, policy) is Diagnosis.BLIND:
         return state
     successor = watching(Watching(), machine, event, now, policy)
@@ -522,7 +531,7 @@ SUCCESSOR_OF: Mapping[type[State], Callable[[Any, Machine, Event, Now, Policy], 
 
 
 def transitions() -> frozenset[tuple[type[State], type[State]]]:
-    """Return every legal transition, taken from the return types and the operator commands."""
+    """Return every legal state transition, including those caused by operator commands."""
     declared = {
         (source, target)
         for source, function in SUCCESSOR_OF.items()

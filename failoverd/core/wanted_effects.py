@@ -1,6 +1,6 @@
-"""The effects that each state runs.
+"""List the actions (effects) that the daemon must run in each state of the cluster.
 
-They depend only on the current machine, not on the event that led to it. A restarted daemon
+They depend only on the current cluster state, not on the event that led to it. A restarted daemon
 therefore resumes by requesting the same effects again.
 """
 
@@ -30,7 +30,7 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
     """Return the effects to run now, limited to nodes that are in the configuration.
 
     In observe mode, the daemon only disarms the dead-man switch, opens the start gates and measures
-    divergence.
+    the WAL that a split brain left on only one node.
     """
     observing = mode_of(machine, policy) is Mode.OBSERVE and not machine.in_procedure
     wanted = (
@@ -113,17 +113,20 @@ def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
 
 
 def detach_effect(node: NodeName, machine: Machine) -> effects.ReadSettings | effects.Freeze:
-    """Return the next step in freezing a standby: read and journal its settings, then freeze it."""
+    """Return the next action for detaching a standby from its upstream.
+
+    Its settings are read and journaled first, and only then is it detached.
+    """
     if node not in machine.saved:
         return effects.ReadSettings(node, machine.epoch)
     return effects.Freeze(node, machine.epoch, machine.saved[node])
 
 
 def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...]:
-    """Return read-only effects that can run early, while a crash awaits its confirming probe.
+    """Return actions that read the standbys' settings early, to speed up a likely failover.
 
-    They read the standbys' settings. A standby with another effect in progress is skipped, because
-    its settings may be changing.
+    They run while a second probe is confirming that the primary has crashed. A standby with another
+    action in progress is skipped, because its settings may be changing.
     """
     state = machine.state
     if not isinstance(state, states.Suspect) or mode_of(machine, policy) is not Mode.AUTOMATIC:
@@ -151,7 +154,7 @@ def upkeep_effects(machine: Machine) -> Iterator[effects.Effect]:
 
 
 def thaw_all(machine: Machine, attempt: int) -> tuple[effects.Thaw, ...]:
-    """Return the effects that reattach every frozen standby immediately."""
+    """Return the actions that immediately reattach every detached standby to its upstream."""
     pending = sorted(pending_thaws(machine).items())
     return tuple(effects.Thaw(node, machine.epoch, saved, attempt) for node, saved in pending)
 
@@ -178,7 +181,7 @@ def reverting_effects(
 
 
 def returns_standbys(again: states.Fencing, machine: Machine) -> bool:
-    """Return whether to reattach the standbys while a failover is blocked on its fence.
+    """Return whether to reattach the standbys while the primary cannot be fenced.
 
     A primary that may still be alive needs them for synchronous commits. Another daemon that is
     acting on the cluster needs them too.
@@ -192,7 +195,7 @@ def returns_standbys(again: states.Fencing, machine: Machine) -> bool:
 def fencing_effects(
     state: states.Fencing, machine: Machine, disarm: tuple[effects.DisarmDeadMan, ...]
 ) -> tuple[effects.Effect, ...]:
-    """Return the fence and the effects that can run concurrently with it."""
+    """Return the action that fences the primary, and the actions that can run at the same time."""
     unread = tuple(detach_effect(n, machine) for n in state.standbys if n not in machine.saved)
     if state.confirmed is not None:
         return ()
@@ -218,10 +221,11 @@ def fencing_effects(
 
 
 def freezes_beside_fence(state: states.Fencing, machine: Machine) -> tuple[effects.Effect, ...]:
-    """Return the freezes that run during the fence to save time. They can be undone.
+    """Return the actions that detach standbys while the primary is being fenced, to save time.
 
-    A primary that may be alive keeps its standbys until it is proved fenced. The exception is the
-    dead-man switch, which fires only when no standby answers it.
+    Detaching can be undone. Even so, a primary that may be alive normally keeps its standbys until
+    it is known to be fenced. They are detached earlier if the fence relies on the dead-man switch,
+    which fires only when no standby answers it.
     """
     if machine.promotion_requested:
         requested = sorted(machine.promotion_requested)

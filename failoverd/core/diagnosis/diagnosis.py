@@ -1,9 +1,10 @@
 """Diagnose the primary. `ROWS` is an ordered table of predicates, and the first match wins.
 
 A refused port, a lost connection, a missing postmaster and a standby that has lost its stream are
-different evidence, so each has its own predicate. Predicates read the current view and the memory
-that has already observed it. A probe counts only in its own round: what a host reported before the
-primary was last probed says nothing about the present.
+different evidence, so each has its own predicate. Predicates read the latest probe results (the
+view) and what is remembered from all rounds so far, including this one (the memory). A probe counts
+only in its own round: what a host reported before the primary was last probed says nothing about
+the present.
 
 Each row also states whether and when its diagnosis calls for a failover, and holds the text that
 appears in the log, the reports and the documentation.
@@ -46,7 +47,7 @@ from failoverd.core.policy import Policy
 
 @dataclass(frozen=True)
 class PrimaryView:
-    """The input of a predicate: the current view, the memory and the policy."""
+    """The input for diagnosing the primary: the latest probes, their history and the settings."""
 
     view: ClusterView
     memory: Memory
@@ -63,7 +64,10 @@ class PrimaryView:
 
     @functools.cached_property
     def host(self) -> HostFacts | None:
-        """Return the host's facts if they are from this round and it is calibrated (rule 3)."""
+        """Return this round's facts from the primary's host, or None if they cannot be trusted.
+
+        They are trusted only if the host probe has seen this server running before (rule 3).
+        """
         return calibrated_host(self.memory, self.primary)
 
     @property
@@ -110,7 +114,10 @@ def split_brain(view: PrimaryView) -> bool:
 
 
 def demoted(view: PrimaryView) -> bool:
-    """Return whether the primary is in recovery, or has a standby.signal that is not our guard."""
+    """Return whether something other than failoverd has turned the primary into a standby.
+
+    The evidence is that it is in recovery, or has a standby.signal that failoverd did not write.
+    """
     if view.primary.held_by_our_guard or other_cluster_at(view.memory, view.primary):
         return False
     if view.primary.server is not None:
@@ -179,7 +186,7 @@ def partitioned(view: PrimaryView) -> bool:
 
 
 def nothing_runs(view: PrimaryView) -> HostFacts | None:
-    """Return the host's facts if neither the host nor any connection shows a running server."""
+    """Return the facts from the primary's host if no probe shows a running server, else None."""
     facts = view.host
     if facts is None or facts.processes or facts.listener or not sql_is_silent(view):
         return None
@@ -229,7 +236,10 @@ def hung(view: PrimaryView) -> bool:
 
 
 def unreachable(view: PrimaryView) -> bool:
-    """Return whether neither the server nor its host answers, whatever the host's reason is."""
+    """Return whether the primary is unreachable: neither PostgreSQL nor its host answers.
+
+    A host that rejects our login counts as not answering.
+    """
     look = view.primary.host.look
     host_failed = look.outcome in SILENT | {Outcome.MISCONFIGURED, Outcome.REJECTED}
     if not sql_is_silent(view) or not host_failed or not view.primary.host_of_now:
@@ -298,13 +308,13 @@ class Row:
     """An optional explanation, which is shown after a colon."""
 
     def describe(self, subject: str) -> str:
-        """Return the summary and the detail as a clause about `subject`, without a full stop."""
+        """Describe this diagnosis of the node named `subject`, as a clause without a full stop."""
         clause = f"{subject} {self.summary}"
         return f"{clause}: {self.detail}" if self.detail else clause
 
     @property
     def sentence(self) -> str:
-        """Return the finding as a full sentence that refers to the primary as "It"."""
+        """Describe this diagnosis in a full sentence that refers to the primary as "It"."""
         return f"{self.describe('It')}."
 
 
@@ -363,7 +373,10 @@ def fault_text(node: str | None, diagnosis: Diagnosis | None) -> str:
 
 
 def diagnose(view: ClusterView, memory: Memory, policy: Policy) -> Diagnosis:
-    """Return the diagnosis of the first matching row. `memory` must have observed `view`."""
+    """Diagnose the primary: return the diagnosis of the first entry in `ROWS` that matches.
+
+    `memory` must already have been updated with `view`.
+    """
     global _latest  # noqa: PLW0603 - one value, replaced whole
     arguments, diagnosis = _latest
     if arguments[0] is view and arguments[1] is memory and arguments[2] is policy:
@@ -396,7 +409,10 @@ It is never allowed when partitioned (rule 4) or blind.
 
 
 def past_threshold(memory: Memory, policy: Policy, now: Instant) -> bool:
-    """Return whether enough rounds have failed and the last sign of life is old enough."""
+    """Return whether the primary has been silent for long enough to count as failed.
+
+    Enough rounds of probes must have failed, and its last sign of life must be old enough.
+    """
     stopped_until = stopped_long_enough_at(memory, policy)
     stopped = stopped_until is not None and now >= stopped_until
     if memory.last_alive_at is None or (memory.failed_rounds < policy.failures and not stopped):
@@ -409,12 +425,14 @@ HEARD_BETWEEN_LOOKS = 0.95
 
 
 def stopped_long_enough_at(memory: Memory, policy: Policy) -> Instant | None:
-    """Return when a suspended primary counts as failed without another failed round, or None.
+    """Return the time at which a suspended primary counts as failed, or None if none applies.
 
-    This applies once two probes have seen all of its processes stopped by a signal, so there is no
-    point in waiting for an answer. A standby must have heard from it after our last successful
-    probe. Otherwise it may have stopped up to a round later than the silence began, and a pause
-    shorter than the threshold would count as a longer one.
+    Once two probes have seen all of its processes stopped by a signal, there is no point in waiting
+    for another probe to time out.
+
+    This shortcut also requires that a standby heard from the primary after our last successful
+    probe. Without that, the time of the suspension is uncertain by up to one round of probes, and a
+    short pause could be mistaken for a failure.
     """
     doubt = memory.doubt
     if doubt is None or doubt.stopped_at is None or memory.last_alive_at is None:
@@ -432,7 +450,8 @@ def calls_for_failover(
 ) -> bool:
     """Return whether a diagnosis that has held since `suspect_since` calls for a failover now.
 
-    The caller handles the fast path of AFTER_TWO_LOOKS, which compares two separate rounds.
+    Some diagnoses (AFTER_TWO_LOOKS) also trigger a failover as soon as two rounds of probes agree.
+    The caller checks that case.
     """
     lasted = now - max(suspect_since, memory.seen_since)
     match ROW_OF[diagnosis].fails_over:

@@ -19,7 +19,10 @@ UNFLUSHED_BYTES = 16 << 20
 
 
 def rewound_bytes(before: Memory, after: Memory) -> int:
-    """Return how far the primary's position went back, if a crash cannot explain that, else 0."""
+    """Return how many bytes the primary's WAL position moved backwards, as after a restore.
+
+    Return 0 if the distance is small enough to be unflushed WAL that was lost in a crash.
+    """
     if before.primary_lsn is None or after.primary_lsn is None:
         return 0
     distance = before.primary_lsn - after.primary_lsn
@@ -62,7 +65,11 @@ def detect_forks(
 def forks_after_adopting(
     memory: Memory, primary: NodeName, nodes: Collection[NodeName]
 ) -> Mapping[NodeName, str]:
-    """Return the forked nodes under a new primary. If it was forked itself, the sides swap."""
+    """Return the nodes whose WAL conflicts with that of a newly adopted primary.
+
+    If the new primary was one of the conflicting nodes, its history is now the valid one, and the
+    nodes that shared the old history are returned instead.
+    """
     if primary not in memory.forked:
         return memory.forked
     why = f"may have WAL that was written after a restore, and that {primary} lacks"
@@ -70,7 +77,7 @@ def forks_after_adopting(
 
 
 def fork_advice(node: NodeName) -> str:
-    """Return the operator's choice between the two histories."""
+    """Return advice on choosing between a restored primary's data and its standbys' data."""
     return (
         f"choose a history (docs/data-loss.md). To discard that of {node}: failoverd rejoin {node}"
     )

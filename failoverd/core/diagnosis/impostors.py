@@ -18,7 +18,10 @@ from failoverd.core.policy import Policy
 def detect_impostor(
     memory: Memory, earlier: ClusterView, view: ClusterView, policy: Policy
 ) -> Memory:
-    """Suspend the guarantee while there is an impostor, and restart it once that is gone."""
+    """Record whether an unknown WAL receiver is using a synchronous standby's name.
+
+    While one is, failoverd does not assume that acknowledged commits are on a standby.
+    """
     guarantee = memory.promise
     if guarantee is None or memory.primary is None:
         return memory
@@ -60,7 +63,10 @@ def _find_impostor(
 
 
 def _has_less(standby: NodeReport, sender: Sender, primary: NodeReport) -> bool:
-    """Return whether the standby has less WAL than this sender had reported flushed before."""
+    """Return whether the standby has less WAL than was acknowledged under its name.
+
+    `sender` is the row of the primary's pg_stat_replication that holds the acknowledgment.
+    """
     server = standby.server
     if server is None or server.received_lsn is None or server.position_unknown:
         return False
@@ -75,7 +81,7 @@ def _is_gone(
     view: ClusterView,
     policy: Policy,
 ) -> bool:
-    """Return whether the connections that use the impostor's name are the real standbys' again."""
+    """Return whether the unknown WAL receiver that used a standby's name has disconnected."""
     connected = _senders_named(impostor.name, senders)
     suspects = [sender for sender in connected if sender.client_address in impostor.addresses]
     if not suspects:

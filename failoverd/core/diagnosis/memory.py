@@ -1,8 +1,9 @@
 """What is remembered about the cluster from one round of probes to the next.
 
-`observe` is a pure function that merges each view into the memory. A primary counts as silent only
-after enough failed rounds *and* enough time since its last sign of life. A sign of life is any
-answer from PostgreSQL, whether it went to this daemon, a standby, the host or another daemon.
+`observe` is a pure function that merges the results of each round (the view) into the `Memory`. A
+primary counts as silent only after enough failed rounds *and* enough time since its last sign of
+life. A sign of life is any answer from PostgreSQL, whether it went to this daemon, a standby, the
+host or another daemon.
 
 Other daemons of the same cluster report what they see. If one of them reaches the primary, there is
 no failover. Before the primary is declared unreachable, every daemon that monitors it must report,
@@ -11,9 +12,9 @@ unless that daemon's lease has expired.
 A host that finds no server proves that it is dead only if the host has seen the same server alive
 before (`Calibration`).
 
-Whatever must survive a restart is journaled with the machine; timestamps are valid only in this
-process. The write rate is journaled only when it crosses a power of two, because a busy primary
-would otherwise cause several records a minute.
+Whatever must survive a restart is journaled with the cluster state; timestamps are valid only in
+this process. The write rate is journaled only when it crosses a power of two, because a busy
+primary would otherwise cause several records a minute.
 """
 
 from __future__ import annotations
@@ -61,10 +62,11 @@ class Calibration:
     postmaster_started: str
 
     def is_of(self, facts: HostFacts) -> bool:
-        """Return whether the facts come from the same user, data directory and boot.
+        """Return whether `facts` come from the same user, data directory and boot as before.
 
-        A later boot counts too if the start gate is closed, because the server cannot have started
-        unseen. Only the inode is compared then, since device numbers can change with a boot.
+        A later boot also matches if the host's start gate is closed, because the gate keeps a
+        primary from starting unnoticed. In that case the directory is compared by inode alone,
+        since device numbers can change with a boot.
         """
         if self.user != facts.user:
             return False
@@ -80,9 +82,9 @@ class Calibration:
 def update_calibrations(
     calibrations: Mapping[NodeName, Calibration], report: NodeReport
 ) -> Mapping[NodeName, Calibration]:
-    """Calibrate a host that sees the same server as SQL does.
+    """Record that a node's host probe sees the same running server as its SQL probe.
 
-    Forget it once that server restarts.
+    The record is dropped when that server restarts.
     """
     server, before = report.server, calibrations.get(report.name)
     if server is None:
@@ -200,7 +202,7 @@ def awaits_other_daemons(view: ClusterView, primary: NodeName, since: Instant) -
 
 @dataclass(frozen=True, slots=True)
 class Doubt:
-    """An unbroken series of rounds in which the primary did not answer, and the evidence so far."""
+    """The evidence collected during consecutive rounds in which the primary did not answer."""
 
     since: Instant
     """When the first failed round began."""
@@ -218,8 +220,8 @@ class Doubt:
     def heard_after(self) -> Instant:
         """Return the time after which a message to a standby shows that the primary is alive.
 
-        This is not the time of the primary's last answer to us. A busy primary's final WAL always
-        arrives later than that, so a crash would never be recognized.
+        The time of the primary's last answer to us would be too early. A busy primary always sends
+        more WAL after that answer, so it would seem alive even after a crash.
         """
         return self.began_at if self.previous_began_at is None else self.previous_began_at
 
@@ -296,12 +298,15 @@ class Memory:
         return self.application_names.get(node, node)
 
     def is_of_another_cluster(self, server: ServerFacts) -> bool:
-        """Return whether the system identifier differs, for example after initdb or pg_upgrade."""
+        """Return whether the server belongs to another cluster, judging by its system identifier.
+
+        The identifier changes after initdb or pg_upgrade, for example.
+        """
         return self.system_identifier not in (None, server.system_identifier)
 
 
 def writable_servers(view: ClusterView, memory: Memory) -> dict[NodeName, ServerFacts]:
-    """Return the writable nodes of this cluster, or of any cluster if its identifier is unknown."""
+    """Return the nodes that accept writes, leaving out servers known to be of another cluster."""
     return {
         report.name: report.server
         for report in view.nodes.values()
@@ -312,7 +317,7 @@ def writable_servers(view: ClusterView, memory: Memory) -> dict[NodeName, Server
 
 
 def observe(memory: Memory, view: ClusterView, policy: Policy) -> Memory:
-    """Return the memory updated with one view."""
+    """Return what is remembered about the cluster, updated with the latest probe results."""
     replays = memory.replay_stands
     for report in view.nodes.values():
         memory = _remember_host(memory, report)
@@ -354,7 +359,10 @@ def _remember_host(memory: Memory, report: NodeReport) -> Memory:
 
 
 def _remember_installation(memory: Memory, report: NodeReport) -> Memory:
-    """Record where the server is installed. A changed data directory is only noted as moved."""
+    """Record the paths and port of a node's server.
+
+    If its data directory has changed, keep the old record and mark the node as moved.
+    """
     current, recorded = report.installation, memory.installations.get(report.name)
     if current is None or (current == recorded and report.name not in memory.moved):
         return memory
@@ -364,7 +372,10 @@ def _remember_installation(memory: Memory, report: NodeReport) -> Memory:
 
 
 def changed_identity(memory: Memory, report: NodeReport) -> Mapping[str, str]:
-    """Describe each identifying property that has changed. No action runs until it is accepted."""
+    """Describe any change of the node's SSH host key, system identifier or data directory.
+
+    No action runs on the node until the change is accepted.
+    """
     server, moved = report.server, memory.moved.get(report.name)
     changed: dict[str, str] = {}
     if report.host.look.code == HOST_KEY:
@@ -379,7 +390,7 @@ def changed_identity(memory: Memory, report: NodeReport) -> Mapping[str, str]:
 
 
 def with_installation(memory: Memory, node: NodeName, installation: Installation) -> Memory:
-    """Accept this installation as the node's server from now on."""
+    """Record these paths and this port as the node's server from now on."""
     moved = {name: other for name, other in memory.moved.items() if name != node}
     return replace(memory, installations={**memory.installations, node: installation}, moved=moved)
 
@@ -524,7 +535,12 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
 def _forget_before_blindness(
     memory: Memory, primary: NodeReport, alive_at: Instant, policy: Policy
 ) -> Memory:
-    """Restart the timers after a long gap in observation, since old probes no longer apply."""
+    """Restart the failure timers after this daemon could not probe for a long time.
+
+    Probes from before that gap no longer apply.
+
+    Probes from before that gap no longer apply.
+    """
     memory = replace(memory, blinded=False)
     if not primary.heard or primary.began_at - alive_at <= policy.threshold_s:
         return memory
@@ -549,10 +565,11 @@ def _signs_of_life(
 def last_heard_by(
     standby: NodeReport, primary: NodeReport, memory: Memory, policy: Policy
 ) -> Instant | None:
-    """Return when a direct standby or its host last heard from the primary, if recent enough.
+    """Return when a standby or its host last heard from the primary, or None if not recently.
 
-    Only times since `Doubt.heard_after` count. A row in pg_stat_wal_receiver is not enough, because
-    it remains until wal_receiver_timeout.
+    Recently means after `Doubt.heard_after`. A standby that streams from another standby does not
+    count. A row in pg_stat_wal_receiver is not enough, because it remains until
+    wal_receiver_timeout.
     """
     doubt = memory.doubt
     since = primary.began_at if doubt is None else doubt.heard_after
@@ -580,7 +597,10 @@ def last_heard_by(
 
 
 def follows_primary_directly(receiver: Receiver, primary: NodeName, policy: Policy) -> bool:
-    """Return whether the receiver's upstream address matches no node other than the primary."""
+    """Return whether a standby's WAL receiver points at the primary rather than another node.
+
+    An address that matches no configured node is assumed to be the primary's.
+    """
     return not any(
         node.host == receiver.sender_host and node.port == receiver.sender_port
         for name, node in policy.nodes.items()
@@ -599,7 +619,7 @@ def streams_directly(report: NodeReport, primary: NodeName, policy: Policy) -> b
 
 
 def _next_doubt(memory: Memory, primary: NodeReport, view: ClusterView) -> Doubt:
-    """Return the doubt updated with one more failed round."""
+    """Add one more failed round of probes to the evidence that the primary is down."""
     positions = {
         report.name: report.server.received_lsn
         for report in view.others(primary.name)
@@ -625,7 +645,10 @@ def _next_doubt(memory: Memory, primary: NodeReport, view: ClusterView) -> Doubt
 
 
 def calibrated_host(memory: Memory, report: NodeReport) -> HostFacts | None:
-    """Return the host's facts if they are from this round and it has seen its server alive."""
+    """Return this round's facts from the node's host, or None if they cannot be trusted.
+
+    They are trusted only if the host probe has seen this server running before.
+    """
     facts = report.host.facts
     if not report.host.look.ok or facts is None or not report.host_of_now:
         return None
@@ -657,7 +680,7 @@ The peak WAL rate is not among them, because the same applications keep writing 
 
 
 def without_process_fields(memory: Memory) -> Memory:
-    """Reset the fields that are valid only for one daemon process and one primary."""
+    """Clear the parts of `memory` that do not survive a daemon restart or a change of primary."""
     defaults = Memory()
     return replace(memory, **{name: getattr(defaults, name) for name in OF_ONE_PROCESS})
 
@@ -667,5 +690,5 @@ NO_MATTER = 16_384.0
 
 
 def capped_wal_rate(rate: float) -> float:
-    """Return the rate rounded up to a power of two, which is how it is journaled."""
+    """Return the WAL write rate rounded up to a power of two, which is how it is journaled."""
     return 2.0 ** (math.ceil(rate) - 1).bit_length() if rate > 0 else 0.0

@@ -1,4 +1,4 @@
-"""Recognize another cluster in a node's place, as when its data volume is not mounted."""
+"""Detect that a node runs a different PostgreSQL cluster, as when its volume is not mounted."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from failoverd.core.facts.cluster import (
 
 
 def other_cluster_at(memory: Memory, report: NodeReport) -> SystemIdentifier | None:
-    """Return the identifier of another cluster that has taken the node's place, or None.
+    """Return the node's system identifier if it differs from this cluster's, or else None.
 
-    A new cluster does not know our role and may not be running, so the data directory decides if
-    the login or the connection is refused.
+    A newly created cluster does not know our role and may not be running. So if the login or the
+    connection is refused, the identifier is taken from the data directory.
     """
     seen: ServerFacts | HostFacts | None = report.server
     if seen is None and report.fresh.outcome in (Outcome.MISCONFIGURED, Outcome.REFUSED):

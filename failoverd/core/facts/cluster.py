@@ -16,7 +16,7 @@ from typing import NewType
 
 @dataclass(frozen=True, slots=True)
 class Maintenance:
-    """A standby's maintenance window: it is not promoted, awaited by commits or alerted on."""
+    """A period in which a standby is not promoted, raises no alerts, and no commit waits for it."""
 
     by: str
     until: WallTime
@@ -167,7 +167,7 @@ SILENT = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """One probe: its outcome, its start and end times, and any message that was received."""
+    """The result of one probe: its outcome, its start and end times, and any message received."""
 
     outcome: Outcome = Outcome.NOT_TRIED
     began_at: Instant = Instant(0.0)
@@ -247,7 +247,10 @@ class ServerFacts:
 
 
 class ControlState(enum.StrEnum):
-    """`Database cluster state` of pg_controldata, grouped. Source: src/bin/pg_controldata."""
+    """The `Database cluster state` that pg_controldata prints, reduced to a few categories.
+
+    Source: src/bin/pg_controldata.
+    """
 
     STARTING_UP = "starting up"
     SHUT_DOWN = "shut down"
@@ -260,7 +263,7 @@ class ControlState(enum.StrEnum):
 
 
 class Guard(enum.StrEnum):
-    """`standby.signal` in the data directory, and whether it is ours."""
+    """Whether a data directory has a `standby.signal` file, and whether failoverd wrote it."""
 
     NONE = "none"
     OURS = "ours"
@@ -269,7 +272,7 @@ class Guard(enum.StrEnum):
 
 
 class GateState(enum.StrEnum):
-    """The state of a node's start gate, as its host reports it."""
+    """The state of a node's start gate, the script that can keep a primary from starting."""
 
     UNSUPPORTED = ""
     """The installed host program is too old to know about start gates and restarts."""
@@ -281,7 +284,7 @@ class GateState(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class HostFacts:
-    """What the host program saw on a database host in one round trip."""
+    """What one probe of a database host found out about the server's processes and files."""
 
     seen_at: Instant
     boot_id: str
@@ -336,7 +339,7 @@ class HostReport:
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """A server's paths and port, detected while it runs, for settings that are not configured."""
+    """A server's detected paths and port, which are used where the configuration omits them."""
 
     data_dir: str
     """The data directory, which identifies the installation."""
@@ -410,7 +413,7 @@ class NodeReport:
 
     @property
     def serves(self) -> bool:
-        """Return whether the server is writable and answers both the open and a new session."""
+        """Return whether the server is writable and answers on both old and new connections."""
         return self.held.ok and self.fresh.ok and self.writable
 
     @property
@@ -419,12 +422,15 @@ class NodeReport:
 
     @property
     def has_our_guard(self) -> bool:
-        """Return whether the last host probe found our marker next to standby.signal."""
+        """Return whether the last host probe found a standby.signal that failoverd wrote."""
         return self.host.facts is not None and self.host.facts.guard is Guard.OURS
 
     @property
     def held_by_our_guard(self) -> bool:
-        """Return whether this round confirmed our guard, so that only a standby can start there."""
+        """Return whether this round of probes found a standby.signal that failoverd wrote.
+
+        The server can then start only as a standby.
+        """
         return self.host_of_now and self.has_our_guard
 
 
@@ -445,7 +451,7 @@ class DaemonReport:
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """The current knowledge of the whole cluster. It is always complete, never a delta."""
+    """The latest probe results for every node of the cluster, not only those that changed."""
 
     nodes: Mapping[NodeName, NodeReport]
     our_network_down: bool = False
@@ -479,7 +485,7 @@ class CommandRun:
 
 @dataclass(frozen=True, slots=True)
 class RungTried:
-    """One method of the fencing ladder and its outcome: fenced, still_alive or failed."""
+    """A fencing method that was tried, and its outcome: fenced, still_alive or failed."""
 
     rung: str
     outcome: str
@@ -515,7 +521,10 @@ class WalEnd:
 
 @dataclass(frozen=True, slots=True)
 class FenceProof:
-    """Proof that a node no longer accepts writes, valid for one epoch, one process and 30 s."""
+    """Evidence that a fenced node no longer accepts writes.
+
+    It is valid for 30 s, and only for the failover and the daemon process that obtained it.
+    """
 
     kind: ProofKind
     node: NodeName
@@ -548,10 +557,11 @@ def slot_name(node: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class SavedSettings:
-    """A standby's settings from before a freeze, which are restored with their value or RESET.
+    """A standby's settings, saved before it is detached from its upstream.
 
-    A conninfo may contain a password, so it is never logged or served. It is kept only in the
-    journal, which has mode 0600.
+    Reattaching it restores each setting to its saved value, or resets it if it had none. A conninfo
+    may contain a password, so it is never logged or served. It is kept only in the journal, which
+    has mode 0600.
     """
 
     values: tuple[tuple[str, str | None], ...] = field(repr=False)
@@ -572,7 +582,10 @@ class Frozen:
 
 @dataclass(frozen=True, slots=True)
 class WalLoss:
-    """The WAL that a promotion loses. Not all WAL bytes are commits: hint bits count too."""
+    """The amount of WAL that a promotion loses.
+
+    It includes records other than commits, such as hint bit updates.
+    """
 
     lost_bytes: int
     proven: bool
@@ -581,7 +594,7 @@ class WalLoss:
 
     @property
     def nothing(self) -> bool:
-        """Return whether it is proven that nothing is lost."""
+        """Return whether it is proven that no WAL is lost."""
         return self.proven and not self.lost_bytes
 
 
@@ -591,7 +604,7 @@ TargetName = NewType("TargetName", str)
 
 @dataclass(frozen=True, slots=True)
 class Now:
-    """The monotonic and wall clocks, read once per step."""
+    """The current time on the monotonic and the wall clock, read once for each event."""
 
     monotonic: Instant
     wall: WallTime

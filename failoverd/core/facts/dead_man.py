@@ -2,8 +2,9 @@
 
 The switch stops its server when it has not been renewed for its TTL and none of its named standbys
 answers it (host_program/dead_man_watcher.sh). The proof that it has fired, `dead_man_expired`, has
-two parts. Every named standby is reachable and frozen by us, so none has answered since. And enough
-time has passed for the switch to query the standbys and kill the server.
+two parts. Every named standby is reachable and has been detached from the primary by us, so none
+has answered since. And enough time has passed for the switch to query the standbys and kill the
+server.
 
 Two renewals matter, and they may differ. A renewal may have arrived without being acknowledged, so
 the TTL counts from the last one *sent*. A renewal may also have been lost, so the time until the
@@ -17,7 +18,7 @@ stops, 50 s since a renewal could really be an hour. Renewals are kept only in m
 
 A new process knows nothing about the renewals, and the switch may have disarmed itself since. It
 can prove the fence only with a marker: a catalog row that exists while the watcher runs, on a host
-whose start gate is closed. If every named standby is frozen, has replayed all its WAL and still
+whose start gate is closed. If every named standby is detached, has replayed all its WAL and still
 shows the marker, the watcher was running when replication ended. That proof does not expire.
 """
 
@@ -67,7 +68,7 @@ class ServerRun:
 
 @dataclass(frozen=True, slots=True)
 class DeadMan:
-    """A switch whose arming the host acknowledged to this process, with its renewal state."""
+    """A dead-man switch that this daemon process armed, and the times of its last renewals."""
 
     arming: Arming
     armed_for: ServerRun
@@ -81,7 +82,10 @@ class DeadMan:
 
 @dataclass(frozen=True, slots=True)
 class ExpiryWindow:
-    """`dead_man_expired` is provable after `begin` and before `end`, both excluded."""
+    """The period in which a dead-man switch can be proved to have stopped its server.
+
+    It lasts from `begin` to `end`, both excluded.
+    """
 
     begin: Instant
     end: Instant
@@ -90,17 +94,18 @@ class ExpiryWindow:
         return self.begin < now < self.end
 
     def opens(self, now: Instant) -> Instant | None:
-        """Return when the expiry becomes provable, or None if it never will without a renewal."""
+        """Return the earliest time in this period that is not before `now`, or None."""
         return max(self.begin, now) if self.begin < self.end and now < self.end else None
 
 
 def window(
     dead_man: DeadMan | None, last_seen: ServerRun | None, frozen: Mapping[NodeName, Instant]
 ) -> ExpiryWindow | None:
-    """Return the window in which the expiry can be proved, or None if it cannot be.
+    """Return the period in which the dead-man switch provably has stopped the primary, or None.
 
-    `last_seen` is the last observed run of the primary's server. `frozen` maps each standby that is
-    reachable and frozen by us to the time of the probe that last confirmed this.
+    `last_seen` identifies the postmaster that was last seen on the primary. `frozen` holds the
+    reachable standbys that we have detached, each with the time of the probe that last confirmed
+    this.
     """
     if dead_man is None or last_seen is None or dead_man.armed_for != last_seen:
         return None
@@ -116,7 +121,11 @@ def window(
 def marked_window(
     arming: Arming, renewed_until: Instant, frozen: Mapping[NodeName, Instant]
 ) -> ExpiryWindow | None:
-    """Return the window for a switch whose marker is on every named standby. It never closes."""
+    """Return the period in which a dead-man switch with a marker provably has fired, or None.
+
+    The marker is a replicated catalog row that shows that the switch was running. Because of it,
+    the period has no end.
+    """
     if not arming.marker or not arming.standbys or not arming.standbys <= frozen.keys():
         return None
     frozen_at = max(frozen[name] for name in arming.standbys)
@@ -125,7 +134,9 @@ def marked_window(
 
 
 def sent_by_host_clock(uptime_s: float, answered_at: Instant, now: Instant) -> int:
-    """Return the timestamp for a renewal sent now, in centiseconds of the host's uptime.
+    """Return the timestamp to send with a renewal of the dead-man switch.
+
+    The unit is centiseconds of the host's uptime.
 
     `uptime_s` comes from the host's last answer, which arrived at `answered_at`. The host read its
     clock before then, so the result is never ahead of the host's clock. A renewal that is delayed
@@ -164,7 +175,10 @@ class Phase(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Arming:
-    """One node's dead-man switch, journaled from before arming until it is known to be gone."""
+    """The record of one node's dead-man switch.
+
+    It is journaled before the switch is armed, and kept until the switch is known to be gone.
+    """
 
     node: NodeName
     standbys: frozenset[NodeName]
@@ -193,12 +207,12 @@ class Arming:
 
     @property
     def can_prove(self) -> bool:
-        """Return whether the expiry of this switch would prove a fence."""
+        """Return whether this dead-man switch can be used to prove that its server has stopped."""
         return self.phase in (Phase.ARMED, Phase.INHERITED)
 
 
 def renewals_of(dead_man: DeadMan | None, arming: Arming | None) -> DeadMan | None:
-    """Return the renewal state for this arming, or None if the host has not acknowledged it."""
+    """Return the renewal times of a dead-man switch, or None if arming it is unconfirmed."""
     if arming is None or not arming.name or arming.armed_for is None or arming.reading is None:
         return None
     if dead_man is not None and dead_man.arming.name == arming.name:
@@ -208,18 +222,27 @@ def renewals_of(dead_man: DeadMan | None, arming: Arming | None) -> DeadMan | No
 
 
 def provable_dead_man(dead_man: DeadMan | None, arming: Arming | None) -> DeadMan | None:
-    """Return the switch if its expiry can be proved: this process armed it and has not lost it."""
+    """Return the dead-man switch if this daemon process armed it and it is still armed.
+
+    Only then do its renewal times show when it must have fired.
+    """
     if arming is None or arming.phase is not Phase.ARMED:
         return None
     return renewals_of(dead_man, arming)
 
 
 def after_request(dead_man: DeadMan) -> DeadMan:
-    """Record that a renewal was sent. The TTL may count from it even if it is not acknowledged."""
+    """Record that a renewal of the dead-man switch was sent.
+
+    It may postpone the switch even if the host never acknowledges it.
+    """
     return replace(dead_man, sent_at=max(dead_man.sent_at, dead_man.latest.answered_at))
 
 
 def after_answer(dead_man: DeadMan, claimed: HostClockReading, latest: HostClockReading) -> DeadMan:
-    """Record the acknowledgment of a renewal that was timestamped with `claimed`."""
+    """Record that the host acknowledged a renewal of the dead-man switch.
+
+    `claimed` is the timestamp that was sent with the renewal.
+    """
     at = max(dead_man.acknowledged_at, claimed.asked_at)
     return replace(dead_man, acknowledged_at=at, latest=latest)

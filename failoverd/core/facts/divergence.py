@@ -28,7 +28,7 @@ Lineage = Sequence[tuple[Timeline, Lsn | None]]
 
 @dataclass(frozen=True, slots=True)
 class Divergence:
-    """The WAL that `node` has and `against` lacks, as read from the disk of `node`."""
+    """The WAL that one server (`node`) has on its disk and another server (`against`) lacks."""
 
     node: NodeName
     against: NodeName
@@ -64,7 +64,10 @@ class Divergence:
 
 @dataclass(frozen=True, slots=True)
 class DivergenceCount:
-    """The measured divergence of one node. It is measured again once the node stops writing."""
+    """A measurement of the WAL that only one node has.
+
+    It is repeated once the node stops writing.
+    """
 
     divergence: Divergence | None = None
     at: Instant = Instant(0.0)
@@ -78,7 +81,7 @@ def lineage(own: Timeline, parents: Sequence[tuple[Timeline, Lsn]]) -> Lineage:
 
 
 def fork_point(first: Lineage, second: Lineage) -> Lsn | None:
-    """Return the last position that both lineages share, or None if it cannot be determined.
+    """Return the last WAL position that two timeline histories share, or None if it is unknown.
 
     If two servers write on the same timeline, the start of that timeline is used.
     """
@@ -96,7 +99,7 @@ def fork_point(first: Lineage, second: Lineage) -> Lsn | None:
 
 
 def branches(stale: Lineage, fork: Lsn) -> tuple[Branch, ...]:
-    """Return the WAL of a lineage after the fork, as one branch per timeline."""
+    """Return the WAL ranges of a timeline history that follow the fork, one for each timeline."""
     result: list[Branch] = []
     began = Lsn(0)
     for timeline, switch_point in stale:

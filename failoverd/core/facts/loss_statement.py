@@ -1,4 +1,4 @@
-"""Words the size of a data loss, so that the status, reports and notifications agree."""
+"""Describe the size of a data loss in the same words for status, reports and notifications."""
 
 from __future__ import annotations
 
@@ -8,5 +8,8 @@ NOT_KNOWN = "the amount of data lost is unknown"
 
 
 def unproven_loss_text(lost_bytes: int) -> str:
-    """Describe a loss that was estimated. An estimate is no upper bound, and zero is no proof."""
+    """Describe an estimated data loss.
+
+    The real loss may be larger, even if the estimate is zero.
+    """
     return f"an estimated {size(lost_bytes)} of WAL may be lost" if lost_bytes else NOT_KNOWN

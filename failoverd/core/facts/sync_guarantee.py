@@ -17,7 +17,10 @@ from failoverd.core.facts.cluster import Instant, Lsn, Sender
 
 @dataclass(frozen=True, slots=True)
 class Requirement:
-    """Each acknowledged commit is on some `count` of the standbys in `names`. `*` matches any."""
+    """A parsed `synchronous_standby_names`: commits wait for `count` of the standbys in `names`.
+
+    The name `*` matches any standby.
+    """
 
     count: int
     names: tuple[str, ...]
@@ -50,7 +53,7 @@ SYNCHRONOUS = frozenset({"sync", "quorum"})
 
 @dataclass(frozen=True, slots=True)
 class Impostor:
-    """A WAL receiver that uses a synchronous standby's `application_name` and is not that node."""
+    """An unknown WAL receiver that connects under a synchronous standby's `application_name`."""
 
     name: str
     addresses: tuple[str, ...]
@@ -67,7 +70,7 @@ class Impostor:
 
 @dataclass(frozen=True, slots=True)
 class SyncGuarantee:
-    """The guarantee of synchronous replication, as last reported by the primary."""
+    """Which standbys are sure to have every acknowledged commit, as last seen on the primary."""
 
     standby_names: str
     synchronous: frozenset[str]
@@ -87,14 +90,17 @@ class SyncGuarantee:
 
     @property
     def kept(self) -> SyncGuarantee | None:
-        """Return the last guarantee that was seen to cover every acknowledged commit."""
+        """Return the latest synchronous setting known to have covered every acknowledged commit."""
         return self if self.in_force else self.earlier
 
 
 def update_guarantee(
     guarantee: SyncGuarantee | None, names: str, senders: tuple[Sender, ...], written: Lsn | None
 ) -> SyncGuarantee | None:
-    """Return the guarantee updated with the primary's current report, or None if there is none."""
+    """Update what synchronous replication guarantees from the primary's latest report.
+
+    Return None if it guarantees nothing.
+    """
     requirement = parse_setting(names)
     if requirement is None:
         return None
@@ -119,7 +125,7 @@ def update_guarantee(
 
 
 def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since: Lsn | None) -> int:
-    """Count the named standbys that have flushed all WAL from before this setting."""
+    """Count the synchronous standbys that have flushed all WAL written before they were named."""
     return sum(
         sender.sync_state in SYNCHRONOUS
         and requirement.covers(sender.application_name)

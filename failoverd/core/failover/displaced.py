@@ -1,4 +1,4 @@
-"""Handle a displaced primary: one whose place has been taken by another cluster.
+"""Handle a displaced primary: a server of a different cluster now answers at its address.
 
 failoverd never stops the other cluster's server (rule 2), and cannot tell whether the real primary
 is alive elsewhere. Only an operator's `confirm-fenced` lets a standby take over.
@@ -19,7 +19,10 @@ def is_displaced(machine: Machine) -> bool:
 
 
 def why_real_primary_may_run(machine: Machine, policy: Policy) -> str:
-    """Return the evidence that a displaced primary is alive elsewhere, or "" if there is none."""
+    """Return evidence that the real primary runs elsewhere, or "" if there is none.
+
+    This matters when a server of a different cluster answers at the primary's address.
+    """
     primary = machine.primary_report.name
     streaming = [
         report.name

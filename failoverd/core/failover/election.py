@@ -50,8 +50,9 @@ def eligible_position(
 ) -> Lsn | str:
     """Return the standby's WAL position, or the reason why it cannot be promoted.
 
-    `frozen` is None in a preview, which uses the last observed positions. If `salvaged` is true,
-    salvage will determine how much WAL the standby holds, so its position need not be known yet.
+    `frozen` holds the position at which the standby was detached. A preview passes None and uses
+    the last observed position. `salvaged` means that missing WAL will be copied to the standby, so
+    its position need not be known yet.
     """
     server = report.server or (report.last_server if frozen is not None else None)
     if server is None:
@@ -77,7 +78,9 @@ SUSPENDED = frozenset("Tt")
 
 
 def postmaster_suspended(report: NodeReport) -> str | None:
-    """Return a refusal if the postmaster is suspended, even though an open session responds.
+    """Return why a standby cannot be promoted if its postmaster is suspended, or else None.
+
+    An open session may still respond, but that is not enough.
 
     Reloads and promotions are signals to the postmaster (SIGHUP, SIGUSR1). Source:
     src/backend/postmaster/postmaster.c.
@@ -130,7 +133,10 @@ def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
 
 
 def _why_position_unknown(server: ServerFacts, report: NodeReport, memory: Memory) -> str | None:
-    """Refuse a restarted standby, which underreports its WAL until it has replayed all of it."""
+    """Return why a restarted standby cannot be promoted yet: its WAL position is unknown.
+
+    After a restart, a standby reports less WAL than it has until it has replayed all of it.
+    """
     if not server.position_unknown or server.replay_paused or server.apply_delay_ms:
         return None
     stalled = memory.replay_stands.get(report.name)
@@ -179,7 +185,10 @@ def rank_candidate(
     promised: frozenset[NodeName],
     collations: str,
 ) -> CandidateRank:
-    """Build a standby's rank. `collations` are the old primary's; unknown ones count as equal."""
+    """Return the values by which a standby is ranked for promotion.
+
+    `collations` are the old primary's collation versions. Unknown versions count as matching.
+    """
     replayed = None if server is None else server.replayed_lsn
     own = "" if server is None else server.collations
     return CandidateRank(
@@ -236,7 +245,11 @@ class Election:
 
 @dataclass(frozen=True, slots=True)
 class ElectionTerms:
-    """The constraints on an election: the allowed loss, the eligible nodes and the fence proof."""
+    """The constraints on choosing a standby to promote.
+
+    They include the allowed data loss, the eligible nodes and the evidence that the old primary is
+    fenced.
+    """
 
     max_loss_bytes: int
     wanted: NodeName | None = None
@@ -315,7 +328,7 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
 def _confirmed_positions(
     positions: Mapping[NodeName, Lsn], frozen: Mapping[NodeName, Frozen]
 ) -> Mapping[NodeName, Lsn]:
-    """Return how far each standby acknowledged commits, even if that WAL is now damaged."""
+    """Return the WAL position that each standby acknowledged, even if that WAL is now damaged."""
     damaged = {name: standby.received for name, standby in frozen.items() if standby.received}
     return {name: max(usable, damaged.get(name, usable)) for name, usable in positions.items()}
 
@@ -323,7 +336,7 @@ def _confirmed_positions(
 def _judge_loss(
     position: Lsn, memory: Memory, terms: ElectionTerms, guarantees: list[_GuaranteeHolders]
 ) -> tuple[WalLoss, str | None]:
-    """Return the loss from promoting at `position`, and a refusal if it is not acceptable."""
+    """Return the data loss of promoting at `position`, and the reason if it is not acceptable."""
     loss = wal_loss(position, memory, terms.proof, terms)
     reason = _why_loss_too_large(loss, position, memory, terms)
     if loss.nothing:
@@ -372,7 +385,11 @@ def _why_loss_too_large(
 
 
 def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTerms) -> str | None:
-    """Judge the lag at the last contact and the time since then, each against its own limit."""
+    """Return why promoting a standby could lose too much data, or None if it could not.
+
+    Its lag at the last contact with the primary must be within `max_data_loss`. The time for which
+    the primary may have written since then must be within `max_unseen_writes`.
+    """
     if lag_bytes > terms.max_loss_bytes:
         return (
             f"would lose too much: it was {size(lag_bytes)} behind at the last contact;"
@@ -418,7 +435,7 @@ def _why_excluded(
 
 @dataclass(frozen=True, slots=True)
 class _GuaranteeHolders:
-    """The standbys that a synchronous guarantee covers, and how many must be available."""
+    """The standbys named in `synchronous_standby_names`, and how many a failover must reach."""
 
     description: str
     needed: int
@@ -426,7 +443,7 @@ class _GuaranteeHolders:
     promised: frozenset[NodeName] = frozenset()
 
     def refusal(self, position: Lsn | None) -> str | None:
-        """Return why a candidate at `position` might lack a guaranteed commit, or None.
+        """Return why a standby at `position` might lack a synchronous commit, or None.
 
         If k of n named standbys must confirm a commit, any n-k+1 of them include one that has it.
         The candidate must have at least as much WAL as each of those. A preview passes None, and no
@@ -444,7 +461,10 @@ class _GuaranteeHolders:
 
 
 def _guarantees_to_hold(memory: Memory) -> list[SyncGuarantee]:
-    """Return the guarantees that a candidate must satisfy: the previous and the current one."""
+    """Return each synchronous replication setting that a promotion must honor.
+
+    While the setting is changing, commits may have been acknowledged under the old or the new one.
+    """
     current = memory.promise
     if current is None or current.void:
         return []
@@ -528,7 +548,10 @@ def wal_loss(
 
 
 def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant:
-    """Return the time when the estimated loss for a standby at `position` reaches `lost_bytes`."""
+    """Return when the estimated data loss will have grown to `lost_bytes`.
+
+    The estimate is for promoting a standby at `position` while the primary writes at its peak rate.
+    """
     assert memory.primary_lsn is not None
     assert memory.primary_lsn_at is not None
     remaining_bytes = lost_bytes - (memory.primary_lsn - position)
@@ -538,8 +561,8 @@ def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant
 def _wrote_until(memory: Memory, seen_at: Instant, proof: FenceProof | None) -> Instant:
     """Return the latest time at which the old primary may have written.
 
-    A primary that we cannot reach may still be serving applications. Only proof that it stopped
-    limits this time; silence does not.
+    A primary that we cannot reach may still be serving applications. It is therefore assumed to
+    keep writing until there is proof that it has stopped.
     """
     doubt = memory.doubt
     if proof is not None and proof.off_since is not None:

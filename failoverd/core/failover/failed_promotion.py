@@ -23,9 +23,10 @@ ASKED_OFTEN = 2
 def after_failed_promotion(
     state: Promoting, failed: EffectFailed, machine: Machine, now: Now, policy: Policy
 ) -> Blocked:
-    """Block until a retry, which may give up on the candidate.
+    """Return the blocked state that follows a failed promotion and lasts until the next retry.
 
-    If the candidate was promoted and has stopped since, advise the operator to start it.
+    The retry may give up on this standby. If it was promoted and has stopped since, the operator is
+    advised to start it.
     """
     why = f"the promotion of {state.candidate} has not completed: {failed.evidence.sentence}"
     advice = failed.advice
@@ -45,10 +46,11 @@ def start_advice(node: NodeName) -> str:
 def _candidate_to_give_up(
     state: Promoting, reason: str, machine: Machine, policy: Policy
 ) -> NodeName | None:
-    """Return the candidate if it should be stopped: it is down, or another standby qualifies.
+    """Return the standby whose promotion should be abandoned, or None to keep trying.
 
-    A candidate that is still replaying WAL is given more time. One whose promotion is recorded on
-    disk is never given up, because it may have acknowledged commits.
+    It is abandoned if it is down or another standby could be promoted. A standby that is still
+    replaying WAL is given more time. One whose promotion is recorded on disk is never abandoned,
+    because it may have acknowledged commits.
     """
     if (
         state.candidate not in machine.promotion_requested
@@ -83,7 +85,7 @@ def _is_down(machine: Machine, node: NodeName) -> bool:
 def blocked_by_removed_node(
     state: Fencing, machine: Machine, now: Now, policy: Policy
 ) -> Blocked | None:
-    """Block for the operator if the node being promoted was removed from the configuration."""
+    """Return a blocked state if the node being promoted was removed from the configuration."""
     removed = sorted(machine.promotion_requested - policy.nodes.keys())
     if not removed:
         return None
@@ -94,7 +96,10 @@ def blocked_by_removed_node(
 
 
 def after_retirement(state: Fencing, node: NodeName, result: Result, now: Now) -> Fencing | Blocked:
-    """Handle the attempt to stop the candidate. If it worked, fence again and choose another."""
+    """Return the next state after trying to stop a standby whose promotion failed.
+
+    If it was stopped, the old primary is fenced again and another standby is chosen.
+    """
     retry = replace(state, retires=None, attempt=state.attempt + 1)
     match result:
         case Retired():

@@ -1,7 +1,8 @@
-"""Decide what a fence proof allows, when it becomes invalid, and when to fence again.
+"""Decide when a failover may rely on the fence of the old primary, and when to fence again.
 
-A proof is valid for one node, one epoch and 30 s. It becomes invalid as soon as the old primary is
-seen accepting writes. If another node was promoted outside this failover, the incident is over.
+A fence proof is the evidence that a node no longer accepts writes. It is valid for one node, one
+failover (identified by its epoch) and 30 s. It becomes invalid as soon as the old primary is seen
+accepting writes. If another node was promoted outside this failover, the incident is over.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ from failoverd.text import they
 
 
 def is_valid(proof: FenceProof, state: Fencing, machine: Machine, now: Now) -> bool:
-    """Return whether the proof is for this node and epoch and is at most 30 s old."""
+    """Return whether the evidence of a fence is for this node and failover, and is recent.
+
+    It may be at most 30 s old.
+    """
     ours = proof.node == state.primary and proof.epoch == machine.epoch
     return ours and not is_expired(proof, now)
 
@@ -61,7 +65,10 @@ def is_expired(proof: FenceProof, now: Now) -> bool:
 def after_proof(
     state: Fencing, proof: FenceProof, machine: Machine, policy: Policy
 ) -> Electing | Promoting:
-    """Start the election, or continue with the standby whose promotion was already requested."""
+    """Return the state that follows a successful fence, which normally chooses a standby.
+
+    If a standby was already asked to promote, the failover continues with that one.
+    """
     proof = with_wal_end(proof, proof.wal_end, machine.memory)
     requested = sorted(machine.promotion_requested)
     if not requested:
@@ -80,10 +87,11 @@ UNFINISHED_BYTES = 1 << 20
 
 
 def with_wal_end(proof: FenceProof, end: WalEnd | None, memory: Memory) -> FenceProof:
-    """Add the end of the WAL on disk to the proof, unless the node is known to have written more.
+    """Record in the fence proof where the old primary's WAL ends on its disk.
 
-    WAL files may have been deleted to free space. PostgreSQL and its tools treat the first missing
-    file as the end of the WAL.
+    The position is discarded if the node is known to have written past it. That happens if WAL
+    files were deleted to free space, because PostgreSQL and its tools treat the first missing file
+    as the end of the WAL.
     """
     if end is None or end.timeline != memory.timeline or memory.primary_lsn is None:
         return replace(proof, wal_end=end)
@@ -94,7 +102,10 @@ def with_wal_end(proof: FenceProof, end: WalEnd | None, memory: Memory) -> Fence
 def _loss_known_at_request(
     machine: Machine, node: NodeName, election: Election, proof: FenceProof
 ) -> tuple[WalLoss, WalEnd | None]:
-    """Return the loss recorded at the promotion request, unless the old primary wrote since."""
+    """Return the data loss of a promotion that was already requested, and the old end of WAL.
+
+    The figure recorded with the request is reused, unless the old primary has written since.
+    """
     if machine.requested_loss is not None and proof.wal_end in (None, machine.requested_wal_end):
         return machine.requested_loss, machine.requested_wal_end
     if election.candidate == node and election.loss is not None:
@@ -106,9 +117,11 @@ def _loss_known_at_request(
 def interruption(
     proof: FenceProof, machine: Machine, now: Now, policy: Policy, *, lasting: bool = False
 ) -> Fencing | Starting | Reverting | None:
-    """Return the state to enter if an invalid proof or another writer interrupts the election.
+    """Return the state to switch to if the failover cannot continue as it is, or else None.
 
-    `lasting` means that a harmless step is in progress that may outlast the proof.
+    It cannot continue if a node unexpectedly accepts writes, or if the evidence that the old
+    primary is fenced has expired. Pass `lasting` to ignore that expiry during a long but harmless
+    step.
     """
     if machine.promoted_by_others:
         return Starting()
@@ -133,9 +146,10 @@ FREEZES = 2
 def more_advanced_standbys(
     state: Electing, election: Election, machine: Machine, policy: Policy
 ) -> frozenset[NodeName]:
-    """Return the responding standbys that could not be frozen and are ahead of the candidate.
+    """Return the standbys worth waiting for: they have more WAL than the chosen standby.
 
-    The result is empty if the old primary's disk can be read, since there is no need to wait.
+    These standbys respond, but could not be detached from the old primary yet. The result is empty
+    if the missing WAL can be copied from the old primary's disk instead.
     """
     elected_at, readable = (
         election.position,
@@ -167,7 +181,7 @@ def interrupted_by_writable(
 def fence_again(
     primary: NodeName, machine: Machine, policy: Policy, why: str, attempt: int = 0
 ) -> Fencing:
-    """Return a new fencing state that rereads the old primary's WAL from a standby's position."""
+    """Return the state that fences the old primary again and rereads the end of its WAL."""
     assert machine.incident is not None
     mode, standbys = StopMode.IMMEDIATE, machine.standbys(policy)
     positions = (frozen.position for frozen in machine.frozen.values())
@@ -177,7 +191,11 @@ def fence_again(
 
 
 def resume_fence(primary: NodeName, machine: Machine, policy: Policy, why: str) -> Fencing:
-    """Resume a failover whose proof is invalid. A dead server is verified, not stopped again."""
+    """Return the state that fences the old primary again when an interrupted failover resumes.
+
+    If the server is already dead and no promotion was requested, the fence only verifies that it is
+    dead.
+    """
     fencing = fence_again(primary, machine, policy, why)
     dead = diagnose(machine.view, machine.memory, policy) in SEEN_DEAD
     mode = StopMode.DEAD_ONLY if dead and not machine.promotion_requested else fencing.mode
@@ -185,9 +203,10 @@ def resume_fence(primary: NodeName, machine: Machine, policy: Policy, why: str) 
 
 
 def may_fence_again(incident: Incident, machine: Machine, policy: Policy) -> bool:
-    """Return whether the diagnosis still justifies the fence, or our guard is already in place.
+    """Return whether an interrupted or blocked failover may try again to fence the primary.
 
-    A primary that may be alive is left alone if no standby could take over.
+    The primary must still appear to have failed. If it may be alive, it is fenced only when a
+    standby could take over, or when failoverd has already written a standby.signal there.
     """
     if machine.unexpected_writers:
         return False
@@ -202,7 +221,10 @@ def may_fence_again(incident: Incident, machine: Machine, policy: Policy) -> boo
 
 
 def resolved_by_hand(incident: Incident, machine: Machine) -> bool:
-    """Return whether the old primary was promoted manually: sole writer, on a later timeline."""
+    """Return whether someone promoted the old primary again by hand.
+
+    In that case it is the only writable node, and is on a later timeline.
+    """
     server = machine.primary_report.server
     sole = machine.only_writer == machine.memory.primary
     return sole and server is not None and 0 < incident.timeline < server.timeline
@@ -221,11 +243,12 @@ def ended_by_others(
 
 
 def promoted_despite_failed_fence(fencing: Fencing, machine: Machine, since: Instant) -> bool:
-    """Return whether our candidate was promoted while another daemon's epoch blocks our fence.
+    """Return whether our chosen standby was promoted, but another daemon has taken over since.
 
-    This failover cannot continue, but the promotion that it requested has happened, so it is
-    treated as an outside promotion. We do not take a higher epoch: a daemon that was suspended must
-    not block the one that acted in the meantime.
+    The old primary's host then refuses our fence, because it has seen a higher failover number
+    (epoch). This failover cannot continue, so the promotion is treated as one made from outside. We
+    do not retry with a higher number: a daemon that was suspended must not block the one that acted
+    in the meantime.
     """
     writer = machine.only_writer
     if not fencing.refused_by_epoch or writer is None or writer not in machine.promotion_requested:
@@ -245,7 +268,7 @@ The primary is alive, or the cluster was changed from outside.
 def resume_incident(
     incident: Incident, primary: NodeName, machine: Machine, now: Now, policy: Policy
 ) -> Starting | Fencing | Reverting | Blocked:
-    """Resume an interrupted failover: prove the fence again, or revert if it is not needed."""
+    """Resume a failover after a daemon restart: fence again, or undo it if it is not needed."""
     if machine.promoted_by_others:
         return Starting()
     diagnosis = diagnose(machine.view, machine.memory, policy)
@@ -261,13 +284,16 @@ def resume_incident(
 
 
 def end_incident(primary: NodeName, diagnosis: Diagnosis) -> Reverting:
-    """Undo our changes and leave the primary alone: it is alive, or was changed from outside."""
+    """Return the state that undoes a failover because the primary no longer needs replacing.
+
+    The primary is alive or was changed from outside, so it is not restarted.
+    """
     then = BlockReason.SPLIT_BRAIN if diagnosis is Diagnosis.SPLIT_BRAIN else None
     return Reverting(primary, False, then, describe(primary, diagnosis))
 
 
 def give_up_fence(fencing: Fencing, machine: Machine, by: str) -> Reverting:
-    """Undo our changes because the operator paused before the fence was proved."""
+    """Return the state that undoes a failover because the operator paused before it had fenced."""
     reachable = machine.view.report(fencing.primary).host.look.ok
     why = f"{by} requested a pause"
     return Reverting(fencing.primary, False, None, why, guard_owed=reachable)
@@ -280,7 +306,7 @@ def go_back(proof: FenceProof, then: BlockReason, why: str, machine: Machine) ->
 
 
 def was_started_under_guard(machine: Machine) -> bool:
-    """Return whether the old primary was restarted and runs as a standby because of our guard."""
+    """Return whether the old primary restarted as a standby because of our standby.signal."""
     report = machine.primary_report
     fresh = report.began_at >= machine.entered_at
     return fresh and report.is_standby and report.held_by_our_guard

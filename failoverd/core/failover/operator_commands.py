@@ -1,13 +1,14 @@
 """Validate and apply operator commands.
 
-A manual failover skips the threshold, the cooldown and the mode. It never skips the fence proof or
-the identity check. It exceeds `max_data_loss` only if the command accepts that loss, and waives the
-synchronous guarantee only if the command overrules it and gives a reason.
+A manual failover ignores the failure threshold, the cooldown and the configured mode. It still
+requires proof that the old primary is fenced, and still checks each server's identity. It exceeds
+`max_data_loss` only if the command accepts that loss, and waives the synchronous guarantee only if
+the command overrules it and gives a reason.
 
 An operator can confirm that an unreachable old primary is off. Such a primary may have kept
 committing, so the estimated loss grows until there is evidence that it stopped writing; here, that
-evidence is the confirmation. An accepted size covers the estimate for which `failoverd status`
-suggested it in this incident, however long the operator took to type the command.
+evidence is the confirmation. If the operator accepts the loss that `failoverd status` suggested
+during this incident, that is enough even if the estimate has grown while the command was typed.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ def accept_loss(incident: Incident, accepted: int | None) -> Incident:
 def confirmed_fence(
     machine: Machine, command: events.OperatorVouches, policy: Policy
 ) -> tuple[FenceProof, Election]:
-    """Return the fence proof that `confirm-fenced` provides, and the election based on it."""
+    """Return the result of `confirm-fenced`: the evidence of a fence and the chosen standby."""
     proof = _proof(machine, command)
     election = _elect(machine, command, proof, policy)
     accepted, shown_since = command.accept_loss_bytes, machine.unproved_since
@@ -109,7 +110,7 @@ def confirmed_fence(
 def loss_by_confirming(
     machine: Machine, command: events.OperatorVouches, policy: Policy
 ) -> Election:
-    """Return the election that `confirm-fenced` would produce if any loss were accepted."""
+    """Return which standby `confirm-fenced` would promote, and its data loss, ignoring limits."""
     any_loss = replace(command, accept_loss_bytes=ANY_LOSS_BYTES)
     return _elect(machine, any_loss, _proof(machine, command), policy)
 
@@ -121,7 +122,11 @@ def _elect(
 
 
 def _confirmed_incident(machine: Machine, command: events.OperatorVouches) -> Incident:
-    """Return the current incident, or a new one, with what the confirmation accepts."""
+    """Return the incident for a `confirm-fenced` command, creating one if there is none.
+
+    The incident records the data loss that the operator accepted, and any waiver of the synchronous
+    guarantee.
+    """
     diagnosis = Diagnosis.MISCONFIGURED if is_displaced(machine) else Diagnosis.UNREACHABLE
     incident = machine.incident or new_incident(
         machine, events.Trigger.COMMAND, diagnosis, command.by
@@ -132,10 +137,10 @@ def _confirmed_incident(machine: Machine, command: events.OperatorVouches) -> In
 
 
 def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
-    """Build the fence proof for an operator's confirmation.
+    """Turn an operator's confirmation that a node is off into evidence that it is fenced.
 
-    The node counts as off since the time that the operator gave. Without one, it counts as off
-    since it was seen dead or, failing that, since it was last probed.
+    The node counts as off from the first of these times that is known: the time that the operator
+    gave, the time it was seen dead, the time it was last probed.
     """
     off_since, doubt = command.off_since, machine.memory.doubt
     if off_since is None and doubt is not None:
@@ -159,7 +164,7 @@ def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
 
 
 def as_command(command: events.Command) -> str:
-    """Format a command that ends a blocked state as a shell command line."""
+    """Format an operator command that would unblock a failover as a shell command line."""
     match command:
         case events.OperatorVouches(node=node, accept_loss_bytes=accepted, reason=reason):
             why = '"..."' if reason in ("", "...") else shell_word(reason)
@@ -213,7 +218,7 @@ def _refuse_cancel(machine: Machine, *_: object) -> str | None:
 
 
 def _refuse_on_node(machine: Machine, node: NodeName, policy: Policy) -> str | None:
-    """Return a refusal that applies to any command on a node, or None."""
+    """Return why no operator command may act on this node, or None if there is no such reason."""
     if node not in policy.nodes:
         return no_such_node(node, policy)
     if isinstance(machine.state, Settling):
@@ -302,7 +307,7 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
 
 
 def _pending_promotion(machine: Machine, node: NodeName) -> Fencing | None:
-    """Return the step to resume if a failover is blocked on this node's promotion, else None."""
+    """Return the state to resume if a failover is blocked on this node's promotion, else None."""
     fencing = machine.state.returns_to if isinstance(machine.state, Blocked) else None
     requested = node in machine.promotion_requested and not machine.view.report(node).writable
     return fencing if requested and isinstance(fencing, Fencing) else None
@@ -409,13 +414,16 @@ def _refuse_failover(
 
 
 def loss_by_order(machine: Machine, command: events.OperatorFailover, policy: Policy) -> Election:
-    """Return the election that a manual failover would produce if any loss were accepted."""
+    """Return which standby a manual failover would promote, and its data loss, ignoring limits."""
     incident = accept_loss(incident_by_order(machine, command, policy), ANY_LOSS_BYTES)
     return trial_election(incident, machine, policy)
 
 
 def with_reading_time(loss: WalLoss | None, machine: Machine, policy: Policy) -> WalLoss | None:
-    """Add what an unreachable primary may write while the operator reads the suggested command."""
+    """Increase a data loss estimate to allow for the time the operator needs to react.
+
+    An unreachable primary may keep writing while the operator reads the suggested command.
+    """
     is_growing = machine.diagnosis is Diagnosis.UNREACHABLE and policy.max_unseen_writes_s is None
     if loss is None or loss.proven or not is_growing:
         return loss
@@ -459,7 +467,7 @@ def _refuse_confirmation(
 
 
 def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
-    """Return the evidence against a confirmation that the primary is off, or ""."""
+    """Return evidence that the primary is running although the operator says it is off, or ""."""
     diagnosis = diagnose(machine.view, machine.memory, policy)
     report, displaced = machine.primary_report, is_displaced(machine)
     if (report.heard and not displaced) or diagnosis in _ALIVE_OR_BLIND:
@@ -468,7 +476,11 @@ def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
 
 
 def _may_confirm_before_fence(machine: Machine, policy: Policy) -> bool:
-    """Return whether the primary is displaced, or is unreachable and its failover was refused."""
+    """Return whether `confirm-fenced` is allowed although no failover has started.
+
+    It is allowed if a different cluster answers at the primary's address, or if the primary is
+    unreachable and its automatic failover is blocked.
+    """
     is_blocked = isinstance(machine.state, Blocked) and not machine.in_procedure
     if is_displaced(machine):
         is_waiting = is_blocked or isinstance(machine.state, Suspect)
@@ -477,7 +489,10 @@ def _may_confirm_before_fence(machine: Machine, policy: Policy) -> bool:
 
 
 def _unproved_fence(machine: Machine) -> Fencing | None:
-    """Return the unproved fence that a confirmation can replace, even during a retry."""
+    """Return the fencing state if failoverd has tried and failed to fence the primary, or None.
+
+    An operator may then confirm that the primary is off, even while a retry is running.
+    """
     match machine.state:
         case Blocked(reason=BlockReason.NO_FENCE_PROOF, returns_to=Fencing() as fencing):
             return fencing
@@ -488,7 +503,10 @@ def _unproved_fence(machine: Machine) -> Fencing | None:
 
 
 def _refuse_time(machine: Machine, command: events.OperatorVouches) -> str | None:
-    """Refuse an off-since time that is a minute or more before the node was last seen writable."""
+    """Return a refusal if the node was seen writing after the time the operator says it was off.
+
+    A difference of less than a minute is tolerated.
+    """
     seen_at = machine.memory.primary_lsn_at
     if command.off_since is None or seen_at is None or seen_at - command.off_since < MINUTE_S:
         return None
@@ -501,7 +519,10 @@ MINUTE_S = 60.0
 
 
 def _refuse_loss(machine: Machine, command: events.OperatorVouches, policy: Policy) -> str | None:
-    """Refuse if no standby qualifies. If only the loss prevents it, name the size to accept."""
+    """Return a refusal if no standby could be promoted.
+
+    If data loss is the only obstacle, the refusal names the size to pass to `--accept-loss`.
+    """
     _, election = confirmed_fence(machine, command, policy)
     if election.candidate is not None:
         return None
@@ -522,7 +543,7 @@ Applied = tuple[Machine, State]
 
 
 def apply_command(machine: Machine, command: events.Command, now: Now, policy: Policy) -> Applied:
-    """Apply a command. A refused command changes nothing."""
+    """Apply an operator's command to the cluster state. A refused command changes nothing."""
     refuse, apply = COMMANDS[type(command)]
     if refuse(machine, command, policy) is not None:
         return machine, machine.state
@@ -638,7 +659,10 @@ def _pause_state(machine: Machine, by: str) -> State:
 
 
 def _watch_again(machine: Machine, *, over: bool) -> State:
-    """Return the monitoring state if the pause or block is `over`, else the current state."""
+    """Return the state that resumes monitoring if `over` is true, or else the current state.
+
+    `over` means that the pause or the blocked state has ended.
+    """
     if not over:
         return machine.state
     return Starting() if machine.memory.primary is None else Watching()
@@ -647,7 +671,7 @@ def _watch_again(machine: Machine, *, over: bool) -> State:
 def _confirm_fence(
     machine: Machine, command: events.OperatorVouches, now: Now, policy: Policy
 ) -> Applied:
-    """Treat the confirmation as an ordinary fence proof, attributed to the operator."""
+    """Continue the failover on the operator's confirmation that the old primary is off."""
     node = command.node
     if node in machine.promotion_requested:
         guarded = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch))
@@ -665,7 +689,10 @@ def _confirm_fence(
 
 
 def _give_up_requested(machine: Machine, node: NodeName, now: Now, policy: Policy) -> State:
-    """Give up on a promotion whose node is confirmed off. The next poll decides what follows."""
+    """Abandon the promotion of a node that the operator has confirmed to be off.
+
+    The next poll decides what follows.
+    """
     state = machine.state
     if not isinstance(state, Blocked):
         return state

@@ -1,7 +1,7 @@
 """Decide whether a fence may power a host off, and track the power-offs that may be pending.
 
-A host that is powered off cannot serve again and cannot give up its WAL. So it is powered off only
-if a standby could then be promoted (rule 22).
+A host that is powered off cannot serve again and its WAL cannot be copied. So it is powered off
+only if a standby could then be promoted (rule 22).
 """
 
 from __future__ import annotations
@@ -50,7 +50,11 @@ def settle_power_off(
 
 
 def record_power_off(machine: Machine, node: NodeName, evidence: Evidence, now: Now) -> Machine:
-    """Record a fence's reply. A power-off that was not confirmed gets its timeout once more."""
+    """Update the record of a pending power-off with the result of a fencing attempt.
+
+    A power-off that was not confirmed may still happen, so it stays pending for another timeout
+    period.
+    """
     pending = machine.powering_off.get(node)
     if pending is None or not evidence.rungs:
         return machine

@@ -43,7 +43,7 @@ def new_incident(
     wanted: NodeName | None = None,
     accept_loss_bytes: int | None = None,
 ) -> Incident:
-    """Create an incident with the next epoch, on the current timeline."""
+    """Create the record of a new failover, with the next number and the current timeline."""
     timeline = machine.memory.timeline
     return Incident(machine.next_epoch, trigger, diagnosis, by, wanted, accept_loss_bytes, timeline)
 
@@ -62,7 +62,7 @@ def incident_by_order(machine: Machine, command: Order, policy: Policy) -> Incid
 def start_failover(
     incident: Incident, machine: Machine, now: Now, policy: Policy
 ) -> Fencing | Blocked:
-    """Start fencing if a standby could take over. Otherwise block without changing anything."""
+    """Start fencing the primary if a standby could take over, or else enter the blocked state."""
     primary = machine.memory.primary
     assert primary is not None
     refused = _refused_by_rule(incident, machine, now, policy)
@@ -137,10 +137,11 @@ def _refused_by_rule(
 def _overrides_rate_limits(
     diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy
 ) -> bool:
-    """Return whether to fail over despite the limits, because no restart is possible (rule 14).
+    """Return whether to fail over despite the cooldown and the daily limit (rule 14).
 
-    A lost host is always replaced. For any other failure, each node gets one more turn per day, so
-    that a fault which follows the primary role cannot move it around forever.
+    That is allowed only if the primary cannot be restarted. An unreachable primary is always
+    replaced. For other failures, the daily limit is raised by the number of nodes, so that a fault
+    which follows the primary role cannot cause endless failovers.
     """
     if diagnosis is Diagnosis.UNREACHABLE:
         return True
@@ -153,7 +154,7 @@ def _overrides_rate_limits(
 
 
 def why_restart_instead(machine: Machine, now: Now, policy: Policy) -> str:
-    """Return why a crashed primary would not be replaced, or "" if it would be."""
+    """Return why a crashed primary would be restarted instead of replaced, or else ""."""
     state = machine.state
     if isinstance(state, Blocked) and state.reason is BlockReason.LOSS_TOO_LARGE:
         return state.why
@@ -193,7 +194,10 @@ def block(
     again: Fencing | Confirming | None = None,
     attempt: int = 0,
 ) -> Blocked:
-    """Build a blocked state that retries `again` after a backoff of 1 s to 30 s."""
+    """Return a blocked state that is retried after a backoff of 1 s to 30 s.
+
+    `again` is the state in which the retry resumes.
+    """
     return Blocked(reason, why, now.monotonic, retry_at(now, attempt), advice, again)
 
 
@@ -275,7 +279,7 @@ def election_after_power_off(
 ) -> Election:
     """Return which standby could be promoted if powering the primary off took its full timeout.
 
-    Without an incident, the failure has yet to be detected, which takes time too.
+    If no failover has started yet, the time needed to detect the failure is added.
     """
     takes_s = policy.power_off_s + (policy.threshold_s if incident is None else 0.0)
     terms = _trial_terms(incident, machine, policy, None)
@@ -292,7 +296,9 @@ def _trial_terms(
 
 
 def stops_within_s(policy: Policy) -> float:
-    """Return how long after its last probe an isolated primary has certainly stopped itself.
+    """Return the longest time that an isolated primary can keep running after its last probe.
+
+    By then its dead-man switch has stopped it.
 
     If no dead-man switch is configured, the default TTL is assumed.
     """
@@ -301,7 +307,10 @@ def stops_within_s(policy: Policy) -> float:
 
 
 def _unseen_bound_s(policy: Policy) -> float | None:
-    """The bound relies on disarming when the lag is unknown, which needs `max_unseen_writes`."""
+    """Return how long the primary can write unobserved before its dead-man switch stops it.
+
+    Return None if `max_unseen_writes` is not set, because the bound holds only with that setting.
+    """
     return None if policy.max_unseen_writes_s is None else stops_within_s(policy)
 
 
@@ -312,7 +321,7 @@ def final_election(
     proof: FenceProof,
     frozen: Mapping[NodeName, Frozen] | None,
 ) -> Election:
-    """Choose the standby to promote, based on the frozen positions and the fence proof."""
+    """Choose the standby to promote, once the primary is fenced and the standbys are detached."""
     terms = election_terms(incident, policy, proof, frozen)
     return elect(machine.view, machine.memory, policy, terms)
 
@@ -323,7 +332,7 @@ def retry_at(now: Now, attempt: int) -> Instant:
 
 
 def needs_newer_look(state: Blocked, machine: Machine, now: Now) -> bool:
-    """Return whether to wait for a newer probe before fencing: the primary may have recovered.
+    """Return whether to probe the primary again before retrying its fence, in case it recovered.
 
     This is unnecessary for a dead or silent server, because its fence checks again by itself.
     """
@@ -383,7 +392,10 @@ def preview_failover(machine: Machine, now: Now, policy: Policy) -> FailoverPrev
 
 
 def _why_no_candidate(election: Election, machine: Machine, policy: Policy) -> str:
-    """Explain why there is no candidate. Right after a failover, no standby is probed yet."""
+    """Explain why no standby can be promoted.
+
+    Right after a failover, the reason may be that the standbys have not been probed yet.
+    """
     others = [node for node in sorted(policy.nodes) if node != machine.memory.primary]
     if election.refused or not others:
         return election.what_is_lacking

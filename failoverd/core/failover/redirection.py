@@ -1,4 +1,4 @@
-"""Decide what each redirect target should do, and when to retry it.
+"""Decide when to update each redirect target, such as HAProxy, PgBouncer or a virtual IP.
 
 After a promotion is confirmed, targets are pointed at the new primary, with retries until that
 succeeds. Targets can be closed while a primary that may still respond is being fenced. They are
@@ -45,7 +45,10 @@ def close_effects(
 
 
 def update_targets(machine: Machine) -> Machine:
-    """Redirect any target that no longer points at the primary, after a restart or a change."""
+    """Schedule a redirect for each target that no longer points at the primary.
+
+    That happens when a target such as HAProxy is restarted or changed by someone else.
+    """
     for name, job in machine.targets.items():
         report = machine.targets_seen.get(name)
         if (
@@ -67,8 +70,8 @@ def settling_until(now: Now, policy: Policy) -> Instant:
 def agent_check_answer(machine: Machine, node: NodeName) -> str:
     """Return the reply to HAProxy's agent check for a node, or "" for no reply.
 
-    While a fence is being attempted, the outcome is unknown. Once it is proved, the old primary is
-    down. The candidate is up when its promotion is confirmed.
+    The old primary is reported as down only once it is known to be fenced. The new primary is
+    reported as up once its promotion is confirmed.
     """
     primary = machine.memory.primary
     match machine.state:

@@ -34,7 +34,7 @@ _JOBS_OF_A_RUNNING_SERVER = frozenset(
 
 
 class DownCause(enum.StrEnum):
-    """Why a server that is down should be running. The value is worded to follow "because"."""
+    """The reason why a stopped server should be running, worded to follow "because"."""
 
     REQUESTED = "its start is waiting for a permit"
     REBOOTED = "its host was rebooted"
@@ -42,7 +42,7 @@ class DownCause(enum.StrEnum):
 
 
 def down_facts(machine: Machine, node: NodeName) -> HostFacts | None:
-    """Return the host's facts if this round shows that nothing of the node's server runs."""
+    """Return the facts from the node's host if it just showed no running server, else None."""
     report = machine.view.report(node)
     facts = _current_facts(report)
     if facts is None or facts.processes or facts.listener or report.heard:
@@ -101,8 +101,8 @@ def why_not_restart_if_down(
 ) -> str:
     """Return what would forbid a restart if the node were down, or "".
 
-    `requested` means that something else is starting the server, and only needs a permit. That is
-    not an action of failoverd's own, so the keys that control restarts do not apply.
+    `requested` means that something else, such as systemd, is starting the server and asks
+    failoverd for permission. The settings for failoverd's own restarts do not apply then.
     """
     reason = _why_not_allowed(machine, node, policy, requested=requested)
     if reason or not has_primary_role(machine, node):
@@ -162,7 +162,10 @@ def unseen_nodes(machine: Machine, policy: Policy) -> list[NodeName]:
 
 
 def required_position(machine: Machine) -> Lsn | None:
-    """Return a position that the primary's WAL must reach, or it has lost part of its history."""
+    """Return a WAL position that the primary must have on disk to be restarted safely.
+
+    If its WAL ends earlier, it has lost part of its history.
+    """
     memory = machine.memory
     positions = [
         report.last_server.replayed_lsn
@@ -186,7 +189,8 @@ def _current_facts(report: NodeReport) -> HostFacts | None:
 def _recent_facts(report: NodeReport) -> HostFacts | None:
     """Return the host's latest facts, unless the host has stopped answering since.
 
-    In a calm cluster, a host is not probed in every round. The effect checks it again.
+    In a healthy cluster, a host is not probed in every round, so the facts may be old. The restart
+    itself checks the host again.
     """
     if report.fresh.outcome in (Outcome.TIMED_OUT, Outcome.HOST_UNREACHABLE):
         return _current_facts(report)
@@ -220,9 +224,9 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
 
 
 def _vanished_before_the_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:
-    """Return whether this process saw the primary running after the node had stopped responding.
+    """Return whether the node stopped responding while the primary was still seen running.
 
-    Then only a manual promotion of the unreachable node can have made it a primary.
+    In that case the node can be a primary now only if someone promoted it by hand.
     """
     primary, report = machine.primary_report, machine.view.report(node)
     seen = primary.last_server

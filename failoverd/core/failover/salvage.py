@@ -1,4 +1,4 @@
-"""Decide how to salvage WAL that the candidate lacks from the old primary's disk.
+"""Decide how to salvage WAL: copy what the chosen standby lacks from the old primary's disk.
 
 A lagging candidate may be elected if salvage can help, but it is promoted only after the loss is
 checked against `max_data_loss` again. WAL that could not be copied is lost. The amount is exact if
@@ -31,7 +31,7 @@ ATTEMPTS = 3
 def start_salvage(
     proof: FenceProof, election: Election, machine: Machine, policy: Policy
 ) -> Salvaging:
-    """Return the first salvage state for the elected candidate."""
+    """Return the state that starts copying missing WAL to the standby chosen for promotion."""
     assert election.candidate is not None
     assert election.position is not None
     assert election.loss is not None
@@ -59,7 +59,10 @@ def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | 
 def after_salvage(
     state: Salvaging, result: Result, machine: Machine, policy: Policy
 ) -> Salvaging | Promoting | Reverting:
-    """Handle a salvage result: retry, try the next disk, or decide whether to promote."""
+    """Return the next state after an attempt to copy missing WAL to the chosen standby.
+
+    The failover may retry, copy from another node, or go on to decide whether to promote.
+    """
     match result:
         case Salvaged(loss=loss, end=end) if state.source in (None, state.proof.node):
             state = replace(state, proof=_with_end(state, end, machine))
@@ -97,9 +100,10 @@ def _elect_again(state: Salvaging, machine: Machine, policy: Policy) -> Salvagin
 def fence_after_salvage(
     state: Salvaging, result: Result, machine: Machine, policy: Policy
 ) -> Fencing:
-    """Fence again because the proof expired during salvage.
+    """Fence the old primary again, because the evidence of its fence expired while copying WAL.
 
-    Failed sources are not retried, because the proof would expire each time.
+    Nodes from which the copy failed are not tried again, because the evidence would expire each
+    time.
     """
     failed = () if isinstance(result, Salvaged) or state.source is None else (state.source,)
     fencing = fence_after_expiry(state.proof, machine, policy)
@@ -116,7 +120,7 @@ def _with_end(state: Salvaging, end: WalEnd | None, machine: Machine) -> FencePr
 def promote_or_revert(
     state: Salvaging, carried_to: Lsn | None, machine: Machine, policy: Policy
 ) -> Promoting | Reverting:
-    """Check the loss again, assuming no further salvage, and promote or revert.
+    """Promote the chosen standby if the remaining data loss is acceptable, or undo the failover.
 
     `carried_to` is the position that the candidate's WAL now reaches.
     """
@@ -140,7 +144,7 @@ def promote_or_revert(
 
 
 def exact_loss(loss: WalLoss, end: WalEnd | None, switch_point: Lsn | None) -> WalLoss:
-    """Return the loss of a confirmed promotion: the old WAL past the timeline switch point."""
+    """Return the exact data loss of a promotion: the old primary's WAL past the timeline switch."""
     if end is None or switch_point is None:
         return loss
     lost = max(0, end.end - switch_point)

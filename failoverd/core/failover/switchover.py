@@ -105,7 +105,10 @@ def start_switchover(
 
 
 def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Policy) -> str | None:
-    """Return all reasons to refuse a switchover. A scheduled one is fully checked when due."""
+    """Return every reason to refuse a switchover command.
+
+    For a switchover that is scheduled for later, some checks wait until it is due.
+    """
     if machine.scheduled is not None:
         drill = machine.scheduled.home
         conflict = (
@@ -121,7 +124,10 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
 
 
 def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing | None:
-    """Start the scheduled switchover if it is due. A drill switches back once all nodes stream."""
+    """Start a scheduled switchover if it is due.
+
+    In a drill (a switchover and back), the switch back is due once all nodes stream again.
+    """
     plan = machine.scheduled
     if plan is None:
         return None
@@ -159,7 +165,10 @@ DRILL_LIMIT_S = 3600.0
 def after_preparation(
     state: states.Fencing, machine: Machine, event: Event, policy: Policy
 ) -> states.Fencing | states.Reverting:
-    """Advance the preparation while the primary still serves. Anything unexpected aborts it."""
+    """Return the next state of a switchover that is being prepared while the primary still runs.
+
+    Anything unexpected aborts the switchover.
+    """
     diagnosis = diagnose(machine.view, machine.memory, policy)
     match event:
         case Replied(effect=Checkpoint(), result=Checkpointed()):
@@ -187,7 +196,7 @@ def _responded_recently(machine: Machine, policy: Policy) -> bool:
 
 
 def must_go_back(state: states.Fencing, failed: EffectFailed, machine: Machine) -> bool:
-    """Return whether a switchover must be undone at once because its stop was not proved."""
+    """Return whether to undo a switchover because the primary's stop could not be verified."""
     planned = state.incident.trigger is Trigger.SWITCHOVER
     return planned and not machine.promotion_requested and failed.reason != STALE_EPOCH
 
@@ -205,7 +214,7 @@ def _abort(state: states.Fencing, why: str) -> states.Reverting:
 
 
 def _end_failed_drill(before: Machine, after: Machine) -> Machine:
-    """End a drill if one of its switchovers was undone."""
+    """End a drill (a switchover and back) if one of its two switchovers was undone."""
     plan, over = after.scheduled, before.incident is not None and after.incident is None
     if plan is None or plan.home is None or not over or isinstance(before.state, states.Settling):
         return after

@@ -22,14 +22,14 @@ class Fix:
     note: str = ""
 
     def __str__(self) -> str:
-        """Format the command with everything else as a shell comment, so that it can be pasted."""
+        """Format the fix for pasting into a shell, with any explanation as a comment."""
         where = [f"on {self.node} as {self.user}"] if self.node else []
         comment = ", ".join([*where, *([self.note] if self.note else [])])
         return f"{self.command}   # {comment}" if comment else self.command
 
 
 def here(command: str, note: str = "") -> Fix:
-    """Return a fix for failoverd's own host or configuration."""
+    """Return a fix that applies to failoverd's own host or configuration, not a database host."""
     return Fix("", "", command, note)
 
 
@@ -66,7 +66,10 @@ _PROGRAM_PATHS = "/usr/local/libexec/failoverd-host /opt/failoverd/failoverd-hos
 
 
 def authorize_key(node: str, user: str, public_key: str) -> Fix:
-    """Return a fix that authorizes our SSH key, only for the host program if that is installed."""
+    """Return a command that adds failoverd's SSH key to a user's authorized_keys.
+
+    If failoverd's host program is installed there, the key may run only that program.
+    """
     script = (
         f"options=restrict; for program in {_PROGRAM_PATHS}; do"
         r' [ ! -e "$program" ] || options="restrict,command=\"$program\""; done;'

@@ -326,7 +326,7 @@ def _holds_other_cluster(survey: Survey, node: NodeName, identifier: str) -> Che
 
 
 def _fenced(survey: Survey, node: NodeName) -> Check:
-    """Report a fenced node, and what to do instead of starting it manually."""
+    """Return the check result for a fenced node, with advice on how to bring it back safely."""
     if node == survey.primary:
         return fails(
             "a failover from this node is in progress: do not start it manually",

@@ -1,4 +1,4 @@
-"""Checks of what unattended recovery relies on: the start gate, logind and the fence agent."""
+"""Readiness checks for recovery without an operator: the start gate, logind and fence agents."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ SILENT_HOST = frozenset({Fault.HOST_LOST, Fault.ISOLATED})
 
 @dataclass(frozen=True, slots=True)
 class RungTiming:
-    """A step of the fencing ladder. `limit_s` is its timeout, or the dead-man switch's TTL."""
+    """The timing of one fencing method. `limit_s` is its timeout, or the dead-man switch's TTL."""
 
     name: str
     limit_s: float = 0.0
@@ -53,7 +53,7 @@ class RungTiming:
 
 @dataclass(frozen=True, slots=True)
 class FailoverTiming:
-    """The settings outside the policy that determine how long a failover takes."""
+    """The settings that determine how long a failover takes, other than those in `Policy`."""
 
     rungs: tuple[RungTiming, ...] = (RungTiming("stop"),)
     stop_fast_s: float = 5.0
@@ -72,7 +72,7 @@ class FailoverTiming:
 
 @dataclass(frozen=True, slots=True)
 class Backlog:
-    """The WAL that the candidate must still obtain and replay."""
+    """The WAL that a standby must still obtain and replay before it can be promoted."""
 
     missing_bytes: int = 0
     """WAL that the candidate has not received."""
@@ -128,7 +128,7 @@ USUAL_MAX_LAG_MB = 128
 
 
 def unseen_writes_to_allow_s(policy: Policy) -> int:
-    """Return a `max_unseen_writes` under which every step of the fencing ladder can be used."""
+    """Return a `max_unseen_writes` value large enough for every configured fencing method."""
     needed_s = max(USUAL_UNSEEN_WRITES_S, stops_within_s(policy))
     if policy.fences_without_host:
         detect_s = policy.interval_s + _detect_s(Fault.HOST_LOST, policy)
@@ -211,7 +211,7 @@ def _detect_s(fault: Fault, policy: Policy) -> float:
 
 
 def _rungs_tried(fault: Fault, means: FailoverTiming) -> Iterator[tuple[str, float, bool]]:
-    """Yield each ladder step that is tried, its duration, and whether it proves the fence."""
+    """Yield each fencing method that would be tried, its duration, and whether it would succeed."""
     for number, rung in enumerate(means.rungs):
         last = number == len(means.rungs) - 1
         match rung.name:

@@ -1,7 +1,7 @@
 """Define the inputs and the result type of the readiness checks.
 
-Data that could not be collected is missing, and its `Look` gives the reason. Missing data never
-counts as a pass.
+Data that could not be collected is missing, and the result of its probe (`Look`) gives the reason.
+Missing data never counts as a pass.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Verdict(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """The result of one check."""
+    """The result of one readiness check."""
 
     verdict: Verdict
     sentence: str
@@ -118,7 +118,10 @@ class ServerReadiness:
 
 @dataclass(frozen=True, slots=True)
 class GateStatus:
-    """The state of a server's start gate. The defaults describe a host program that has none."""
+    """The state of a server's start gate, the script that can keep a primary from starting.
+
+    The defaults apply if the program on the host does not support start gates.
+    """
 
     state: str = ""
     """`none` if the gate is not installed, and otherwise `open` or `closed`."""
@@ -225,7 +228,10 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class RungTrial:
-    """The result of safely testing a fencing ladder step. `works` is None if it is untestable."""
+    """The result of testing a fencing method without using it.
+
+    `works` is None if it is untestable.
+    """
 
     rung: str
     works: bool | None
@@ -234,7 +240,7 @@ class RungTrial:
 
 @dataclass(slots=True)
 class Findings:
-    """The latest readiness data for each node and for failoverd's own host."""
+    """The input of the readiness checks, collected from each node and from failoverd's host."""
 
     server_looks: dict[NodeName, Look] = field(default_factory=dict[NodeName, Look])
     servers: dict[NodeName, ServerReadiness] = field(
@@ -318,7 +324,7 @@ class OfNode:
 
 @dataclass(frozen=True, slots=True)
 class OfServer:
-    """A check of each node that responds to SQL. The result is unknown for the others."""
+    """A readiness check that runs for each server. Its result is unknown if SQL is unavailable."""
 
     judge: Callable[[Survey, NodeName, ServerReadiness], Check | None]
 
@@ -331,7 +337,10 @@ class OfServer:
 
 @dataclass(frozen=True, slots=True)
 class OfHost:
-    """A check of each node whose host responds. The result is unknown for the others."""
+    """A readiness check that runs for each host.
+
+    Its result is unknown if the host does not respond.
+    """
 
     judge: Callable[[Survey, NodeName, HostReadiness], Check | None]
 

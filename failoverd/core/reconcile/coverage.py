@@ -52,7 +52,7 @@ class Coverage:
 
 
 def is_configured(policy: Policy) -> dict[str, bool]:
-    """Return, for each field of `Coverage`, whether the configuration is meant to cover it."""
+    """Return whether automatic failover is configured for a crash, and for the loss of a host."""
     automatic = policy.mode is Mode.AUTOMATIC
     needs_no_host = policy.dead_man is not None or policy.fences_without_host
     return {"crash": automatic, "host_loss": automatic and needs_no_host}
@@ -61,7 +61,10 @@ def is_configured(policy: Policy) -> dict[str, bool]:
 def coverage(
     machine: Machine, now: Now, policy: Policy, preview: FailoverPreview | None = None
 ) -> Coverage:
-    """Return the responses to both failures. A caller that has the `preview` may pass it."""
+    """Return what failoverd would do if the primary crashed, and if its host were lost.
+
+    Pass `preview` to reuse a failover preview that is already computed.
+    """
     primary, preview = machine.memory.primary, preview or preview_failover(machine, now, policy)
     failover = Response(Action.FAILOVER, preview.candidate)
     if preview.obstacles:

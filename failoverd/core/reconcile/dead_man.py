@@ -3,8 +3,8 @@
 The switch is armed only while a failover is possible: if no standby could take over, a primary that
 stops itself only does harm. It is disarmed before anything that could be mistaken for isolation: a
 planned stop, a restart, a pause during which PostgreSQL may be restarted, or the daemon's shutdown.
-A switch with a marker stays armed through a shutdown, because the next daemon can use it. Renewals
-are not decisions and are not journaled.
+A switch that has a marker (a replicated catalog row that shows it is running) stays armed through a
+shutdown, because the next daemon can use it. Renewals are not decisions and are not journaled.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
 
 
 def disarm_dead_man(machine: Machine, why: str) -> Machine:
-    """Stop renewing the switch and request that its host disarm it."""
+    """Stop renewing the dead-man switch, and request that its host disarm it."""
     arming = machine.dead_man
     if arming is None or arming.phase is Phase.DISARMING:
         return machine
@@ -99,7 +99,10 @@ def disarm_effects(machine: Machine) -> tuple[DisarmDeadMan, ...]:
 
 
 def arming_to_renew(machine: Machine) -> Arming | None:
-    """Return the switch to renew now. There is none during a failover, which awaits its expiry."""
+    """Return the dead-man switch that should be renewed now, or None.
+
+    It is never renewed during a failover, because the failover may be waiting for it to fire.
+    """
     arming = machine.dead_man
     if machine.in_procedure or isinstance(machine.state, Settling):
         return None
@@ -107,7 +110,10 @@ def arming_to_renew(machine: Machine) -> Arming | None:
 
 
 def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]:
-    """Return the standbys to detach before the proof, so that none keeps the switch alive."""
+    """Return the standbys to detach from the primary so that its dead-man switch will fire.
+
+    The switch does not fire while any of these standbys answers it.
+    """
     arming = machine.dead_man
     if (
         arming is None
@@ -158,7 +164,7 @@ def standbys_to_name(
 def wanted_standbys(
     machine: Machine, dead_man: DeadManPolicy, now: Now, policy: Policy
 ) -> frozenset[NodeName] | str:
-    """Return the standbys that the switch checks before it fires, or why it must not be armed."""
+    """Return the standbys that the dead-man switch should query, or why it must not be armed."""
     rule, _ = next(blocking_rules(machine, now, policy), ("", ""))
     if rule:
         return rule
@@ -179,7 +185,7 @@ def wanted_standbys(
 
 
 def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) -> str:
-    """Return why no standby would be promoted if the switch fired, or "" if one would be."""
+    """Return why data loss would prevent a failover if the dead-man switch fired, or ""."""
     lost, limit = lost_until_it_ends(machine, policy, election), policy.max_data_loss_bytes
     if policy.max_unseen_writes_s is None:
         if lost <= limit:
@@ -205,7 +211,7 @@ def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) ->
 
 
 def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | None = None) -> int:
-    """Return the bytes of WAL that `max_data_loss` must allow for the switch to be armed.
+    """Return the smallest `max_data_loss`, in bytes, that allows arming the dead-man switch.
 
     If no switch is configured, the default TTL is assumed.
     """
@@ -242,7 +248,7 @@ def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
 
 
 def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
-    """Return why the switch could not fence an unreachable primary.
+    """Return why the dead-man switch could not fence an unreachable primary.
 
     The result is empty if the switch is armed or about to be.
     """
@@ -292,16 +298,22 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
 
 
 def _is_only_proof(machine: Machine) -> bool:
-    """Return whether a marked switch must be kept, since its host cannot be asked to disarm it.
+    """Return whether to keep relying on the dead-man switch while its host does not answer.
 
-    After a power cut, a standby may become a candidate only seconds later.
+    This applies to a switch with a marker (a replicated catalog row that shows it was running). It
+    may be the only way to prove the primary stopped, and after a power cut a standby may need a few
+    more seconds before it can be promoted.
     """
     marked = machine.dead_man is not None and bool(machine.dead_man.marker)
     return marked and not machine.primary_report.host.look.ok
 
 
 def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:
-    """Return whether renewals would keep a primary running whose writes failoverd does not see."""
+    """Return whether the primary's host answers while its WAL position has long been unknown.
+
+    Renewing the dead-man switch would then keep a primary running whose writes failoverd cannot
+    see.
+    """
     report, seen_at = machine.primary_report, machine.memory.primary_lsn_at
     if policy.max_unseen_writes_s is None or seen_at is None or machine.diagnosis in GONE:
         return False
@@ -311,7 +323,7 @@ def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:
 
 # Changes in the state of the switch.
 def _booted_since(machine: Machine, arming: Arming) -> bool:
-    """Return whether the host has rebooted since the switch was armed, which removes it."""
+    """Return whether the host has rebooted, and so lost its dead-man switch, since arming."""
     report = machine.view.report(arming.node)
     facts = report.host.facts
     if arming.armed_for is None or facts is None or not report.host.look.ok:
@@ -320,7 +332,10 @@ def _booted_since(machine: Machine, arming: Arming) -> bool:
 
 
 def lose_dead_man(machine: Machine, node: NodeName, why: str, now: Now) -> Machine:
-    """Mark the switch as lost. It no longer counts as proof, and is armed again after a delay."""
+    """Record that the dead-man switch is no longer running, and schedule arming it again.
+
+    Until then, it cannot prove that the primary has stopped.
+    """
     arming = machine.dead_man
     if arming is None or not arming.can_prove or arming.node != node:
         return machine
@@ -330,7 +345,10 @@ def lose_dead_man(machine: Machine, node: NodeName, why: str, now: Now) -> Machi
 
 
 def request_anew(machine: Machine, arming: Arming, at: Instant | None = None) -> Machine:
-    """Issue a request under a new number, so that an identical request counts as a new one."""
+    """Request that the dead-man switch be armed or disarmed, under a new sequence number.
+
+    The number keeps the request from being mistaken for an identical earlier one.
+    """
     number = machine.dead_man_number + 1
     request = replace(_without_proof(arming), number=number, retry_at=at)
     return replace(machine, dead_man=request, dead_man_number=number, dead_man_unlike_since=None)
@@ -341,7 +359,7 @@ def _without_proof(arming: Arming) -> Arming:
 
 
 def fired_without_successor(machine: Machine, policy: Policy) -> bool:
-    """Return whether the switch stopped the primary and no node replaced it, so it must restart.
+    """Return whether to restart a primary that its dead-man switch stopped and no node replaced.
 
     Every other node must be seen as a standby, because an unseen node may have been promoted.
     """
@@ -389,7 +407,7 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
 
 
 def _lags_beyond_limit(machine: Machine, arming: Arming, policy: Policy) -> bool:
-    """Return whether every named standby was last seen further behind than `max_data_loss`."""
+    """Return whether all standbys that the dead-man switch queries lag beyond `max_data_loss`."""
     written = machine.memory.primary_lsn
     if policy.max_unseen_writes_s is None or written is None or machine.memory.promise:
         return False
@@ -406,7 +424,10 @@ def _is_gated(machine: Machine) -> bool:
 def _request_arming(
     machine: Machine, standbys: frozenset[NodeName], dead_man: DeadManPolicy
 ) -> Machine:
-    """Request arming under the current epoch. A new epoch is taken only if there is none yet."""
+    """Request that the dead-man switch be armed on the primary's host.
+
+    The request carries the current failover number (epoch), or a new one if there is none yet.
+    """
     assert machine.memory.primary is not None
     epoch = machine.epoch or machine.next_epoch
     arming = Arming(machine.memory.primary, standbys, dead_man.ttl_s, epoch, Phase.ASKED, 0)
@@ -415,7 +436,7 @@ def _request_arming(
 
 
 def is_same_server_run(armed_for: ServerRun, server: ServerFacts | None) -> bool:
-    """Return whether the responding server is the one that the switch was armed for."""
+    """Return whether the running postmaster is the one that the dead-man switch was armed for."""
     return server is None or same_start(server.postmaster_started, armed_for.postmaster_started)
 
 

@@ -1,10 +1,12 @@
 """Decide which start gates are closed (rule 19).
 
-A closed gate lets a server start as a primary only with a permit from failoverd, and lets standbys
-pass. It is closed on every node, so that it is already closed when a standby is promoted. It is
-open only where failoverd will not replace the server: on the primary during a pause, and in observe
-mode. A node that was replaced keeps its gate closed in any case, and an observer opens only the
-gates that it closed itself.
+A start gate is a script that runs before PostgreSQL starts. While it is closed, a server can start
+as a primary only with failoverd's permission. Standbys can always start.
+
+Normally every gate is closed, so that a standby's gate is already closed when it is promoted. Gates
+are opened only where failoverd will not replace the server: on the primary during a pause, and in
+observe mode. A primary that was replaced always keeps its gate closed. In observe mode, a daemon
+opens only the gates that it closed itself.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ LONGEST_RETRY_S = 30.0
 
 
 def update_gates(machine: Machine, now: Now, policy: Policy) -> Machine:
-    """Request a change for each installed gate that is not in its wanted state."""
+    """Request that each installed start gate be opened or closed, if it is in the wrong state."""
     if machine.in_procedure or machine.memory.primary is None:
         return machine
     updated = ((node, _next_gate(machine, node, now, policy)) for node in policy.nodes)
@@ -34,7 +36,7 @@ def update_gates(machine: Machine, now: Now, policy: Policy) -> Machine:
 
 
 def gate_effects(machine: Machine) -> Iterator[effects.SetGate]:
-    """Yield the pending changes, for hosts that respond."""
+    """Yield the pending actions that open or close start gates, for hosts that respond."""
     if machine.in_procedure or machine.is_redirecting:
         return
     for node, gate in sorted(machine.gates.items()):
@@ -44,7 +46,7 @@ def gate_effects(machine: Machine) -> Iterator[effects.SetGate]:
 
 
 def record_gate(machine: Machine, reply: Replied, effect: effects.SetGate, now: Now) -> Machine:
-    """Record the result of opening or closing a gate."""
+    """Record the result of opening or closing a node's start gate."""
     gate = machine.gates.get(effect.node)
     if gate is None or (gate.closed, gate.attempt) != (effect.closed, effect.attempt):
         return machine

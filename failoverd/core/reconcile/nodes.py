@@ -1,8 +1,8 @@
 """Run per-node jobs outside of a failover, and retry them until they are done.
 
-If a failover was canceled while a host was unreachable, our guard is removed once the host
-responds. A fenced old primary that accepts writes again is fenced again. Standbys are repointed to
-their new upstream. None of this happens during a failover.
+If a failover was canceled while a host was unreachable, the standby.signal that we wrote there is
+removed once the host responds. A fenced old primary that accepts writes again is fenced again.
+Standbys are repointed to their new upstream. None of this happens during a failover.
 
 A repointed standby is done once it streams on the primary's timeline and its upstream lists it. A
 standby that keeps waiting on an older timeline has WAL beyond the point where the new timeline
@@ -73,7 +73,7 @@ def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.E
 
 
 def _runs_under_our_guard(machine: Machine, node: NodeName) -> bool:
-    """Return whether the primary was restarted and runs as a standby because of our guard."""
+    """Return whether the primary restarted as a standby because of our standby.signal."""
     report = machine.view.report(node)
     ours = node == machine.memory.primary and report.held_by_our_guard
     return report.is_standby and ours and not machine.frozen_elsewhere
@@ -92,7 +92,10 @@ def _takes_writes_again(machine: Machine, node: NodeName) -> bool:
 
 
 def thaw_effects(machine: Machine) -> Iterator[effects.Thaw]:
-    """Yield the thaws that are due for frozen standbys, including one that was just promoted."""
+    """Yield the actions that are due to restore the settings of detached standbys.
+
+    This includes a standby that has just been promoted.
+    """
     for node, saved in sorted(pending_thaws(machine).items()):
         job = machine.jobs.get(node)
         if job is None or job.retry_at is None:
@@ -100,7 +103,10 @@ def thaw_effects(machine: Machine) -> Iterator[effects.Thaw]:
 
 
 def pending_thaws(machine: Machine) -> dict[NodeName, SavedSettings]:
-    """Return the frozen standbys whose saved settings must be restored rather than replaced."""
+    """Return the detached standbys that should get their saved settings back, with the settings.
+
+    Standbys that are about to be pointed at a new upstream or rejoined are left out.
+    """
     return {
         node: saved
         for node, saved in machine.saved.items()
@@ -109,7 +115,7 @@ def pending_thaws(machine: Machine) -> dict[NodeName, SavedSettings]:
 
 
 def leads_standbys(machine: Machine) -> bool:
-    """Return whether standbys are being repointed, which delays a pause.
+    """Return whether standbys are still being pointed at their upstream, which delays a pause.
 
     A pause does not wait for a node that is not responding or whose job has failed several times.
     """
@@ -123,10 +129,11 @@ AT_ONCE_TRIES = 3
 
 
 def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
-    """Update node jobs from the latest poll: end finished ones and add needed repoints.
+    """Update the nodes' background jobs from the latest poll.
 
-    A node that follows the current primary needs nothing more, unless our marker is still next to
-    its standby.signal. A rejoin removes that marker as its last step.
+    Finished jobs are removed, and a job is added for each standby that needs a new upstream. A
+    rejoin is not finished until it has removed the `failoverd.guard` file next to standby.signal,
+    even if the node already follows the primary.
     """
     primary = machine.memory.primary
     if primary is None:
@@ -244,7 +251,10 @@ LEFT_OUT = frozenset({Job.QUARANTINED, Job.DIVERGED, Job.SUPERSEDED})
 
 
 def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
-    """Yield the rejoins that are due. With two writers there are none: the upstream is unclear."""
+    """Yield the rejoin actions that are due.
+
+    There are none while two nodes accept writes, because it is unclear which one to follow.
+    """
     primary = machine.memory.primary
     for node, job in sorted(machine.jobs.items()):
         due = job.job is Job.REJOINING and job.retry_at is None and node != primary

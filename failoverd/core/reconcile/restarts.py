@@ -73,7 +73,7 @@ def is_restarting_primary(machine: Machine) -> bool:
 
 
 def record_restart(machine: Machine, reply: Replied, effect: effects.Restart, now: Now) -> Machine:
-    """Record the result of a start."""
+    """Record the result of an attempt to restart a server."""
     restart = machine.restarts.get(effect.node)
     if restart is None or restart.request != effect:
         return machine
@@ -111,7 +111,10 @@ def _with_restart(machine: Machine, node: NodeName, restart: ServerRestart | Non
 
 
 def _state_allows(machine: Machine, node: NodeName) -> bool:
-    """A standby may also start while a failover is blocked, since it may be what is missing."""
+    """Return whether the cluster's current state allows restarting this node.
+
+    A standby may be restarted even while a failover is blocked, since the failover may need it.
+    """
     if node == machine.memory.primary:
         return isinstance(machine.state, (Suspect, Blocked)) and not machine.in_procedure
     is_known = machine.memory.primary is not None
@@ -187,7 +190,7 @@ def _request(machine: Machine, node: NodeName, why: str, now: Now, policy: Polic
 
 
 def _track(machine: Machine, node: NodeName, now: Now, policy: Policy) -> ServerRestart | None:
-    """Return the node's record as the latest probe leaves it, or None if it is obsolete."""
+    """Update a node's restart record from the latest probe. Return None if it is obsolete."""
     restart, report = machine.restarts[node], machine.view.report(node)
     changed_role = restart.as_primary != has_primary_role(machine, node)
     if node not in policy.nodes or changed_role or machine.kept_out(node):
@@ -213,7 +216,7 @@ def _track(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Server
 def _track_request(
     restart: ServerRestart, machine: Machine, node: NodeName, now: Now, policy: Policy
 ) -> ServerRestart:
-    """Withdraw a request that could not be sent yet, if it is no longer safe or wanted."""
+    """Withdraw a restart request that has not been sent yet, if it is no longer safe or wanted."""
     armed = machine.dead_man is not None and machine.dead_man.node == node
     is_held_back = armed or not _state_allows(machine, node)
     if restart.request is not None and not is_held_back:
@@ -252,7 +255,10 @@ def _failed(restart: ServerRestart, node: NodeName, why: str, now: Now) -> Serve
 
 
 def _refused(restart: ServerRestart, why: str, now: Now) -> ServerRestart:
-    """Nothing was started, so the attempt does not count as a failed start."""
+    """Record that a restart was refused, and schedule a retry.
+
+    It is not counted as a failed start.
+    """
     return replace(
         restart,
         phase=RestartPhase.REFUSED,

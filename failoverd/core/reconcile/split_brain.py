@@ -23,10 +23,11 @@ from failoverd.text import listed, they
 
 
 def stale_writers(machine: Machine) -> dict[NodeName, NodeName]:
-    """Map each stale node to the node whose writes are authoritative.
+    """Map each node on the losing side of a split brain to the node whose writes are valid.
 
-    The journal decides if it has a record. Of two nodes without a record, the one on the lower
-    timeline counts as stale. That justifies a measurement, but never an action.
+    A node loses if the journal records it as fenced or replaced. Among other writable nodes, the
+    one on the lower timeline is assumed to lose. That assumption is used to measure its extra WAL,
+    but never to fence it.
     """
     stale: dict[NodeName, NodeName] = {}
     primary = machine.memory.primary
@@ -52,7 +53,10 @@ def timeline_of(machine: Machine, node: NodeName) -> Timeline:
 
 
 def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
-    """Yield the measurements due: when a stale node is first seen, and when it stops writing."""
+    """Yield the actions that measure the extra WAL on the losing node of a split brain.
+
+    It is measured when the split brain is first seen, and again when the node stops writing.
+    """
     if machine.in_procedure or not isinstance(machine.state, (Watching, Suspect, Blocked)):
         return
     for node, against in sorted(stale_writers(machine).items()):
@@ -87,7 +91,7 @@ def update_split_brain(machine: Machine, policy: Policy) -> Machine:
 
 
 def _open_or_close_incident(machine: Machine) -> Machine:
-    """Track a split brain as an incident with its own epoch."""
+    """Open an incident with a new number when a split brain begins, and close it when it ends."""
     if machine.split_brain:
         over = not machine.several_write and not _awaits_measurement(machine)
         return replace(machine, split_brain=Epoch(0)) if over else machine
@@ -106,7 +110,7 @@ def _open_or_close_incident(machine: Machine) -> Machine:
 
 
 def _awaits_measurement(machine: Machine) -> bool:
-    """Return whether a node that was still writing when measured can be measured again."""
+    """Return whether a node's extra WAL must be measured again because it was still writing."""
     return any(
         count.divergence is not None
         and count.divergence.running
@@ -117,7 +121,7 @@ def _awaits_measurement(machine: Machine) -> bool:
 
 
 def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
-    """Fence the nodes that the journal records as replaced, if the policy allows it."""
+    """Fence former primaries that accept writes after being replaced, if the settings allow it."""
     if policy.on_split_brain is not OnSplitBrain.FENCE or not machine.memory.seen_healthy:
         return machine
     if mode_of(machine, policy) is not Mode.AUTOMATIC:
@@ -135,7 +139,7 @@ def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
 
 
 def _is_still_replaced(machine: Machine, node: NodeName) -> bool:
-    """Return whether the node still writes on the timeline on which it was replaced.
+    """Return whether a former primary still accepts writes on the timeline it had when replaced.
 
     A later timeline means that it has been promoted since.
     """

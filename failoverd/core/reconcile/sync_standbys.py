@@ -1,9 +1,9 @@
 """Implement `synchronous: managed`, in which commits wait only for standbys that keep up.
 
 The setting is ANY k of those standbys. A standby is removed once it has failed to keep up for as
-long as the primary's failure threshold. Before that, the journal records that the guarantee has
-ended, because commits may then be acknowledged that no standby has. A standby that streams again is
-added immediately. Source: PostgreSQL documentation, "Synchronous Replication".
+long as the primary's failure threshold. Before that, the journal records that the synchronous
+guarantee has ended, because commits may then be acknowledged that no standby has. A standby that
+streams again is added immediately. Source: PostgreSQL documentation, "Synchronous Replication".
 """
 
 from __future__ import annotations
@@ -59,7 +59,11 @@ def _requirement(setting: str) -> tuple[int, frozenset[str]]:
 
 
 def _confirm_in_force(machine: Machine, server: ServerFacts) -> Machine:
-    """Record that the setting is correct, and restart the guarantee if it had ended."""
+    """Record that synchronous_standby_names has the wanted value.
+
+    If failoverd had stopped relying on synchronous replication, it starts tracking it again from
+    the current WAL position.
+    """
     promise = machine.memory.promise
     if promise is not None and promise.void:
         restarted = SyncGuarantee(

@@ -61,7 +61,7 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
 
 
 def advice_for_displaced_primary(machine: Machine, policy: Policy) -> str:
-    """Return what to do about another cluster in the primary's place, or "" if there is none."""
+    """Return advice for when a different cluster answers at the primary's address, or else ""."""
     if not is_displaced(machine) or machine.in_procedure:
         return ""
     if alive := why_real_primary_may_run(machine, policy):
@@ -128,7 +128,7 @@ def _why_not_automatic(condition: FailsOver, machine: Machine, policy: Policy) -
 def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str:
     """Return why a node in maintenance must not be stopped yet, or "" if it may be.
 
-    A reason that only an operator can remove comes before those that pass by themselves.
+    If there are several reasons, one that needs an operator is preferred to a temporary one.
     """
     job, primary = machine.jobs.get(node), machine.memory.primary
     server = machine.view.server(primary)
@@ -180,7 +180,7 @@ def commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> bool
 
 
 def _accepted_command(machine: Machine, policy: Policy) -> events.Command | None:
-    """Return the preferred command that would be accepted now and ends the blocked state."""
+    """Return the best operator command that would be accepted now and unblock the failover."""
     if not isinstance(machine.state, Blocked):
         return None
     commands = _commands(machine.state, machine, policy)
@@ -207,7 +207,10 @@ _COMMAND_EFFECTS: Mapping[type, str] = {
 
 
 def effect_of_unblocking(machine: Machine, policy: Policy) -> str:
-    """Describe what `command_to_unblock` does, or return "" if it is not a failoverd command."""
+    """Describe what the suggested command for a blocked failover does.
+
+    Return "" if it is not a failoverd command.
+    """
     return _COMMAND_EFFECTS.get(type(_accepted_command(machine, policy)), "")
 
 
@@ -218,7 +221,7 @@ _OPERATOR_COMMAND = re.compile(
 
 
 def advice_to_unblock(machine: Machine, policy: Policy) -> str:
-    """Return the unblocking command together with any step or decision that must precede it."""
+    """Return the command that unblocks a failover, and anything the operator must do first."""
     state = machine.state
     if not isinstance(state, Blocked):
         return ""
@@ -269,7 +272,7 @@ def _commands(state: Blocked, machine: Machine, policy: Policy) -> Iterator[even
 
 
 def _during_failover(machine: Machine, policy: Policy) -> Iterator[events.Command]:
-    """Yield commands that confirm a fence failoverd cannot prove, or restore the old primary."""
+    """Yield the commands for a blocked failover: confirm the old primary is off, or restore it."""
     primary = machine.memory.primary
     if primary is None:
         return
@@ -304,7 +307,10 @@ def _before_failover(machine: Machine, policy: Policy) -> Iterator[events.Comman
 
 
 def _failovers(machine: Machine, policy: Policy, *, overrule: str) -> Iterator[events.Command]:
-    """Yield a manual failover without an accepted loss if that may suffice, and then with one."""
+    """Yield the manual failover commands to try: first a plain one, then one with `--accept-loss`.
+
+    The plain one is left out if the loss is known to exceed `max_data_loss`.
+    """
     failover = events.OperatorFailover(events.Trigger.COMMAND, "", overrule_synchronous=overrule)
     loss = with_reading_time(loss_by_order(machine, failover, policy).loss, machine, policy)
     if loss is None or loss.lost_bytes <= policy.max_data_loss_bytes:
@@ -313,7 +319,10 @@ def _failovers(machine: Machine, policy: Policy, *, overrule: str) -> Iterator[e
 
 
 def _confirmations(node: NodeName, machine: Machine, policy: Policy) -> Iterator[events.Command]:
-    """Yield a fence confirmation that keeps the synchronous guarantee, then one that waives it."""
+    """Yield the `confirm-fenced` commands to try, the safer one first.
+
+    The first keeps the guarantee of synchronous replication, and the second waives it.
+    """
     for overrule in (False, True):
         confirmation = events.OperatorVouches("", node, "...", overrule_synchronous=overrule)
         size = size_to_accept(loss_by_confirming(machine, confirmation, policy).loss)
@@ -321,7 +330,11 @@ def _confirmations(node: NodeName, machine: Machine, policy: Policy) -> Iterator
 
 
 def _needs_confirmation(machine: Machine, policy: Policy) -> bool:
-    """Return whether the primary is displaced, or is unreachable and cannot be fenced."""
+    """Return whether a failover needs an operator to confirm that the primary is off.
+
+    It does if the primary is unreachable and cannot be fenced, or if a different cluster answers at
+    its address.
+    """
     if is_displaced(machine):
         return True
     if machine.diagnosis is not Diagnosis.UNREACHABLE:

@@ -1,6 +1,7 @@
-"""Explains a step: which diagnosis matched, and which rule applied.
+"""Explain a recorded decision: which diagnosis matched, and which rule applied.
 
-The explanation is computed from the facts recorded with the step, so it is available months later.
+The explanation is computed from the facts recorded with the decision, so it is available months
+later.
 """
 
 from __future__ import annotations
@@ -89,7 +90,7 @@ class Explanation:
 
 
 def explain(before: Machine, event: Event, after: Machine, now: Now, policy: Policy) -> Explanation:
-    """Explain the step from `before` to `after`."""
+    """Explain the decision that changed the cluster state from `before` to `after`."""
     seen = before.with_view(event, policy)
     diagnosis = diagnose(seen.view, seen.memory, policy) if seen.looked_at else None
     order = [row.diagnosis for row in ROWS]
@@ -114,7 +115,10 @@ def _event_sentence(event: Event) -> str:
 
 
 def _rule_sentence(seen: Machine, event: Event, after: Machine, now: Now, policy: Policy) -> str:
-    """Return the rule that decided the step. `seen` is the prior machine with the event's view."""
+    """Return a sentence that states the rule behind a decision.
+
+    `seen` is the cluster state before the decision, updated with the event's probe results.
+    """
     match seen.state, after.state:
         case (
             (Suspect() | Blocked(returns_to=None)),
@@ -159,7 +163,7 @@ def _threshold(machine: Machine, now: Now, policy: Policy) -> str:
 
 
 def _figures(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -> str:
-    """Describe the measured values and limits that decide whether the diagnosis fails over."""
+    """Describe the measurements and limits that decide whether a diagnosis leads to a failover."""
     since = machine.state.since if isinstance(machine.state, (Suspect, Blocked)) else now.monotonic
     lasted = f"It has lasted {span(now.monotonic - since)}"
     limit = f"may last {span(policy.recovery_limit_s)} (detection.recovery_limit)"

@@ -50,7 +50,7 @@ _AFTER_FENCE = (states.Electing, states.Salvaging, states.Promoting, states.Conf
 
 
 def record_position(positions: deque[tuple[Instant, Lsn]], machine: Machine) -> None:
-    """Append the primary's WAL position if it is new. Lag in time is computed from these."""
+    """Add the primary's WAL position to its history, from which lag in seconds is computed."""
     lsn, at = machine.memory.primary_lsn, machine.memory.primary_lsn_at
     if lsn is None or at is None:
         return
@@ -164,7 +164,7 @@ def _why_lag_fails(
 
 
 def standby_lag_s(machine: Machine, node: NodeName, positions: Positions) -> float | None:
-    """Return the lag that `?lag=5s` limits, or None if it is unknown."""
+    """Return a standby's lag in seconds for a health check like `?lag=5s`, or None if unknown."""
     server = machine.view.server(node)
     if server is None or server.replayed_lsn is None:
         return None
@@ -173,7 +173,10 @@ def standby_lag_s(machine: Machine, node: NodeName, positions: Positions) -> flo
 
 
 def _comparable(machine: Machine, server: ServerFacts, positions: Positions) -> Positions:
-    """Return the positions that a standby's lag is measured against: none unless it streams."""
+    """Return the primary's past WAL positions against which to measure a standby's lag.
+
+    The result is empty if the standby is not streaming.
+    """
     if not _is_streaming(machine, server):
         return ()
     # A position that the primary reached after the standby was probed is not lag.

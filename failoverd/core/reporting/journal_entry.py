@@ -1,6 +1,6 @@
-"""Builds the journal entry for a step, and finds the incident that the step belongs to.
+"""Build the journal entry for a step (the processing of one event), and find its incident.
 
-An entry is computed from the machine before and after the step. The log, the journal and the
+An entry is computed from the cluster state before and after the step. The log, the journal and the
 reports therefore agree, and their wording cannot affect a decision.
 """
 
@@ -190,7 +190,7 @@ class JournalEntry:
 
     @property
     def statement(self) -> str:
-        """The sentence without its advice, which may be out of date when a report is read."""
+        """The entry's text without its advice, which may be out of date when a report is read."""
         return self.sentence.partition(ADVICE_SEPARATOR)[0]
 
     @property
@@ -204,7 +204,7 @@ def journal_entry(
 ) -> JournalEntry | None:
     """Return the entry to journal before this step's effects start, or None if none is needed.
 
-    `owed` means that an earlier record is missing, so an entry is always returned.
+    `owed=True` means that an earlier record is missing, so an entry is always returned.
     """
     is_command_or_reply = not isinstance(event, (events.Observed, events.DeadlinePassed))
     if not is_command_or_reply and not owed and not durable_change(before, after):
@@ -280,7 +280,10 @@ def journal_entry(
 
 
 def _is_undone(before: Machine, after: Machine) -> bool:
-    """Return whether the primary is the same, and no node or target still has to be restored."""
+    """Return whether a failover has been completely undone.
+
+    The primary is unchanged, and no node or redirect target still has to be restored.
+    """
     pending = any(job.job is Job.OWED_UNGUARD for job in after.jobs.values())
     same_primary = after.memory.primary == before.memory.primary
     return same_primary and not (pending or after.saved or after.targets_to_redirect)
@@ -289,7 +292,10 @@ def _is_undone(before: Machine, after: Machine) -> bool:
 def _outage_ages(
     before: Machine, after: Machine, policy: Policy
 ) -> tuple[float | None, float | None]:
-    """Return how long ago the primary last worked and first failed, if a failover begins."""
+    """Return how long ago the primary last worked, and how long ago it first failed.
+
+    These are recorded only in the step that begins a failover.
+    """
     if before.incident is not None or after.incident is None:
         return None, None
     start = outage_start(replace(after, state=before.state), policy)
@@ -322,7 +328,11 @@ def _maintenance_over(before: Machine, after: Machine) -> str:
 
 
 def integrity_text(before: Machine, after: Machine) -> str:
-    """Describe a fork or an impostor that this step detected, or return ""."""
+    """Describe a newly detected threat to the data, or return "" if there is none.
+
+    The threats are a standby with WAL that the primary has lost, and an unknown WAL receiver that
+    uses a synchronous standby's name.
+    """
     sentences = [
         with_advice(f"{node} {why}. It will not be promoted.", as_sentence(fork_advice(node)))
         for node, why in sorted(after.memory.forked.items())
@@ -354,7 +364,7 @@ def _synchronous_text(before: Machine, after: Machine) -> str:
 
 
 def _reason_is_answer(event: events.Event, after: Machine) -> bool:
-    """Return whether the text of the new state already includes the effect's result."""
+    """Return whether the new state's description already includes the result of the action."""
     if isinstance(after.state, states.Fencing) and not shows_reason(after.state):
         return False
     decisive = (effects.Fence, effects.Promote, effects.Confirm, effects.Retire, effects.Checkpoint)
@@ -481,7 +491,7 @@ _NOT_A_REFUSAL = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
 
 
 def _is_refusal(before: Machine, event: events.Event, after: Machine) -> bool:
-    """Return whether a failover was triggered but not started. Retries are not counted again."""
+    """Return whether this step refused to start a failover that was due, for the first time."""
     if before.incident is not None or not isinstance(after.state, states.Blocked):
         return False
     if after.state.reason in _NOT_A_REFUSAL or before.visit == after.visit:
@@ -492,7 +502,7 @@ def _is_refusal(before: Machine, event: events.Event, after: Machine) -> bool:
 
 
 def _election_of_step(before: Machine, after: Machine, policy: Policy) -> Election | None:
-    """Return the election held in this step, recomputed from the same facts."""
+    """Return the choice of a standby to promote that this step made, by computing it again."""
     if not isinstance(before.state, states.Electing) or after.memory.primary is None:
         return None
     if not isinstance(after.state, (states.Salvaging, states.Reverting)):

@@ -23,7 +23,7 @@ _FELL_SILENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.UNREACHAB
 
 
 class OutageStart(NamedTuple):
-    """The bounds of an outage's start. Either is None if it was not observed."""
+    """The two times between which an outage began. Either is None if it was not observed."""
 
     last_worked: Instant | None
     failed_by: Instant | None

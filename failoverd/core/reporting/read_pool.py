@@ -1,8 +1,8 @@
 """Decide which nodes serve reads through a redirect target.
 
-A standby is fit if it passes the `/replica` health check (health.py), is not delayed, and has a
-known lag within the limit. The pool is not journaled: it follows from the journaled machine, and
-the target itself remembers the members for a daemon that restarts or takes over.
+A standby may serve reads if it passes the `/replica` health check (health.py), is not delayed, and
+has a known lag within the limit. The pool is not journaled: it follows from the journaled cluster
+state, and the target itself remembers the members for a daemon that restarts or takes over.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class ReadPolicy:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A standby in the pool."""
+    """A standby in the pool of nodes that serve reads."""
 
     answered_at: Instant
     fit_at: Instant
@@ -72,7 +72,7 @@ class ReadPool:
 
 
 def may_route_reads(machine: Machine, policy: Policy) -> bool:
-    """Return whether the leader may change a read pool now."""
+    """Return whether this daemon may change which nodes serve reads now."""
     observing = mode_of(machine, policy) is Mode.OBSERVE and not machine.in_procedure
     paused = isinstance(machine.state, states.Paused)
     return not (observing or paused or machine.view.journal_failing)
@@ -81,7 +81,10 @@ def may_route_reads(machine: Machine, policy: Policy) -> bool:
 def resume_pool(
     routed: Collection[NodeName], machine: Machine, now: Instant, policy: Policy
 ) -> ReadPool | None:
-    """Adopt the nodes that a target routes reads to. Return None until every node is probed."""
+    """Build the read pool from the nodes that a target already routes reads to.
+
+    Return None until every node has been probed.
+    """
     if not all(machine.view.report(node).round for node in policy.nodes):
         return None
     return ReadPool({node: Member(now, now) for node in routed})
@@ -95,7 +98,7 @@ def next_pool(
     policy: Policy,
     readers: ReadPolicy,
 ) -> ReadPool:
-    """Return the pool that follows from the latest probes."""
+    """Return the nodes that should serve reads, based on the latest probes."""
     standbys: dict[NodeName, Member] = {}
     excluded: dict[NodeName, str] = {}
     unfit_at = dict(pool.unfit_at)
@@ -129,7 +132,7 @@ def _is_replaced(machine: Machine, node: NodeName) -> bool:
 
 
 def _why_barred(machine: Machine, node: NodeName) -> str:
-    """Return why the node must leave the pool at once whatever its lag, or an empty string."""
+    """Return why the node must stop serving reads at once, regardless of its lag, or else ""."""
     server = machine.view.server(node)
     if _is_replaced(machine, node):
         return "this node has been fenced or replaced"
@@ -165,7 +168,10 @@ def _is_failing_over(machine: Machine) -> bool:
 def _updated(
     member: Member, machine: Machine, node: NodeName, now: Instant, *, fit: bool
 ) -> Member:
-    """Record the latest probe of a member. This daemon's own blindness is not held against it."""
+    """Update the record of a standby in the read pool from its latest probe.
+
+    A failed probe does not count against it while this daemon itself is cut off from the cluster.
+    """
     blind = machine.diagnosis is Diagnosis.BLIND
     if blind or machine.view.server(node) is not None:
         member = replace(member, answered_at=now)
@@ -177,7 +183,7 @@ def _updated(
 def _stays(
     member: Member, machine: Machine, lag_s: float | None, now: Instant, policy: Policy
 ) -> bool:
-    """Return whether a member keeps serving reads.
+    """Return whether a standby in the read pool keeps serving reads.
 
     Unknown lag is tolerated briefly, because a standby loses its stream before the failure of the
     primary is diagnosed.
@@ -191,7 +197,7 @@ def _stays(
 
 
 def _fallback(pool: ReadPool, machine: Machine) -> NodeName | None:
-    """Return the node that serves reads while no standby is fit, if there is one."""
+    """Return the node that serves reads while no standby qualifies, if there is one."""
     primary, state = machine.memory.primary, machine.state
     if machine.in_procedure and machine.promotion_requested:
         # The candidate is about to become the fallback, so its sessions are not interrupted.

@@ -14,7 +14,7 @@ from failoverd.core.state.states import Blocked, Suspect, Watching
 
 @dataclass(frozen=True, slots=True)
 class RestartResult:
-    """The end of an attempt to keep one server running."""
+    """The outcome of an attempt to restart a server."""
 
     node: NodeName
     as_primary: bool
@@ -64,7 +64,10 @@ class Hold(enum.StrEnum):
 
 
 def hold_of(machine: Machine, node: NodeName | None) -> Hold | None:
-    """Return what holds a replaced or fenced node, or None if the node is neither."""
+    """Return what keeps a replaced or fenced node from starting as a primary.
+
+    Return None for any other node.
+    """
     job = None if node is None else machine.jobs.get(node)
     if node is None or job is None or job.job not in RECORDED:
         return None
@@ -80,7 +83,10 @@ def hold_of(machine: Machine, node: NodeName | None) -> Hold | None:
 
 
 def hold_text(node: str, hold: Hold, *, past: bool = False) -> str:
-    """Say what happens if the node's host boots. `past` is for a report that is read later."""
+    """Describe what happens to a replaced primary if its host boots.
+
+    Set `past` for a report that is read later.
+    """
     stopped = "did not stop" if past else "has not stopped"
     match hold:
         case Hold.STANDBY_SIGNAL:

@@ -173,7 +173,10 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
 
 
 def _salvaging(state: states.Salvaging, election: Election | None) -> str:
-    """Name the candidate and its lag. The lag is not called a loss, since it may be recovered."""
+    """Describe copying missing WAL to the chosen standby, and how far behind that standby is.
+
+    The lag is not called a loss, since the copy may recover it.
+    """
     elected = f"{state.candidate} can take over." if election is None else f"{election.sentence}."
     if not state.loss.lost_bytes:
         return elected
@@ -241,7 +244,10 @@ def _error_text(look: Look) -> str:
 
 
 def shows_reason(state: states.Fencing) -> bool:
-    """Return whether the state's text gives its reason. An ordinary switchover needs none."""
+    """Return whether the description of a state should include the reason for entering it.
+
+    An ordinary switchover needs none.
+    """
     return state.incident.trigger is not events.Trigger.SWITCHOVER or state.retires is not None
 
 
@@ -287,7 +293,7 @@ def _watching(before: Machine, after: Machine) -> str:
 
 
 def _reverted(state: states.Reverting, after: Machine) -> str:
-    """Describe the end of a revert, including what could not be undone.
+    """Describe the result of undoing a failover, including what could not be undone.
 
     An old primary that does not start needs an operator. Everything else is retried.
     """
@@ -306,7 +312,7 @@ def _reverted(state: states.Reverting, after: Machine) -> str:
 
 
 def _electing(before: Machine, state: states.Electing) -> str:
-    """Describe the election, in which each standby is frozen so that positions can be compared."""
+    """Describe the stage in which standbys are detached so that their positions can be compared."""
     waits_for = sorted({*state.standbys} - {*state.frozen} - {*state.failed})
     if not isinstance(before.state, states.Electing) or before.state is state:
         reading = f"Reading the WAL position of {listed(waits_for)}."
@@ -360,7 +366,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
 
 
 def learnt_text(names: list[str]) -> str:
-    """Describe a change to the named fields of the memory."""
+    """Return a sentence that lists which facts about the cluster were newly recorded."""
     facts = ", ".join(_MEMORY_FIELDS.get(name, name) for name in names)
     return f"Recorded {facts}." if facts else "Nothing has changed."
 

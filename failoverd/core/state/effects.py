@@ -25,7 +25,10 @@ from failoverd.core.facts.cluster import (
 
 
 class StopMode(enum.StrEnum):
-    """How forcefully a fence may stop a server. Each mode has its own final check."""
+    """How forcefully fencing may stop a server.
+
+    Each mode has its own check just before the stop.
+    """
 
     DEAD_ONLY = "dead_only"
     """Kill only the processes left by a dead postmaster. Refuse if a postmaster is running."""
@@ -37,7 +40,7 @@ class StopMode(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """Guard the data directory, stop the server, and prove that no process is left."""
+    """Stop a server, prove that no process is left, and let it start only as a standby."""
 
     node: NodeName
     mode: StopMode
@@ -51,7 +54,7 @@ class Fence:
 
 @dataclass(frozen=True, slots=True)
 class OnNode:
-    """Base class for effects that need only a node and an epoch."""
+    """Base class for actions whose only parameters are a node and a failover number (epoch)."""
 
     node: NodeName
     epoch: Epoch
@@ -65,7 +68,7 @@ class UntilDone(OnNode):
 
 
 class ReadSettings(OnNode):
-    """Read the settings that a freeze overwrites, so that they can be journaled first."""
+    """Read the settings that detaching a standby overwrites, so that they can be saved first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +80,7 @@ class Freeze(OnNode):
 
 @dataclass(frozen=True, slots=True)
 class Thaw(OnNode):
-    """Restore the settings that a freeze changed."""
+    """Reattach a detached standby to its upstream by restoring its saved settings."""
 
     saved: SavedSettings
     attempt: int = 0
@@ -85,7 +88,7 @@ class Thaw(OnNode):
 
 @dataclass(frozen=True, slots=True)
 class Salvage:
-    """Copy missing WAL to the candidate, so that its WAL ends where the source's does."""
+    """Copy missing WAL from another node's disk to the standby that is about to be promoted."""
 
     primary: NodeName
     """The old primary, whose commits are being recovered."""
@@ -114,7 +117,10 @@ class MeasureLoss:
 
 @dataclass(frozen=True, slots=True)
 class Promote:
-    """Promote a frozen standby after checking its identity, position, role and epoch."""
+    """Promote a detached standby after checking its identity, WAL position and role.
+
+    The standby must have been detached for this same failover.
+    """
 
     candidate: NodeName
     proof: FenceProof
@@ -157,18 +163,21 @@ class CloseTarget:
 
 
 class Unguard(UntilDone):
-    """Remove our guard from a data directory without touching a server that runs there."""
+    """Remove the standby.signal that failoverd wrote, without stopping or starting the server."""
 
 
 class Unfence(OnNode):
-    """Remove our guard and start the old primary read-write.
+    """Remove the standby.signal that failoverd wrote, and start the old primary read-write.
 
     This must never run while a standby could still be promoted.
     """
 
 
 class Quarantine(UntilDone):
-    """Guard and stop a node that was fenced by another method, as soon as its host answers."""
+    """Stop a fenced node's server and make it start only as a standby, once its host answers.
+
+    This follows a fence that did not reach the data directory, such as a power-off.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +239,7 @@ class PreparePrimary(OnNode):
 
 @dataclass(frozen=True, slots=True)
 class ArmDeadMan(OnNode):
-    """Arm the dead-man switch, which stops a primary that loses the daemon and its standbys."""
+    """Arm the dead-man switch, which stops a primary cut off from the daemon and all standbys."""
 
     standbys: frozenset[NodeName]
     ttl_s: float
@@ -250,7 +259,10 @@ class KeepDown(UntilDone):
 
 @dataclass(frozen=True, slots=True)
 class MeasureDivergence:
-    """Measure the WAL that `node` has and `against` lacks. This is read-only."""
+    """Measure the WAL that one server (`node`) has and another (`against`) lacks.
+
+    This is read-only.
+    """
 
     node: NodeName
     against: NodeName
@@ -265,7 +277,7 @@ class Checkpoint(OnNode):
 
 @dataclass(frozen=True, slots=True)
 class SetGate(OnNode):
-    """Open or close the node's start gate."""
+    """Open or close a node's start gate, the script that can keep a primary from starting."""
 
     closed: bool
     attempt: int = 0
@@ -273,7 +285,10 @@ class SetGate(OnNode):
 
 @dataclass(frozen=True, slots=True)
 class Restart(OnNode):
-    """Start a server that is down, in its old role. The node sets apply only to a primary."""
+    """Start a server that is down, in the role that it had before.
+
+    The fields that list other nodes are used only when a primary is started.
+    """
 
     timeline: Timeline
     as_primary: bool = False

@@ -43,7 +43,10 @@ class OperatorSwitchover:
 
 
 class OperatorCancels(ByOperator):
-    """`failoverd switchover --cancel`: cancel a scheduled switchover, or end a drill in place."""
+    """`failoverd switchover --cancel`: cancel a scheduled switchover, or end a drill early.
+
+    A drill is a switchover and back. Ending it leaves the current primary in place.
+    """
 
 
 class Trigger(enum.StrEnum):
@@ -66,7 +69,7 @@ class Observed:
 
 @dataclass(frozen=True, slots=True)
 class DeadlinePassed:
-    """A deadline that the machine had set has passed."""
+    """The event that a timeout or retry timer has expired."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +100,7 @@ class DeadManLost:
 
 @dataclass(frozen=True, slots=True)
 class DaemonStops:
-    """The daemon is shutting down cleanly, and must disarm its dead-man switch first."""
+    """The event that the daemon is shutting down cleanly, so it must disarm its dead-man switch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,9 +114,9 @@ class Progressed:
 
 @dataclass(frozen=True, slots=True)
 class OperatorFailover:
-    """A manual failover. It skips the threshold, the cooldown and the mode.
+    """A manual failover, which ignores the failure threshold, the cooldown and the configured mode.
 
-    It never skips the fence proof or the identity checks.
+    It still requires proof that the old primary is fenced, and still checks each server's identity.
     """
 
     trigger: Trigger
@@ -150,7 +153,7 @@ class OperatorMaintains:
 
 @dataclass(frozen=True, slots=True)
 class OperatorVouches:
-    """`failoverd confirm-fenced NODE --reason TEXT`: an operator confirms that it is off."""
+    """`failoverd confirm-fenced NODE --reason TEXT`: an operator confirms that the node is off."""
 
     by: str
     node: NodeName
@@ -167,7 +170,10 @@ class OperatorAcknowledges(ByOperator):
 
 
 class OperatorFences(OnNode):
-    """`failoverd fence NODE`: guard and stop a node that is not the primary."""
+    """`failoverd fence NODE`: stop a node and let it start only as a standby.
+
+    The node must not be the primary.
+    """
 
 
 class OperatorUnfences(OnNode):

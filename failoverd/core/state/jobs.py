@@ -60,7 +60,7 @@ Targets = Mapping[TargetName, TargetJob]
 
 
 def after_closing(targets: Targets, *, pausing: bool = False) -> Targets:
-    """Mark the targets that are about to be closed or paused as needing a redirect."""
+    """Mark the redirect targets that are about to block connections, so they are reopened later."""
     return {
         name: restart_job(job) if job.closes or (pausing and job.pauses) else job
         for name, job in targets.items()
@@ -81,7 +81,7 @@ def leads_to_primary(job: TargetJob, report: TargetReport | None, primary: NodeN
 
 @dataclass(frozen=True, slots=True)
 class Scheduled:
-    """A switchover that is scheduled for later, or a drill in progress."""
+    """A switchover that is scheduled for later, or a drill (a switchover and back) in progress."""
 
     by: str
     to: NodeName | None = None
@@ -91,7 +91,10 @@ class Scheduled:
 
 
 class Job(enum.StrEnum):
-    """The kind of work pending for one node. It can take hours, so it is not a cluster state."""
+    """The kind of background work that is pending for one node, such as a rejoin.
+
+    Such work can take hours, so it runs independently of the cluster's state.
+    """
 
     OWED_UNGUARD = "owed_unguard"
     OWED_FENCE = "owed_fence"
@@ -162,7 +165,10 @@ def start_by_hand_advice(primary: NodeName) -> str:
 
 
 def job_after_proof(proof: FenceProof | None) -> Job:
-    """Return the job for a fenced node. It still needs a guard unless failoverd stopped it."""
+    """Return the follow-up job for a node that has just been fenced.
+
+    If it was not stopped through its host, it still has to be given a standby.signal.
+    """
     stopped = proof is not None and proof.kind is ProofKind.STOPPED
     return Job.QUARANTINED if stopped else Job.OWED_GUARD
 

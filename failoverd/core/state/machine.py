@@ -1,7 +1,7 @@
-"""The machine: the current state of one cluster, plus everything carried between states.
+"""The cluster state (`Machine`): everything that failoverd knows about one cluster.
 
-Everything except the view and the monotonic timestamps is durable. It is journaled before any
-effect runs, and a restarted daemon resumes from it (restart.py).
+All of it is durable except the latest probe results and the monotonic timestamps. It is journaled
+before any action runs, and a restarted daemon resumes from it (restart.py).
 """
 
 from __future__ import annotations
@@ -152,7 +152,7 @@ class Machine:
     """Nodes that must not be restarted or rejoined yet, because they may still lose power."""
 
     def with_view(self, event: Event, policy: Policy) -> Machine:
-        """Return the machine updated with an observation."""
+        """Return the cluster state updated with the latest probe results."""
         if not isinstance(event, Observed):
             return self
         view = seen_since(event.view, self.memory.primary_since)
@@ -183,7 +183,7 @@ class Machine:
 
     @property
     def next_epoch(self) -> Epoch:
-        """Return one more than the highest epoch in the journal and on the hosts."""
+        """Return the number for the next failover: above any in the journal or on the hosts."""
         return Epoch(max(self.epoch, self.memory.highest_epoch) + 1)
 
     @property
@@ -224,7 +224,7 @@ class Machine:
 
     @property
     def only_writer(self) -> NodeName | None:
-        """Return the only writable node on the latest known timeline, or None."""
+        """Return the writable node on the latest known timeline, or None unless exactly one is."""
         servers = writable_servers(self.view, self.memory).items()
         latest = [node for node, server in servers if server.timeline >= self.memory.timeline]
         return latest[0] if len(latest) == 1 else None
@@ -244,7 +244,7 @@ class Machine:
 
     @property
     def promoted_by_others(self) -> bool:
-        """Return whether the only writable node is on a later timeline and not promoted by us."""
+        """Return whether a node was promoted by someone else and is now the only writable node."""
         writer = self.only_writer
         if writer is None or writer in self.promotion_requested or self.several_write:
             return False
@@ -253,7 +253,10 @@ class Machine:
 
     @property
     def on_later_timeline(self) -> list[NodeName]:
-        """Return the standbys that follow an externally promoted node, even if it is now down."""
+        """Return the standbys on a later timeline than expected, which shows an outside promotion.
+
+        The promoted node itself may be down by now.
+        """
         timelines = {node: frozen.timeline for node, frozen in self.frozen.items()}
         for report in self.view.nodes.values():
             if report.server is not None and report.server.in_recovery:
@@ -268,7 +271,7 @@ class Machine:
 
     @property
     def frozen_elsewhere(self) -> list[NodeName]:
-        """Return the standbys that another daemon has frozen."""
+        """Return the standbys that another daemon has detached from their upstream."""
         observed = {
             report.name
             for report in self.view.nodes.values()
@@ -327,17 +330,20 @@ class Machine:
         return replace(self, promotion_requested=self.promotion_requested - {node})
 
     def without_position(self, node: NodeName) -> Machine:
-        """Forget the frozen position of a standby that may be receiving WAL again."""
+        """Forget the WAL position at which a standby was detached, as it may be streaming again."""
         return replace(self, frozen={n: f for n, f in self.frozen.items() if n != node})
 
     def without_freeze(self, node: NodeName) -> Machine:
-        """Forget a standby's freeze, because its saved settings are restored or obsolete."""
+        """Forget that a standby was detached, once its saved settings are no longer needed."""
         saved = {n: s for n, s in self.saved.items() if n != node}
         return replace(self.without_position(node), saved=saved)
 
 
 def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
-    """Drop whatever has expired, or has been invalidated by a clock or configuration change."""
+    """Bring the cluster state in line with the current time and configuration.
+
+    This drops whatever has expired, or has been invalidated by a clock or configuration change.
+    """
     old_targets, managed = machine.targets, policy.synchronous_managed
     # A new target starts with an unknown destination, so it is probed first.
     targets = {
@@ -398,7 +404,7 @@ def after_clock_was_set(machine: Machine, by_s: float) -> Machine:
 
 
 def enter_state(before: Machine, state: State, now: Now) -> Machine:
-    """Return the machine in its next state, with the bookkeeping for entering that state."""
+    """Move the cluster into its next state, and do the bookkeeping for entering that state."""
     if state == before.state:
         return before
     after = before
@@ -456,7 +462,11 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
 def _after_promotion(
     machine: Machine, proof: FenceProof | None, state: Settling, now: Now
 ) -> Machine:
-    """Make the candidate the primary, keep the old one fenced, and repoint the standbys."""
+    """Record a confirmed promotion, and schedule the follow-up work.
+
+    The promoted standby is now the primary, the old primary stays fenced, and the other standbys
+    are pointed at the new one.
+    """
     old, primary = machine.memory.primary, state.primary
     trigger = "" if machine.incident is None else machine.incident.trigger
     jobs = {n: j for n, j in machine.jobs.items() if n != primary}
@@ -524,14 +534,17 @@ def incident_over(machine: Machine) -> Machine:
 
 
 def without_known_loss(machine: Machine) -> Machine:
-    """Forget the proven loss: the old primary may have written since the promotion request."""
+    """Forget the measured data loss, because the old primary may have written more since."""
     if machine.requested_loss is None:
         return machine
     return replace(machine, requested_loss=None, requested_wal_end=None)
 
 
 def _after_foreign_promotion(machine: Machine) -> Machine:
-    """Forget the primary after an external promotion, and mark our former nodes as replaced."""
+    """Record that someone else promoted a node, so the known primary is no longer valid.
+
+    The old primary, and any standby that we had asked to promote, are marked as replaced or fenced.
+    """
     fenced = {
         n for n, j in machine.jobs.items() if j.job is Job.OWED_UNGUARD
     } | machine.promotion_requested
@@ -583,14 +596,17 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
 
 
 def _superseded_job(machine: Machine, node: NodeName) -> NodeJob:
-    """Return the node's existing job, or a job that records the timeline where it was replaced."""
+    """Return the job that marks a primary as replaced, and records its timeline at that moment.
+
+    If the node already has a job, that job is kept.
+    """
     server = machine.view.server(node)
     timeline = machine.memory.timeline if server is None or server.in_recovery else server.timeline
     return machine.jobs.get(node) or NodeJob(Job.SUPERSEDED, machine.epoch, timeline=timeline)
 
 
 def seen_since(view: ClusterView, instant: Instant) -> ClusterView:
-    """Return the view without the reports that began before `instant`."""
+    """Return the probe results without those of probes that began before `instant`."""
     if all(report.began_at >= instant for report in view.nodes.values()):
         return view
     nodes = {name: report for name, report in view.nodes.items() if report.began_at >= instant}
@@ -598,7 +614,10 @@ def seen_since(view: ClusterView, instant: Instant) -> ClusterView:
 
 
 def with_epoch(machine: Machine) -> Machine:
-    """Take an epoch that the hosts accept, if the journal is new and they have seen others."""
+    """Give a new journal a failover number (epoch) above any that the hosts have already seen.
+
+    Hosts refuse actions that carry a lower number.
+    """
     is_behind = not machine.epoch and machine.memory.highest_epoch
     return replace(machine, epoch=machine.next_epoch) if is_behind else machine
 

@@ -1,4 +1,4 @@
-"""What the machine records about restarts, start gates and unfinished power-offs."""
+"""The parts of the cluster state that track restarts, start gates and unfinished power-offs."""
 
 from __future__ import annotations
 
@@ -56,7 +56,10 @@ class ServerRestart:
 
 @dataclass(frozen=True, slots=True)
 class Gate:
-    """The wanted state of one node's start gate. It is journaled before the host is asked."""
+    """The wanted state of a node's start gate, the script that can keep a primary from starting.
+
+    It is journaled before the host is asked to change the gate.
+    """
 
     closed: bool
     confirmed: bool = False
@@ -68,7 +71,7 @@ class Gate:
 
     @property
     def holds(self) -> bool:
-        """Return whether the gate is known to be closed."""
+        """Return whether the node's start gate is known to be closed."""
         return self.closed and self.confirmed
 
 

@@ -1,4 +1,4 @@
-"""Rebuild the machine after a daemon restart or a change of leader."""
+"""Rebuild the cluster state after a daemon restart or a change of leader."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from failoverd.core.state.states import Blocked, Settling, Starting, State, Susp
 
 
 def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -> Machine:
-    """Restore a machine journaled `ago_s` seconds ago. It probes every node before it resumes.
+    """Restore the cluster state that was journaled `ago_s` seconds ago.
+
+    Every node is probed again before the daemon resumes its work.
 
     `ago_s` is None if the age is unknown. A negative value means that the wall clock was set back
     by at least that much.
@@ -86,7 +88,7 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
 
 
 def take_over_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
-    """Resume from another daemon's journaled machine, as after a restart.
+    """Resume from the cluster state that another daemon journaled, as after a restart.
 
     That daemon's timestamps are meaningless here, so the primary's position and write rate are
     combined with this daemon's own observations.
@@ -105,7 +107,10 @@ def take_over_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
 
 
 def follower_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
-    """Return the machine that a follower displays: the leader's state with local observations."""
+    """Return the cluster state for a daemon that is not the leader to display.
+
+    It combines the leader's state with this daemon's own probe results.
+    """
     merged = take_over_machine(shared, own, now)
     same_state = own.visit == shared.visit and type(own.state) is type(shared.state)
     since = own.entered_at if same_state else now
@@ -143,10 +148,11 @@ def _with_own_clock(state: State, since: Instant) -> State:
 
 
 def _unseen_since(machine: Machine, now: Instant, ago_s: float | None) -> Instant | None:
-    """Return since when the primary may have been writing unobserved, or None if it was seen dead.
+    """Return the time from which the primary may have been writing without being observed.
 
-    The earlier result of the two clocks is used, because the wall clock may have been set back and
-    the monotonic clock restarts at every boot.
+    Return None if it was seen dead. The time is computed from both the wall clock and the monotonic
+    clock, and the earlier result is used: the wall clock may have been set back, and the monotonic
+    clock restarts at every boot.
     """
     seen_at = machine.memory.primary_lsn_at
     if seen_at is None or _last_diagnosis(machine) in SEEN_DEAD:
@@ -159,7 +165,7 @@ def _unseen_since(machine: Machine, now: Instant, ago_s: float | None) -> Instan
 
 
 def _last_diagnosis(machine: Machine) -> Diagnosis | None:
-    """Return the last diagnosis. A primary that was only unreachable may have kept writing."""
+    """Return the last diagnosis of the primary from before the daemon restarted, or None."""
     match machine.state:
         case Suspect(diagnosis=diagnosis) | Blocked(diagnosis=diagnosis, returns_to=None):
             return diagnosis
@@ -168,7 +174,11 @@ def _last_diagnosis(machine: Machine) -> Diagnosis | None:
 
 
 def _restored_dead_man(machine: Machine, now: Instant) -> Arming | None:
-    """Inherit a dead-man switch that has a marker. Any other must be armed again to be of use."""
+    """Return the record of the dead-man switch as it applies after a daemon restart.
+
+    A switch with a marker (a replicated catalog row that shows it is running) can still be relied
+    on. Any other switch must be armed again.
+    """
     arming = machine.dead_man
     if arming is None:
         return None

@@ -22,7 +22,7 @@ from failoverd.core.facts.unreplicated import Inventory
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Base class for results that carry only their evidence."""
+    """Base class for action results that hold only an explanation and a log of commands."""
 
     evidence: Evidence
 
@@ -47,7 +47,7 @@ class Checkpointed(Answer):
 
 @dataclass(frozen=True, slots=True)
 class Salvaged:
-    """The candidate now has all the WAL that the source has."""
+    """The result of a complete WAL copy: the chosen standby has all of the source node's WAL."""
 
     loss: WalLoss
     """The loss relative to the source, which is zero."""
@@ -59,7 +59,7 @@ class Salvaged:
 
 @dataclass(frozen=True, slots=True)
 class NotSalvaged:
-    """The candidate may still lack WAL that the source has."""
+    """The result of an incomplete WAL copy: the chosen standby may still lack some WAL."""
 
     evidence: Evidence
     end: WalEnd | None = None
@@ -107,7 +107,7 @@ class Thawed(Answer): ...
 
 
 class NotConfigured(Answer):
-    """Nothing is configured that could carry out this effect."""
+    """The result of an action that was skipped because nothing is configured to carry it out."""
 
 
 class Promoted(Answer): ...
@@ -141,7 +141,7 @@ class Unfenced(Answer): ...
 
 
 class Quarantined(Answer):
-    """Our guard is in place, so the node can only start as a standby."""
+    """The node has a standby.signal written by failoverd, so it can only start as a standby."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +151,7 @@ class DivergenceMeasured:
 
 
 class KeptDown(Answer):
-    """The server is stopped. The evidence says what keeps it down in addition to our guard."""
+    """The fenced server is stopped. The evidence says what keeps its service from restarting it."""
 
 
 class Repointed(Answer):
@@ -163,7 +163,7 @@ class Repointed(Answer):
 
 @dataclass(frozen=True, slots=True)
 class DeadManArmed:
-    """The dead-man switch is running, and its own session with the server works."""
+    """The dead-man switch is running on the host, and can query the local server."""
 
     name: str
     armed_for: ServerRun
@@ -175,11 +175,14 @@ class DeadManArmed:
 
 
 class SynchronousSet(Answer):
-    """The setting was written and reloaded, but has not yet been seen in effect."""
+    """`synchronous_standby_names` was written and reloaded, but is not yet seen in effect."""
 
 
 class Retired(Answer):
-    """The standby is stopped and guarded, and its disk shows that it was not promoted."""
+    """A standby whose promotion failed is stopped, and can only start as a standby.
+
+    Its disk shows that it was not promoted.
+    """
 
 
 class PrimaryPrepared(Answer):
@@ -190,7 +193,7 @@ class DeadManDisarmed(Answer): ...
 
 
 class GateSet(Answer):
-    """The start gate's state is on its host's disk."""
+    """The start gate was opened or closed, and the change is stored on the host's disk."""
 
 
 @dataclass(frozen=True, slots=True)

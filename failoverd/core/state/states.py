@@ -1,7 +1,8 @@
-"""One frozen dataclass per state, holding exactly what is known in that state.
+"""The states that a cluster can be in. Each is an immutable class with what is known then.
 
-For example, `Promoting` requires a `FenceProof`, so a promotion without a proof cannot be
-expressed. Deadlines use this process's monotonic clock, and are reset by a restart.
+For example, `Promoting` requires evidence that the old primary is fenced (`FenceProof`), so a
+promotion without that evidence cannot be expressed. Deadlines use this process's monotonic clock,
+and are reset by a restart.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ class Incident:
 
 @dataclass(frozen=True, slots=True)
 class Starting:
-    """Every node is probed once before any decision is made."""
+    """The initial state, in which every node is probed once before any decision is made."""
 
     resuming: bool = False
     """Whether an interrupted incident must be resumed, starting with a new fence proof."""
@@ -125,9 +126,9 @@ class Fencing:
 
     @property
     def closes_targets(self) -> bool:
-        """Return whether to close the redirect targets, which only the first attempt does.
+        """Return whether to block application connections to the primary while it is fenced.
 
-        A dead server has no connections to close.
+        Only the first attempt does so, and not for a dead server, which has no connections.
         """
         return self.mode is not StopMode.DEAD_ONLY and self.attempt == 0
 
@@ -199,7 +200,11 @@ class Settling:
 
 @dataclass(frozen=True, slots=True)
 class Reverting:
-    """The failover is being undone: thaw the standbys, remove the guard, start the old primary."""
+    """The state in which a failover is being undone.
+
+    The standbys are reattached, our standby.signal is removed from the old primary, and the old
+    primary is started.
+    """
 
     primary: NodeName
     restart: bool
