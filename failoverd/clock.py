@@ -19,7 +19,7 @@ def boottime() -> Instant:
 
 
 def wall() -> WallTime:
-    """Return Unix time, which is used for display and for the cooldown."""
+    """Return Unix time, which is used for display and for the cooldown between failovers."""
     return WallTime(time.time())
 
 

@@ -92,7 +92,10 @@ def on_one_line(text: str) -> str:
 
 
 def shortened(text: str, most: int) -> str:
-    """Cut the middle out of text longer than `most`, because either end may hold the error."""
+    """Shorten text to the length `most` by cutting out its middle.
+
+    Both ends are kept, because either may hold the error message.
+    """
     if len(text) <= most:
         return text
     half = most // 2

@@ -82,7 +82,7 @@ def topology(status: Status) -> str:
 
 
 def _is_known(node: NodeStatus) -> bool:
-    """Return whether the node has been probed or has a pending job."""
+    """Return whether there is anything to show for the node: a probe result or pending work."""
     return node["seen_s_ago"] is not None or node["job"] != "ok"
 
 
@@ -170,7 +170,7 @@ def _text(kind: str, x: float, y: int, text: str, room: float = WIDTH) -> str:
 def _applications(
     targets: Mapping[str, TargetStatus], cards: Sequence[_Card], right: int, primary: str | None
 ) -> Iterator[str]:
-    """Draw the applications, and an arrow to each node that a redirect target points at."""
+    """Draw a box for the applications, with an arrow to each node that they are directed to."""
     if not targets:
         return
     by = f"by {', '.join(targets)}"
@@ -190,7 +190,7 @@ ROW, PLOT, LABEL = 72, 40, 20
 
 
 def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[IncidentSummary]) -> str:
-    """Draw one row for the write check, one for each standby's lag, and one for the primary."""
+    """Draw charts of the last hours: test write latency, standby lag, and who was primary."""
     series: Mapping[str, Sequence[float | None]] = recent["series"]
     write = ("Write check", series.get(WRITE, ()), 20.0, lambda ms: f"{ms:.0f} ms")
     rows = [write] if WRITE in series else []
@@ -213,7 +213,10 @@ def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[Inciden
 def _row(
     label: str, values: Sequence[float | None], least: float, unit: Any, top: int
 ) -> Iterator[str]:
-    """Draw one curve, with gaps for missing values, scaled to its maximum or at least `least`."""
+    """Draw one chart, with gaps where values are missing.
+
+    The vertical axis ends at the highest value or at `least`, whichever is greater.
+    """
     highest = max((value for value in values if value is not None), default=0.0)
     scale = max(highest, least)
     bottom, step = top + LABEL + PLOT, WIDTH / (len(values) - 1)
@@ -234,7 +237,7 @@ def _row(
 
 
 def _failures(values: Sequence[float | None]) -> Iterator[str]:
-    """Draw a red bar over the write check for each minute in which writes were down."""
+    """Mark each minute in which writes failed with a red bar on the write latency chart."""
     step = WIDTH / max(1, len(values) - 1)
     for place, value in enumerate(values):
         if value is not None:
@@ -248,7 +251,7 @@ def _failures(values: Sequence[float | None]) -> Iterator[str]:
 def _primaries(
     recent: RecentSeries, status: Status, incidents: Sequence[IncidentSummary], top: int
 ) -> Iterator[str]:
-    """Draw a band for each primary, newest first, back to when this daemon started."""
+    """Draw a bar that shows which node was the primary when, since this daemon started."""
     yield _text("small", 1, top + 12, "Primary")
     lasts_s = recent["minutes"] * 60
     right, name = float(WIDTH), status["primary"]
@@ -299,7 +302,7 @@ POLICY = (
 
 @dataclass(frozen=True, slots=True)
 class ClusterOnPage:
-    """One cluster's status, its incidents (newest first) and its recent series."""
+    """The data that the page shows for one cluster: status, incidents (newest first), charts."""
 
     status: Status
     incidents: Sequence[IncidentWithTimeline] = ()
@@ -358,7 +361,10 @@ def _title(clusters: Sequence[ClusterOnPage]) -> str:
 
 
 def _urgency(status: Status) -> tuple[int, str]:
-    """Return a sort key: blocked clusters, then those in trouble, then other unhealthy ones."""
+    """Return a sort key that puts the clusters most in need of attention first.
+
+    The order is: failover blocked, writes down or operator needed, otherwise unhealthy, healthy.
+    """
     ranks = (bool(status["blocked"]), is_in_trouble(status), not is_well(status), True)
     return ranks.index(True), status["cluster"]
 
@@ -428,7 +434,7 @@ def _cluster(cluster: ClusterOnPage) -> str:
 
 
 def _protection(status: Status) -> str:
-    """Render the dead-man switch, the cooldown, and each node's start gate and slots."""
+    """Render the safeguards: dead-man switch, failover cooldown, start gates and slots."""
     dead_man, cooldown_s = status["dead_man"], status["cooldown_remaining_s"]
     armed = dead_man and ("armed" if dead_man["armed"] else f"not armed: {dead_man['why']}")
     facts = {
@@ -458,7 +464,11 @@ def _leadership(leadership: LeadershipSummary | None) -> Iterator[str]:
 
 
 def _trouble(status: Status) -> Iterator[str]:
-    """Yield the advice and the command for a blocked cluster, or the primary's last error."""
+    """Yield HTML that tells the operator what is wrong.
+
+    If the failover is blocked, that is the advice and the command to run. Otherwise it is the
+    primary's last error.
+    """
     blocked = status["blocked"]
     if blocked is not None and blocked["advice"]:
         before, command, after = blocked["advice"].partition(blocked["command"] or "\n")
@@ -475,7 +485,7 @@ def _trouble(status: Status) -> Iterator[str]:
 
 
 def _command(command: str) -> str:
-    """Render a command that scrolls instead of wrapping. The script shows the copy button."""
+    """Render a shell command on one scrolling line. JavaScript reveals its copy button."""
     button = '<button id="copy" type="button">Copy</button>'
     return f'<pre id="command" tabindex="0">{escape(command)}</pre>{button}'
 
@@ -543,14 +553,14 @@ def _table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def _details(kind: str, summary: str, content: str) -> str:
-    """Render a collapsed section. The script keeps it open across refreshes by its ID."""
+    """Render a collapsed section. JavaScript uses its ID to keep it open across refreshes."""
     return (
         f'<details id="{kind}"><summary id="{kind}-summary">{summary}</summary>{content}</details>'
     )
 
 
 def _readiness(readiness: Readiness | None) -> Iterator[str]:
-    """Yield the checks that fail or warn, with their fixes, and the worst-case outages."""
+    """Yield HTML for failing or warning readiness checks, and for the worst-case outages."""
     if readiness is None or readiness["ready"] is None:
         return
     failed = [item for item in readiness["checks"] if item["verdict"] in ("warn", "fail")]

@@ -74,7 +74,10 @@ def as_yaml(text: str) -> str:
 
 @dataclass(slots=True)
 class Document:
-    """The parsed data with its source positions. A place is a tuple of keys and indices."""
+    """A parsed YAML file, with the line and column of each key.
+
+    A value is addressed by a `Place`: the tuple of keys and list indices that leads to it.
+    """
 
     file: Path
     data: Any = None
@@ -84,7 +87,11 @@ class Document:
     open_nodes: set[int] = field(default_factory=set)
 
     def message(self, place: Place, text: str, position: tuple[int, int] | None = None) -> Message:
-        """Build an error for a place, at `position` or else at the nearest enclosing key."""
+        """Build an error message for the key at the path `place`.
+
+        Its line and column are `position` if given, and otherwise those of the nearest key that
+        exists in the file.
+        """
         nearest = place
         while nearest and nearest not in self.positions:
             nearest = nearest[:-1]
@@ -170,7 +177,7 @@ def _value(node: yaml.Node, place: Place, document: Document) -> Any:
 
 
 def _count_values(count: int, position: tuple[int, int], document: Document) -> None:
-    """Count values against the limit that stops aliases from expanding exponentially."""
+    """Count parsed values against a limit, so that YAML aliases cannot expand exponentially."""
     document.values += count
     if document.values > _MAX_VALUES:
         message = f"has more than {_MAX_VALUES} values after expanding aliases; write fewer"
@@ -204,7 +211,10 @@ _Entries = dict[str, tuple[tuple[int, int], yaml.Node]]
 
 
 def _entries(node: yaml.MappingNode, place: Place, document: Document) -> _Entries:
-    """Return a mapping's entries, including merged ones (`<<`), which its own keys override."""
+    """Return a YAML mapping's entries, including those merged in with `<<`.
+
+    The mapping's own keys override merged ones.
+    """
     entries: _Entries = {}
     pairs: list[tuple[yaml.Node, yaml.Node]] = node.value
     merges = False
@@ -236,7 +246,10 @@ def _entries(node: yaml.MappingNode, place: Place, document: Document) -> _Entri
 def _merged_entries(
     node: yaml.Node, position: tuple[int, int], place: Place, document: Document
 ) -> _Entries:
-    """Return the entries that a merge key's value supplies. Of several mappings, the first wins."""
+    """Return the entries that a YAML merge key (`<<`) brings in.
+
+    If it lists several mappings with the same key, the first one wins.
+    """
     merged: _Entries = {}
     sources: list[yaml.Node] = node.value if isinstance(node, yaml.SequenceNode) else [node]
     for source in sources:

@@ -23,7 +23,7 @@ from failoverd.config.places import may_make, own_socket, own_state_dir
 def _validation_messages(
     error: ValidationError, document: Document
 ) -> tuple[list[Message], frozenset[Place]]:
-    """Convert a validation error into messages, and return the places that they cover."""
+    """Convert a Pydantic error into messages. Also return the paths of the keys at fault."""
     details = error.errors(include_url=False, include_context=True)
     misspelled = {
         (*place[:-1], closest)
@@ -36,7 +36,10 @@ def _validation_messages(
 
 
 def _place(detail: Mapping[str, Any]) -> Place:
-    """Return the error's location, without the `[key]` suffix for invalid mapping keys."""
+    """Return the path of the key that a Pydantic error is about.
+
+    Pydantic appends `[key]` if a mapping's key is itself invalid. That suffix is removed.
+    """
     place: Place = detail["loc"]
     return place[:-1] if place and place[-1] == "[key]" else place
 
@@ -111,7 +114,10 @@ def _choice_hint(got: str, expected: str) -> str:
 
 
 def _show_value(value: Any, place: Place) -> str:
-    """Describe a value for an error: "" for possible secrets, only the type for collections."""
+    """Format a configuration value for an error message.
+
+    A value that may be secret gives "". A list or mapping is described by its type only.
+    """
     if _is_secret(place) or place[-1:] in (("sql",), ("options",)) or "options" in place:
         return ""
     match value:
@@ -151,7 +157,7 @@ def _nearest(word: str, choices: Sequence[str]) -> str | None:
 
 
 def _section_at(place: Place) -> type[BaseModel]:
-    """Return the model for a place, descending through sections, maps and lists."""
+    """Return the Pydantic model of the configuration section at the given key path."""
     model: Any = Configuration
     in_map = False
     for part in place:
@@ -205,7 +211,7 @@ def load(file: Path, *, check_files: bool = True) -> Configuration:
 
 
 def _with_user_paths(configuration: Configuration) -> Configuration:
-    """Use per-user paths for state and socket if this user cannot write to the defaults."""
+    """Switch to a per-user state directory and socket if this user cannot write the defaults."""
     daemon = configuration.daemon
     paths = {
         "state_dir": (daemon.state_dir, own_state_dir()),
@@ -236,7 +242,10 @@ def _missing_cluster_level(data: dict[str, Any]) -> tuple[Place, str] | None:
 
 
 def _is_cluster(section: Any) -> bool:
-    """Return whether the data looks like a cluster, allowing for a cluster named `nodes`."""
+    """Return whether the data looks like one cluster's section rather than a map of clusters.
+
+    A map that contains a cluster named `nodes` is not mistaken for one.
+    """
     nodes = section.get("nodes") if isinstance(section, dict) else None
     return isinstance(nodes, dict) and "nodes" not in nodes
 
@@ -272,7 +281,7 @@ def _well_formed_part(data: dict[str, Any]) -> Configuration | None:
 
 
 def _remove_at(data: dict[str, Any], place: Place) -> None:
-    """Remove the value at a place, or the enclosing key if the place is not inside a mapping."""
+    """Remove the value at a key path. If it is not in a mapping, remove the enclosing key."""
     here: Any = data
     for part in place[:-1]:
         deeper = here.get(part) if isinstance(here, dict) else None

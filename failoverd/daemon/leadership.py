@@ -1,11 +1,11 @@
-"""Decides which daemon acts on a cluster: the only one, or the holder of the lease in etcd.
+"""Decides which daemon may act on a cluster. With several, it is the holder of an etcd lease.
 
-With etcd, one transaction checks the holder and writes the state machine, and that transaction *is*
+With etcd, one transaction checks the holder and writes the cluster state, and that transaction *is*
 the journal write. It fails for a daemon that has lost the lease, and it shows the next holder where
 the last one stopped. Daemons never compare clocks, and no daemon acts without a reply from etcd.
 
-The latest term is also kept on disk. A rebuilt etcd restarts its revisions, and a term must never
-be used twice.
+Each period of leadership has a number, its term. The latest term is also kept on disk, because a
+rebuilt etcd restarts its revisions and a term must never be used twice.
 """
 
 from __future__ import annotations
@@ -62,18 +62,21 @@ from failoverd.transport.etcd import (
 
 
 class Terms:
-    """Stores each cluster's latest term in `terms.json` in the state directory."""
+    """Stores the number of each cluster's latest leadership term in `state_dir/terms.json`."""
 
     def __init__(self, directory: Path) -> None:
         self._file = directory / "terms.json"
 
     def of(self, cluster: str) -> TermRecord | None:
-        """Return the cluster's latest term, or None. Raises JournalFailed if unreadable."""
+        """Return the number of the cluster's latest leadership term, or None if there is none.
+
+        Raises JournalFailed if the file cannot be read.
+        """
         stored = self._read().get(cluster)
         return None if stored is None else TermRecord(stored[0], Term(stored[1]))
 
     def keep(self, cluster: str, held: TermRecord) -> None:
-        """Write the term durably. Raises JournalFailed."""
+        """Write the number of the leadership term to disk durably. Raises JournalFailed."""
         terms = self._read()
         if terms.get(cluster) == (held.group, held.term):
             return
@@ -94,12 +97,12 @@ class Terms:
 
 
 class NotLeading(Exception):  # noqa: N818  # The name states what happened.
-    """Another daemon may be the leader, so this daemon must not act on the records."""
+    """Raised when another daemon may be the leader, so this one must not act on its decisions."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeadershipGained:
-    """This daemon is now the leader and resumes from the given machine."""
+    """Announces that this daemon is now the leader, with the cluster state to continue from."""
 
     machine: Machine | None
     """The machine that the previous leader journaled last, or None if there is none."""
@@ -131,12 +134,14 @@ def leadership_document(standing: LeadershipStatus) -> LeadershipSummary:
 
 
 class Leadership:
-    """Leadership for a single daemon, which may always act. See EtcdLeadership for several.
+    """The leadership of a daemon that runs alone, and therefore may always act.
+
+    EtcdLeadership is the variant for several daemons.
 
     A store other than etcd would have to offer a lease that its holder can lose, a number that
     grows with each holder, and a write that succeeds only for the holder and only if the value is
-    unchanged since it was read. A Kubernetes Lease is advisory, so there the machine would have to
-    be stored in the lock object itself.
+    unchanged since it was read. A Kubernetes Lease is advisory, so there the cluster state would
+    have to be stored in the lock object itself.
     """
 
     def __init__(self, journal: Journal, cluster: str) -> None:
@@ -148,7 +153,7 @@ class Leadership:
 
     @property
     def owner(self) -> str:
-        """Return the identifier that this daemon uses on the hosts."""
+        """Return the name by which this daemon identifies itself to the database hosts."""
         return self._owner
 
     @property
@@ -164,7 +169,7 @@ class Leadership:
         return True
 
     def accept(self) -> bool:
-        """Accept a `LeadershipGained` offer. Return False if leadership was lost since."""
+        """Begin to lead after a `LeadershipGained` event. Return False if it is out of date."""
         return True
 
     async def append(self, *records: Record) -> None:
@@ -181,7 +186,7 @@ class Leadership:
         """
 
     async def run(self, on_change: Callable[[LeadershipChange], None]) -> None:
-        """Run until cancelled, calling `on_change` with each change. May be run again."""
+        """Call `on_change` whenever leadership changes, until cancelled. It can be run again."""
 
     async def leave(self) -> None:
         """Give up leadership, so that another daemon can take over immediately."""
@@ -342,7 +347,10 @@ class EtcdLeadership(Leadership):
             self._hurry.set()
 
     async def append(self, *records: Record) -> None:
-        """Write to etcd, which is authoritative, then to the local journal for reports."""
+        """Write the records to etcd, then copy them to the local journal.
+
+        etcd is authoritative. The local copy is used for reports.
+        """
         for record in records:
             await self._append(record)
 
@@ -403,7 +411,7 @@ class EtcdLeadership(Leadership):
     # Background tasks.
 
     async def run(self, on_change: Callable[[LeadershipChange], None]) -> None:
-        """Run until cancelled, calling `on_change` when the leader or its machine changes."""
+        """Call `on_change` when the leader or the shared cluster state changes, until cancelled."""
         self._on_change = on_change
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch())
@@ -463,7 +471,10 @@ class EtcdLeadership(Leadership):
             self._follow(keys.get(self._machine_key))
 
     async def _read(self) -> Mapping[str, KeyValue]:
-        """Read the keys that are needed every second, which excludes the long incident log."""
+        """Read the etcd keys that are polled every second.
+
+        The long incident log is not among them.
+        """
         return await self._client.read(self._prefix, LOOK_LIMIT_S, before=self._incident_log.below)
 
     def _defers_to_others(self) -> bool:
@@ -494,7 +505,7 @@ class EtcdLeadership(Leadership):
             self._on_change(LeadershipGained(self._shared.machine))
 
     async def _take_over(self, leader: KeyValue, stored: KeyValue | None) -> None:
-        """Load the shared state, and store the new term on disk before acting in it."""
+        """Load the cluster state from etcd, and save the new term to disk before leading."""
         self._shared = read_shared(stored)
         on_disk = self._terms.of(self._cluster)
         self._group = self._shared.held or on_disk or TermRecord(self._journal.identity, Term(0))
@@ -516,7 +527,10 @@ class EtcdLeadership(Leadership):
             self._on_change(LeadershipLost(self._shared.machine))
 
     def _lost(self) -> NotLeading:
-        """Stop acting, and return the exception to raise. A new term offers the machine again."""
+        """Stop acting as the leader, and return the exception that the caller should raise.
+
+        If this daemon is elected again, it receives the shared cluster state again.
+        """
         if self._active:
             self._stop()
         return NotLeading()
@@ -527,7 +541,7 @@ class EtcdLeadership(Leadership):
             self._on_change(LeadershipLost(None))
 
     async def _stop_before_expiry(self) -> None:
-        """Stop acting before the lease expires if it cannot be renewed."""
+        """Stop acting as the leader before the etcd lease expires, if it cannot be renewed."""
         while True:
             held = self._held()
             now = clock.boottime()

@@ -53,7 +53,7 @@ def complete_in(directory: Path) -> Binaries | None:
 
 
 def of_this_machine() -> tuple[Binaries, ...]:
-    """Return the installed binaries, one directory per major version, newest first."""
+    """Return the PostgreSQL installations on this host, one per major version, newest first."""
     on_path = shutil.which("postgres")
     directories = [Path(on_path).resolve().parent] if on_path else []
     directories += [path for glob in _SYSTEM_GLOBS for path in Path("/").glob(glob)]
@@ -79,7 +79,10 @@ def find(directory: Path | None = None, tell: Callable[[str], None] = print) -> 
 
 
 def of_conda_forge(tell: Callable[[str], None] = print) -> Binaries:
-    """Return the pinned binaries, downloading them if necessary. Raises PostgresFailed."""
+    """Return the PostgreSQL binaries from conda-forge, downloading them if necessary.
+
+    Raises PostgresFailed.
+    """
     pinned = hashlib.sha256(LOCK.read_bytes()).hexdigest()[:8]
     place = cache_directory() / f"postgresql-{pinned}"
     complete_marker = place / "whole"
@@ -112,7 +115,10 @@ def _not_available(reason: str) -> PostgresFailed:
 
 
 def cache_directory() -> Path:
-    """Return the download cache. Root's is world-readable, as PostgreSQL runs as another user."""
+    """Return the directory in which downloaded PostgreSQL binaries are cached.
+
+    For root it is world-readable, because PostgreSQL runs as another user.
+    """
     if os.geteuid() == 0:
         return Path("/var/cache/failoverd")
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "failoverd")
@@ -132,9 +138,10 @@ def alone_in(cache: Path) -> Iterator[None]:
 
 
 async def fetch(place: Path, wanted: str = "") -> None:
-    """Install the pinned packages, or those matching `wanted`, into a new directory.
+    """Install PostgreSQL's conda-forge packages into a new directory.
 
-    The installation cannot be moved afterwards.
+    The versions come from the lock file, unless the parameter `wanted` specifies others. The
+    installation cannot be moved afterwards.
     """
     import rattler  # noqa: PLC0415  (optional dependency)
 

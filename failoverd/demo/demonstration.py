@@ -37,7 +37,7 @@ _AFTERMATH_COMMITS = 100
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The data for the summary, collected from outside the daemon."""
+    """The results that the demo prints at the end, measured from outside the daemon."""
 
     outage: Outage | None
     acknowledged: int
@@ -125,7 +125,10 @@ def _interrupt(_: int, __: FrameType | None) -> None:
 
 
 def _run_demo(fault: Fault, binaries: postgres.Binaries, *, keep: bool) -> bool:
-    """Run the demo and return whether it succeeded. Stop all processes unless `keep` is set."""
+    """Run the demo and return whether it succeeded.
+
+    Its processes are stopped afterwards, unless `keep` is true.
+    """
     # Keep the path short, because a Unix socket path is limited to 107 bytes.
     temp_dir = tempfile.gettempdir()
     parent = temp_dir if len(temp_dir) <= 40 else "/tmp"

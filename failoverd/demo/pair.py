@@ -153,7 +153,10 @@ def write_configuration(pair: Pair, port: int) -> Path:
 
 
 def inject(pair: Pair, fault: Fault) -> None:
-    """Inject the fault into the primary. Only STOP waits until it has taken effect."""
+    """Crash, hang or stop the primary, according to `fault`.
+
+    A clean stop waits until the server is down. The other faults only send a signal.
+    """
     match fault:
         case Fault.CRASH:
             postmaster = postgres.postmaster_pid(pair.primary)
@@ -179,5 +182,5 @@ def timeline(server: Server) -> int:
 
 
 def committed(server: Server) -> frozenset[int]:
-    """Return the row numbers in the demo's table."""
+    """Return the numbers of the rows that a server has in the demo's table."""
     return frozenset(map(int, postgres.sql(server, f"SELECT n FROM {TABLE};").split()))

@@ -227,7 +227,7 @@ def sql(
 
 
 def postmaster_pid(server: Server) -> int | None:
-    """Return the PID in postmaster.pid, or None if that process is not part of the server."""
+    """Return the PID in postmaster.pid, or None if the file is missing or stale."""
     try:
         pid = int((server.data_dir / "postmaster.pid").read_text().split("\n", 1)[0])
     except (OSError, ValueError):

@@ -21,7 +21,7 @@ _CLONE_NEWUSER = 0x10000000
 
 
 def needed() -> bool:
-    """Return whether initdb would refuse the current user: root, or a user ID without a name."""
+    """Return whether the demo must switch users. initdb refuses root and users without a name."""
     try:
         pwd.getpwuid(os.geteuid())
     except KeyError:
@@ -53,7 +53,10 @@ def prefixes() -> tuple[tuple[str, ...], ...]:
 
 
 def run_instead(*words: str) -> NoReturn:
-    """Replace this process with `failoverd` run as a non-root user, or raise PermissionError."""
+    """Replace this process with `failoverd`, running as a non-root user.
+
+    Raises PermissionError if there is no way to switch users.
+    """
     for prefix in prefixes():
         # The prefix executes its command while still privileged. Going through `env` tests whether
         # the new user can execute Python.

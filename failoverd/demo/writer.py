@@ -48,7 +48,7 @@ class Outage:
 
 
 def outage(acknowledged: Sequence[Acknowledgement], fault_at_s: float) -> Outage | None:
-    """Return the outage caused by a fault, or None until another server has acknowledged."""
+    """Return the outage that a fault caused, or None if no other server has committed yet."""
     before = [commit for commit in acknowledged if commit.at_s <= fault_at_s]
     if not before:
         return None

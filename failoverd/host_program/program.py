@@ -1,9 +1,11 @@
 """Assemble the shell program that runs on a database host from the *.sh files in this folder.
 
-The program is normally sent over SSH, preceded by its arguments as shell assignments. Only the
-functions that the verb needs are sent: a shell takes 10 ms to read the whole program, or 80 ms if
-it reads byte by byte. Alternatively, the program is installed as a file, and is then the only
-command that the daemon's SSH key may run on that host.
+The program is normally sent over SSH, preceded by its arguments as shell assignments. Each call
+runs one operation, called a verb. Only the functions that the verb needs are sent: a shell takes 10
+ms to read the whole program, or 80 ms if it reads byte by byte.
+
+Alternatively, the program is installed as a file, and is then the only command that the daemon's
+SSH key may run on that host.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ skip unknown arguments after that line, so a verb must also work without them.
 
 @functools.cache
 def source() -> str:
-    """Return the whole program, without arguments."""
+    """Return the full text of the shell program for database hosts, without any arguments."""
     prologue, *rest = _texts()
     return "".join((prologue, f"DIGEST={digest()}\n", *rest))
 
@@ -56,10 +58,11 @@ _COMMENT = re.compile(r"^[ \t]*#(?!!).*\n", re.MULTILINE)
 
 @functools.cache
 def source_for(verb: str) -> str:
-    """Return the top-level code and the functions that this verb can reach.
+    """Return the parts of the shell program that one operation (`verb`) needs.
 
-    A function counts as reachable if its name occurs as a word in reachable code. That includes
-    messages and trailing comments, but not comments on lines of their own.
+    These are the top-level code and all reachable functions. A function counts as reachable if its
+    name occurs as a word in reachable code. That includes messages and trailing comments, but not
+    comments on lines of their own.
     """
     pieces, words_in = _pieces()
     needed: set[str] = {""}
@@ -72,10 +75,11 @@ def source_for(verb: str) -> str:
 
 @functools.cache
 def _pieces() -> tuple[Sequence[tuple[str, str]], Mapping[str, frozenset[str]]]:
-    """Split the program into (function name, text) pieces, and index the words in each function.
+    """Split the shell program into functions, and list the words that each one contains.
 
-    Top-level code has the empty name. Only the prologue's top-level words are indexed, because the
-    dispatch code would make other verbs reachable.
+    Each piece is a (function name, text) pair, and top-level code has the empty name. Of the
+    top-level code, only the first file's words are listed. The dispatch code names every operation,
+    so listing its words would make all functions look necessary.
     """
     text, end = _COMMENT.sub("", source()), 0
     pieces: list[tuple[str, str]] = []
@@ -99,12 +103,12 @@ def _texts() -> tuple[str, ...]:
 
 @functools.cache
 def digest() -> str:
-    """Return a short hash of the program, by which an installed copy reports its version."""
+    """Return a short hash of the shell program. An installed copy reports it as its version."""
     return hashlib.sha256("".join(_texts()).encode()).hexdigest()[:16]
 
 
 def program(arguments: Mapping[str, str]) -> bytes:
-    """Return the script for `sh -s`: the arguments, then the code that their verb needs.
+    """Return the script to pipe to `sh -s`: the arguments, then the code for the operation.
 
     Raises ValueError if a name is not a valid shell variable name or a value contains a NUL.
     """
@@ -142,7 +146,7 @@ export PATH LC_ALL=C
 
 
 def verbs() -> frozenset[str]:
-    """Return the names of all verbs that the program implements."""
+    """Return the names of all operations (verbs) that the shell program implements."""
     return frozenset(re.findall(r"^verb_(\w+)\(\)", source(), re.MULTILINE))
 
 
@@ -160,9 +164,10 @@ def installed(
     addresses: Sequence[str] = (),
     interfaces: Sequence[str] = (),
 ) -> str:
-    """Return the text of the file to install as the SSH key's forced command.
+    """Return the shell program as a file to install as the SSH key's forced command.
 
-    `become` is the command with which the SSH user switches to the owner of the data directory.
+    The parameter `become` is the command, such as sudo, that switches from the SSH user to the
+    owner of the data directory.
     """
     allowed = verbs() - NOT_OF_DATABASES - frozenset(LEAVING_A_PROCESS.values())
     if addresses:

@@ -1,4 +1,4 @@
-"""The output of `failoverd explain`: each step of an incident, replayed, with its reason."""
+"""Builds the output of `failoverd explain`: each decision in an incident, with its reason."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
 
 
 def _observations_without_age(step: Replayed) -> tuple[str, ...]:
-    """Return the probe results of a step with every age zero, so that steps can be compared."""
+    """Return a step's probe results with their ages set to zero, so steps can be compared."""
     basis = step.record.basis
     if basis is None:
         return step.record.entry.observations

@@ -1,4 +1,4 @@
-"""Reads incidents, false alarms and refusals from the journal, and writes their reports.
+"""Reads past incidents and false alarms from the journal, and writes their reports.
 
 Reading is too slow for the event loop, so it runs in threads. The list of incidents is cached until
 the journal changes.
@@ -59,7 +59,10 @@ class IncidentReader:
         return report.document(cluster, number, records) if records else None
 
     def text(self, cluster: str, number: Number, form: str) -> str | None:
-        """Return the report as `markdown`, as `full` Markdown with the evidence, or as `svg`."""
+        """Return an incident's report in the requested format.
+
+        The formats are `markdown`, `full` (Markdown with all the evidence) and `svg`.
+        """
         records = self.told(cluster, number)
         if not records:
             return None
@@ -120,7 +123,7 @@ class Incidents(IncidentReader):
         entry: JournalEntry,
         number: Epoch | None,
     ) -> None:
-        """Rewrite the report when a step adds to it, and when the incident ends."""
+        """Update an incident's report after a step that adds to it or ends the incident."""
         self.changed(cluster)
         if number is None:
             doubted = isinstance(before.state, Suspect) and not isinstance(after.state, Suspect)
@@ -142,7 +145,7 @@ class Incidents(IncidentReader):
                 self.write_soon(cluster, number, say=over)
 
     def watch_commits(self, cluster: str, entry: JournalEntry) -> None:
-        """Rewrite the last report once the commits that hung after its promotion go through."""
+        """Update the last failover's report once commits stop hanging on the new primary."""
         if entry.outcome is IncidentOutcome.SUCCEEDED and entry.commits_hang:
             self._commits_hang.add(cluster)
         elif cluster in self._commits_hang and entry.diagnosis == WELL and not entry.commits_hang:
@@ -156,7 +159,7 @@ class Incidents(IncidentReader):
             self._write(cluster, latest["id"], say=False)
 
     def changed(self, cluster: str) -> None:
-        """Invalidate the cached list of the cluster. This never blocks."""
+        """Invalidate the cluster's cached list of incidents. This never blocks."""
         self._versions[cluster] += 1
 
     def forget(self, cluster: str) -> None:
@@ -167,9 +170,10 @@ class Incidents(IncidentReader):
             self._versions.pop(cluster, None)
 
     def write_soon(self, cluster: str, number: Number | None, *, say: bool) -> None:
-        """Write a report in a thread, and log its path if `say` is true.
+        """Write an incident's report in a thread, and log its path if `say` is true.
 
-        Without a number, write the report of the latest suspicion that did not become an incident.
+        If no incident number is given, the report is about the latest suspected failure that did
+        not lead to an incident.
         """
         self._journal.in_background(lambda: self._write(cluster, number, say=say))
 

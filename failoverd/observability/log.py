@@ -114,7 +114,10 @@ under_way: dict[str, int] = {}
 
 
 def numbered(_: Any, __: str, fields: Fields) -> Fields:
-    """Add the incident number. A line without a cluster gets it if only one incident is open."""
+    """Add the number of the open incident to a log line.
+
+    A line that names no cluster gets a number only if exactly one incident is open.
+    """
     cluster = fields.get("cluster")
     if cluster in under_way:
         fields.setdefault("incident", under_way[cluster])
@@ -200,7 +203,7 @@ class _Writer(QueueListener):
             DROPPED.inc()
 
     def enqueue_sentinel(self) -> None:
-        """Queue the stop marker, waiting for room if the queue is full."""
+        """Queue the item that tells the writer thread to stop, waiting if the queue is full."""
         self.queue.put(self._sentinel)  # type: ignore[attr-defined]
 
     def stop(self) -> None:
@@ -294,7 +297,7 @@ def forget(cluster: str) -> None:
 
 
 def becomes_blocked(before: Machine, after: Machine) -> bool:
-    """Return whether the step blocked the cluster, or changed the reason why it is blocked."""
+    """Return whether this step put the cluster in a blocked state, or changed the reason."""
     was, now = before.state, after.state
     return isinstance(now, Blocked) and not (isinstance(was, Blocked) and was.reason is now.reason)
 
@@ -311,7 +314,7 @@ def _needs_operator(before: Machine, after: Machine) -> bool:
 
 
 def _is_calm(event: Event, after: Machine, entry: JournalEntry) -> bool:
-    """Return whether the entry reports nothing that has become worse."""
+    """Return whether a journal entry is routine, rather than a sign of a new problem."""
     match entry.kind:
         case EntryKind.TARGET | EntryKind.KNOWLEDGE | EntryKind.RESTART:
             return False

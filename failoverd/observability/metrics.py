@@ -84,7 +84,7 @@ LOOKS = ("held", "fresh", "write", "host", "local_socket", "reach_primary")
 
 
 def _looks_of(report: NodeReport) -> tuple[Look, ...]:
-    """Return the report's probes in the order of `LOOKS`."""
+    """Return the probe results in a node's report, in the order of the labels in `LOOKS`."""
     host = report.host
     return (
         report.held,
@@ -175,7 +175,7 @@ class ClusterMetrics:
     def stepped(
         self, before: Machine, event: Event, after: Machine, now: Now, policy: Policy
     ) -> None:
-        """Update the counters for one step."""
+        """Update the counters after one step of the cluster's state machine."""
         self.machine, self.now, self.policy, self._preview = after, now, policy, None
         self.ongoing.stepped(event, after, now)
         patience_s = policy.failures * policy.interval_s
@@ -199,7 +199,10 @@ class ClusterMetrics:
             self._count_result(event)
 
     def _count_failover(self, before: Machine, event: Event, after: Machine) -> None:
-        """Count and time a failover. One that a restart interrupted has no known duration."""
+        """Count a failover and record its duration.
+
+        The duration is unknown if the daemon was restarted during the failover.
+        """
         if before.incident is None and after.incident is not None:
             doubt = before.memory.doubt or after.memory.doubt
             self._began = self.now.monotonic if doubt is None else doubt.since
@@ -233,7 +236,7 @@ class ClusterMetrics:
                 pass
 
     def probed(self, report: NodeReport, machine: Machine) -> None:
-        """Count the probes of one poll. `machine` is the state before that poll."""
+        """Count the probes of one poll. `machine` is the cluster state before that poll."""
         name = report.name
         earlier = self.looks[name][0] if name in self.looks else NodeReport(name)
         self.looks[name] = report, machine
@@ -305,7 +308,7 @@ class Metrics:
         transitions: Mapping[tuple[str, str, str], int] | None = None,
         failovers: Mapping[tuple[str, str], int] | None = None,
     ) -> ClusterMetrics:
-        """Create all series of a cluster, with its counters continuing from the journal."""
+        """Create all metric series of a cluster. Counters start from the totals in the journal."""
         added = ClusterMetrics(name, policy, Counter(transitions), Counter(failovers))
         self.clusters[name] = added
         return added
@@ -344,7 +347,7 @@ def _single(value: Value) -> Samples:
 
 
 def _one_of(members: Iterable[str], present: str | None) -> Samples:
-    """Return 1 for the member that is `present`, and 0 for the others."""
+    """Return one sample per label value: 1 for the value equal to `present`, 0 for the rest."""
     return (((member,), member == present) for member in members)
 
 
@@ -414,7 +417,10 @@ def _jobs(cluster: ClusterMetrics) -> Samples:
 
 
 def _lagging(cluster: ClusterMetrics) -> Iterator[tuple[Labels, int, ServerFacts, int]]:
-    """Yield each standby whose lag is known, with its lag, its facts and its potential loss."""
+    """Yield a tuple for each standby whose lag is known.
+
+    It holds the labels, the lag, the server's facts, and the bytes that its promotion would lose.
+    """
     for node in cluster.policy.nodes:
         if node not in cluster.looks:
             continue
@@ -774,9 +780,11 @@ _ENDS = ("", "_bucket", "_count", "_sum")
 
 
 def exposition(metrics: Metrics, wanted: Collection[str] = ()) -> Iterator[bytes]:
-    """Yield the exposition text in chunks of under a millisecond, to keep the event loop free.
+    """Yield the metrics in Prometheus text format, in small chunks.
 
-    `wanted` selects metrics by their name or a series name. If it is empty, all are included.
+    Each chunk takes under a millisecond to build, which keeps the event loop responsive. The
+    parameter `wanted` selects metrics by their name or a series name. If it is empty, all are
+    included.
     """
     names = {name.removesuffix(end) for name in wanted for end in _ENDS}
     for metric in METRICS:
@@ -806,7 +814,7 @@ def _text(metric: Metric, cluster: ClusterMetrics) -> str:
 
 
 def _lines(name: str, labels: Labels, samples: tuple[tuple[Labels, Value], ...]) -> list[str]:
-    """Return the lines of a metric, split at each place where the cluster name goes."""
+    """Return a metric's text in pieces, which the caller joins with the cluster's name."""
     parts = [""]
     for values, value in samples:
         parts[-1] += f'{name}{{cluster="'
@@ -821,7 +829,7 @@ _remembered_lines = lru_cache(2048)(_lines)
 
 @lru_cache(64)
 def _histogram_lines(name: str, counts: tuple[int, ...], total_s: float) -> list[str]:
-    """Return the lines of a histogram, split at each place where the labels go."""
+    """Return a histogram's text in pieces, which the caller joins with the labels."""
     below = [*map(_number, itertools.accumulate(counts))]
     lines = _HISTOGRAM % (*below, below[-1], _number(total_s))
     return lines.replace("NAME", name).split("SERIES")

@@ -1,4 +1,7 @@
-"""Conditions that outlast a single state of the machine, tracked only for reporting."""
+"""Tracks, for reporting only, how long-lasting problems continue across state changes.
+
+These are a blocked failover that is being retried, and commits that hang.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,10 @@ class Ongoing:
             self.commits_hang_since = now.monotonic
 
     def block_of(self, machine: Machine) -> Blocked | None:
-        """Return the block that the machine is in, or is retrying."""
+        """Return the cluster's blocked state, or None if it is not blocked.
+
+        While the step that was blocked is being retried, the cluster still counts as blocked.
+        """
         if isinstance(machine.state, Blocked):
             return machine.state
         is_retried = self.block is not None and _is_retry(self.block, machine.state)
@@ -42,7 +48,7 @@ class Ongoing:
 
 
 def _is_retry(block: Blocked, state: State) -> bool:
-    """Return whether the state repeats the step that was blocked, without having passed it."""
+    """Return whether `state` is a retry of the failover step that was blocked."""
     if block.reason is BlockReason.PROMOTION_PENDING and block.returns_to is not None:
         return isinstance(state, (Fencing, Promoting, Confirming))
     return type(state) is type(block.returns_to)

@@ -1,4 +1,4 @@
-"""The recent write check latency and replication lag of one cluster, one value per minute.
+"""Keeps a cluster's recent test write latency and replication lag, one value per minute.
 
 The values are kept in a fixed-size buffer in memory, so a restart clears them.
 """
@@ -24,7 +24,7 @@ FAILED = " failed"
 
 
 class RecentHours:
-    """Keeps the worst value of each minute."""
+    """Keeps the highest test write latency and standby lag of each minute, for the charts."""
 
     def __init__(self, started: Instant) -> None:
         self._first = self._last = int(started // EVERY_S)
@@ -61,9 +61,9 @@ class RecentHours:
         self._last = max(self._last, minute)
 
     def document(self, now: Now) -> RecentSeries:
-        """Return the series, with None for minutes without a value.
+        """Return the chart data as a JSON document, with None for minutes without a value.
 
-        `whole` is true once the buffer covers its full length.
+        Its field `whole` is true once the buffer has been filled completely.
         """
         last = int(now.monotonic // EVERY_S)
         self._forget(last)

@@ -1,4 +1,6 @@
-"""Draws an incident as SVG: states as bands, each node's commands below, and the milestones.
+"""Draws an incident's timeline as an SVG image.
+
+States are shown as bands, with each node's commands and the milestones below them.
 
 The image is self-contained and follows the viewer's light or dark theme. Time runs to the right.
 Each band has a minimum width, so that 30 ms stays visible next to 3 s, and is labelled with its
@@ -78,7 +80,10 @@ def timeline_svg(title: str, records: Told, steps: Sequence[Milestone]) -> str:
 
 
 def _procedure_of(records: Told) -> Told:
-    """Return the records up to the end of settling. A rejoin of hours would dwarf the rest."""
+    """Return the journal records up to the end of the failover itself.
+
+    Later work is left out, because a rejoin that takes hours would dwarf the rest of the picture.
+    """
     ends = [n for n, (_, entry) in enumerate(records) if entry.outcome is not None]
     if not ends:
         return records

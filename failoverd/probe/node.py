@@ -1,4 +1,7 @@
-"""Poll one node: always by SQL, and through its host when that is due or the primary is suspect."""
+"""Polls one node by SQL and, when needed, also by running commands on its host.
+
+The host is probed at longer intervals, and whenever the primary may have failed.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +45,10 @@ async def look_at_host(
     *,
     socket_s: float | None,
 ) -> HostReport:
-    """Probe the processes, control file and guard on a host, and optionally its Unix socket.
+    """Probe a host for PostgreSQL's processes, its control file and any fencing files.
 
-    `socket_s` is the timeout for connecting to the socket. If it is None, the socket is not probed.
+    Fencing files are those with which failoverd makes a server start as a standby. If `socket_s` is
+    given, the server's Unix socket is probed too, with that timeout.
     """
     status = _status(host, arguments, monotonic, timeout_s)
     if socket_s is None:
@@ -92,7 +96,10 @@ async def find_server(
 async def reach(
     host: Host, arguments: Mapping[str, str], monotonic: Monotonic, timeout_s: float
 ) -> Look:
-    """Check whether a server responds when contacted from this host. Source: pg_isready(1)."""
+    """Check whether a server responds when contacted from the given database host.
+
+    Source: pg_isready(1).
+    """
     began = monotonic()
     request = {**arguments, "seconds": f"{timeout_s:.1f}"}
     answer = await host.call("reach", request, timeout_s=timeout_s + ROUND_TRIP_S)
@@ -158,7 +165,9 @@ BUSY_HOST_S = 10.0
 
 
 class _SlowResponseTimer:
-    """Runs a callback once after HESITATION_S, and waits again if our own event loop lagged.
+    """Runs a callback once if a probe is still unanswered after HESITATION_S seconds.
+
+    If our own event loop lagged during that time, the wait starts over.
 
     This is a class rather than a closure because a closure that reschedules itself forms a
     reference cycle, and collecting those cycles would cost more than the polling itself.
@@ -285,9 +294,10 @@ class NodeProbe:
     async def _detect_installation(
         self, server: ServerFacts | None, host: HostReport | None, timeout_s: float
     ) -> tuple[Installation | None, HostReport | None]:
-        """Detect the installation if the configuration omits it, once per server start.
+        """Detect the server's directories if the configuration omits them.
 
-        A known installation is never detected again while its server is down.
+        This is done once per server start. While the server is down, directories that are already
+        known are kept.
         """
         if not self._is_left_out or host is None:
             return None, host
@@ -307,7 +317,10 @@ class NodeProbe:
         return None, replace(host, look=replace(host.look, detail=detected))
 
     def _with_host(self, result: SqlRound, facts: HostFacts | None) -> SqlRound:
-        """Add what only the host knows about the same server run to the SQL result."""
+        """Refine the result of an SQL probe with facts from the server's host.
+
+        The host supplies the postmaster's start time, and helps to tell a shutdown from a startup.
+        """
         server = result.server
         if server is not None:
             if facts is not None and _belongs_to(server, facts):
@@ -342,7 +355,10 @@ class NodeProbe:
     async def _probe_routinely(
         self, attention: Attention, raise_doubt: Callable[[], None], lag_since: LagSince
     ) -> tuple[SqlRound, HostReport | None]:
-        """Probe by SQL only, without a task, unless the primary is slow or fails to respond."""
+        """Run a routine poll, which uses only SQL.
+
+        If the node is the primary and is slow or does not respond, its host is probed too.
+        """
         if not attention.is_primary:
             return await self._probe_sql(attention), None
         host_probes: list[asyncio.Task[HostReport]] = []
@@ -421,7 +437,7 @@ class NodeProbe:
         return None
 
     def _latest_host_report(self, host: HostReport | None) -> HostReport | None:
-        """Return this round's host report, or else the result of a finished routine probe."""
+        """Return the host's probe result from this poll, or from a finished background probe."""
         pending = self._routine_probe
         if pending is None or (host is None and not pending.done()):
             return host
@@ -432,7 +448,7 @@ class NodeProbe:
     async def _host_report(
         self, attention: Attention, *, local_socket: bool, late_s: float = 0.0
     ) -> HostReport:
-        """Probe the host, timing the socket probe to end with the round's other probes."""
+        """Probe the host, limiting its socket check so it ends with this poll's other probes."""
         return await look_at_host(
             self._host,
             self._arguments,
@@ -487,7 +503,7 @@ STOPPING = "stopping"
 
 
 def _event_loop_lagged(attention: Attention, lag_s: float) -> bool:
-    """Return whether this daemon lagged so much that the round cannot count as evidence."""
+    """Return whether this daemon was itself so delayed that the poll's result is unreliable."""
     return lag_s > attention.timeout_s / 4
 
 

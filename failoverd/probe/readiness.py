@@ -40,7 +40,10 @@ async def look_at_host_readiness(
     wall: Callable[[], WallTime],
     timeout_s: float,
 ) -> tuple[Look, HostReadiness | None]:
-    """Collect a host's readiness facts with the verbs `readiness` and `gate_status`."""
+    """Collect the facts that the readiness checks need from a database host.
+
+    It runs the host program's operations `readiness` and `gate_status`.
+    """
     began, began_at = monotonic(), wall()
     answer = await host.call("readiness", arguments, timeout_s=timeout_s)
     ended, ended_at = monotonic(), wall()
@@ -60,7 +63,7 @@ async def look_at_host_readiness(
 
 
 def gate_status(answer: HostAnswer) -> GateStatus | None:
-    """Parse the reply to the verb `gate_status`, or return None if the verb failed."""
+    """Parse a host's reply about its start gate, or return None if the request failed."""
     if not answer.done:
         return None
     is_attached = answer.field("attached") == "yes"
@@ -70,7 +73,7 @@ def gate_status(answer: HostAnswer) -> GateStatus | None:
 def host_readiness(
     answer: HostAnswer, round_trip_s: float, asked_at: WallTime, answered_at: WallTime
 ) -> HostReadiness:
-    """Parse the reply to the verb `readiness`. Raises ValueError if it is malformed."""
+    """Parse a host's reply to the `readiness` request. Raises ValueError if it is malformed."""
     owns = answer.field("owns_data") == "yes"
     return HostReadiness(
         user=answer.field("user"),
@@ -112,7 +115,9 @@ def _number(text: str) -> int | None:
 
 
 def _clock_ahead_s(host_time: int, asked_at: WallTime, answered_at: WallTime) -> float:
-    """Return the minimum amount by which the host's clock is ahead (negative if behind).
+    """Return by at least how many seconds the host's clock is ahead of ours.
+
+    The result is negative if it is behind.
 
     The host reports whole seconds, read at some point between the request and the reply.
     """
@@ -247,7 +252,7 @@ async def _query_readiness(
 
 
 def server_readiness(row: Mapping[str, Any]) -> ServerReadiness:
-    """Parse the row returned by STANDING."""
+    """Parse the row that the readiness query (`STANDING`) returned from a server."""
     reader = json.loads(row["reader"]) if row["reader"] else None
     return ServerReadiness(
         version=row["version"],

@@ -134,7 +134,7 @@ commit
 
 
 def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
-    """Parse the row returned by STATUS.
+    """Parse the row that the status query (`STATUS`) returned from a server.
 
     `seen_at` is when the statement was sent, so that no fact appears more recent than it is.
     """
@@ -260,8 +260,8 @@ class SqlProbe:
     async def round(self, timeout_s: float, *, write_check: bool, fresh_due: bool) -> SqlRound:
         """Query the persistent session and test a new connection, each within `timeout_s`.
 
-        If no new connection is due, its last result is reused as long as the persistent session
-        works.
+        A new connection is not tested in every round. In between, the previous test's result is
+        reused, as long as the persistent session works.
         """
         self._ends_at = self._monotonic() + timeout_s
         try:
@@ -290,7 +290,10 @@ class SqlProbe:
         return SqlRound(held, self._last_fresh, write, server)
 
     async def _with_pending_restart(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
-        """Read the settings that need a restart. If that fails, the next round tries again."""
+        """Add the names of the changed settings that need a restart to the server's facts.
+
+        If the query fails, the next poll tries again.
+        """
         if self.held is None:
             return server
         answer = await self.held.row(PENDING_RESTART, timeout_s=timeout_s)

@@ -67,7 +67,7 @@ LimitNPROC=256"""
 
 
 def responder_program(variables: Mapping[str, str]) -> str:
-    """Return the responder with its settings. The script's header lists the variables."""
+    """Return the health check script with its settings filled in. Its header lists them."""
     settings = "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items())
     return f"#!/bin/sh\n{settings}\n{Path(__file__).with_suffix('.sh').read_text()}"
 
@@ -85,9 +85,10 @@ def role_statements(secret: str | None, *, exists: bool) -> str:
 def responder_steps(
     gates: Sequence[StartGate], port: int, password: str, password_file: Path
 ) -> Iterator[Step]:
-    """Yield the steps for all hosts. `gates` has the primary first.
+    """Yield the setup steps that install the health check responder on every host.
 
-    Raises SetupError if a host cannot run the responder.
+    `gates` describes how each server is started, with the primary first. Raises SetupError if a
+    host cannot run the responder.
     """
     members = [gate.member for gate in gates]
     for gate in gates:
@@ -113,9 +114,10 @@ def _role(primary: Member, password: str) -> Step:
 
 
 def _access_rules(member: Member, members: Sequence[Member]) -> Step:
-    """Return the step that admits the local responder, and those of this node's future standbys.
+    """Return the setup step that adds pg_hba.conf rules for the health check responder.
 
-    The node's own addresses are included, because a rejoining node copies the primary's file.
+    The rules admit it locally and from every node. That includes this node's own addresses, because
+    a rejoining node copies the primary's file.
     """
     addresses = sorted({address for node in members for address in replicates_from(node, members)})
     rules = [
@@ -154,7 +156,11 @@ def _responder(gate: StartGate, port: int) -> Step:
 
 
 def _with_password(step: Step, password: str, password_file: Path) -> Step:
-    """Add the line for the host's password file. The commands to paste read it from a copy."""
+    """Add the responder's password to a setup step, as a line for the host's password file.
+
+    The commands printed for pasting do not show the password. They read it from a copy of
+    `password_file`.
+    """
     prefix = f"*:*:postgres:{ACCOUNT}:"
     line = prefix + password.replace("\\", "\\\\").replace(":", "\\:")
     to_paste = (

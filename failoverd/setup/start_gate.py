@@ -1,4 +1,8 @@
-"""Builds the step that installs the start gate on a database host (docs/start-gate.md)."""
+"""Builds the setup step that installs the start gate on a database host.
+
+The start gate is a script that runs before PostgreSQL starts, and keeps it from starting as a
+primary without permission. See docs/start-gate.md.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ See docs/start-gate.md."""
 
 @dataclass(frozen=True, slots=True)
 class StartGate:
-    """The start gate of one server."""
+    """Describes how to install, for one server, the script that runs before PostgreSQL starts."""
 
     member: Member
     postgres: Postgres
@@ -32,13 +36,13 @@ class StartGate:
 
     @property
     def unit(self) -> str:
-        """Return the unit that starts the server, or "" if there is none."""
+        """Return the systemd unit that starts the server, or "" if there is none."""
         configured = self.postgres.service if self.member.host.has_systemd else ""
         return (self.member.server.unit or configured).removesuffix(".service")
 
     @property
     def path(self) -> str:
-        """Return the script's path. A unit may run it as root, so then root must own it."""
+        """Return the start gate script's path. If systemd runs it as root, root must own it."""
         if self.unit and self.member.host.machine.user != "root":
             return f"{SYSTEM_FOLDER}/{SCRIPT_NAME}"
         return str(PurePosixPath(self.member.host.program).with_name(SCRIPT_NAME))
@@ -50,7 +54,10 @@ class StartGate:
 
     @property
     def line_for_start_script(self) -> str:
-        """Return the line that a start script needs, or "" if only a unit starts the server."""
+        """Return the line that calls the start gate, to add to the operator's own start script.
+
+        Returns "" if only a systemd unit starts the server.
+        """
         if self.unit and not self.postgres.start_command:
             return ""
         return f"{shlex.join([*self._command, self.member.server.data_dir])} || exit"

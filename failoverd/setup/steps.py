@@ -40,7 +40,10 @@ class Step:
     """Whether `take_back` runs even after a modification, and decides itself what must stay."""
 
     def _text(self, *without: str) -> str:
-        """Return the script's variables and functions, omitting the arguments in `without`."""
+        """Return the step's shell variables and functions.
+
+        `without` names variables to leave out.
+        """
         variables = {name: value for name, value in self.arguments.items() if name not in without}
         parts = [f"{name}={shlex.quote(value)}\n" for name, value in variables.items()]
         files = ["server"] if "owner" in self.arguments else []
@@ -49,7 +52,10 @@ class Step:
 
     @property
     def look(self) -> str:
-        """Return a script that exits with DONE or TO_DO. Any other status is an error."""
+        """Return a script that checks whether the step has been done already.
+
+        It exits with DONE or TO_DO. Any other status is an error.
+        """
         return f"{self._text('content', 'statements', 'secret')}is_done || exit {TO_DO}\n"
 
     @property
@@ -58,7 +64,10 @@ class Step:
 
     @property
     def take_back(self) -> str:
-        """Return the undo script, which exits with TO_DO if the change was modified since."""
+        """Return the script that undoes the step.
+
+        If someone has modified the step's result since, the script exits with TO_DO instead.
+        """
         if self.undoes_partly:
             return f"set -e\n{self._text('content', 'secret')}take_back\n"
         return f"{self.look}set -e\ntake_back\n"
@@ -74,7 +83,7 @@ def checksum(text: str) -> str:
 
 
 def edited_file(title: str, path: str, old: str, new: str) -> Step:
-    """Return a step that replaces the text of a local file, provided that it is still `old`."""
+    """Return a step that replaces a local file's text, only if the text still equals `old`."""
     arguments = {
         "path": path, "sum": checksum(new), "content": new,
         "old_sum": checksum(old), "old_content": old,

@@ -82,7 +82,7 @@ def _last_child(node: yaml.CollectionNode) -> yaml.Node:
 
 
 def _end_of_line(node: yaml.Node, text: str) -> int:
-    """Return the end of the line that holds the node's last value, after any comment."""
+    """Return the offset of the end of a YAML node's last line, after any trailing comment."""
     while isinstance(node, yaml.CollectionNode) and not node.flow_style:
         node = _last_child(node)
     end = (text + "\n").index("\n", node.end_mark.index - 1)
@@ -90,7 +90,10 @@ def _end_of_line(node: yaml.Node, text: str) -> int:
 
 
 def _index_in_original(index: int, original: str, repaired: str) -> int:
-    """Translate a position, given that `as_yaml` may add one space after a line's first key."""
+    """Convert a position in the parsed text to the position in the original text.
+
+    They can differ because `as_yaml` may insert a space after a line's first key.
+    """
     *earlier, start_of_line = repaired[:index].split("\n")
     lines = original.split("\n")
     line, repaired_line = lines[len(earlier)], repaired.split("\n")[len(earlier)]

@@ -33,7 +33,7 @@ class NodeAddresses:
     """
 
     def __init__(self, nodes: Iterable[tuple[str, str]] = ()) -> None:
-        """Take each node's configured `host` and the address that standbys use to reach it."""
+        """Take a pair for each node: its configured `host`, and the address that standbys use."""
         pairs = list(nodes)
         self._configured = {canonical_address(alias): host for host, alias in pairs}
         self._configured |= {canonical_address(host): host for host, _ in pairs}
@@ -42,7 +42,10 @@ class NodeAddresses:
         self._looking_up: asyncio.Task[None] | None = None
 
     def host_of(self, reported: str) -> str:
-        """Return the configured `host` of the node with this address, or else the address."""
+        """Return the configured `host` of the node that has this address.
+
+        An address that belongs to no node is returned as it is.
+        """
         if not reported or not self._configured:
             return reported
         address = canonical_address(reported)

@@ -72,7 +72,7 @@ async def addresses(zone: Dns) -> list[str]:
 
 
 async def lead(zone: Dns, *ips: str) -> None:
-    """Replace all of the name's address records with these, in a single update."""
+    """Point a DNS name at these addresses, replacing its old records in a single update."""
     dns = _modules()
     try:
         keyring = dns.tsigkeyring.from_text({zone.key.name: reveal(zone.key.secret)})

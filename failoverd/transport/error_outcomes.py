@@ -1,10 +1,13 @@
-"""Classify SQL, SSH and operating system errors into outcomes.
+"""Classify SQL, SSH and operating system errors by what they reveal about the server.
 
-Any well-formed response from PostgreSQL is a sign of life, except the errors of a failing server
-(53100, 58xxx, XX, and 42501 from a disk that became read-only). A file, certificate or host name
-that we cannot read or resolve is a fault on our side, as is a lack of file descriptors or a local
-network failure. `TimeoutError` is matched first because it is an `OSError`. Source: PostgreSQL
-documentation, "PostgreSQL Error Codes".
+A well-formed response from PostgreSQL normally shows that the server is alive. The exceptions are
+the errors of a failing server: 53100, 58xxx, XX, and 42501 from a disk that became read-only.
+
+Some errors are faults on our side: an unreadable file or certificate, a host name that does not
+resolve, a lack of file descriptors, or a local network failure.
+
+`TimeoutError` is matched first because it is an `OSError`. Source: PostgreSQL documentation,
+"PostgreSQL Error Codes".
 """
 
 from __future__ import annotations

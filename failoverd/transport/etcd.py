@@ -47,7 +47,10 @@ class LeaseNotFound(EtcdFailed):
 
 
 class _InvalidArgument(EtcdFailed):
-    """Raised for an invalid request, or a JWT older than the latest change to a user or role."""
+    """Raised when etcd rejects a request as invalid.
+
+    etcd also gives this error for a JWT that was issued before the latest change to a user or role.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +99,7 @@ class _Answer(BaseModel):
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """The result of a failed comparison, with the keys' current values."""
+    """The result of a conditional write that etcd refused, with the keys' current values."""
 
     found: Mapping[str, KeyValue]
 
@@ -112,7 +115,7 @@ class ExtraWrites:
 
 
 class EtcdClient:
-    """A client that uses one member until it fails, then the next. Every call has a timeout."""
+    """An etcd client that moves on to the next member when one fails. Every call has a timeout."""
 
     def __init__(self, section: Leadership) -> None:
         """Set up the client. Raises OSError if the TLS files are unusable."""
@@ -142,7 +145,10 @@ class EtcdClient:
     async def read(
         self, prefix: str, limit_s: float, *, before: str = ""
     ) -> Mapping[str, KeyValue]:
-        """Read all keys under `prefix` with a quorum read, or only those before `before`."""
+        """Read all keys that start with `prefix`, using a quorum read.
+
+        If the parameter `before` is given, only keys that sort lower than it are read.
+        """
         last = before or prefix[:-1] + chr(ord(prefix[-1]) + 1)
         request = {"key": _base64(prefix), "range_end": _base64(last)}
         return (await self._request("kv/range", request, limit_s)).found
@@ -159,7 +165,7 @@ class EtcdClient:
         return (await self._request("kv/txn", request, limit_s)).succeeded
 
     async def give_up(self, key: str, created: int, limit_s: float) -> None:
-        """Delete the key if its creation revision is still `created`."""
+        """Delete the key, unless it has been recreated since the revision `created`."""
         compare = {"key": _base64(key), "target": "CREATE", "create_revision": str(created)}
         delete = {"request_delete_range": {"key": _base64(key)}}
         await self._request("kv/txn", {"compare": [compare], "success": [delete]}, limit_s)
@@ -172,10 +178,11 @@ class EtcdClient:
         beside: ExtraWrites,
         limit_s: float,
     ) -> int | Refused:
-        """Write a value conditionally. Return its new revision, or Refused on a mismatch.
+        """Write a value if two conditions hold. Return its new revision, or Refused.
 
-        `holds` is a key and the revision at which it must have been created. `known` is the key to
-        write and the revision of its last change, or 0 if it must not exist.
+        The parameter `holds` is a key and the revision at which that key must have been created.
+        The parameter `known` is the key to write and the revision at which it must have last
+        changed, or 0 if it must not exist.
         """
         (holder, created), (key, changed) = holds, known
         compare = [

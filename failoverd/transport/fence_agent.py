@@ -45,7 +45,10 @@ async def act(agent: Agent, action: str, node: NodeName, monotonic: Monotonic) -
 async def power(
     agent: Agent, node: NodeName, monotonic: Monotonic
 ) -> tuple[PowerState, CommandRun, Instant]:
-    """Query the power state. Return it with the command that was run and its start time."""
+    """Ask the fence agent whether the host is powered on.
+
+    Return the power state, the command that was run, and the time at which it started.
+    """
     asked_at = monotonic()
     run = await act(agent, "status", node, monotonic)
     return _STATES.get(run.exit_status, PowerState.UNKNOWN), run, asked_at

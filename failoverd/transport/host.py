@@ -1,8 +1,9 @@
-"""Call the host program on a database host.
+"""Call failoverd's shell program (the host program) on a database host.
 
 The program is sent on standard input. Any data follows it there, and the program reads that from
-descriptor 3. On standard output, data follows a line `data=COUNT`; without a count, it extends to
-the verdict line. A slow reader slows down the writer, so only the current block is kept in memory.
+descriptor 3. On standard output, data follows a line `data=COUNT`. Without a count, the data
+extends to the line that starts with `verdict=`. A slow reader slows down the writer, so only the
+current block is kept in memory.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ async def read_answer(text: bytes, stdin: Writer, stdout: Reader, limit: int = A
 
 
 async def read_ends(stdout: Reader, limit: int) -> bytes:
-    """Read all output, keeping only its beginning and end if it is well over `limit` bytes."""
+    """Read all of a program's output, dropping the middle if it is far over `limit` bytes."""
     begin, end, half = bytearray(), bytearray(), limit // 2
     cut = b""
     while block := await stdout.read(BLOCK):
@@ -118,7 +119,10 @@ async def read_ends(stdout: Reader, limit: int) -> bytes:
 
 
 async def read_stream(program: bytes, stdin: Writer, stdout: Reader, take: Take) -> str:
-    """Run the program and return its text output, passing its data to `take` block by block."""
+    """Run the program, and pass the data that it streams to the callback `take` in blocks.
+
+    Return the rest of its output, which is text.
+    """
     stdin.write(program)
     await stdin.drain()
     stdin.write_eof()
@@ -135,7 +139,10 @@ async def read_stream(program: bytes, stdin: Writer, stdout: Reader, take: Take)
 
 
 async def _forward(count: int, stdout: Reader, take: Take) -> None:
-    """Pass `count` bytes to `take` in full blocks, which is cheaper than many small ones."""
+    """Pass `count` bytes of output to the callback `take`.
+
+    Full blocks are used, because they are cheaper than many small ones.
+    """
     while count:
         try:
             block = await stdout.readexactly(min(BLOCK, count))
@@ -146,9 +153,9 @@ async def _forward(count: int, stdout: Reader, take: Take) -> None:
 
 
 async def _forward_to_verdict(stdout: Reader, take: Take) -> bytes:
-    """Pass everything before the verdict line to `take`, and return the rest.
+    """Pass the output to the callback `take` up to the `verdict=` line, and return the rest.
 
-    Returns nothing if there is no verdict, which means that the output was cut off.
+    Returns empty bytes if that line is missing, which means that the output was cut off.
     """
     buffer = bytearray()
     while more := await stdout.read(BLOCK):
@@ -202,10 +209,10 @@ _DATA = ("pages_b64=", "received=")
 
 @dataclass(frozen=True, slots=True)
 class HostAnswer:
-    """A reply from the host program.
+    """A reply from the shell program that failoverd runs on a database host.
 
-    `outcome` is OK only if the whole reply arrived with our nonce. Otherwise it is unknown what the
-    program did, if anything.
+    `outcome` is OK only if the whole reply arrived, ending with the random token (nonce) sent with
+    the call. Otherwise it is unknown what the program did, if anything.
     """
 
     outcome: Outcome
@@ -233,7 +240,7 @@ class HostAnswer:
 
     @property
     def done(self) -> bool:
-        """Whether the program exited with status 0 and its reply carries our nonce."""
+        """Whether the program's complete reply arrived and its exit status was 0."""
         return self.outcome is Outcome.OK and self.exit_status == 0
 
 
@@ -244,7 +251,11 @@ class Host(abc.ABC):
     """
 
     def __init__(self, node: NodeName, monotonic: Monotonic, become: tuple[str, ...] = ()) -> None:
-        """Set up the host. `become` is a command prefix such as `sudo -n -u postgres`."""
+        """Set up the host.
+
+        The parameter `become` is a command prefix that switches users, such as `sudo -n -u
+        postgres`.
+        """
         self._node = node
         self._monotonic = monotonic
         self._become = become
@@ -257,7 +268,10 @@ class Host(abc.ABC):
         timeout_s: float,
         data: Exchange | None = None,
     ) -> HostAnswer:
-        """Run a verb. To stream data, pass `read_stream` or `write_stream` as `data`."""
+        """Run one operation (`verb`) of the host program, and return its reply.
+
+        To stream data, pass `read_stream` or `write_stream` as `data`.
+        """
         call = Call(self._node, verb, arguments, secrets.token_hex(16))
         text, began = program(call.sent), self._monotonic()
         # When data follows, the shell must read exactly the program and not one byte more.
@@ -275,9 +289,10 @@ class Host(abc.ABC):
         return call.answer(exit_status, output, self._monotonic() - began, become=become)
 
     def _words(self, timeout_s: float, *shell: str) -> tuple[str, ...]:
-        """Build the command line.
+        """Build the command line that starts a shell on the host.
 
-        timeout(1) comes after `become`, because we may not signal a process that sudo runs.
+        timeout(1) runs inside sudo rather than around it, because the login user is not allowed to
+        signal a process that sudo runs.
         """
         limit = str(max(1, round(timeout_s + 1)))
         return (*self._become, "timeout", "-k", "2", limit, "sh", *shell)
@@ -324,10 +339,13 @@ class Call:
     def answer(
         self, exit_status: int | None, output: str, duration_s: float, *, become: bool = False
     ) -> HostAnswer:
-        """Parse a host's output. The outcome is OK only with an exit status and our nonce last.
+        """Parse the output of the host program into a reply.
 
-        `become` is true if a prefix such as sudo was used. Its refusal counts as a
-        misconfiguration.
+        The outcome is OK only if the program exited and its last line repeats this call's random
+        token (nonce).
+
+        The parameter `become` is true if the command switched users, for example with sudo. A
+        refused switch counts as a misconfiguration.
         """
         lines = output.rstrip("\n").split("\n")
         begin = f"begin={self.nonce}"

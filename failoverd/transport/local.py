@@ -46,9 +46,10 @@ async def run_program(
     environment: Mapping[str, str] | None = None,
     hidden: Sequence[str] = (),
 ) -> FinishedProgram:
-    """Run an operator's program, masking the secrets in `hidden` in its output.
+    """Run a program that the operator has configured, and return its result.
 
-    A timeout or a failure to start is reported as the output rather than raised.
+    The strings listed in `hidden` are secrets and are masked in the output. A timeout or a failure
+    to start is reported as the output rather than raised.
     """
     variables = {**ENVIRONMENT, **(environment or {})}
     try:
@@ -74,7 +75,7 @@ async def run_program(
 async def start_program(
     argv: Sequence[str], *, environment: Mapping[str, str] | None = None, with_errors: bool = False
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Start a program with pipes attached. If it is still running on exit, it is killed.
+    """Start a program with pipes attached, and kill it if it outlives the `with` block.
 
     Raises OSError if it cannot be started.
     """

@@ -101,9 +101,10 @@ MESSAGE_HEAD = 5
 
 
 def _is_fork_failure(data: bytes) -> bool:
-    """Return whether a server's first bytes are an error with text in place of a length.
+    """Return whether a server's first bytes report that it could not fork a backend.
 
-    The postmaster reports a failed fork in this format of protocol 2, which asyncpg cannot parse.
+    The postmaster sends that error in the format of protocol 2, with text where the length would
+    be. asyncpg cannot parse it.
     """
     is_text = min(data[1:MESSAGE_HEAD]) >= ord(" ")
     return data[:1] == b"E" and is_text and len(data) <= LONGEST_FORK_FAILURE
@@ -172,7 +173,9 @@ class SqlAddress:
     sslkey: Path | None = None
 
     def tls(self) -> Any:
-        """Return asyncpg's `ssl` argument: the sslmode, or a context, which makes TLS mandatory.
+        """Return the value for asyncpg's `ssl` argument: an sslmode name or a TLS context.
+
+        Passing a context makes TLS mandatory.
 
         As in libpq, `require` with a root certificate means `verify-ca`. Source: PostgreSQL,
         "Client Verification of Server Certificates".
@@ -196,7 +199,10 @@ class SqlAddress:
 def _client_context(
     _mode: str, ca_file: Path | None, cert_file: Path, key_file: Path | None
 ) -> RenewedContext:
-    """Return the context for a client certificate. Each mode has its own, as callers adjust it."""
+    """Return the cached TLS context for a client certificate.
+
+    Each sslmode gets its own context, because callers modify it.
+    """
     return RenewedContext(ca_file, cert_file, key_file)
 
 
@@ -293,7 +299,10 @@ class SqlSession:
     async def _execute(
         self, query: Coroutine[Any, Any, asyncpg.Record | None], timeout_s: float
     ) -> SqlAnswer:
-        """Run a query under the lock. Timing out while waiting for it keeps the session open."""
+        """Run a query, after waiting for any other query on this connection to finish.
+
+        A timeout during that wait does not close the session.
+        """
         began, begun = self._monotonic(), False
         try:
             async with asyncio.timeout(timeout_s), self._turn:
@@ -343,7 +352,10 @@ _SESSION_IS_OVER = frozenset(
 
 
 async def _resolves(host: str, timeout_s: float) -> bool:
-    """Return False if the name lookup times out, which must not be blamed on the server."""
+    """Look up a host name, and return False only if the lookup times out.
+
+    A slow name server must not be mistaken for a failure of the database server.
+    """
     try:
         await resolve(host, timeout_s)
     except TimeoutError:
@@ -358,9 +370,12 @@ async def connect(
 ) -> tuple[Look, SqlSession | None]:
     """Open a new session within `timeout_s`. Return the outcome and the session, if any.
 
-    If `like` is given, its TLS context (or lack of TLS) is reused, because building a context takes
-    as long as the rest of the connection. If the server rejects that, the configured mode is tried.
-    A context with a client certificate is never taken from `like`, as it may have been renewed.
+    The parameter `like` is an existing session whose TLS context (or lack of TLS) is reused,
+    because building a context takes as long as the rest of the connection. If the server rejects
+    that, the configured mode is tried.
+
+    A context with a client certificate is never reused this way, as the certificate may have been
+    renewed.
     """
     if address.sslcert is not None:
         like = None

@@ -200,7 +200,10 @@ class SshHost(Host):
         return ssh_outcome(error)
 
     def open_ahead(self, timeout_s: float) -> None:
-        """Open a shell in advance, unless sshd allows so few sessions that calls need them."""
+        """Open a shell in advance, so that the next call starts sooner.
+
+        This is skipped if sshd allows too few sessions to spare one.
+        """
         words = self._words(timeout_s, "-s")
         is_open = words in self._ahead and self._ahead[words].waits
         if self._max_calls == SESSIONS_AT_ONCE and not is_open:
@@ -218,9 +221,10 @@ class SshHost(Host):
     async def _run_in_new_session(
         self, words: Sequence[str], text: bytes, exchange: Exchange, *, with_errors: bool
     ) -> tuple[int | None, str]:
-        """Run a command in a new session, on another connection if this one is full.
+        """Run a command in a new SSH session.
 
-        The retry is safe because a refused session has not started anything.
+        If sshd refuses more sessions on this connection, retry on another one. That is safe because
+        a refused session has not started anything.
         """
         errors = asyncssh.STDOUT if with_errors else asyncssh.DEVNULL
         async with self._sessions:
@@ -308,9 +312,10 @@ class SshHost(Host):
         return await asyncio.shield(self._attempt)
 
     async def _open_connection(self) -> _Line:
-        """Connect, and clear the attempt before any other task runs.
+        """Open the SSH connection, and forget the shared attempt as soon as it ends.
 
-        A task that found a finished attempt would await it in a loop and starve the event loop.
+        Otherwise another task could find the finished attempt, await it in a loop and starve the
+        event loop.
         """
         try:
             line = await self._connect()
