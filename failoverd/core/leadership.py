@@ -4,9 +4,9 @@ The daemons share a store that grants a lease to one of them at a time. The hold
 from before it sent the request, and stops acting before the lease ends. By the time it ends, every
 action that the holder sent has expired on its host, so the actions of two leaders never overlap.
 
-Each new leader has a higher term. Hosts order actions by epoch first and by term second. A new
-leader can therefore continue an incident under the same epoch, and hosts refuse the former leader
-from then on.
+Each new leader has a higher number (its term), and so does each new incident (its epoch). Hosts
+order actions by epoch first and by term second. A new leader can therefore continue an incident
+under the same epoch, and hosts refuse the former leader from then on.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ SHORTEST_TTL_S = ACTS_EXPIRE_S + 2 * BEAT_S
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """The lease that this daemon believes it holds."""
+    """The leadership lease that this daemon believes it holds."""
 
     term: Term
     renewed_at: Instant
@@ -76,13 +76,16 @@ def owner(group: str, term: Term) -> str:
 
 
 def split_owner(name: str) -> tuple[str, Term]:
-    """Split an owner name into its group and term."""
+    """Split the name under which a daemon acts on hosts into its group and its leadership term."""
     group, _, term = name.partition(".")
     return group, Term(int(term)) if term.isdecimal() else Term(0)
 
 
 def frozen_slot(epoch: Epoch, name: str) -> str:
-    """Return the slot name that marks a standby as frozen by this owner. Promotion checks it."""
+    """Return the slot name that marks a standby as detached by the daemon named `owner`.
+
+    The name is checked before the standby is promoted.
+    """
     _, term = split_owner(name)
     return f"{FROZEN_SLOT}{epoch}_{term}" if term else f"{FROZEN_SLOT}{epoch}"
 

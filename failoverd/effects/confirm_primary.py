@@ -34,7 +34,7 @@ DEFAULT_WRITE = "select pg_logical_emit_message(true, 'failoverd', 'confirm')"
 
 
 async def confirm(effect: Confirm, context: EffectContext) -> Confirmed:
-    """Verify that the candidate is a working primary, retrying until the step times out."""
+    """Verify that the promoted standby is a working primary, retrying until the timeout."""
     attempt = Attempt(context, effect.candidate, "unconfirmed")
     deadline = context.monotonic() + context.limits.confirm_s
     while True:

@@ -1,4 +1,4 @@
-"""The context that effects run in: nodes, redirect targets, clocks and a command log."""
+"""The context in which actions run: nodes, redirect targets, clocks and a command log."""
 
 from __future__ import annotations
 
@@ -63,11 +63,11 @@ class WalOnDisk:
 
     @property
     def stop(self) -> int:
-        """The byte offset of the end of the last page that contains WAL."""
+        """The byte offset at which the last WAL page on the node's disk ends."""
         return -(-self.end.end.bytes // self.block_bytes) * self.block_bytes
 
     def held(self, begin: int) -> bytes | None:
-        """Return the pages from `begin` to the end of WAL, if the reply included all of them."""
+        """Return the WAL pages from offset `begin` on, or None if the host did not send all."""
         skip = begin - self.pages_from.bytes
         reaches_end = self.pages_from.bytes + len(self.pages) == self.stop
         return self.pages[skip:] if self.pages and reaches_end and skip >= 0 else None
@@ -187,7 +187,7 @@ class EffectContext:
     """The dead-man switch as the journal has it, even if an earlier process armed it."""
 
     def just_seen(self, node: NodeName) -> HostFacts | None:
-        """Return the host facts from the latest probe, unless they are older than JUST_NOW_S."""
+        """Return the facts from the latest probe of a host, or None if older than JUST_NOW_S."""
         host = self.view.report(node).host
         if not host.look.ok or host.facts is None:
             return None
@@ -195,7 +195,7 @@ class EffectContext:
         return host.facts if fresh else None
 
     def clock_of(self, node: NodeName) -> ClockSeen | None:
-        """Return the clock of the node's host, if it was read within the last JUST_NOW_S."""
+        """Return the last reading of a host's clock, or None if older than JUST_NOW_S."""
         facts = self.just_seen(node)
         if facts is not None:
             return facts
@@ -212,7 +212,7 @@ class EffectContext:
         timeout_s: float,
         data: Exchange | None = None,
     ) -> HostAnswer:
-        """Call the host program, unless this daemon has lost the leadership, even mid-effect."""
+        """Run failoverd's program on a database host, but only while this daemon is the leader."""
         if self.may_act():
             return await host.call(verb, arguments, timeout_s=timeout_s, data=data)
         return HostAnswer(Outcome.NOT_TRIED, None, {}, CommandRun(name, verb, NOT_LEADING, 0.0))
@@ -224,7 +224,7 @@ class EffectContext:
 
 @dataclass(slots=True)
 class CommandLog:
-    """The commands that one effect ran, in order. They become the effect's evidence."""
+    """The commands that one action ran, in order. They are journaled with its result."""
 
     done: list[CommandRun] = field(default_factory=list)
     tried: list[RungTried] = field(default_factory=list)
@@ -269,11 +269,11 @@ class Attempt:
         return self.context.nodes[self.name]
 
     def at(self, name: NodeName) -> Attempt:
-        """Return an attempt on another node that shares this attempt's epoch and command log."""
+        """Return a copy of this attempt that acts on another node and shares the command log."""
         return replace(self, name=name)
 
     async def of_others(self, ask: Callable[[Attempt], Awaitable[T]]) -> dict[NodeName, T]:
-        """Run `ask` on all other nodes concurrently and return the results by node name."""
+        """Run the function `ask` for every other node concurrently. Return the results by node."""
         others = [self.at(name) for name in sorted(self.context.nodes) if name != self.name]
         results = await asyncio.gather(*map(ask, others))
         return {other.name: result for other, result in zip(others, results, strict=True)}
@@ -298,7 +298,7 @@ class Attempt:
     async def call(
         self, verb: str, extra: Mapping[str, str], timeout_s: float, data: Exchange | None = None
     ) -> HostAnswer:
-        """Call the host program without logging the call, and record any clock reading."""
+        """Call the host program without logging the call, and note the host's clock if reported."""
         asked_at, arguments = (
             self.context.monotonic(),
             {**self.context.arguments(self.node), **extra},
@@ -312,7 +312,7 @@ class Attempt:
         return answer
 
     async def ask(self, verb: str, timeout_s: float, **extra: str) -> HostAnswer:
-        """Call a read-only verb and add the call to the command log."""
+        """Run a read-only operation of the host program, and add it to the command log."""
         return self.runs.add(await self.call(verb, extra, timeout_s))
 
     async def status(self, limit_s: float = LOOK_LIMIT_S) -> tuple[HostAnswer, HostFacts | None]:
@@ -321,14 +321,17 @@ class Attempt:
         return answer, host_facts(answer, self.context.monotonic()) if answer.done else None
 
     async def look(self, reason: str = "") -> HostFacts:
-        """Return fresh host facts to base an action on. Raise NotDone if the probe fails."""
+        """Probe the host now and return its facts. Raise NotDone if the probe fails."""
         answer, facts = await self.status()
         if facts is None:
             raise self.not_done(failure_text(answer), reason)
         return facts
 
     def of_an_act(self, clock: ClockSeen) -> dict[str, str]:
-        """Return the arguments that tie an action to this epoch and set its expiry time."""
+        """Return the arguments that let a host refuse an outdated action.
+
+        They hold the failover's number (epoch) and the time at which the action expires.
+        """
         return {
             "owner": self.context.owner,
             "epoch": str(self.epoch),
@@ -338,11 +341,17 @@ class Attempt:
         }
 
     async def act(self, verb: str, clock: ClockSeen, timeout_s: float, **extra: str) -> HostAnswer:
-        """Call a verb that changes the host. It expires ACT_LIFETIME_S after `clock`."""
+        """Run an operation of the host program that changes something on the host.
+
+        The host refuses it if it arrives more than ACT_LIFETIME_S after the reading in `clock`.
+        """
         return await self.ask(verb, timeout_s, **{**self.of_an_act(clock), **extra})
 
     async def act_now(self, verb: str, timeout_s: float, **extra: str) -> HostAnswer:
-        """Call `act`, probing the host first unless its clock was read just now."""
+        """Run an operation that changes the host, first reading the host's clock if necessary.
+
+        The clock reading sets the time at which the operation expires.
+        """
         clock = self.context.clock_of(self.name)
         if clock is not None:
             answer = await self.act(verb, clock, timeout_s, **extra)
@@ -357,11 +366,11 @@ class Attempt:
     async def session(
         self, *, limit_s: float = math.inf, at_hand: bool = False
     ) -> AsyncIterator[tuple[Look, SqlSession | None]]:
-        """Yield a new session, or the polling session if the server rejects new connections.
+        """Yield a SQL session: a new one, or the monitoring session if new ones are rejected.
 
         Applications that leave a dead primary can use up all connections on a standby just when it
-        is about to be promoted. With `at_hand`, the polling session is tried first and used if it
-        responds promptly. That saves a login, which takes longer than the query.
+        is about to be promoted. If `at_hand` is true, the monitoring session is tried first and
+        used if it responds promptly. That saves a login, which takes longer than the query.
         """
         timeout_s, held = min(limit_s, self.context.poll_timeout_s), self.context.held(self.name)
         if at_hand and held is not None:
@@ -382,7 +391,7 @@ class Attempt:
     async def select(
         self, statement: str, *arguments: object, limit_s: float = math.inf, at_hand: bool = False
     ) -> SqlAnswer:
-        """Run one statement in a session obtained from `session` and return its first row."""
+        """Run one SQL statement on the node and return its first row."""
         async with self.session(limit_s=limit_s, at_hand=at_hand) as (opened, session):
             if session is None:
                 return SqlAnswer(opened)
@@ -434,7 +443,7 @@ class RedirectAttempt:
     runs: list[CommandRun] = field(default_factory=list)
 
     async def ran(self, command: str, operation: Awaitable[str]) -> str:
-        """Await and log a command, and return its output.
+        """Wait for a command sent to a redirect target, log it, and return its output.
 
         Raises RedirectFailed on a timeout or a connection error.
         """
@@ -457,7 +466,11 @@ class RedirectAttempt:
         return answer
 
     def of_an_act(self, epoch: Epoch, probe: HostAnswer) -> dict[str, str]:
-        """Return the arguments that tie an action to its epoch and expire it after `probe`."""
+        """Return the arguments that let a host refuse an outdated action.
+
+        They hold the failover's number (epoch) and an expiry time, which is computed from the
+        host's clock in `probe`.
+        """
         try:
             expires = str(int((probe.seconds("uptime") + ACT_LIFETIME_S) * 100))
         except ValueError:
@@ -502,7 +515,10 @@ class RedirectTarget:
         raise NotImplementedError
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        """Point the target at the primary. Return a description for use if `look` gives None."""
+        """Point the target at the primary, and return a description of what was done.
+
+        The description is used if the target cannot be queried afterwards.
+        """
         raise NotImplementedError
 
     async def prepare(self, effect: Redirect, attempt: RedirectAttempt) -> None:

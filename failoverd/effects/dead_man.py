@@ -23,7 +23,10 @@ DISARM_LIMIT_S = 2.0
 
 
 async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
-    """Arm the switch. The host confirms once the watcher runs and has queried the server."""
+    """Arm the dead-man switch on the primary's host.
+
+    The host confirms this once the switch's watcher process is running and has queried the server.
+    """
     attempt = Attempt(context, effect.node, "not_armed", effect.epoch)
     asked_at = context.boottime()
     facts = await attempt.look()
@@ -47,7 +50,7 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
 
 
 async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarmed:
-    """Disarm the switch. Raises NotDone if that fails or the switch has already fired."""
+    """Disarm the dead-man switch. Raises NotDone if that fails or it has already fired."""
     attempt = Attempt(context, effect.node, "not_disarmed", effect.epoch)
     asked_at = context.monotonic()
     # This verb does not read the data directory, whose disk may be hung.
@@ -66,7 +69,7 @@ async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarm
 
 
 def server_run(answer: HostAnswer) -> ServerRun | None:
-    """Parse from a host's reply which server run the dead-man switch was armed for."""
+    """Parse a host's reply to find which postmaster the dead-man switch was armed for."""
     pid = answer.number("armed_postmaster_pid")
     boot_id, started = answer.field("armed_boot_id"), answer.field("armed_postmaster_started")
     if not (boot_id and started and pid is not None):
@@ -75,5 +78,5 @@ def server_run(answer: HostAnswer) -> ServerRun | None:
 
 
 def centiseconds(seconds: float) -> str:
-    """Convert seconds to the host program's unit, rounding down so that no deadline moves later."""
+    """Convert seconds to centiseconds, rounding down so that no deadline moves later."""
     return str(int(seconds * 100))

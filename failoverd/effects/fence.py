@@ -1,6 +1,7 @@
-"""Fence a node by trying the steps of its fencing ladder until one proves that it is stopped.
+"""Fence a node: try its configured fencing methods in order until one proves it is stopped.
 
-If no step does, the failure includes the commands that an operator can run instead.
+The list of methods is called the fencing ladder. If no method succeeds, the failure includes the
+commands that an operator can run instead.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ from failoverd.transport.local import run_program
 
 
 class AfterNoProof(enum.StrEnum):
-    """How to proceed after a step of the fencing ladder has failed."""
+    """What to do next after one fencing method has failed."""
 
     ON = "on"
     """Try the next step."""
@@ -79,7 +80,7 @@ class AfterNoProof(enum.StrEnum):
 
 
 class NoProof(Exception):  # noqa: N818  # named after the outcome
-    """Raised when a step of the fencing ladder cannot prove that the node is stopped."""
+    """Raised when a fencing method cannot prove that the node is stopped."""
 
     def __init__(self, why: str, goes: AfterNoProof = AfterNoProof.ON) -> None:
         super().__init__(why)
@@ -87,7 +88,7 @@ class NoProof(Exception):  # noqa: N818  # named after the outcome
 
 
 class Alive(Exception):  # noqa: N818  # named after the outcome
-    """Raised when the final probe finds the node alive, in which case it is left untouched."""
+    """Raised when the last probe before fencing finds the node alive, so it is left running."""
 
 
 def advice(node: Node) -> str:
@@ -100,9 +101,9 @@ def advice(node: Node) -> str:
 
 
 def commands(node: Node) -> tuple[str, str]:
-    """Return the shell commands that guard the node and then stop it.
+    """Return the shell commands that write standby.signal on the node and then stop its server.
 
-    The guard comes first because a service manager may restart the server immediately.
+    The file comes first because a service manager may restart the server immediately.
     """
     data = node.arguments["data_dir"]
     return _as_owner(node, ["touch", f"{data}/standby.signal"]), _stop_command(node)
@@ -126,9 +127,10 @@ def _stop_command(node: Node) -> str:
 
 
 async def fence(effect: Fence, context: EffectContext) -> Fenced | StillAlive:
-    """Fence the node and return the proof, or StillAlive if it turns out to be running.
+    """Fence the node and return the evidence that it is stopped.
 
-    Raises NotDone if no step succeeds. Safe to repeat.
+    Return StillAlive instead if it turns out to be running. Raises NotDone if no fencing method
+    succeeds. Safe to repeat.
     """
     attempt = Attempt(context, effect.node, "no_proof", effect.epoch)
     node, runs = attempt.node, attempt.runs
@@ -170,7 +172,7 @@ _REASONS = {AfterNoProof.NUMBERED_ANEW: STALE_EPOCH, AfterNoProof.VOID: DEAD_MAN
 
 
 def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
-    """Return why this step must not run, or "" if it may."""
+    """Return why a fencing method must be skipped, or "" if it may run."""
     if not isinstance(rung, (Agent, OwnCommand)):
         return ""
     time_left_s = _time_before_dead_man_s(attempt)
@@ -179,9 +181,10 @@ def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
 
 
 def _time_before_dead_man_s(attempt: Attempt) -> float | None:
-    """Return how long earlier steps may take before the dead-man switch's proof would be lost.
+    """Return how many seconds other fencing methods may take before the dead-man switch is used.
 
-    Returns None if there is no such proof, or if it cannot expire.
+    A switch that is not renewed eventually disarms itself, and then proves nothing. Return None if
+    no such deadline applies.
     """
     context, dead_man = attempt.context, attempt.context.dead_man
     if dead_man is None or dead_man.arming.node != attempt.name or dead_man.arming.marker:
@@ -200,7 +203,10 @@ async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> F
 
 
 async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:
-    """Run one step of the fencing ladder and return its proof. Raises Alive or NoProof."""
+    """Run one fencing method and return the evidence that the node is stopped.
+
+    Raises Alive or NoProof.
+    """
     match rung:
         case Stop():
             return await stop(effect, attempt)
@@ -221,7 +227,7 @@ On an unresponsive host `stop` fails in half this time. An action may follow a p
 
 
 def _needs_probe_first(rung: AnyRung, effect: Fence) -> bool:
-    """Return whether to check before this step that the primary has not recovered.
+    """Return whether to check that the primary is still down before using this fencing method.
 
     For a crashed server, the host program makes that check itself during `stop`.
     """
@@ -255,9 +261,9 @@ select max(sender_host) as host, max(sender_port) as port from pg_stat_wal_recei
 
 
 async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
-    """Guard the data directory, stop the server, and return a proof of kind `stopped`.
+    """Stop the server, let it start only as a standby, and return the evidence that it stopped.
 
-    An exit status alone proves nothing. The proof requires all of the following:
+    An exit status alone proves nothing. The evidence requires all of the following:
 
     - No process of that data directory is running, and nothing listens on its port.
     - Our guard is in place and the control file was read.
@@ -303,7 +309,9 @@ async def _has_recovered(effect: Fence, attempt: Attempt) -> bool:
 
 
 def _wal_arguments(effect: Fence, context: EffectContext) -> dict[str, str]:
-    """Return the arguments that make `stop` also report the end of WAL and the last pages.
+    """Return the arguments that make the host's `stop` operation also return the last WAL pages.
+
+    It then reports where the WAL ends, too.
 
     This saves a round trip when the candidate is missing only a little WAL.
     """
@@ -388,7 +396,7 @@ def _check_nothing_is_left(facts: HostFacts, *, runs_as_standby: bool) -> None:
 
 
 def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
-    """Raise NoProof unless the facts describe the server that was last seen running.
+    """Raise NoProof unless the host probe looked at the same server that was last seen running.
 
     Finding no processes proves nothing unless the same probe has found them before.
     """
@@ -446,8 +454,8 @@ select pg_last_wal_receive_lsn()::text as received, max(last_msg_receipt_time)::
 async def sign_of_life(attempt: Attempt, *, off: bool) -> str | None:
     """Return a description of any evidence that the node is still running, or None.
 
-    With `off`, a response from its host also counts as evidence. This check exists because a fence
-    agent or command may be wrong, or may have been given the address of another host.
+    If `off` is true, a response from its host also counts as evidence. This check exists because a
+    fence agent or command may be wrong, or may have been given the address of another host.
     """
     is_primary, receivers, host_is_up = await asyncio.gather(
         attempt.answers_as_primary(),
@@ -499,7 +507,7 @@ async def _received_from(primary: Attempt) -> dict[str, tuple[object, object]]:
 
 
 def outside_proof(kind: ProofKind, attempt: Attempt, at: Instant, sentence: str) -> FenceProof:
-    """Build a proof for a node that was stopped from outside, with its control file unread."""
+    """Build the evidence for a node that was fenced without access to its data directory."""
     return FenceProof(
         kind=kind,
         node=attempt.name,
@@ -512,7 +520,7 @@ def outside_proof(kind: ProofKind, attempt: Attempt, at: Instant, sentence: str)
 
 
 async def power_off(rung: Agent, attempt: Attempt) -> FenceProof:
-    """Power off the host with a fence agent and return a proof of kind `powered_off`.
+    """Power off the host with a fence agent, and return the evidence that it is off.
 
     The result of the `off` action is not trusted: `status` must report off. Raises NoProof.
     """
@@ -549,8 +557,8 @@ def _last_line(output: str) -> str:
 async def own_command(rung: OwnCommand, effect: Fence, attempt: Attempt) -> FenceProof:
     """Run the operator's fence command on the failoverd host.
 
-    Exit status 0 is a proof of kind `vouched`: the command's author is responsible for its being
-    true. Raises NoProof if the command fails or the node still shows signs of life.
+    Exit status 0 is taken as evidence that the node is fenced, so the command must not report
+    success falsely. Raises NoProof if the command fails or the node still shows signs of life.
     """
     monotonic, name = attempt.context.monotonic, attempt.name
     began, environment = monotonic(), variables(effect, attempt.context, attempt.node)
@@ -598,12 +606,11 @@ select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
 
 
 async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
-    """Wait until the dead-man switch must have stopped the old primary, and return that proof.
+    """Wait until the dead-man switch must have stopped the old primary, and return the evidence.
 
-    The proof needs no reply from the host. It rests on two facts: no standby named in the switch
-    can have responded to it since being detached, and enough time has passed for the switch to
-    check and to kill the server. core/facts/dead_man.py computes that time. Raises Alive or
-    NoProof.
+    This needs no reply from the host. It rests on two facts: the standbys that the switch queries
+    are detached and cannot have answered it, and enough time has passed for the switch to notice
+    and kill the server. core/facts/dead_man.py computes that time. Raises Alive or NoProof.
     """
     context = attempt.context
     dead_man, arming = context.dead_man, context.arming
@@ -634,7 +641,11 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
 
 
 async def _check_markers(arming: Arming, attempt: Attempt) -> None:
-    """Raise NoProof unless every named standby shows the marker after replaying all of its WAL."""
+    """Raise NoProof unless the standbys show that the dead-man switch was still running.
+
+    Each standby that the switch queries must have replayed all its WAL and still have the switch's
+    marker, a catalog row that exists only while the switch runs.
+    """
 
     async def check(standby: Attempt) -> str:
         deadline = standby.context.monotonic() + REPLAYED_WITHIN_S
@@ -662,7 +673,7 @@ def _void(why: str) -> NoProof:
 
 
 def _last_seen(arming: Arming, attempt: Attempt) -> ServerRun | None:
-    """Return the server run that the switch was armed for, or None if it may have restarted."""
+    """Return the postmaster that the dead-man switch watches, or None if it may have restarted."""
     context, node = attempt.context, attempt.name
     calibration, armed_for = context.memory.calibrations.get(node), arming.armed_for
     if calibration is None or armed_for is None or calibration.boot_id != armed_for.boot_id:
@@ -672,7 +683,10 @@ def _last_seen(arming: Arming, attempt: Attempt) -> ServerRun | None:
 
 
 async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName, Instant]:
-    """Wait until all standbys named in the switch are detached, and return when each one was."""
+    """Wait until all standbys that the dead-man switch queries are detached from the primary.
+
+    Return the time at which each one was seen detached.
+    """
     context = attempt.context
     deadline = context.boottime() + FROZEN_WITHIN_S
     while True:
@@ -715,9 +729,9 @@ async def _undetached_standby(arming: Arming, attempt: Attempt) -> str:
 
 
 async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
-    """Wait until `opens`, when the proof becomes valid.
+    """Wait until the time `opens`, by which the dead-man switch must have stopped the server.
 
-    Raises NoProof if the host responds in the meantime, because another step can then fence it.
+    Raises NoProof if the host responds in the meantime, because another method can then fence it.
     """
     context = attempt.context
     unlogged = replace(attempt, runs=CommandLog())
@@ -742,7 +756,7 @@ async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
 async def _expired(
     arming: Arming, renewed_until: Instant, expiry: ExpiryWindow, attempt: Attempt
 ) -> FenceProof:
-    """Check the standbys once more after the wait, and return the proof."""
+    """Return the evidence that the dead-man switch has fired, after rechecking the standbys."""
     problem = await _undetached_standby(arming, attempt)
     if problem:
         raise NoProof(f"{problem}, which may have kept the dead-man switch from firing")

@@ -1,6 +1,6 @@
-"""Freeze a standby by detaching it from its upstream, and thaw it by attaching it again.
+"""Detach a standby from its upstream (freeze it), and reattach it later (thaw it).
 
-The standby's settings are saved in the journal before it is frozen.
+The standby's settings are saved in the journal before it is detached.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SETTINGS = (
 
 
 async def read_settings(effect: ReadSettings, context: EffectContext) -> SettingsRead:
-    """Read the settings that a freeze would overwrite."""
+    """Read the settings that detaching a standby would overwrite."""
     attempt = Attempt(context, effect.node, "not_read")
     answer = await attempt.ask("settings", context.limits.freeze_s)
     if answer.field("already_frozen") == "yes":
@@ -54,7 +54,7 @@ async def freeze(effect: Freeze, context: EffectContext) -> FrozenAt:
 
 
 async def thaw(effect: Thaw, context: EffectContext) -> Thawed:
-    """Attach a frozen standby again by restoring its saved settings."""
+    """Reattach a detached standby to its upstream by restoring its saved settings."""
     attempt = Attempt(context, effect.node, "not_thawed", effect.epoch)
     for key in [key for key in context.frozen_at if key[0] == effect.node]:
         del context.frozen_at[key]

@@ -1,4 +1,6 @@
-"""Keep an old primary or a failed candidate from running as a primary, or undo that.
+"""Keep an old primary, or a standby whose promotion failed, from running as a primary.
+
+This is done with a guard: a standby.signal file that failoverd writes and can remove again.
 
 None of this may delay a promotion, so it runs afterwards.
 """
@@ -30,9 +32,10 @@ SYSTEMCTL_S = 30.0
 
 
 async def keep_down(effect: KeepDown, context: EffectContext) -> KeptDown:
-    """Stop a guarded server and keep its service from restarting it.
+    """Stop a fenced server, and keep its service manager from restarting it.
 
-    If the service cannot be controlled, only the guard keeps it from starting as a primary.
+    If the service cannot be controlled, only our standby.signal keeps the server from starting as a
+    primary.
     """
     attempt = Attempt(context, effect.node, "not_kept_down", effect.epoch)
     limit_s = context.limits.fence_s + SYSTEMCTL_S
@@ -43,7 +46,10 @@ async def keep_down(effect: KeepDown, context: EffectContext) -> KeptDown:
 
 
 async def quarantine(effect: Quarantine, context: EffectContext) -> Quarantined:
-    """Stop the server and guard it so that it starts as a standby. This yields no fence proof."""
+    """Stop the server, and write standby.signal so that it can start only as a standby.
+
+    Unlike a fence, this does not produce the evidence that a promotion requires.
+    """
     attempt = Attempt(context, effect.node, "not_guarded", effect.epoch)
     facts, limit_s = await attempt.look(), context.limits.fence_s
     attempt.done(await attempt.act("stop", facts, limit_s, mode=StopMode.FAST))
@@ -57,7 +63,10 @@ PROMOTED = "promoted"
 
 
 async def retire(effect: Retire, context: EffectContext) -> Retired:
-    """Stop and guard a failed candidate, and verify on its disk that it was not promoted."""
+    """Stop a standby whose promotion failed, and verify on its disk that it was not promoted.
+
+    Afterwards it can start only as a standby.
+    """
     node = effect.node
     attempt = Attempt(context, node, "not_retired", effect.epoch)
     facts = await attempt.look()
@@ -85,13 +94,13 @@ START_GRACE_S = 5.0
 
 
 async def unguard(effect: Unguard, context: EffectContext) -> Unguarded:
-    """Remove our guard from the data directory. A standby.signal that is not ours is kept."""
+    """Remove standby.signal from the data directory, but only if failoverd wrote it."""
     attempt = Attempt(context, effect.node, "not_unguarded", effect.epoch)
     return Unguarded(attempt.evidence(await _unguard(attempt, context.limits.freeze_s)))
 
 
 async def _unguard(attempt: Attempt, limit_s: float, **extra: str) -> str:
-    """Remove our guard if it is present, and return a sentence that describes the result."""
+    """Remove the standby.signal that failoverd wrote, if any, and describe the result."""
     facts = await attempt.look()
     if facts.guard is not Guard.OURS:
         return f"{attempt.name} had no standby.signal from failoverd to remove"

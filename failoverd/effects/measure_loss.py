@@ -93,7 +93,7 @@ def _sum(
 
 
 def _bytes(branch: Branch, answer: HostAnswer) -> int:
-    """Return the bytes of WAL on a branch, or 0 if its end was not found (an incomplete count)."""
+    """Return the size in bytes of a range of WAL, or 0 if the end of the range was not found."""
     with contextlib.suppress(ValueError):
         return max(0, Lsn.parse(answer.field("end")) - branch.start)
     return 0

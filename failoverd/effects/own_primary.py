@@ -1,4 +1,4 @@
-"""Tell a primary of this cluster from another cluster's server at the same address."""
+"""Distinguish a primary of this cluster from another cluster's server at the same address."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ IDENTIFIER = "select system_identifier::text from pg_control_system()"
 
 
 async def accepts_our_writes(attempt: Attempt) -> bool:
-    """Return whether the node responds as a primary and is not known to be of another cluster."""
+    """Return whether the node answers as a primary, unless it belongs to a different cluster."""
     if not await attempt.answers_as_primary():
         return False
     answer = await attempt.select(IDENTIFIER, limit_s=LAST_LOOK_S)

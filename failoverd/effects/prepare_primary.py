@@ -94,7 +94,7 @@ MAX_LISTED_FILES = 20
 async def _take_over_archive(
     attempt: Attempt, stopped: dict[NodeName, tuple[str, ...]]
 ) -> tuple[str, str]:
-    """Archive the WAL that the stopped nodes had not, before a checkpoint removes it.
+    """Archive the WAL files that the stopped nodes left unarchived, before they are removed.
 
     Returns two notes for the operator: one on the archive and one on the WAL retention limit.
     """

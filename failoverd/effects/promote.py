@@ -6,9 +6,10 @@ request; repeating the request every 100 ms wakes it. Source:
 src/backend/access/transam/xlogrecovery.c (WaitForWALToBecomeAvailable,
 wal_retrieve_retry_interval).
 
-A session that blocks replay also blocks the promotion. Freezing the standby sets the standby delays
-to 0, but a wait that has already begun lasts as long as the blocking session. Such sessions are
-terminated and reported. Source: PostgreSQL documentation, "Handling Query Conflicts".
+A session that blocks replay also blocks the promotion. Detaching the standby from its upstream sets
+the max_standby_*_delay settings to 0, but a wait that has already begun lasts as long as the
+blocking session. Such sessions are terminated and reported. Source: PostgreSQL documentation,
+"Handling Query Conflicts".
 """
 
 from __future__ import annotations
@@ -120,7 +121,10 @@ READ_CLOCK_EVERY_S = 0.5
 
 
 async def promote(effect: Promote, context: EffectContext) -> Promoted:
-    """Promote the candidate and wait until it leaves recovery. Requires a proof for this epoch."""
+    """Promote the chosen standby and wait until it leaves recovery.
+
+    This requires evidence that the old primary was fenced in this same failover.
+    """
     attempt = Attempt(context, effect.candidate, "no_answer", effect.epoch)
     node, runs = attempt.node, attempt.runs
     if effect.proof.epoch != effect.epoch:
@@ -139,7 +143,8 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
 async def _check_proof(effect: Promote, attempt: Attempt, expiry: _Expiry | None = None) -> None:
     """Raise NotDone if the old primary may be powered on again or another node accepts writes.
 
-    `expiry` is started before the other nodes are probed.
+    If `expiry` is given, the time limit of the promote request starts before the other nodes are
+    probed.
     """
     name, context = effect.proof.node, attempt.context
     powered_off = effect.proof.kind is ProofKind.POWERED_OFF
@@ -225,7 +230,10 @@ class _Expiry:
         self.at = 0.0
 
     async def read(self) -> None:
-        """Set the expiry to 2 s from now, or to the past if the server's clock is unreadable."""
+        """Make the promote request expire 2 s from now by the server's clock.
+
+        If that clock cannot be read, the request counts as already expired.
+        """
         self._read_at = self._context.monotonic()
         answer = await self._session.row(EXPIRES, timeout_s=self._context.poll_timeout_s)
         self.at = answer.row["at"] if answer.ok else 0.0
@@ -265,7 +273,7 @@ RATE_OVER_S = 0.5
 async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
     """Explain why the promotion is still pending.
 
-    If replay is advancing, the core keeps waiting. Otherwise it may give up on this candidate.
+    If replay is advancing, the failover keeps waiting. Otherwise it may give up on this standby.
     """
     timeout_s = attempt.context.poll_timeout_s
     first = await session.row(BACKLOG, timeout_s=timeout_s)
@@ -284,7 +292,7 @@ async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
 
 
 async def _left_recovery(context: EffectContext, session: SqlSession) -> bool:
-    """Poll every 5 ms until the next request is due, and return whether recovery has ended."""
+    """Return whether the server has left recovery, polling every 5 ms until the next request."""
     until = context.monotonic() + ASK_EVERY_S
     while context.monotonic() < until:
         answer = await session.again(ROLE, timeout_s=context.poll_timeout_s)

@@ -59,7 +59,7 @@ async def find_damage(
 async def _ends_in_partial_record(
     standby: Attempt, wal: WalOnDisk, received: Lsn, deadline: float
 ) -> bool:
-    """Return whether the unreadable rest is only the start of a record that was still arriving.
+    """Return whether the unreadable end of the WAL is just a record that was still arriving.
 
     A walsender stops either at the end of a record or at a page boundary. Source:
     src/backend/replication/walsender.c (XLogSendPhysical).

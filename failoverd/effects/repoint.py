@@ -117,7 +117,9 @@ def _conninfo(own: str, upstream: Node) -> str:
 
 
 def _own_setting(setting: str, saved: SavedSettings | None, current: HostAnswer) -> str:
-    """Return a setting's saved value if the standby was frozen, or else its current value.
+    """Return the value that a standby's setting had before failoverd detached the standby.
+
+    If it was not detached, return the current value.
 
     If postgresql.auto.conf has no value, the one from postgresql.conf is used.
     """

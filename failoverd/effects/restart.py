@@ -1,4 +1,7 @@
-"""Restart a server that is down, and open or close a start gate."""
+"""Restart a server that is down, and open or close its start gate.
+
+The start gate is a script that can keep a server from starting as a primary.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ WAL_CHECK_S = 10.0
 
 
 async def set_gate(effect: SetGate, context: EffectContext) -> GateSet:
-    """Make the gate's state durable on its host."""
+    """Open or close a node's start gate, and store that durably on its host."""
     attempt = Attempt(context, effect.node, "gate_not_set", effect.epoch)
     state = GateState.CLOSED if effect.closed else GateState.OPEN
     answer = attempt.done(await attempt.act_now("gate", context.limits.freeze_s, mode=state))
@@ -33,7 +36,10 @@ async def set_gate(effect: SetGate, context: EffectContext) -> GateSet:
 
 
 async def restart(effect: Restart, context: EffectContext) -> Restarted:
-    """Start the server unless it is running. A primary needs a last check of the other nodes."""
+    """Start the server unless it is running.
+
+    Before starting a primary, check once more that no other node has been promoted.
+    """
     attempt = Attempt(context, effect.node, "unsafe", effect.epoch)
     arguments = {"mode": "standby", "timeline": str(effect.timeline)}
     if effect.as_primary:
@@ -52,7 +58,10 @@ async def restart(effect: Restart, context: EffectContext) -> Restarted:
 
 
 async def _check_not_promoted(effect: Restart, other: Attempt) -> Lsn | None:
-    """Raise NotDone if this other node may have been promoted. Return how far it has replayed."""
+    """Check that another node has not been promoted, and return how far it has replayed.
+
+    Raises NotDone if it may have been promoted.
+    """
     name = other.name
     if name in effect.fenced | effect.unreachable:
         if await accepts_our_writes(other):

@@ -41,7 +41,10 @@ MAX_LOGGED_CALLS = 12
 
 
 def nothing_missing(effect: Salvage) -> Salvaged | None:
-    """Return a result if the fence has shown that the candidate has received all the WAL."""
+    """Return a successful result if the chosen standby has all of the old primary's WAL.
+
+    Return None if WAL is missing, or if the end of the old primary's WAL is not known.
+    """
     end = effect.known_end
     if end is None or effect.position is None or effect.position < end.end:
         return None
@@ -50,7 +53,7 @@ def nothing_missing(effect: Salvage) -> Salvaged | None:
 
 
 def immediate_result(effect: Salvage, context: EffectContext) -> Salvaged | None:
-    """Return a result without any I/O if there is nothing to copy and nothing to verify."""
+    """Return the result of a WAL copy at once if there is nothing to copy or verify, else None."""
     is_replayed = effect.position and was_seen_replayed(context, effect.candidate, effect.position)
     return nothing_missing(effect) if is_replayed else None
 
@@ -86,7 +89,7 @@ async def salvage(
 
 
 class _Failed(Exception):  # noqa: N818  # named after the outcome
-    """Raised to end a salvage. The message gives the reason."""
+    """Raised to abort copying WAL to a standby. The message gives the reason."""
 
     def __init__(self, why: str, *, may_retry: bool = False) -> None:
         super().__init__(why)
@@ -94,7 +97,7 @@ class _Failed(Exception):  # noqa: N818  # named after the outcome
 
 
 class _WalCopy:
-    """The state of one salvage attempt."""
+    """The state of one attempt to copy missing WAL to the standby that will be promoted."""
 
     def __init__(self, effect: Salvage, source: Attempt, position: Lsn, began: float) -> None:
         self._effect = effect
@@ -206,9 +209,9 @@ class _WalCopy:
                 raise _Failed(failure_text(answer))
 
     async def _read_candidate(self, end: WalEnd) -> WalOnDisk | None:
-        """Read the candidate's end of WAL, trying twice.
+        """Ask the chosen standby where its WAL ends, trying twice.
 
-        Without it, all the WAL would be copied from the start and uncompressed.
+        Without that position, all the WAL would be copied from the start, uncompressed.
         """
         for _ in range(2):
             with contextlib.suppress(_Failed):
@@ -216,7 +219,7 @@ class _WalCopy:
         return None
 
     def _advance(self, at: int) -> None:
-        """Record that the copy has reached `at`, and report progress if a report is due."""
+        """Record the position that the WAL copy has reached, and report progress when due."""
         self._at = at
         now = self._context.monotonic()
         if now - self._reported_at >= PROGRESS_EVERY_S:
@@ -270,7 +273,7 @@ class _WalCopy:
     async def _relay(
         self, blocks: asyncio.Queue[bytes], sending: asyncio.Task[HostAnswer]
     ) -> AsyncIterator[bytes]:
-        """Yield the blocks within the rate limit, then any checksum that the source reported.
+        """Yield blocks of WAL within the rate limit, then any checksum that the source reported.
 
         Stops early if this daemon loses the leadership.
         """
@@ -320,7 +323,7 @@ class _WalCopy:
 
 
 async def _inline_blocks(held: bytes) -> AsyncIterator[bytes]:
-    """Yield the WAL that came inline with the fence's reply in blocks, then its checksum."""
+    """Yield the WAL that the old primary's host sent when it was fenced, then its checksum."""
     for at in range(0, len(held), BLOCK):
         yield held[at : at + BLOCK]
     yield hashlib.sha256(held).hexdigest().encode()

@@ -131,7 +131,11 @@ REMEMBERED = 4
 
 
 def _cached(write: Writer) -> Writer:
-    """Cache by identity: values are immutable, and consecutive records share most objects."""
+    """Wrap a JSON writer so that it reuses its output for recently written objects.
+
+    This is safe because values are immutable, and useful because consecutive records share most of
+    them.
+    """
     latest: tuple[tuple[object, str], ...] = ()  # Replaced as a whole, for thread safety.
 
     def write_cached(value: object) -> str:
@@ -153,13 +157,16 @@ def default_of(field: dataclasses.Field[Any]) -> object:
 
 # Reading.
 def decode(expected: type[T], data: object) -> T:
-    """Decode a value of the type or union `expected`. Raises RecordError with the bad path."""
+    """Decode JSON data into the type or union given as `expected`.
+
+    Raises RecordError with the path of the first invalid value.
+    """
     value: T = _decoder(expected)(data, "$")
     return value
 
 
 def loads(expected: type[T], text: str) -> T:
-    """Decode JSON text, as `decode` does."""
+    """Parse JSON text and decode it into the expected type. Raises RecordError."""
     try:
         data = json.loads(text)
     except (ValueError, RecursionError) as error:

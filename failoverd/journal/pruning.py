@@ -3,7 +3,7 @@
 New records go into free pages inside the file, which works even on a full disk. Enough pages for a
 failover are always kept free. Once the file may not grow, the oldest records are removed instead.
 
-Each cluster's machine, and the start and end of its latest incidents, are never removed.
+Each cluster's saved state, and the start and end of its latest incidents, are never removed.
 """
 
 from __future__ import annotations
@@ -46,7 +46,11 @@ class Bounds:
 
 
 def make_room(db: sqlite3.Connection, path: Path, bounds: Bounds) -> bool:
-    """Grow the file, shrink it or remove old records, by one step. Return False if idle."""
+    """Do one small step to keep free space in the journal file and keep it within its limits.
+
+    The step grows the file, shrinks it or removes old records. Return False if there was nothing to
+    do.
+    """
     (page_size,) = db.execute("PRAGMA page_size").fetchone()
     (pages,) = db.execute("PRAGMA page_count").fetchone()
     (free,) = db.execute("PRAGMA freelist_count").fetchone()
@@ -69,7 +73,7 @@ def make_room(db: sqlite3.Connection, path: Path, bounds: Bounds) -> bool:
 
 
 def _fill(db: sqlite3.Connection, size: int) -> None:
-    """Write and delete filler, so that the pages are allocated on disk."""
+    """Reserve disk space in the journal file by writing filler rows and deleting them again."""
     for statement in (f"INSERT INTO room VALUES (zeroblob({size}))", "DELETE FROM room"):
         with transaction(db):
             db.execute(statement)
@@ -80,7 +84,7 @@ def _log_bytes(path: Path) -> int:
 
 
 def _lengthen_log(db: sqlite3.Connection, path: Path) -> None:
-    """Extend SQLite's log by repeatedly filling the free pages, then restart the log."""
+    """Reserve disk space for SQLite's write-ahead log by growing it and then restarting it."""
     (before,) = db.execute("PRAGMA wal_autocheckpoint").fetchone()
     db.execute("PRAGMA wal_autocheckpoint = 0")
     try:
@@ -106,7 +110,7 @@ DELETE FROM records WHERE id IN (
 
 
 def let_go(db: sqlite3.Connection, cluster: str) -> bool:
-    """Mark older incidents, and the middle of long ones, as removable.
+    """Mark journal records as removable: older incidents, and the middle part of long ones.
 
     Return False if there was nothing to mark.
     """

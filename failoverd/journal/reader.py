@@ -23,13 +23,13 @@ class JournalReader:
         self._history = history
 
     def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
-        """Return `History.entries` from the newest file that has the incident."""
+        """Return an incident's entries from the newest journal file that has the incident."""
         return next(
             filter(None, self._in_each_file(lambda history: history.entries(cluster, epoch))), ()
         )
 
     def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
-        """Return `History.decided` from the newest file that has the incident."""
+        """Return an incident's decisions with their inputs, from the newest file that has it."""
         return next(
             filter(None, self._in_each_file(lambda history: history.decided(cluster, number))), ()
         )
@@ -44,17 +44,26 @@ class JournalReader:
         return tuple(sorted(numbers, reverse=True)[:limit])
 
     def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
-        """Return false alarms, refusals and failures left to others to handle, oldest first."""
+        """Return the suspected failures that did not lead to a failover, oldest first.
+
+        They are false alarms, refused failovers, and failures that were left to others to handle.
+        """
         per_file = self._in_each_file(lambda history: history.doubts(cluster, limit))
         by_number = {doubt.number: doubt for doubts in per_file for doubt in doubts}
         return tuple(by_number[number] for number in sorted(by_number))
 
     def older_files(self) -> list[Path]:
-        """Return the replaced journal files, starting with damaged ones, which are newer."""
+        """Return the earlier journal files that have been replaced.
+
+        Files that were set aside as damaged come first, because they are the newer ones.
+        """
         return sorted(self.directory.glob(f"{self.path.stem}-*{self.path.suffix}"), reverse=True)
 
     def _in_each_file(self, read: Callable[[History], T]) -> Iterator[T]:
-        """Yield the result of `read` for each file, newest first, skipping unreadable old ones."""
+        """Call the function `read` on each journal file, newest first, and yield its results.
+
+        Older files that cannot be read are skipped.
+        """
         yield read(self._history)
         for path in self.older_files():
             with contextlib.suppress(JournalCorrupt):

@@ -1,7 +1,7 @@
-"""The records that steps write to the journal, and the values read back from it.
+"""The records that are written to the journal, and the values that are read back from it.
 
-A suspicion that never became an incident is kept as a false alarm, numbered after its first record.
-A journaled decision can be replayed from its basis.
+A suspected failure that never became an incident is kept as a false alarm, and is identified by the
+ID of its first record. A journaled decision can be recomputed from its recorded inputs (`Basis`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from failoverd.journal.codec import encode
 
 @dataclass(frozen=True, slots=True)
 class Basis:
-    """All inputs of a step. Passing them to `step` reproduces the decision."""
+    """All inputs of one decision. Passing them to `step` reproduces that decision."""
 
     before: Machine
     event: Event
@@ -33,7 +33,7 @@ class Basis:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A journaled step: a description of what happened and the resulting machine."""
+    """One journal record: a description of what happened, and the resulting cluster state."""
 
     cluster: str
     at: WallTime
@@ -47,7 +47,7 @@ class Record:
 
 
 class TimedEntry(NamedTuple):
-    """A record's time and entry without the machine, which is all that a report needs."""
+    """The part of a journal record that a report needs: its time and its description."""
 
     at: WallTime
     entry: JournalEntry
@@ -58,7 +58,10 @@ COMMITS_RESUMED = "CommitsResumed"
 
 
 def commits_resumed(probed: TimedEntry) -> TimedEntry:
-    """Return the entry that marks the end of hanging commits, at the time of that probe."""
+    """Return a report entry saying that commits no longer wait for a synchronous standby.
+
+    It has the time of the probe that showed this.
+    """
     entry, sentence = probed.entry, "Commits no longer wait for a missing synchronous standby."
     marker = JournalEntry(
         EntryKind.DIAGNOSIS, entry.to_state, entry.to_state, entry.trigger, sentence
@@ -87,10 +90,11 @@ class FalseAlarm:
 
 
 def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[FalseAlarm, ...]:
-    """Group (ID, is part of an incident, entry) tuples into false alarms, oldest first.
+    """Group journal entries into false alarms: suspected failures that led to no failover.
 
-    Refusals and restarts are listed in the same way. A suspicion that led to an incident belongs to
-    that incident and is skipped.
+    Each input is a record ID, whether the record is part of an incident, and its entry. Refused
+    failovers and restarts are listed in the same way. The result is oldest first. A suspicion that
+    led to an incident belongs to that incident and is skipped.
     """
     alarms: list[FalseAlarm] = []
     first, suspected = 0, tuple[TimedEntry, ...]()
@@ -117,7 +121,7 @@ class Replayed:
 
 
 def replay(record: Record) -> Replayed:
-    """Recompute the step from its recorded machine, event, clocks and policy."""
+    """Recompute a journaled decision from its recorded cluster state, event, time and settings."""
     basis = record.basis
     if basis is None:
         return Replayed(record, None)
@@ -147,7 +151,10 @@ def _differing_fields(now: Machine | JournalEntry, then: Machine | JournalEntry)
 
 
 def _is_same(name: str, now: Any, then: Any) -> bool:
-    """Compare two stored values. For prose, compare only its presence, count and keys."""
+    """Return whether two journaled values are equal, ignoring the wording of messages.
+
+    For a field that holds messages, only their presence, number and keys are compared.
+    """
     is_prose = name in SENTENCES
     match now, then:
         case str(), str() if is_prose:

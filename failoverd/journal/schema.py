@@ -1,8 +1,9 @@
 """The journal's SQLite file: its lock, its tables, and the mapping between records and rows.
 
-Each cluster's machine has its own checksummed row, so startup needs to read nothing else. Each
-decision is stored with its basis, for `explain`. A file from an older version, or a damaged one, is
-never repaired in place: a new file replaces it, and the old one is kept under another name.
+Each cluster's state has its own checksummed row, so startup needs to read nothing else. Each
+decision is stored with its inputs (its basis), for `failoverd explain`. A file from an older
+version, or a damaged one, is never repaired in place: a new file replaces it, and the old one is
+kept under another name.
 """
 
 from __future__ import annotations
@@ -104,11 +105,11 @@ class StateDirectoryInUse(JournalError):  # noqa: N818  # The name states a fact
 
 
 class JournalCorrupt(JournalError):  # noqa: N818
-    """The content of the file can't be trusted."""
+    """Raised when the journal file is damaged, so that its content cannot be trusted."""
 
 
 class JournalFailed(JournalError):  # noqa: N818
-    """A record may not be on disk, so no action that depends on it may be taken."""
+    """Raised when a record may not have reached the disk. No action that depends on it may run."""
 
 
 def corrupt(path: Path, why: str) -> JournalCorrupt:
@@ -174,7 +175,7 @@ def identity_in(directory: Path) -> str:
 # The machines.
 @dataclass(frozen=True, slots=True)
 class MachineRow:
-    """A cluster's serialized machine, from which a restart resumes."""
+    """The serialized state of one cluster, from which a restarted daemon resumes."""
 
     cluster: str
     at: float
@@ -195,7 +196,7 @@ def put_machine(db: sqlite3.Connection, row: MachineRow) -> None:
 
 
 def machines_of(rows: Sequence[tuple[Any, ...]], path: Path) -> dict[str, MachineRow]:
-    """Return the machine rows by cluster. Raises JournalCorrupt on a checksum mismatch."""
+    """Return the saved state of each cluster. Raises JournalCorrupt on a checksum mismatch."""
     machines: dict[str, MachineRow] = {}
     for cluster, at, version, machine, checksum in rows:
         row = machines[cluster] = MachineRow(cluster, at, version, machine)
@@ -228,13 +229,16 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, sqlite3.Connection]:
 
 
 def begin_log_anew(db: sqlite3.Connection) -> None:
-    """Checkpoint and restart SQLite's log. It keeps its size, so the space can be reused."""
+    """Checkpoint and restart SQLite's write-ahead log, keeping its disk space for reuse."""
     db.execute("PRAGMA wal_checkpoint(RESTART)").fetchall()
     _write_something(db)
 
 
 def remove_log(path: Path) -> None:
-    """Remove the log of a closed file. SQLite does so when the last connection is a writer."""
+    """Remove the write-ahead log of a closed SQLite file.
+
+    SQLite removes it only when the last connection to close is a writer.
+    """
     with contextlib.suppress(sqlite3.Error), contextlib.closing(_open(path)) as db:
         db.execute("PRAGMA user_version").fetchone()
 
@@ -245,7 +249,7 @@ def _write_something(db: sqlite3.Connection) -> None:
 
 
 def is_corrupt(error: BaseException) -> bool:
-    """Return whether the error is SQLITE_CORRUPT or SQLITE_NOTADB; subclasses are other errors."""
+    """Return whether an SQLite error means a damaged file (SQLITE_CORRUPT or SQLITE_NOTADB)."""
     return type(error) is sqlite3.DatabaseError
 
 
@@ -340,9 +344,9 @@ def replace_file(
     *,
     with_incidents: bool = False,
 ) -> Path:
-    """Replace the journal with a new file that has these machines.
+    """Replace the journal with a new file that holds the given cluster states.
 
-    Record IDs continue after `last`.
+    New records get IDs above the one given as `last`.
 
     The old file must not be open anywhere. It is kept under another name, which is returned.
     """
@@ -422,7 +426,7 @@ FROM records WHERE id = ?
 def latest_epochs(
     db: sqlite3.Connection, cluster: str, limit: int, schema: str = ""
 ) -> tuple[int, ...]:
-    """Return the cluster's incident epochs, newest first, with one index lookup each."""
+    """Return the numbers of a cluster's incidents, newest first, with one index lookup each."""
     epochs: list[int] = []
     newest = f"SELECT max(epoch) FROM {schema}records WHERE cluster = ? AND epoch BETWEEN 1 AND ?"
     below = 2**62
@@ -463,7 +467,7 @@ FROM bases JOIN policies ON policies.digest = bases.policy WHERE record = ?
 
 
 def read_basis(row: tuple[int, str, str, str, str]) -> Basis:
-    """Decode a row of the BASIS query. Raises RecordError."""
+    """Decode the recorded inputs of a decision from a database row. Raises RecordError."""
     _, before, event, now, policy = row
     return Basis(
         loads(Machine, before),
@@ -483,7 +487,7 @@ _RECORD_EXISTS = "SELECT 1 FROM records WHERE cluster = ? AND at = ? AND epoch =
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """A serialized record. Writing it can no longer fail because of its content."""
+    """A journal record that is already serialized, so its content cannot make the write fail."""
 
     record: Record
     row: tuple[Any, ...]
@@ -496,8 +500,8 @@ class Encoded:
 def encoded(record: Record) -> Encoded:
     """Serialize a record. Raises RecordError if it could not be read back.
 
-    A basis that cannot be serialized is omitted. The view accounts for most of the size, so it is
-    stored only for a transition, a new diagnosis or an incident.
+    The decision's inputs are omitted if they cannot be serialized. Probe results account for most
+    of the size, so they are stored only for a state transition, a new diagnosis or an incident.
     """
     cluster, at, epoch, entry = record.cluster, record.at, record.epoch, record.entry
     empty_view = ClusterView({})
@@ -514,7 +518,10 @@ def encoded(record: Record) -> Encoded:
 
 
 def insert(db: sqlite3.Connection, item: Encoded) -> int:
-    """Insert a record and its basis, storing each policy only once. Return the record's ID."""
+    """Insert a record with the inputs of its decision, and return the record's ID.
+
+    Settings that several records share are stored only once.
+    """
     number = db.execute(_INSERT_RECORD, item.row).lastrowid
     assert number is not None
     if item.basis is not None:
@@ -555,7 +562,7 @@ def count_outcome(db: sqlite3.Connection, cluster: str, entry: JournalEntry) -> 
 def insert_taken(db: sqlite3.Connection, items: Sequence[Encoded]) -> MachineRow | None:
     """Insert another daemon's entries in order, skipping duplicates.
 
-    Return the machine to resume from, or None if no entry was new.
+    Return the cluster state to resume from, or None if no entry was new.
     """
     latest = None
     with transaction(db):
@@ -570,13 +577,16 @@ def insert_taken(db: sqlite3.Connection, items: Sequence[Encoded]) -> MachineRow
 
 
 def _is_suspicion(entry: JournalEntry) -> bool:
-    """Return whether the entry belongs to a suspicion, a refusal or a restart."""
+    """Return whether an entry is about a suspected failure, a refused failover or a restart."""
     is_result = entry.outcome is not None or bool(entry.restarts)
     return is_result or StateName.SUSPECT in (entry.from_state, entry.to_state)
 
 
 def may_repeat(record: Record) -> bool:
-    """Return whether repeats may be merged. False alarms and refusals are always stored singly."""
+    """Return whether identical copies of this record may be stored as one row with a count.
+
+    False alarms and refused failovers always get a row each.
+    """
     return record.epoch > 0 or not _is_suspicion(record.entry)
 
 
@@ -599,11 +609,11 @@ class History:
         """Held while the file is being read or replaced."""
 
     def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
-        """Return an incident's entries, oldest first, starting with its first suspicion.
+        """Return an incident's entries, oldest first, from when the failure was first suspected.
 
         The middle of a long incident may be replaced by a placeholder entry. If commits hung after
-        the promotion, an entry is added for the end of that. The result is empty if there is no
-        such incident.
+        the promotion, an entry is added for the time at which they resumed. The result is empty if
+        there is no such incident.
         """
         rows = self._of_incident(_SELECT_ENTRIES, cluster, epoch)
         if not rows:
@@ -630,7 +640,10 @@ class History:
         return (*suspicion, *entries)
 
     def _commits_resumed(self, cluster: str, confirmed: int) -> TimedEntry | None:
-        """Return an entry for the first probe after that record in which commits did not hang."""
+        """Return an entry for the time at which commits stopped hanging after a promotion, or None.
+
+        `confirmed` is the ID of the record that confirmed the promotion.
+        """
         rows = self.select(
             f"{_SELECT_ENTRIES} AND id > :after AND json_extract(entry, '$.diagnosis') = 'healthy'"
             " AND json_extract(entry, '$.commits_hang') IS NULL ORDER BY id LIMIT 1",
@@ -639,7 +652,10 @@ class History:
         return commits_resumed(self._timed_entry(cluster, rows[0])) if rows else None
 
     def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
-        """Return the records of an incident or false alarm (`s41`), oldest first, with bases."""
+        """Return the records of an incident or a false alarm with their inputs, oldest first.
+
+        A false alarm is identified by a name such as `s41`.
+        """
         if isinstance(number, int):
             rows = self._of_incident(READ, cluster, number)
             return tuple(self._record(cluster, row) for row in rows)
@@ -655,7 +671,7 @@ class History:
         return self.read(lambda db: latest_epochs(db, cluster, limit))
 
     def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
-        """Return false alarms and refusals, oldest first."""
+        """Return the false alarms and refused failovers, oldest first."""
         rows = self.select(
             f"{_SELECT_ENTRIES} AND id > (SELECT max(id) FROM records) - {DOUBTS_AMONG}"
             f" AND {_DOUBTFUL} ORDER BY id DESC LIMIT :limit",
@@ -676,7 +692,7 @@ class History:
             raise corrupt(self.path, str(error)) from error
 
     def _of_incident(self, sql: str, cluster: str, epoch: int) -> list[Any]:
-        """Run the query on an incident's first and last records, oldest first. Epoch 0 has none."""
+        """Run a query on an incident's first and last records. Return the rows oldest first."""
         parameters = {"cluster": cluster, "epoch": epoch}
         return self.select(f"{sql} AND id IN ({ends_of_incident()}) ORDER BY id", parameters)
 
@@ -710,9 +726,10 @@ def decoding(path: Path, where: str, version: int) -> Generator[None]:
 
 @contextlib.contextmanager
 def older_file(path: Path, *, immutable: bool = True) -> Iterator[History]:
-    """Open an older file only briefly, so that deleting it frees its disk space.
+    """Open a journal file for reading, and close it again so that deleting it frees its space.
 
-    The current file is not `immutable`: its last records may be only in SQLite's log.
+    Pass `immutable=False` for the current file, whose last records may be only in SQLite's
+    write-ahead log.
     """
     try:
         db = _open(path, "ro&immutable=1" if immutable else "ro")
@@ -732,7 +749,7 @@ def _left_out(before: TimedEntry) -> TimedEntry:
 
 
 def records_leading_to(earlier: Sequence[TimedEntry]) -> Sequence[TimedEntry]:
-    """Return the entries of the suspicion that preceded an incident, if any."""
+    """Return the entries from the time when the failure was suspected until the incident began."""
     first = len(earlier)
     while first and earlier[first - 1].entry.to_state is StateName.SUSPECT:
         first -= 1

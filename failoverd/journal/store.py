@@ -1,11 +1,11 @@
-"""The journal: every step that changes something is on disk before its effects start.
+"""The journal: every decision is written to disk before the actions that it calls for start.
 
 It is one SQLite file. One thread writes it, with one fsync for all pending records, and a second
 connection reads it. If an append fails or is too slow, it raises and no action is taken.
 
-Startup reads only the machines. After that, `keep_up` is called repeatedly to validate the rest and
-keep the file within its limits, a few rows at a time. A damaged file is set aside, and a new one is
-created from the machines in memory.
+Startup reads only the latest state of each cluster. After that, `keep_up` is called repeatedly to
+validate the rest and keep the file within its limits, a few rows at a time. A damaged file is set
+aside, and a new one is created from the cluster states in memory.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class Journal(JournalReader):
     async def take_up(
         self, cluster: str, entries: Sequence[ForeignEntry], machine: Machine
     ) -> None:
-        """Import another daemon's entries and machine for an incident that we are taking over.
+        """Import another daemon's entries and cluster state for an incident that we take over.
 
         Entries that are already present are skipped. Raises JournalFailed as `append` does.
         """
@@ -121,7 +121,7 @@ class Journal(JournalReader):
         await self._with_deadline(lambda: self._write_thread.submit(write))
 
     def _write_waiting(self) -> None:
-        """Write pending records with one fsync, even if a thousand clusters change at once."""
+        """Write all pending records with a single fsync, however many clusters they belong to."""
         batch: list[tuple[Sequence[schema.Encoded], Future[None]]] = []
         while self._waiting and len(batch) < AT_ONCE:
             records, committed = self._waiting.popleft()
@@ -157,7 +157,7 @@ class Journal(JournalReader):
         self._to_prune |= {row.record.cluster for row in rows if row.record.epoch}
 
     def _insert_or_count(self, db: sqlite3.Connection, row: schema.Encoded) -> None:
-        """Insert a record, or count it on a recent identical one, as for a repeated retry."""
+        """Insert a record, or increment the repeat count of an identical recent one."""
         record = row.record
         recent = self._recent.setdefault(record.cluster, deque(maxlen=REPEATED_WITHIN))
         summary = replace(record.entry, runs=(), observations=())
@@ -176,7 +176,10 @@ class Journal(JournalReader):
         return await asyncio.wrap_future(self._background.submit(self._check)) or busy
 
     def _prune(self) -> bool:
-        """Prune one step. A full or locked disk is left for the next append to report."""
+        """Do one small step of pruning the journal. Return False if there is no more to do.
+
+        Errors such as a full disk are ignored here, because the next append reports them.
+        """
 
         def step() -> bool:
             if self._to_prune:
@@ -215,7 +218,10 @@ class Journal(JournalReader):
             return write()
 
     def _replace_damaged_file(self, why: str) -> None:
-        """Replace the file from the machines in memory. Raises JournalFailed if that fails."""
+        """Replace a damaged journal file with a new one built from the cluster states in memory.
+
+        Raises JournalFailed if that fails.
+        """
         counts: schema.Counts = {}
         with contextlib.suppress(sqlite3.Error):
             counts = schema.counted(self._writer)
@@ -238,7 +244,7 @@ class Journal(JournalReader):
     # Reading.
 
     def latest(self, cluster: str) -> Machine | None:
-        """Return the last journaled machine, without its view, or None if there is none."""
+        """Return the last journaled cluster state, without its probe results, or None."""
         row = self._machines.get(cluster)
         if row is None:
             return None
@@ -247,7 +253,7 @@ class Journal(JournalReader):
             return loads(Machine, row.machine)
 
     def age_of_latest_s(self, cluster: str, now: float) -> float | None:
-        """Return the last journaled machine's age by the wall clock, or None if there is none."""
+        """Return the seconds since the cluster state was last journaled, or None if never."""
         row = self._machines.get(cluster)
         return now - row.at if row else None
 

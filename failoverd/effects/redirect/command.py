@@ -16,7 +16,7 @@ from failoverd.transport.local import FinishedProgram, run_program
 def facts(
     call: RedirectAttempt, action: str, primary: NodeName, epoch: int, attempt: int
 ) -> dict[str, object]:
-    """Return the values that are passed to the program."""
+    """Return the details of a redirect that are passed to the operator's program."""
     node = call.context.nodes[primary]
     return {
         "action": action,
@@ -59,7 +59,10 @@ class CommandTarget(RedirectTarget):
                 raise RedirectFailed(f"check {finished.ending}: {output}")
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        """Run the program's `redirect` action. Without `check`, exit status 0 is trusted."""
+        """Run the `redirect` action of the operator's program.
+
+        If the program has no `check` action to verify the result, exit status 0 is trusted.
+        """
         finished = await self._run(
             attempt, "redirect", effect.primary, effect.epoch, effect.attempt
         )

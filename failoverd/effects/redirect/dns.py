@@ -35,7 +35,10 @@ class DnsName(RedirectTarget):
     addresses: Mapping[NodeName, tuple[str, int]]
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
-        """Query the zone's own name server. What resolvers still cache is unknown."""
+        """Report which nodes the DNS name points at, according to the zone's own name server.
+
+        Resolvers may still have an older answer cached.
+        """
         began = attempt.context.monotonic()
         name = f"{self.config.record}.{self.config.zone}"
         records = await _request(addresses(self.config), f"query {name}", attempt)

@@ -30,7 +30,7 @@ AGENT_CHECKED = 0x04
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """One line of `show servers state`."""
+    """One server of an HAProxy backend, as listed by `show servers state`."""
 
     name: str
     address: tuple[str, int]
@@ -139,7 +139,7 @@ class Haproxy(RedirectTarget):
         return [f"set server {server} state maint", f"shutdown sessions server {server}"]
 
     def _commands_to_open(self, server: Server) -> list[str]:
-        """Return the commands that enable a server and reset its outdated agent check."""
+        """Return the HAProxy commands that enable a server and reset its agent check."""
         named = self._path(server.name)
         agent = [f"set server {named} agent up"] if server.agent else []
         return [f"set server {named} state ready", *agent]

@@ -178,10 +178,11 @@ class PgBouncer(RedirectTarget):
     async def _processes(
         self, attempt: RedirectAttempt, sessions: int = 1
     ) -> AsyncIterator[list[list[Console]]]:
-        """Open `sessions` console sessions with each process on the port. Raises OSError.
+        """Open the given number of admin console sessions to each PgBouncer process on the port.
 
         With so_reuseport, several processes share a port and the kernel picks one per connection,
         so we keep connecting until no new process appears. The next poll finds any that was missed.
+        Raises OSError.
         """
         began = attempt.context.monotonic()
         opened: list[Console] = []
@@ -223,7 +224,10 @@ class PgBouncer(RedirectTarget):
                 console.close()
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        """Write the file, then reload. The file comes first in case PgBouncer restarts."""
+        """Point PgBouncer at the primary: rewrite its databases file, then reload it.
+
+        The file is written first, so that the change also applies if PgBouncer restarts.
+        """
         try:
             await self.prepare(effect, attempt)
         except RedirectFailed:
@@ -255,7 +259,10 @@ class PgBouncer(RedirectTarget):
     async def _pause(
         self, attempt: RedirectAttempt, processes: list[list[Console]], *, kill: bool
     ) -> None:
-        """Pause all databases within one timeout. After it, kill their sessions or fail.
+        """Pause all PgBouncer databases at once, and wait for their transactions to end.
+
+        If some are still running at the timeout, end their sessions if `kill` is true, and
+        otherwise raise RedirectFailed.
 
         PAUSE blocks until no transaction is running, so each database needs its own console
         session. The last session is kept free for other commands.

@@ -30,7 +30,7 @@ REQUESTS = 6
 
 @dataclass(frozen=True, slots=True)
 class Routed:
-    """Where a target routes reads."""
+    """The nodes to which a load balancer, pooler or DNS name currently routes reads."""
 
     nodes: frozenset[NodeName]
     is_irregular: bool = False
@@ -38,7 +38,10 @@ class Routed:
 
 
 class ReadTarget(Protocol):
-    """Whatever routes reads. Its methods raise RedirectFailed, DnsFailed or OSError."""
+    """Base class for a load balancer, pooler or DNS name that routes reads to nodes.
+
+    Its methods raise RedirectFailed, DnsFailed or OSError.
+    """
 
     @property
     def timeout_s(self) -> float: ...
@@ -61,7 +64,10 @@ async def route_reads(
     epoch: Epoch,
     context: EffectContext,
 ) -> Routed | str:
-    """Route reads to `nodes` unless that is None. Return where they go, or an error message."""
+    """Route reads to `nodes`, and return where reads go now, or an error message.
+
+    If `nodes` is None, the target is only queried.
+    """
     attempt = RedirectAttempt(name, context, target.timeout_s)
     try:
         async with asyncio.timeout(REQUESTS * target.timeout_s):
@@ -85,7 +91,10 @@ def _require_leadership(attempt: RedirectAttempt) -> None:
 
 
 class HaproxyReaders(Haproxy):
-    """An HAProxy backend with one server per node. The others are kept in maintenance."""
+    """An HAProxy backend for reads, with one server per node.
+
+    The servers of nodes that must not serve reads are kept in maintenance.
+    """
 
     async def routed(self, attempt: RedirectAttempt) -> Routed:
         servers = await self._servers(attempt)
@@ -94,7 +103,11 @@ class HaproxyReaders(Haproxy):
     async def route(
         self, nodes: Collection[NodeName], _epoch: Epoch, attempt: RedirectAttempt
     ) -> None:
-        """Enable the new servers first, so that clients that are disconnected can reconnect."""
+        """Route reads to exactly these nodes.
+
+        New servers are enabled before old ones are disabled, so that disconnected clients can
+        reconnect.
+        """
         servers = await self._servers(attempt)
         opening, closing = list[str](), list[str]()
         for node, name in sorted(self.servers.items()):
@@ -108,7 +121,10 @@ class HaproxyReaders(Haproxy):
 
 
 class PgBouncerReaders(PgBouncer):
-    """PgBouncer databases with a list of hosts. They are undefined while no node serves reads."""
+    """PgBouncer databases for reads, each with the list of hosts that serve them.
+
+    While no node serves reads, the databases are left out of PgBouncer's configuration.
+    """
 
     async def routed(self, attempt: RedirectAttempt) -> Routed:
         async with self._processes(attempt) as processes:
@@ -132,7 +148,10 @@ class PgBouncerReaders(PgBouncer):
     async def route(
         self, nodes: Collection[NodeName], epoch: Epoch, attempt: RedirectAttempt
     ) -> None:
-        """Write the file, then reload. The file comes first in case PgBouncer is down."""
+        """Route reads to these nodes: rewrite PgBouncer's databases file, then reload it.
+
+        The file is written first, so that the change also applies if PgBouncer is down now.
+        """
         lines, read = self.read_lines(nodes), await self._done(attempt, mode="read")
         if read.field("content_b64") != base64.b64encode(lines.encode()).decode():
             action = attempt.of_an_act(epoch, read)
@@ -147,7 +166,10 @@ class PgBouncerReaders(PgBouncer):
             raise RedirectFailed(f"it has no database {names}: does it include {self.config.file}?")
 
     def read_lines(self, nodes: Collection[NodeName]) -> str:
-        """Return the content of the file. The configuration ensures that all nodes share a port."""
+        """Return the content of the PgBouncer databases file that routes reads to these nodes.
+
+        The configuration ensures that all nodes use the same port.
+        """
         addresses = [self.addresses[node] for node in sorted(nodes)]
         hosts = ",".join(host for host, _ in addresses)
         rows = [

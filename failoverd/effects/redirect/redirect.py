@@ -1,4 +1,4 @@
-"""Probe redirect targets, point them at the primary, and close them to a primary."""
+"""Probe redirect targets such as HAProxy, point them at the primary, or block access to it."""
 
 from __future__ import annotations
 
