@@ -31,7 +31,9 @@ select target::text, array_agg(name order by name) filter (where behind > 0) as 
 
 
 async def drain_logical_slots(attempt: Attempt, until: Instant) -> str:
-    """Wait until the consumers were sent all WAL written so far, and describe the result.
+    """Wait until logical replication consumers have been sent all WAL written so far.
+
+    Return a description of the result.
 
     A consumer that is too slow does not prevent the switchover. Return "" if none is connected.
     """

@@ -26,7 +26,7 @@ class UnreplicatedKind(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Unreplicated:
-    """One object that a change of primary affects."""
+    """A database object, such as an unlogged table, whose contents a failover can lose."""
 
     kind: UnreplicatedKind
     name: str
@@ -60,5 +60,8 @@ class Inventory:
         return replace(self, objects=(*self.objects, *added))
 
     def affected(self, *, has_all_wal: bool) -> Inventory:
-        """Return what a promotion affects. A subscription loses nothing unless WAL is lost."""
+        """Return the objects in this inventory that lose data in a promotion.
+
+        Subscriptions are left out if the promoted standby has all the WAL.
+        """
         return self.without(UnreplicatedKind.SUBSCRIPTION) if has_all_wal else self

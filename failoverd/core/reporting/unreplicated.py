@@ -35,17 +35,23 @@ LIST_UNLOGGED = "select oid::regclass from pg_class where relkind = 'r' and relp
 
 
 def effects_of(inventory: Inventory) -> list[str]:
-    """Return one clause for each kind, which says what a change of primary would do to it."""
+    """Describe what a change of primary would do to objects that are not replicated.
+
+    Return one clause for each kind of object, such as unlogged tables.
+    """
     return [_EFFECTS[kind].format(names) for kind, names in _by_kind(inventory)]
 
 
 def exceptions_text(inventory: Inventory) -> str:
-    """Name what a promotion did not carry over, or return "" if there is nothing."""
+    """List the objects, such as unlogged tables, that a promotion did not carry over.
+
+    Return "" if there are none.
+    """
     return listed((_EXCEPTIONS[kind].format(names) for kind, names in _by_kind(inventory)), "")
 
 
 def qualified(loss: str, inventory: Inventory) -> str:
-    """Add to a statement about lost WAL the data that is lost although it is not in the WAL."""
+    """Extend a statement about data loss to name lost objects that are not replicated."""
     exceptions = exceptions_text(inventory)
     return f"{loss}, apart from {exceptions}" if exceptions else loss
 
@@ -67,7 +73,7 @@ def _label(item: Unreplicated) -> str:
 
 
 def psql_in(database: str, statement: str) -> str:
-    """Return a command that runs a statement in a database, whatever that is called."""
+    """Return a psql command that runs a statement in a database, quoting any database name."""
     if "=" in database or ":" in database:  # psql would read the name as a connection string.
         escaped = database.replace("\\", "\\\\").replace("'", "\\'")
         database = f"dbname='{escaped}'"
@@ -75,7 +81,7 @@ def psql_in(database: str, statement: str) -> str:
 
 
 def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
-    """Return what happened to an object and how to repair it, and the command if there is one."""
+    """Return advice on repairing an object that was not replicated, and a command or ""."""
     label = f"The {_NOUNS[item.kind]} {_label(item)}"
     match item.kind:
         case UnreplicatedKind.UNLOGGED_TABLE:
