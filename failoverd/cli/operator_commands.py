@@ -126,6 +126,8 @@ def confirm_fenced(
     overrule_synchronous: bool,
 ) -> None:
     """Confirm that NODE is off and will stay off, when failoverd cannot verify that."""
+    if not obj.yes and not reason.strip(". "):  # Scripts may pass the placeholder with --yes.
+        fail(f"refused: replace the --reason with how you know that {node} is off")
     body: dict[str, Any] = {"node": node, "reason": reason}
     if accept_loss is not None:
         body["accept_loss_bytes"] = _bytes_of(accept_loss)
@@ -310,13 +312,18 @@ def _say_what_would_be_done(status: Status, to: str | None) -> None:
         click.echo(f"  It would not start automatically: {as_sentence(obstacle)}")
     if to is None:
         return
+    _require_standby(status, to)
+    # An older daemon does not report the candidate.
+    if outlook.get("candidate", to) != to:
+        click.echo(f"  {to} is not the best candidate. failoverd will check that it is eligible.")
+
+
+def _require_standby(status: Status, to: str) -> None:
+    """Exit with 1 if `to` is unknown or is the primary."""
     if to not in status["nodes"]:
         fail(f"refused: unknown node {to!r}; the nodes are {listed(sorted(status['nodes']))}")
     if to == status["primary"]:
         fail(f"refused: {to} is already the primary")
-    # An older daemon does not report the candidate.
-    if outlook.get("candidate", to) != to:
-        click.echo(f"  {to} is not the best candidate. failoverd will check that it is eligible.")
 
 
 def _follow(obj: Context, old: str, over: Callable[[Status], bool]) -> None:
@@ -355,9 +362,11 @@ def switchover(
     if cancel:
         obj.act("cancel", {}, "Cancelled: nothing is scheduled now.")
         return
-    _, old = obj.with_primary()
+    before, old = obj.with_primary()
     if dry_run:
         tell_dry_run(obj, {"to": to, "switchover": True})
+    if to is not None and not obj.yes:
+        _require_standby(before, to)
     body: dict[str, Any] = {"to": to}
     if at is not None:
         body["at"] = _seconds(at)

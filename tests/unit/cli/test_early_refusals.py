@@ -1,0 +1,26 @@
+"""A command with an unusable argument is refused before it asks for confirmation."""
+
+from __future__ import annotations
+
+import pytest
+from click.testing import CliRunner
+
+from failoverd.cli import context
+from failoverd.cli.main import cli
+from tests.support.builders import healthy, streaming, watching
+from tests.support.unblocking import Cluster
+
+
+@pytest.mark.parametrize(
+    ("words", "refusal"),
+    [
+        ("switchover --to pg9", "unknown node 'pg9'; the nodes are pg1 and pg2"),
+        ("switchover --to pg1", "pg1 is already the primary"),
+        ("confirm-fenced pg1 --reason ...", "replace the --reason with how you know that pg1 is"),
+    ],
+)
+def test_refusal_comes_before_the_question(words, refusal, monkeypatch):
+    monkeypatch.setattr(context, "ask", Cluster(watching(), healthy(), streaming()).asked)
+    result = CliRunner().invoke(cli, words.split())
+    assert result.exit_code == 1
+    assert result.output.startswith(f"refused: {refusal}")
