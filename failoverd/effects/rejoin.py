@@ -188,15 +188,18 @@ async def _both_ends_stream(attempt: Attempt, primary: NodeName) -> bool | None:
 async def _finish(attempt: Attempt, primary: NodeName) -> Rejoined:
     limit_s = attempt.context.limits.freeze_s
     done = attempt.done(await attempt.act_now("rejoin_finish", limit_s), "not_finished")
-    how = HOW.get(done.field("method"), "it was started as a standby")
-    kept = done.field("kept")
-    aside = (
-        f". Its old data directory is kept in {kept}; remove it when it is no longer needed"
-        if kept
-        else ""
-    )
-    sentence = f"{attempt.name} is a standby of {primary} again: {how}{aside}"
-    return Rejoined(attempt.evidence(sentence))
+    how = rejoin_text(done.field("method"), done.field("kept"))
+    return Rejoined(attempt.evidence(f"{attempt.name} is a standby of {primary} again: {how}"))
+
+
+def rejoin_text(method: str, kept: str) -> str:
+    """Describe how a node was rejoined, and what was saved in the directory `kept`, if any."""
+    how = HOW.get(method, "it was started as a standby")
+    if not kept:
+        return how
+    is_wal = kept.rpartition("/")[2].startswith("wal-")
+    what = "The WAL that only it had" if is_wal else "Its old data directory"
+    return f"{how}. {what} is kept in {kept}; remove it when it is no longer needed"
 
 
 HOW = {
