@@ -57,6 +57,10 @@ class Takeover(TypedDict):
 class IncidentSummary(Takeover):
     """One row of `failoverd history`. Times are ISO 8601, in UTC."""
 
+    diverged_commits: int | None
+    """In a split brain, the commits that only stale primaries have. None if not measured."""
+    diverged_commits_exact: bool
+    """False if that number is a lower bound."""
     id: int | str
     cluster: str
     outcome: str

@@ -379,7 +379,9 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
 
 
 def lost_text(incident: IncidentSummary) -> str:
-    """Format the data loss for a table cell. Return "" if no standby was promoted."""
+    """Format the data loss for a table cell. Return "" if the primary did not change."""
+    if incident["outcome"] == "split_brain":
+        return _diverged_text(incident)
     lost = _lost_wal_text(incident)
     if not incident.get("not_replicated"):
         return lost
@@ -396,6 +398,14 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
     if proven:
         return size(lost) if lost else "nothing"
     return f"{size(lost)} (estimate)" if lost else "unknown"
+
+
+def _diverged_text(incident: IncidentSummary) -> str:
+    """Format the commits that only stale primaries have. An older daemon does not report them."""
+    commits, exact = incident.get("diverged_commits"), incident.get("diverged_commits_exact")
+    if not commits:
+        return "nothing" if exact else "unknown"
+    return f"{'' if exact else 'at least '}{commits} {'commit' if commits == 1 else 'commits'}"
 
 
 def _forecast(status: Status) -> str:

@@ -561,6 +561,8 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
     ended_at, ended = _ended(records)
     restarts = _restarts(records) if outcome(records) in RESTARTS else []
     restart_text = " ".join(result.sentence for result in restarts)
+    diverged = latest(records) if is_split(records) else []
+    is_exact = bool(diverged) and all(node.complete and not node.running for node in diverged)
     return {
         "id": number,
         "cluster": cluster,
@@ -574,6 +576,8 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
         "sentence": on_one_line(restart_text or ended.sentence),
         "restarted": [result.node for result in restarts],
         "statement": on_one_line(restart_text or ended.statement),
+        "diverged_commits": sum(node.commits for node in diverged) if diverged else None,
+        "diverged_commits_exact": is_exact,
         **_takeover(records),
     }
 

@@ -483,3 +483,13 @@ def test_split_brain_report_points_at_the_kept_wal_after_the_rewind(split_brain_
     assert "/d.rejoin/wal-3. The transactions that only pg1 had" in text
     assert "Before pg1 is rebuilt" not in text
     assert COMMAND not in text
+
+
+def test_history_counts_the_commits_of_a_stale_primary(split_brain_teller):
+    (number,) = {incident for incident, *_ in split_brain_teller.rows if incident}
+    rows = split_brain_teller.of(number)
+    lost = [
+        history_row(report.summary("main", number, rows[:end]))[HISTORY.index("LOST")]
+        for end in range(1, len(rows) + 1)
+    ]
+    assert [*dict.fromkeys(filter(None, lost))] == ["unknown", "at least 5 commits", "7 commits"]
