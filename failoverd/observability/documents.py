@@ -39,7 +39,7 @@ class Readiness(TypedDict):
 
 
 class Takeover(TypedDict):
-    """Which node replaced which, the length of the outage, and the WAL that was lost."""
+    """The result of a failover: old and new primary, length of the outage, and WAL lost."""
 
     old_primary: str | None
     new_primary: str | None
@@ -164,7 +164,7 @@ class SlotStatus(TypedDict):
 
 
 class DivergenceStatus(TypedDict):
-    """The WAL that only a stale primary has."""
+    """The WAL that exists only on a former primary and not on the current one."""
 
     against: str
     timeline: int
@@ -276,7 +276,7 @@ class ReadersStatus(TypedDict):
 
 
 class LeadershipSummary(TypedDict):
-    """Which daemon leads the cluster."""
+    """Which of several daemons is the leader, the one that may act on the cluster."""
 
     kind: str
     leads: bool
@@ -336,7 +336,7 @@ class Status(TypedDict):
 
 
 class RecentSeries(TypedDict):
-    """One value per minute for the write check and for the lag of each standby."""
+    """Chart data: the test write's latency and each standby's lag, one value per minute."""
 
     until: float
     minutes: int

@@ -54,7 +54,7 @@ def _is_calm(status: Status) -> bool:
 
 
 def advice_for_hanging_commits(status: Status) -> str:
-    """Return what ends the wait for a synchronous standby, or "" if commits do not hang."""
+    """Return advice for commits that hang waiting for a synchronous standby, or "" if none do."""
     if not status.get("commits_hang"):
         return ""
     primary = status["primary"]
@@ -196,7 +196,11 @@ def _lost(incident: IncidentSummary) -> str:
 
 
 def is_well(status: Status) -> bool:
-    """Return whether every node is healthy, no coverage has lapsed and no check fails."""
+    """Return whether the cluster is fully healthy.
+
+    Every node must be working, no readiness check may fail, and failoverd must currently be able to
+    handle every kind of fault that it is configured for.
+    """
     watched = status["state"] == "watching" and status["diagnosis"] == WELL
     lapsed = any(
         fault["configured"] and fault["action"] == "wait" for fault in status["coverage"].values()
@@ -207,7 +211,7 @@ def is_well(status: Status) -> bool:
 
 
 def _was_seen_working(node: NodeStatus) -> bool:
-    """Return whether a recent probe reached the node in its role. Maintenance excuses a node."""
+    """Return whether a recent probe found the node working, or the node is in maintenance."""
     has_role = node["expected_primary"] or node["job"] == "ok"
     return bool(node["maintenance"]) or (has_role and node["up"] and not node.get("stale"))
 
@@ -231,14 +235,20 @@ UNKNOWN = "?"
 
 
 def node_columns(statuses: Sequence[Status]) -> tuple[str, ...]:
-    """Return the table's columns. The last one appears only if a restart is pending."""
+    """Return the column names of the node table.
+
+    The column for pending restarts is included only if some node needs a restart.
+    """
     nodes = (node for status in statuses for node in status["nodes"].values())
     pending = any(node.get("pending_restart") and not node.get("stale") for node in nodes)
     return (*NODES, PENDING_RESTART) if pending else NODES
 
 
 def node_row(name: str, node: NodeStatus, columns: Sequence[str] = NODES) -> tuple[str, ...]:
-    """Return a node's row, without values that are out of date. An asterisk marks the primary."""
+    """Return a node's row in the status table, leaving out values that are out of date.
+
+    An asterisk marks the primary.
+    """
     last_role = node.get("last_role", "unknown")
     cells = {
         "NODE": f"{name}*" if node["expected_primary"] else name,
@@ -270,7 +280,7 @@ def clock_time(at: float) -> str:
 
 
 def job_state(job: str) -> str:
-    """Describe a node's pending job in the words of the status table."""
+    """Describe the work pending on a node, such as a rejoin, for the status table."""
     return _JOBS.get(job, str(job))
 
 
@@ -327,7 +337,7 @@ _JOBS = {
 
 
 def node_lag(node: NodeStatus) -> str:
-    """Format the WAL that a standby has not received. Return "" unless that is known now."""
+    """Format the amount of WAL that a standby has not received, or return "" if unknown."""
     is_current = node.get("lag_is_current", True) and not node.get("stale")
     return size(node["lag_bytes"]) if is_current and node["lag_bytes"] is not None else ""
 
@@ -432,7 +442,7 @@ def _response(coverage: FaultCoverage) -> str:
 
 
 def read_routing_notes(status: Status) -> list[str]:
-    """Return sentences that say where each target routes reads, and why not to other standbys."""
+    """Return sentences that say which nodes get read-only traffic, and why others do not."""
     notes = []
     for name, pool in status.get("readers", {}).items():
         nodes = " and ".join(pool["nodes"]) or "no node"

@@ -81,7 +81,7 @@ def is_split(records: Told) -> bool:
 
 
 def latest(records: Told) -> list[Divergence]:
-    """Return the latest measured divergence of each stale primary."""
+    """Return, for each former primary, the latest measurement of the WAL that only it has."""
     by_node: dict[NodeName, Divergence] = {}
     for _, entry in records:
         if entry.divergence is not None:
@@ -90,7 +90,7 @@ def latest(records: Told) -> list[Divergence]:
 
 
 def _stale_nodes(records: Told) -> list[str]:
-    """Describe the WAL that only each stale primary has, and the commands that show it."""
+    """Describe the WAL that exists only on a former primary, with commands to inspect it."""
     text: list[str] = []
     for divergence in latest(records):
         if rejoin := _rejoin_of(divergence.node, records):
@@ -151,7 +151,7 @@ class ProcedureStep(enum.StrEnum):
 
 
 class StepDone(NamedTuple):
-    """Whether a step was done, with the evidence or the reason why it was not."""
+    """Whether a step of the failover checklist was done, with the evidence or the reason."""
 
     step: ProcedureStep
     done: bool
@@ -159,7 +159,7 @@ class StepDone(NamedTuple):
 
 
 def procedure(records: Told) -> Iterator[StepDone]:
-    """Yield every step of the checklist, including those that were not done."""
+    """Yield the result of each step of the failover checklist, including steps not done."""
     yield _fenced(records)
     yield _answered(records, ProcedureStep.FREEZE, results.FrozenAt)
     yield _salvaged(records)
@@ -178,13 +178,19 @@ def _answers(records: Told, result: type[Result]) -> list[JournalEntry]:
 
 
 def _answered(records: Told, step: ProcedureStep, result: type[Result]) -> StepDone:
-    """Mark the step as done if an effect had that result. Repeated sentences appear once."""
+    """Return a checklist step, marked as done if the journal has a result of the given type.
+
+    The journal's sentences about those results are the evidence, without duplicates.
+    """
     evidence = dict.fromkeys(on_one_line(entry.sentence) for entry in _answers(records, result))
     return StepDone(step, bool(evidence), " / ".join(evidence) or "not done")
 
 
 def _confirmations(records: Told) -> list[JournalEntry]:
-    """Return the entries in which an operator confirmed a fence that failoverd could not prove."""
+    """Return the journal entries in which an operator confirmed that the old primary is down.
+
+    An operator does that when failoverd cannot verify it.
+    """
     return [
         entry
         for _, entry in records
@@ -200,7 +206,10 @@ def _fenced(records: Told) -> StepDone:
 
 
 def _salvaged(records: Told) -> StepDone:
-    """Return the salvage step: what was copied, or why each attempt failed."""
+    """Return the checklist step for copying missing WAL from the old primary.
+
+    It says what was copied, or why each attempt failed.
+    """
     done = _answered(records, ProcedureStep.SALVAGE, results.Salvaged)
     if done.done:
         return done
@@ -211,7 +220,7 @@ def _salvaged(records: Told) -> StepDone:
 
 
 def _not_configured(records: Told, state: StateName, section: str, otherwise: StepDone) -> StepDone:
-    """Name the missing configuration section as the evidence, if that is why a step was skipped."""
+    """Return the checklist step, noting if it was skipped because `section` is not configured."""
     if not _is_unconfigured(records, state):
         return otherwise
     return otherwise._replace(evidence=NOT_CONFIGURED.format(section))
@@ -221,12 +230,12 @@ NOT_CONFIGURED = "{}: not configured"
 
 
 def _is_unconfigured(records: Told, state: StateName) -> bool:
-    """Return whether the effect of that state was skipped because it is not configured."""
+    """Return whether the action of the given failover state was skipped as not configured."""
     return any(entry.from_state is state for entry in _answers(records, results.NotConfigured))
 
 
 def _redirected(records: Told) -> StepDone:
-    """Return the redirect step, from the latest result for each redirect target."""
+    """Return the checklist step for redirecting clients, from each target's latest result."""
     last = {entry.target: entry for _, entry in records if entry.target and entry.answer}
     closed = ANSWERS[results.TargetClosed]
     last = {name: entry for name, entry in last.items() if entry.answer != closed}
@@ -244,7 +253,10 @@ def _redirected(records: Told) -> StepDone:
 
 
 def _repointed(records: Told) -> StepDone:
-    """Return the repoint step. It records the reconfiguration, not that the standby streams."""
+    """Return the checklist step for pointing the other standbys at the new primary.
+
+    It shows that they were reconfigured, not that they are streaming.
+    """
     done = _answered(records, ProcedureStep.REPOINT, results.Repointed)
     election = last_election(records)
     alone = election is not None and election.candidate is not None and not election.refused
@@ -280,10 +292,10 @@ ACKNOWLEDGE = (
 
 
 def next_steps(head: IncidentSummary, records: Told) -> list[str]:
-    """Return the operator's next steps for the incident with the summary `head`.
+    """Return what the operator should do next about an incident.
 
-    The report may be read much later, so the steps refer to `failoverd status` for the current
-    state.
+    `head` is the incident's summary. The report may be read much later, so the steps refer to
+    `failoverd status` for the current state.
     """
     old, new = head["old_primary"] or "the primary", head["new_primary"] or "the new primary"
     match head["outcome"]:
@@ -350,10 +362,11 @@ def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
 
 
 def _boot_warning(records: Told, old: str) -> str:
-    """Say what happens if the old primary's host boots.
+    """Return a warning about what happens when the old primary's host boots again.
 
-    An earlier release did not record that. The warning is then conditional, unless an operator
-    confirmed the fence.
+    Journals from earlier releases do not record the answer. For those, the warning describes the
+    risk of a second primary: as a fact if an operator had to confirm that the old primary was down,
+    and otherwise as a possibility.
     """
     hold = next((entry.old_primary_hold for _, entry in records if entry.old_primary_hold), None)
     if hold is not None:
@@ -386,7 +399,7 @@ _RESULTS_QUOTED = frozenset(
 
 
 def outage_began(records: Told) -> WallTime:
-    """Return the time of the first suspicion or, in a switchover, of the request to stop."""
+    """Return when the primary was first suspected or, in a switchover, was told to stop."""
     prepared = [
         at
         for at, entry in records
@@ -406,7 +419,11 @@ class Outage(NamedTuple):
 
 
 def outage(records: Told) -> Outage:
-    """Return the outage, including any time spent blocked and commits that hung afterwards."""
+    """Return the length of an incident's write outage.
+
+    It includes any time in which the failover was blocked, and any time in which commits hung after
+    the promotion.
+    """
     confirmed = next((r for r in records if r[1].to_state is StateName.SETTLING), None)
     if confirmed is None:
         return Outage()
@@ -440,7 +457,10 @@ _SERVES_NO_CLIENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.RECO
 
 
 def _outage_start(records: Told) -> tuple[float | None, float, float]:
-    """Return the earliest possible start (None if unknown), the measured one, and the latest."""
+    """Return three times for the start of the outage: earliest possible, measured, and latest.
+
+    The earliest is None if it is unknown.
+    """
     decided_at, decided = _decided(records)
     began = outage_began(records)
     fenced_at = next((at for at, entry in records if entry.to_state is StateName.ELECTING), began)
@@ -529,8 +549,11 @@ _TITLES = {
 def outcome(records: Told) -> str:
     """Return how the incident ended, or `under_way` if it has not.
 
-    Besides the values of `IncidentOutcome`, this can be `split_brain`, for two primaries that no
-    failover of ours caused, one of `RESTARTS`, or `false_alarm`, for a suspicion that passed.
+    The result is a value of `IncidentOutcome`, or one of these:
+
+    - `split_brain`: there were two primaries, and no failover of ours caused that.
+    - A value in `RESTARTS`: failoverd restarted a server, or tried to.
+    - `false_alarm`: the primary was suspected of failing, but recovered.
     """
     if is_split(records):
         return SPLIT_BRAIN
@@ -549,7 +572,10 @@ def outcome(records: Told) -> str:
 
 
 def _restarts(records: Told) -> list[RestartResult]:
-    """Return the primary's last restart or, if it had none, the standbys' last ones."""
+    """Return the result of the primary's last restart in this incident.
+
+    If the primary was not restarted, return the results of the last standby restarts.
+    """
     steps = [entry.restarts for _, entry in records if entry.restarts]
     of_primary = [result for step in steps for result in step if result.as_primary]
     return of_primary[-1:] or list(steps[-1] if steps else ())
@@ -583,7 +609,7 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
 
 
 def line(cluster: str, number: Number, records: Told) -> IncidentWithTimeline:
-    """Return the summary together with the timeline."""
+    """Return an incident's summary together with its timeline."""
     head = summary(cluster, number, records)
     return {**head, "course": course(records, head["old_primary"], head["new_primary"])}
 
@@ -606,9 +632,10 @@ def _takeover(records: Told) -> Takeover:
 
 
 def _old_primary(records: Told) -> str | None:
-    """Return the node that the incident is about, or None if an older journal does not name it.
+    """Return the name of the incident's old primary, or None if the journal does not name it.
 
-    The suspected primary comes last: in a split brain another node may be the stale one.
+    The node that was merely suspected is used only as a fallback, because in a split brain the
+    outdated primary may be another node.
     """
     named = [entry for _, entry in records if entry.old_primary]
     named.sort(key=lambda entry: entry.to_state is StateName.SUSPECT)
@@ -616,7 +643,11 @@ def _old_primary(records: Told) -> str | None:
 
 
 def _decided(records: Told) -> tuple[WallTime, JournalEntry]:
-    """Return the entry that started fencing, found a split brain or refused; else the first."""
+    """Return the journal record of the incident's main decision.
+
+    That is the start of fencing or the discovery of a split brain. Without either, it is the
+    refusal to fail over, and failing that the first record.
+    """
     decided = (
         record for record in records if record[1].to_state is StateName.FENCING or record[1].split
     )
@@ -665,7 +696,7 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
 
 
 def salvaged_bytes(records: Told) -> int:
-    """Return the total bytes of WAL copied to the candidate."""
+    """Return how many bytes of WAL were copied from the old primary before the promotion."""
     return sum(entry.salvaged_bytes for _, entry in records)
 
 
@@ -833,7 +864,11 @@ def write(directory: Path, cluster: str, number: Number, records: Told) -> Path:
 
 
 def forget_all_but(directory: Path, cluster: str, kept: int) -> None:
-    """Delete all but the newest `kept` reports of incidents, and likewise of suspicions."""
+    """Delete a cluster's old reports.
+
+    The parameter `kept` is how many of the newest remain. Reports of incidents and reports of
+    suspected failures are counted separately.
+    """
     for number in (r"\d+", r"s\d+"):
         name = re.compile(rf"{re.escape(cluster)}-{number}\.md")
         reports = sorted(
