@@ -12,9 +12,6 @@ from failoverd.core.facts.cluster import Instant
 from failoverd.effects.context import Attempt
 from failoverd.text import listed
 
-PATIENCE_S = 15.0
-"""How long to wait for consumers that make no progress."""
-
 POLL_S = 0.2
 
 BACKLOG = """
@@ -40,7 +37,7 @@ async def drain_logical_slots(attempt: Attempt, until: Instant) -> str:
     monotonic = attempt.context.monotonic
     if not any(slot.logical and slot.active for slot in attempt.context.memory.slots):
         return ""
-    target, least_bytes, progressed_at = None, None, monotonic()
+    target = None
     while True:
         answer = await attempt.select(BACKLOG, target)
         if not answer.ok:
@@ -48,8 +45,7 @@ async def drain_logical_slots(attempt: Attempt, until: Instant) -> str:
         target, backlog_bytes = answer.row["target"], answer.row["backlog_bytes"]
         if not backlog_bytes:
             return "no connected logical consumer has a backlog"
-        if least_bytes is None or backlog_bytes < least_bytes:
-            least_bytes, progressed_at = backlog_bytes, monotonic()
-        if monotonic() >= min(until, progressed_at + PATIENCE_S):
+        # Do not give up early: `sent_lsn` stands still while one large transaction is being sent.
+        if monotonic() >= until:
             return f"the consumer of {listed(answer.row['slots'])} did not catch up"
         await asyncio.sleep(POLL_S)
