@@ -38,6 +38,7 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
     configuration = obj.configuration()
     echo = click.echo if not as_json else lambda _: None
     echo(f"{obj.config}: valid, {len(configuration.clusters)} cluster(s)")
+    obj.warn_of_pitfalls(configuration)
     if obj.wanted is not None and obj.wanted not in configuration.clusters:
         fail(f"unknown cluster {obj.wanted}")
     running = {} if direct else _status_of_daemon(obj.daemon)

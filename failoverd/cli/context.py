@@ -128,6 +128,13 @@ class Context:
         if not click.confirm("Continue?", err=err):
             fail("Nothing was done.")
 
+    def confirm_resuming(self, status: Status) -> None:
+        """Warn if ending the pause may start a failover. Ask only in a terminal, without --yes."""
+        if warning := status.get("resume_warning"):
+            click.echo(f"{warning}.")
+            if not self.yes and sys.stdin.isatty() and not click.confirm("Continue?"):
+                fail("Nothing was done.")
+
     def follow(self, over: Callable[[Status], bool], timeout_s: float | None = None) -> Status:
         """Poll the cluster's status and print progress until `over(status)` is true.
 
@@ -164,6 +171,12 @@ class Context:
             return load(Path(self.config), check_files=check_files)
         except ConfigurationErrors as errors:
             fail(str(errors), EXIT_CONFIG)
+
+    def warn_of_pitfalls(self, configuration: Configuration) -> None:
+        from failoverd.config.pitfalls import pitfalls
+
+        for warning in pitfalls(configuration, Path(self.config)):
+            click.echo(f"WARNING: {warning}", err=True)
 
 
 def fail(text: str, status: int = EXIT_REFUSED) -> NoReturn:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sys
 from pathlib import Path
@@ -11,10 +12,10 @@ import click
 
 from failoverd import __version__
 from failoverd.cli.check import check
-from failoverd.cli.client import remote
+from failoverd.cli.client import Remote, remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail, with_global_options
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
-from failoverd.cli.operator_commands import COMMANDS
+from failoverd.cli.operator_commands import COMMANDS, yes_option
 from failoverd.cli.setup import setup, start_gate
 from failoverd.observability.headline import clock_time
 
@@ -191,9 +192,11 @@ def pause(obj: Context, duration: str | None) -> None:
 
 
 @cli.command()
+@yes_option
 @click.pass_obj
 def resume(obj: Context) -> None:
-    """End a pause."""
+    """End a pause. In a terminal, ask first if that may start a failover."""
+    obj.confirm_resuming(obj.status())
     obj.act("resume", {}, "Resumed.")
 
 
@@ -205,6 +208,13 @@ def reload_configuration(obj: Context) -> None:
     if not answer["ok"]:
         fail(f"Not reloaded, nothing has changed:\n{answer['message']}")
     click.echo("Reloaded. Any failover in progress finishes with the old configuration.")
+    if not isinstance(obj.daemon, Remote):
+        from failoverd.config.document import ConfigurationErrors
+        from failoverd.config.load import load
+
+        # If this user cannot read the file, the warnings are still in the daemon's log.
+        with contextlib.suppress(ConfigurationErrors):
+            obj.warn_of_pitfalls(load(Path(obj.config), check_files=False))
 
 
 @cli.command()

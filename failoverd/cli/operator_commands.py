@@ -523,6 +523,7 @@ READY_S = 30.0
 @click.option("--for", "duration", default="1h", show_default=True, help="End after this time.")
 @click.option("--reason", default="", help="Reason to record in the log.")
 @click.option("--switchover", is_flag=True, help="If NODE is the primary, switch over first.")
+@yes_option
 @click.pass_obj
 def maintenance(
     obj: Context, on_or_off: str, node: str | None, *, duration: str, reason: str, switchover: bool
@@ -623,6 +624,7 @@ def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
     named = [name for name, fields in status["nodes"].items() if fields["maintenance"]]
     nodes = named if node is None else [node]
     if status["paused_by"] is not None and node in (None, status["primary"]):
+        obj.confirm_resuming(status)
         obj.act("maintenance", {"on": False})
         nodes = [name for name in nodes if name != status["primary"]]
     elif not nodes:

@@ -131,8 +131,8 @@ def _targets(status: Status) -> list[str]:
 def _changed(status: Status) -> list[str]:
     """Return a line for each node with a change to accept, such as a new data directory."""
     return [
-        f"  {name}: {' and '.join(changed.values())}. failoverd will not act on it until you run:"
-        f" failoverd accept {shell_word(name)}"
+        f"  {name}: {' and '.join(changed.values())}. failoverd will not act on it. If that change"
+        f" is intended: failoverd accept {shell_word(name)}"
         for name, node in status["nodes"].items()
         if (changed := node.get("changed"))
     ]

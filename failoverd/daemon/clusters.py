@@ -21,6 +21,7 @@ from failoverd.api.page import MANY_CLUSTERS
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Cluster, Configuration
+from failoverd.config.pitfalls import pitfalls
 from failoverd.config.policy import (
     certificate_files,
     failover_timing,
@@ -158,6 +159,7 @@ class Clusters:
 
     async def run(self) -> None:
         """Run until every supervisor has stopped."""
+        self._log_pitfalls()
         async with asyncio.TaskGroup() as group:
             background = [
                 group.create_task(work)
@@ -316,7 +318,12 @@ class Clusters:
         log.logger().info(f"configuration reloaded; cluster changes: {diff}")
         await self._move_balancer_checks(diff.changed, before)
         await self._remove(diff.removed)
+        self._log_pitfalls()
         return None
+
+    def _log_pitfalls(self) -> None:
+        for warning in pitfalls(self._configuration, self._path):
+            log.logger().warning(warning)
 
     def _reload_refusal(self, configuration: Configuration, diff: Changes) -> str | None:
         if self._stopping or self._tasks.group is None:

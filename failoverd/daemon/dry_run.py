@@ -141,12 +141,17 @@ def _rung(name: str, node: Node, incident: Incident) -> str:
     )
 
 
+def _written(setting: str) -> str:
+    """Describe a setting that the host program writes to the file, without ALTER SYSTEM."""
+    return f"in postgresql.auto.conf: {setting}"
+
+
 def _freeze(incident: Incident) -> tuple[str, ...]:
     return (
-        f"alter system set primary_slot_name = '{FROZEN_SLOT}{incident.epoch}'",
-        "alter system set primary_conninfo = ''",
-        "alter system set max_standby_archive_delay = 0",
-        "alter system set max_standby_streaming_delay = 0",
+        _written(f"primary_slot_name = '{FROZEN_SLOT}{incident.epoch}'"),
+        _written("primary_conninfo = ''"),
+        _written("max_standby_archive_delay = '0'"),
+        _written("max_standby_streaming_delay = '0'"),
         "select pg_reload_conf()",
     )
 
@@ -158,7 +163,7 @@ def _repoint(standby: NodeName, upstream: NodeName, nodes: Mapping[NodeName, Nod
         standby,
         f"follows {upstream}, with its own user, password, name and slot",
         f"on {upstream}, where it uses a slot: select pg_create_physical_replication_slot(...)",
-        f"alter system set primary_conninfo = 'host={host} port={port} ...'",
-        "alter system set primary_slot_name = (its original slot)",
+        _written(f"primary_conninfo = 'host={host} port={port} ...'"),
+        _written("primary_slot_name = (its original slot)"),
         "select pg_reload_conf()",
     )

@@ -38,7 +38,8 @@ from failoverd.core.readiness.survey import (
 )
 from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
-from failoverd.core.reporting.advice import advice_to_unblock, command_by_hand
+from failoverd.core.reconcile.nodes import has_given_up_rejoining
+from failoverd.core.reporting.advice import command_by_hand, next_step
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
 from failoverd.daemon.cluster_tasks import is_out_of_memory
@@ -185,7 +186,12 @@ def survey_of(
         memory=machine.memory,
         policy=policy,
         found=findings,
-        targets=machine.targets_seen,
+        targets={
+            name: report
+            for name, report in machine.targets_seen.items()
+            # A probe from before the last verified redirect is out of date.
+            if name not in machine.targets or report.look.began_at > machine.targets[name].since
+        },
         dead_man=None if policy.dead_man is None else why_not_armed(machine, now, policy),
         dead_man_loss_bytes=lost_until_it_ends(machine, policy),
         dead_man_pending=is_arming,
@@ -193,7 +199,10 @@ def survey_of(
         if is_predictable and not preview.obstacles and not is_arming
         else "",
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
-        to_do=advice_to_unblock(machine, policy),
+        failed_rejoins={
+            node: job.said for node, job in machine.jobs.items() if has_given_up_rejoining(job)
+        },
+        to_do=next_step(machine, policy),
         by_hand=command_by_hand(machine, policy),
         obstacles=preview.obstacles,
         commands=preview.commands,
@@ -283,6 +292,7 @@ def situation_of(machine: Machine, now: Now, policy: Policy) -> Situation:
         machine.incident is None,
         isinstance(machine.state, Blocked),
         machine.paused_by,
+        tuple(machine.targets_to_redirect),
         frozenset(memory.maintenance),
         frozenset((name, job.job) for name, job in machine.jobs.items()),
         cooldown_remaining_s(machine, now, policy) > 0,

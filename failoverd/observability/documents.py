@@ -312,6 +312,8 @@ class Status(TypedDict):
     mode: str
     consecutive_failures: int
     paused_by: str | None
+    resume_warning: str
+    """Why ending the pause may start a failover. Empty if it would not."""
     paused_until: float | None
     cooldown_remaining_s: float
     blocked: BlockedStatus | None

@@ -93,7 +93,9 @@ def _situation(status: Status, now: WallTime) -> str:
         by = f" by {status['paused_by']}" if status["paused_by"] else ""
         until = status["paused_until"]
         ends = "" if until is None else f"for another {span(max(0.0, until - now))}, or "
-        return f"{fault}failoverd is paused{by} and takes no action {ends}until `failoverd resume`."
+        risk = ", which may start a failover" if status.get("resume_warning") else ""
+        resume = f"until `failoverd resume`{risk}"
+        return f"{fault}failoverd is paused{by} and takes no action {ends}{resume}."
     if primary is None or status["state"] != "watching":
         return as_sentence(str(status["sentence"]))
     if status["commits_hang"]:

@@ -18,6 +18,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.failover.preconditions import cooldown_remaining_s, preview_failover
 from failoverd.core.failover.restart_safety import down_facts, why_not_restart
+from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.switchover import obstacles
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import failing
@@ -146,6 +147,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "mode": str(mode_of(machine, policy)),
         "consecutive_failures": machine.memory.failed_rounds,
         "paused_by": machine.paused_by,
+        "resume_warning": resume_warning(machine, policy),
         "paused_until": machine.paused_until,
         "cooldown_remaining_s": round(cooldown_remaining_s(machine, now, policy), 1),
         "blocked": _blocked(

@@ -42,6 +42,7 @@ from failoverd.core.failover.preconditions import (
     why_nobody_is_promoted,
 )
 from failoverd.core.failover.redirection import settling_until
+from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.switchover import no_such_node, refuse_switchover, start_switchover
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import events, results
@@ -253,7 +254,7 @@ def _refuse_maintenance(
 
 def _refuse_action(machine: Machine, policy: Policy) -> str | None:
     if isinstance(machine.state, Paused):
-        return _paused_message(machine.state)
+        return _paused_message(machine, policy)
     if mode_of(machine, policy) is Mode.OBSERVE:
         return machine.other_managers_text or _OBSERVE_MODE
     if machine.memory.primary is None:
@@ -261,8 +262,11 @@ def _refuse_action(machine: Machine, policy: Policy) -> str | None:
     return None
 
 
-def _paused_message(state: Paused) -> str:
-    return f"failoverd is paused by {state.by}. To resume: failoverd resume"
+def _paused_message(machine: Machine, policy: Policy) -> str:
+    paused, warning = f"failoverd is paused by {machine.paused_by}", resume_warning(machine, policy)
+    if warning:
+        return f"{paused}, and {warning}. If you want that: failoverd resume"
+    return f"{paused}. To resume: failoverd resume"
 
 
 _IN_PROGRESS = "a failover is in progress. Try again when it has finished"
@@ -395,7 +399,7 @@ def _refuse_failover(
     if machine.in_procedure or isinstance(machine.state, Settling):
         return _IN_PROGRESS
     if isinstance(machine.state, Paused):
-        return _paused_message(machine.state)
+        return _paused_message(machine, policy)
     if isinstance(machine.state, Starting) or machine.memory.primary is None:
         return "the primary is not known yet"
     if command.to is not None and command.to not in policy.nodes:

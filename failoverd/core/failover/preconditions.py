@@ -23,6 +23,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import FIRES_WITHIN_S, TTL_S
 from failoverd.core.failover.election import Election, ElectionTerms, elect
 from failoverd.core.failover.restart_safety import why_not_restart
+from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import CooldownMode, Mode, Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import OperatorSwitchover, Order, Trigger
@@ -407,8 +408,13 @@ def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[tuple
     if machine.in_procedure:
         yield "a failover is in progress", ""
     if isinstance(machine.state, Paused):
-        resume = "failoverd resume"
-        yield f"failoverd is paused by {machine.state.by} (to resume: {resume})", resume
+        paused = f"failoverd is paused by {machine.state.by}"
+        if warning := resume_warning(machine, policy):
+            yield f"{paused} ({warning})", ""
+        elif machine.paused_until is not None:  # The operator may be about to stop the primary.
+            yield f"{paused} for another {span(max(0.0, machine.paused_until - now.wall))}", ""
+        else:
+            yield f"{paused} (to resume: failoverd resume)", "failoverd resume"
     if machine.other_managers_text:
         yield f"{machine.other_managers_text}, so failoverd only monitors", ""
     elif policy.mode is not Mode.AUTOMATIC:

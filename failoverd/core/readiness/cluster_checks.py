@@ -70,10 +70,13 @@ def failover_possible(survey: Survey) -> Check | None:
         return fails(message, here(survey.to_do))
     if survey.by_hand:
         return fails(message, here(survey.by_hand, "replaces the primary now"))
-    fixes = [here(command) for command in survey.commands]
+    effect = "" if survey.view.report(survey.primary).serves else "may start a failover"
+    fixes = [here(command, effect) for command in survey.commands]
     if survey.policy.mode is not Mode.AUTOMATIC:
-        fixes.append(here("failover: {mode: automatic}", "then failoverd reload"))
-    return fails(message, *(fixes or [here("failoverd status --watch", "shows when this clears")]))
+        which = f", which {effect}" if effect else ""
+        fixes.append(here("failover: {mode: automatic}", f"then failoverd reload{which}"))
+    otherwise = "finish any maintenance, then fix the other failed checks"
+    return fails(message, *(fixes or [here(otherwise)]))
 
 
 def unknown_walsenders(survey: Survey) -> Check | None:
@@ -198,7 +201,9 @@ def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
         return (here(f"failover: {{{limits}}}", f"{cost}, plus the standby's lag; {_BY_SETUP}"),)
     if policy.max_unseen_writes_s < seconds:
         return (here(f"failover: {{max_unseen_writes: {seconds}s}}", cost),)
-    return (here("failoverd status --watch", "the standby must catch up; or raise max_data_loss"),)
+    needed_mb = 2 * (survey.dead_man_loss_bytes >> 20) + 2
+    limit = f"failover: {{max_data_loss: {max(needed_mb, policy.max_data_loss_bytes >> 19)}MB}}"
+    return (here(limit, "a failover can then lose that much WAL; or reduce the standby's lag"),)
 
 
 def redirect(survey: Survey) -> Check | None:

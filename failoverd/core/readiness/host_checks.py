@@ -330,9 +330,15 @@ def _fenced(survey: Survey, node: NodeName) -> Check:
     if node == survey.primary:
         return fails(
             "a failover from this node is in progress: do not start it manually",
-            here(survey.to_do or "failoverd status --watch"),
+            here(survey.to_do or "leave it stopped: failoverd rejoins it or starts it again"),
+        )
+    if node in survey.failed_rejoins:
+        return fails(
+            f"it could not rejoin, and failoverd has stopped trying: {survey.failed_rejoins[node]}",
+            here(f"failoverd rejoin {shell_word(node)}", "after you have fixed the cause"),
         )
     automatic = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
+    automatic = automatic and node not in survey.memory.forked
     when = "automatically" if automatic else "when you request it"
     return fails(
         f"this old primary must not run as a primary: it rejoins as a standby {when}",
@@ -382,7 +388,8 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
             node, psql(SESSIONS), "terminate some sessions, or raise max_connections"
         )
     if look.outcome in (Outcome.STARTING_UP, Outcome.SHUTTING_DOWN):
-        return here("failoverd status --watch", "shows when it is done")
+        processes = "ps -o pid,etime,args -u postgres"
+        return as_postgres(node, processes, "shows the WAL file in replay, or what delays the stop")
     if look.outcome is Outcome.TIMED_OUT:
         processes = "ps -o pid,stat,wchan:20,args -u postgres"
         return as_postgres(node, processes, "state D: waiting for disk; T: suspended")
@@ -495,6 +502,12 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
         )
     expected = survey.memory.system_identifier
     if expected is not None and server.system_identifier != expected:
+        if node == survey.primary and survey.to_do:
+            upgraded = "only if the whole cluster was upgraded or rebuilt"
+            return fails(
+                f"it belongs to another cluster ({server.system_identifier}, not {expected})",
+                here(survey.to_do, f"or, {upgraded}: failoverd accept {shell_word(node)}"),
+            )
         return fails(
             f"it belongs to another cluster ({server.system_identifier}, not {expected})",
             here(

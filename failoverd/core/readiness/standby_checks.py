@@ -104,7 +104,12 @@ def lag(survey: Survey, node: NodeName) -> Check | None:
     if lost <= limit:
         return passes(f"at the last probe it lacked {size(lost) if lost else 'none'} of the WAL")
     message = f"it lags by {size(lost)} of WAL, more than failover.max_data_loss"
-    fix = here("failoverd status --watch", f"check the network, disk and WAL replay of {node}")
+    fix = as_postgres(
+        survey.primary,
+        psql("select application_name, write_lag, flush_lag, replay_lag from pg_stat_replication"),
+        f"write_lag points to the network and flush_lag to the disk of {node}; fix that, or raise"
+        " failover.max_data_loss",
+    )
     if survey.policy.salvage and survey.policy.disk_first:
         condition = "it can be promoted only if that WAL can be read from the primary's disk"
         return warns(f"{message}: {condition}", fix)
@@ -166,7 +171,12 @@ def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | No
     if slot.wal_status == "unreserved":
         return warns(
             f"{primary} is about to remove WAL that it still needs (slot {name})",
-            here("failoverd status --watch", "let it catch up, or raise max_slot_wal_keep_size"),
+            alter_system(
+                primary,
+                "max_slot_wal_keep_size",
+                f"'{max(1024, (slot.retained_bytes or 0) >> 19)}MB'",
+                "if its WAL disk has that much room",
+            ),
         )
     return passes(f"{primary} retains the WAL that it needs (slot {name})")
 

@@ -283,6 +283,8 @@ class Survey:
     """Why a lost host would not be replaced although a crashed primary would be. Empty if not."""
     fenced: frozenset[NodeName] = frozenset()
     """The nodes that we keep stopped. Starting them manually would do harm."""
+    failed_rejoins: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
+    """The nodes whose automatic rejoin was given up, each with the last error."""
     to_do: str = ""
     """The action that `failoverd status` asks for while a failover is blocked, if any."""
     by_hand: str = ""

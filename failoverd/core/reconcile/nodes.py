@@ -250,6 +250,11 @@ LEFT_OUT = frozenset({Job.QUARANTINED, Job.DIVERGED, Job.SUPERSEDED})
 """The jobs of nodes that can rejoin, automatically or on command."""
 
 
+def has_given_up_rejoining(job: NodeJob) -> bool:
+    """Return whether the node has used up its automatic attempts to rejoin."""
+    return job.job in LEFT_OUT and job.failures >= TRIES
+
+
 def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
     """Yield the rejoin actions that are due.
 

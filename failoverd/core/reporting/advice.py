@@ -214,6 +214,14 @@ def effect_of_unblocking(machine: Machine, policy: Policy) -> str:
     return _COMMAND_EFFECTS.get(type(_accepted_command(machine, policy)), "")
 
 
+def next_step(machine: Machine, policy: Policy) -> str:
+    """Return what `failoverd status` asks for, with the command's effect as a shell comment."""
+    advice, effect = advice_to_unblock(machine, policy), effect_of_unblocking(machine, policy)
+    if effect and advice.endswith(command_to_unblock(machine, policy)):
+        return f"{advice}   # {effect}"
+    return advice or advice_for_displaced_primary(machine, policy)
+
+
 _OPERATOR_COMMAND = re.compile(
     r"failoverd (accept|adopt|check|fence|host-program|rejoin|reload|setup|status|unfence)\b"
 )

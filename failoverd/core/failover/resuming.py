@@ -1,0 +1,25 @@
+"""Predict whether ending a pause would start a failover, so that no advice starts one unasked."""
+
+from __future__ import annotations
+
+from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
+from failoverd.core.policy import Choice, Mode, Policy
+from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.states import Paused
+
+
+def resume_warning(machine: Machine, policy: Policy) -> str:
+    """Return why ending the pause may start a failover, or "" if it would not."""
+    if not isinstance(machine.state, Paused) or machine.diagnosis is None:
+        return ""
+    row = ROW_OF[machine.diagnosis]
+    choice = {
+        FailsOver.NEVER: Choice.WAIT,
+        FailsOver.BY_CLEAN_STOP_POLICY: policy.on_clean_stop,
+        FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER: policy.on_clean_stop,
+        FailsOver.BY_HALF_HUNG_POLICY: policy.on_half_hung,
+        FailsOver.BY_UNWRITABLE_POLICY: policy.on_unwritable,
+    }.get(row.fails_over, Choice.FAILOVER)
+    if choice == Choice.WAIT or mode_of(machine, policy) is not Mode.AUTOMATIC:
+        return ""
+    return f"{machine.memory.primary} {row.summary}, so ending the pause may start a failover"
