@@ -117,10 +117,13 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     readiness: Readiness | None = None,
     ongoing: Ongoing | None = None,
 ) -> Status:
-    """Return the status of a cluster. Durations are seconds, and LSNs are in PostgreSQL's format.
+    """Return the status of a cluster as a JSON document.
 
-    A daemon that is not the leader refuses every command, so it suggests none. `readiness` holds
-    the results of the latest checks. With `ongoing`, a block is also reported during its retries.
+    Durations are seconds, and LSNs are in PostgreSQL's format. A daemon that is not the leader
+    refuses every command, so it suggests none.
+
+    `readiness` holds the results of the latest checks. If `ongoing` is given, a blocked failover is
+    still reported as blocked while it is being retried.
     """
     diagnosis = diagnose(machine.view, machine.memory, policy) if machine.looked_at else None
     preview = preview_failover(machine, now, policy)
@@ -206,7 +209,11 @@ def _incident(machine: Machine) -> ActiveIncident | None:
 
 
 def _detail(machine: Machine, now: Now, policy: Policy) -> str:
-    """Return the primary's last error and, for a slow diagnosis, how long it has lasted."""
+    """Return the primary's last error message.
+
+    If the primary is recovering, overloaded or partly hung, add how long that has lasted and the
+    configured limit.
+    """
     if not machine.looked_at:
         return ""
     limits = {
@@ -222,7 +229,7 @@ def _detail(machine: Machine, now: Now, policy: Policy) -> str:
 
 
 def _dead_man(machine: Machine, now: Now, policy: Policy) -> DeadManStatus | None:
-    """Return the state of the dead-man switch, or None if the fencing ladder has none."""
+    """Return the status of the dead-man switch, or None if it is not configured."""
     armed = machine.dead_man
     if policy.dead_man is None and armed is None:
         return None
@@ -380,7 +387,11 @@ def _restart(node: NodeName, machine: Machine, policy: Policy) -> RestartStatus 
 
 
 def _start_gate(node: NodeName, machine: Machine) -> str | None:
-    """Return the gate's last known state, which outlasts the loss of its host."""
+    """Return the last known state of a node's start gate, even if its host is unreachable.
+
+    The start gate is the script that keeps PostgreSQL from starting as a primary without
+    permission.
+    """
     gate, facts = machine.gates.get(node), machine.view.report(node).host.facts
     if gate is not None and gate.confirmed:
         return str(GateState.CLOSED if gate.closed else GateState.OPEN)
@@ -388,7 +399,10 @@ def _start_gate(node: NodeName, machine: Machine) -> str | None:
 
 
 def _rejoin_in_s(job: NodeJob | None, machine: Machine, now: Now) -> float | None:
-    """Return the seconds until an automatic rejoin. It only runs while the primary is healthy."""
+    """Return the seconds until the node is automatically rejoined as a standby.
+
+    An automatic rejoin runs only while the primary is healthy.
+    """
     waits = machine.diagnosis not in FINE or not isinstance(machine.state, Watching)
     if job is None or job.rejoin_at is None or waits:
         return None
