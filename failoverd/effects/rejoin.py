@@ -80,7 +80,10 @@ async def rejoin(effect: Rejoin, context: EffectContext) -> Rejoining | Rejoined
 
 
 def _seconds(answer: HostAnswer) -> int:
-    """Return the seconds spent in the current phase. An unknown time counts as overdue."""
+    """Return how many seconds a rejoin has spent in its current phase.
+
+    If the host did not report that, return a value that is past the timeout.
+    """
     seconds = answer.number("seconds")
     return STREAMS_WITHIN_S + 1 if seconds is None else seconds
 
@@ -150,7 +153,10 @@ def _arguments(
 async def _wait_for_streaming(
     attempt: Attempt, primary: NodeName, status: HostAnswer
 ) -> Rejoining | Rejoined:
-    """Finish if the standby is streaming. If it does not start to, fall back to a full copy."""
+    """Finish the rejoin if the standby is streaming.
+
+    If it does not start streaming in time, fall back to a full copy of the data directory.
+    """
     if await _both_ends_stream(attempt, primary):
         return await _finish(attempt, primary)
     method = status.field("method")
@@ -167,7 +173,9 @@ async def _wait_for_streaming(
 
 
 async def _both_ends_stream(attempt: Attempt, primary: NodeName) -> bool | None:
-    """Return whether both servers report streaming on the primary's timeline.
+    """Return whether a rejoining standby and its upstream both report that it is streaming.
+
+    It must be streaming on the primary's timeline.
 
     Returns None if a query timed out or failed because of a problem on the failoverd host.
     """

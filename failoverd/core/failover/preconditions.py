@@ -262,7 +262,7 @@ def trial_election(
 ) -> Election:
     """Return which standby would be promoted now, based on the last observed positions.
 
-    `disk_is_lost` means that the old primary's host is gone, so no WAL can be salvaged from it.
+    `disk_is_lost` means that the old primary's host is gone, so no WAL can be copied from it.
     """
     terms = _trial_terms(incident, machine, policy, proof)
     if disk_is_lost:

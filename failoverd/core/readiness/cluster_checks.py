@@ -117,7 +117,7 @@ def _node_entry(application_name: str, address: str) -> str:
 
 
 def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
-    """Each step of `fencing.ladder` works, as far as it can be tested safely."""
+    """Each fencing method in `fencing.ladder` works, as far as it can be tested safely."""
     trials = [*_try_stop(survey, node), *survey.found.rungs.get(node, ())]
     failed = [trial for trial in trials if trial.works is False]
     if len(trials) < len(survey.means.rungs):
@@ -139,7 +139,7 @@ def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
 
 
 def _try_stop(survey: Survey, node: NodeName) -> list[RungTrial]:
-    """Test the `stop` step, which needs SSH access and permission to signal PostgreSQL."""
+    """Test the `stop` fencing method, which needs SSH and permission to signal PostgreSQL."""
     if all(rung.name != "stop" for rung in survey.means.rungs):
         return []
     host = survey.found.hosts.get(node)
@@ -176,7 +176,7 @@ def _cost_of_dead_man(survey: Survey) -> str:
 
 
 def _limits_prevent_arming(survey: Survey) -> bool:
-    """Return whether the limits on data loss are too low for the switch at the current load."""
+    """Return whether the data loss limits prevent arming the dead-man switch at this load."""
     lost, policy = survey.dead_man_loss_bytes, survey.policy
     if policy.max_unseen_writes_s is None:
         return lost > policy.max_data_loss_bytes
@@ -188,7 +188,7 @@ _BY_SETUP = "or: failoverd setup --auto-recovery"
 
 
 def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
-    """Return the change to the limits on data loss that lets a lost host be replaced under load."""
+    """Suggest data loss limits that allow a failover when a busy primary's host is lost."""
     policy = survey.policy
     if not policy.max_data_loss_bytes:
         return (here("synchronous: managed", "because max_data_loss: 0 allows no loss"),)
@@ -229,7 +229,10 @@ def redirect(survey: Survey) -> Check | None:
 
 
 def state_dir(survey: Survey) -> Check | None:
-    """The journal is writable and undamaged, and its disk has 1 GB free (fails below 64 MB)."""
+    """The journal is writable and undamaged, and its disk has 1 GB free.
+
+    Less free space is a warning, and less than 64 MB is a failure.
+    """
     own = survey.found.own
     fix = here(f"install -d -o failoverd -g failoverd -m 750 {shell_word(own.state_dir)}")
     if own.state_dir_fault:
@@ -267,7 +270,10 @@ def reload(survey: Survey) -> Check | None:
 
 
 def own_certificates(survey: Survey) -> Check | None:
-    """The daemon's own certificates are valid for two more weeks (fails within two days)."""
+    """The daemon's own certificates are valid for two more weeks.
+
+    An earlier expiry is a warning, and one within two days is a failure.
+    """
     # Report the worst verdict. Among equal verdicts, report the certificate that expires first.
     certificates = sorted(
         survey.found.own.certificates, key=lambda certificate: certificate.ends_at
@@ -312,7 +318,7 @@ def leadership(survey: Survey) -> Check | None:
 
 
 def rto(survey: Survey) -> Check | None:
-    """The worst-case outage of every covered fault is within `failover.rto`."""
+    """For every fault that failoverd handles, the worst-case outage is within `failover.rto`."""
     wanted = survey.means.rto_s
     if wanted is None or not survey.objectives:
         return None

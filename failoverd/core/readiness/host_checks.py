@@ -53,7 +53,7 @@ _MAJOR = re.compile(r"\(PostgreSQL\)\s+(\d+)")
 def server_tools(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The PostgreSQL programs are installed and match the server's major version.
 
-    Salvage needs `pg_waldump`.
+    Copying missing WAL from an old primary needs `pg_waldump`.
     """
     for tool in _required_tools(survey.policy):
         version = host.tools.get(tool, "")
@@ -155,7 +155,10 @@ def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check
 
 
 def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """1 GB is free for WAL (fails below 128 MB), and there is room for a new base backup."""
+    """The disks have 1 GB free for WAL, and room for a new base backup.
+
+    Less space is a warning. Less than 128 MB for WAL is a failure.
+    """
     free = host.wal_free_bytes
     grow = here(f"enlarge the file system of pg_wal on {node}, or remove whatever retains WAL")
     if free is not None and free < LEAST_WAL:
@@ -462,7 +465,7 @@ def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
 
 
 def sudo(survey: Survey, node: NodeName) -> Check | None:
-    """The SSH user (or the `become` user) owns the data directory and can stop the unit."""
+    """Commands on the host run as the data directory's owner, who can stop the systemd unit."""
     look, host = survey.host_look(node), survey.found.hosts.get(node)
     if look.code == BECOME:
         user = survey.found.logins[node].user if node in survey.found.logins else "SSH_USER"
@@ -534,7 +537,7 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
 
 
 def installation(survey: Survey, node: NodeName) -> Check | None:
-    """The auto-detected location of the server has not changed."""
+    """The server's data directory is still where failoverd detected it."""
     recorded, moved = survey.memory.installations.get(node), survey.memory.moved.get(node)
     if recorded is None:
         return None
@@ -617,7 +620,10 @@ def clock(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
 
 
 def certificate(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The server's certificate is valid for two more weeks (fails within two days)."""
+    """The server's certificate is valid for two more weeks.
+
+    An earlier expiry is a warning, and one within two days is a failure.
+    """
     if server.certificate_ends_at is None:
         return None
     fix = as_postgres(node, psql(RELOAD), "after renewing ssl_cert_file")

@@ -48,7 +48,7 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
 
 
 def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The dead-man switch's watcher outlives failoverd's SSH session."""
+    """The dead-man switch's process keeps running after failoverd's SSH session ends."""
     if survey.policy.dead_man is None:
         return None
     if not host.kills_processes_of:
@@ -74,7 +74,10 @@ MISREPORTED_AS_OFF = {
 
 
 def fence_agent(survey: Survey) -> Check | None:
-    """No fence agent is known to report a suspended machine, or an unknown state, as off."""
+    """No configured fence agent is known to report "off" for a host that may not be off.
+
+    Some agents do that for a suspended virtual machine or an unknown power state.
+    """
     agents = [rung.program.rpartition("/")[2] for rung in survey.means.rungs if rung.program]
     if not agents:
         return None

@@ -1,7 +1,8 @@
 """Estimate the worst-case outage for each kind of fault.
 
 The estimate adds up the configured limits of all steps, and assumes that hosts respond within the
-probe timeout. The amount of WAL to salvage and replay is unbounded, so the current amount is used.
+probe timeout. The amount of WAL to copy from the old primary and replay is unbounded, so the
+current amount is used.
 """
 
 from __future__ import annotations

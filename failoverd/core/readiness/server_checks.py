@@ -283,7 +283,7 @@ a decision depends on are read by every probe. No other setting of PostgreSQL 13
 
 
 def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """No [setting](#settings-that-harm-a-failover) harms a failover."""
+    """The server has no [harmful setting](#settings-that-harm-a-failover) for a failover."""
     primary = survey.found.servers.get(survey.primary or node, server)
     problems: list[str] = []
     fixes: list[Fix] = []

@@ -146,7 +146,8 @@ def equal_settings(survey: Survey, node: NodeName) -> Check | None:
 def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """The primary retains the WAL that each standby needs.
 
-    No unused slot retains more than 10 GB or a quarter of the free space.
+    No unused replication slot retains too much WAL (over 10 GB, or over a quarter of the free
+    space).
     """
     if node == survey.primary:
         return _unused_slots(survey, node)
