@@ -127,9 +127,9 @@ def notice(
     kind = _kind(before, after, entry)
     if kind is None:
         return None
-    # Take the loss from the promotion, because the entry describes only this step.
-    loss = ""
-    if isinstance(before.state, Confirming):
+    # A confirmed failover has the same loss as its report. Before that, use the promotion's.
+    loss = "" if entry.loss is None else entry.loss.sentence
+    if not loss and isinstance(before.state, Confirming):
         loss = qualified(before.state.loss.sentence, before.left_behind)
     sentence = f"{entry.sentence} {as_sentence(capital(loss))}"
     advice = advice_to_unblock(after, policy)

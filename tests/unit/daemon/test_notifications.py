@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.config.models import Notify, Webhook
-from failoverd.core.facts.cluster import Evidence
+from failoverd.core.facts.cluster import Evidence, WalLoss
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.state.events import Replied
@@ -49,6 +49,13 @@ def test_failover_notifies_at_start_and_on_success():
     assert succeeded["primary"] == "pg2"
     assert succeeded["incident"] == 1
     assert succeeded["report"] == "failoverd report 1 --cluster main"
+
+
+def test_success_notification_has_the_same_loss_as_the_report():
+    before, _, after, entry, now = next(s for s in failover().steps if s[3] and s[3].outcome)
+    exact = replace(entry, loss=WalLoss(8, True, "8 bytes of WAL are lost"))
+    document = notice("main", before, after, exact, 1, now.wall, POLICY)
+    assert document["sentence"].endswith("8 bytes of WAL are lost.")
 
 
 def test_cancelled_failover_notifies_cancellation():
