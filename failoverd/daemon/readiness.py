@@ -490,6 +490,8 @@ class ReadinessMonitor:
         while not self._must_wait():
             watched, now = self._watched, clock.now()
             preview = preview_failover(watched.machine, now, watched.policy)
+            if watched.machine.memory.primary is None:  # Its first probe may have been too slow.
+                preview = replace(preview, by_looks=preview.obstacles)
             preview = replace(
                 preview, by_looks=(*preview.by_looks, *_may_recover_soon(watched.machine))
             )

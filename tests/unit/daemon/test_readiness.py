@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,7 +19,17 @@ from failoverd.core.state.events import (
 )
 from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.readiness import ReadinessMonitor, situation_of
-from tests.support.builders import HOSTS, PG2, cut_off, dead, gone, healthy, streaming, watching
+from tests.support.builders import (
+    HOSTS,
+    PG2,
+    Daemon,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    streaming,
+    watching,
+)
 from tests.support.failover_stages import NEW_PRIMARY, failed_over
 
 
@@ -115,3 +126,19 @@ def test_failed_probe_does_not_outdate_results():
     judged = situation_of(daemon.machine, daemon.now, daemon.policy)
     daemon.sees(healthy(), gone())
     assert judged.is_still(situation_of(daemon.machine, daemon.now, daemon.policy))
+
+
+async def test_checks_wait_for_a_primary_that_missed_its_first_probe():
+    daemon = Daemon().sees(gone(), streaming())
+    assert daemon.machine.memory.primary is None
+    watched = SimpleNamespace(
+        machine=daemon.machine, policy=daemon.policy, nodes=daemon.policy.nodes
+    )
+    checks = ReadinessMonitor(watched, FailoverTiming, None, None, None, PollBudget())
+    probed = asyncio.Event()
+    probed.set()
+    waiting = asyncio.create_task(checks._wait_until_stable(probed))
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    watched.machine = watching().machine
+    await waiting
