@@ -129,7 +129,10 @@ class Context:
             fail("Nothing was done.")
 
     def confirm_resuming(self, status: Status) -> None:
-        """Warn if ending the pause may start a failover. Ask only in a terminal, without --yes."""
+        """Warn if resuming automatic failover may start a failover right away.
+
+        On a terminal, also ask for confirmation, unless --yes was given.
+        """
         if warning := status.get("resume_warning"):
             click.echo(f"{warning}.")
             if not self.yes and sys.stdin.isatty() and not click.confirm("Continue?"):

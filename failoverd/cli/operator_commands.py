@@ -319,7 +319,7 @@ def _say_what_would_be_done(status: Status, to: str | None) -> None:
 
 
 def _require_standby(status: Status, to: str) -> None:
-    """Exit with 1 if `to` is unknown or is the primary."""
+    """Exit with status 1 if the node to promote is unknown or is already the primary."""
     if to not in status["nodes"]:
         fail(f"refused: unknown node {to!r}; the nodes are {listed(sorted(status['nodes']))}")
     if to == status["primary"]:

@@ -14,7 +14,10 @@ ZERO_PRIORITY = (
 
 
 def pitfalls(configuration: Configuration, file: Path) -> list[str]:
-    """Return a warning for each such setting, with its position in the file and the fix."""
+    """Return a warning for each valid setting that is probably a mistake.
+
+    Each warning has the setting's position in the file and the fix.
+    """
     places = [
         ("clusters", name, "nodes", node, "priority")
         for name, cluster in configuration.clusters.items()

@@ -47,9 +47,10 @@ def dry_run_document(
     order: Order,
     inventory: Inventory | None = None,
 ) -> dict[str, Any]:
-    """Return the dry run as JSON. `refused` is why the command would be refused, or None.
+    """Return the steps that a command would run, as a JSON document.
 
-    `inventory` replaces the remembered one, if it has just been collected.
+    `refused` is the reason why the command would be refused, or None. `inventory`, if given, is a
+    fresh list of the primary's unreplicated data, which is used instead of the stored one.
     """
     refused = command_refusal(machine, order, policy)
     if machine.memory.primary is None:

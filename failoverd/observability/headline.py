@@ -413,7 +413,7 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
 
 
 def _diverged_text(incident: IncidentSummary) -> str:
-    """Format the commits that only stale primaries have. An older daemon does not report them."""
+    """Format the commits that exist only on former primaries. Older daemons do not report them."""
     commits, exact = incident.get("diverged_commits"), incident.get("diverged_commits_exact")
     if not commits:
         return "nothing" if exact else "unknown"

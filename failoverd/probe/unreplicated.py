@@ -16,9 +16,10 @@ MOST_TABLES = 50
 
 
 def parse_inventory(fields: Mapping[str, Sequence[str]]) -> Inventory | None:
-    """Return the inventory in a reply, or None if it has none or that is malformed.
+    """Parse the list of unreplicated data, such as unlogged tables, from a host's reply.
 
-    A standby reports none, and neither does the host program of an earlier release.
+    Returns None if the list is missing or malformed. A standby reports no list, and neither does
+    the host program of an earlier release.
     """
     try:
         (cluster,) = map(json.loads, fields.get("inventory", ()))
@@ -45,7 +46,10 @@ def parse_inventory(fields: Mapping[str, Sequence[str]]) -> Inventory | None:
 
 
 def _unlogged_tables(line: str) -> tuple[str, tuple[list[str], int]] | None:
-    """Return a database with its first unlogged tables and their total, or None if malformed."""
+    """Parse one database's unlogged tables: the first few, and the total for all of them.
+
+    Returns None if the input is malformed.
+    """
     try:
         database, names, count = json.loads(line)
         return _text(database), ([_text(name) for name in names], int(count))
