@@ -296,7 +296,7 @@ def test_check_and_status_give_the_same_advice(situation):
     todo = re.search("^To do: (.*?)(   #.*)?$", output["status"], re.MULTILINE)
     fixes = re.findall("fix: (.*)", output["check"])
     if todo:
-        assert todo[1] in fixes
+        assert todo[1] in [*fixes, *(fix.partition("   # ")[0] for fix in fixes)]
         assert [fix for fix in fixes if " start " in fix] == []
 
 

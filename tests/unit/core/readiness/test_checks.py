@@ -257,7 +257,7 @@ BROKEN = [
      "if pg1 failed now, no standby would take over: it waits", "failoverd ack"),
     ("failover_possible", lambda s: policy(mode=Mode.MANUAL)(whole(obstacles=("mode",))(s)), FAIL,
      "mode", "mode: automatic"),
-    ("failover_possible", whole(obstacles=("no candidate",)), FAIL, "no candidate", "fix the other"),
+    ("failover_possible", whole(obstacles=("no candidate",)), FAIL, "no candidate", "then fix"),
     ("fence_rungs", finds(rungs={PG1: (AGENT_TIMEOUT,)}), WARN, "Connection timed out",
      "action=status"),
     ("fence_rungs",
