@@ -133,7 +133,7 @@ say_armed() {
 # Serialize arming and disarming. Neither the watcher nor other actions use this lock.
 lock_dead_man() {
 	exec 7<"$DEAD_MAN"
-	flock -w 4 7 || not_done busy "another request is arming or disarming the dead-man switch"
+	lock_within 4 7 || not_done busy "another request is arming or disarming the dead-man switch"
 }
 
 refuse_older_epoch() {

@@ -53,6 +53,9 @@ run) ;;
 *) refuse "not a failoverd request" ;;
 esac
 
+# Before version 5.1, bash writes each here-document to a file in TMPDIR, whose disk may be full.
+[ -z "${BASH_VERSION-}" ] || TMPDIR=/dev/shm
+
 LINE_BREAK='
 '
 

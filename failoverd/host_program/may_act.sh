@@ -21,7 +21,7 @@ take_lock() {
 	need flock
 	[ -r "$DATA" ] || cannot "$DATA is not readable as $(id -un)"
 	exec 9<"$DATA"
-	flock -w 2 9 || not_done busy "another action on $DATA is in progress"
+	lock_within 2 9 || not_done busy "another action on $DATA is in progress"
 }
 
 # Set TERM_OF to an owner's leadership term. An owner is either a single daemon, written GROUP (term

@@ -154,8 +154,9 @@ manages_another() {
 		;;
 	patroni | repmgrd)
 		! grep -q -s -a PATRONI_POSTGRESQL_DATA_DIR= "$2/environ" || return 1
+		# Within a command substitution, bash 4.2 needs a parenthesis before each case pattern.
 		managed=$(tr '\0' '\n' 2>/dev/null <"$2/cmdline" | while IFS= read -r file; do
-			case $file in /*) ;; *) file=$2/cwd/$file ;; esac
+			case $file in (/*) ;; (*) file=$2/cwd/$file ;; esac
 			[ ! -f "$file" ] || sed -n -E "s/^ *data_dir(ectory)? *[:=] *//p" "$file" 2>/dev/null
 		done | sed -E "s/ +#.*//; s/^[\"'](.*)[\"'] *\$/\1/")
 		[ -n "$managed" ] || return 1

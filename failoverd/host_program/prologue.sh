@@ -7,6 +7,8 @@ export LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export PATH
 umask 077
+# Before version 5.1, bash writes each here-document to a file in TMPDIR, whose disk may be full.
+[ -z "${BASH_VERSION-}" ] || TMPDIR=/dev/shm
 # Ignore login settings that could point psql at another server or change its output.
 unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE PGSERVICEFILE PGSYSCONFDIR \
 	PGOPTIONS PGSSLMODE PGSSLNEGOTIATION PGGSSENCMODE PGREQUIREAUTH PGREQUIREPEER PGREQUIRESSL PGCHANNELBINDING \
@@ -122,6 +124,13 @@ wait_for() {
 		[ "$NOW" -lt "$wait_until" ] || return 1
 		sleep "$pause"
 	done
+}
+
+# lock_within SECONDS DESCRIPTOR: lock an open file, or fail on timeout. BusyBox's flock cannot wait
+# for a limited time, so it is retried instead.
+lock_within() {
+	flock -w "$1" "$2" 2>/dev/null && return
+	flock --help 2>&1 | grep -q BusyBox && (wait_for "${1}00" 0.02 flock -n "$2")
 }
 
 # Settings for our SQL sessions, overriding the defaults of the role, the database and the server.

@@ -127,6 +127,32 @@ say_address() {
 	! timeout -k 1 2 ip -o addr show 2>/dev/null | grep -F " $FD_address/" | grep -q ' secondary ' || say address secondary
 }
 
+# Report utilities that lack a behavior we rely on. `sync` is judged by its version, because trying
+# one that ignores its arguments would flush every file system.
+say_utilities() {
+	[ "$(printf ab | { head -c 1 >/dev/null && cat; })" = b ] || say head_reads_ahead yes
+	case $(sync --version 2>/dev/null) in
+	*uutils* | *'coreutils) 8.2'[0-3]*) say syncs_everything yes ;;
+	esac
+}
+
+# Report a server that uses this data directory from another PID namespace.
+# shellcheck disable=SC3013 # as in works_here
+say_container() {
+	{ read -r pid <"$FD_data_dir/postmaster.pid"; } 2>/dev/null || return 0
+	[ ! "/proc/$pid/cwd" -ef "$FD_data_dir" ] || return 0
+	own_namespace=$(readlink /proc/self/ns/pid) || return 0
+	set +f
+	for process in /proc/[0-9]*; do
+		{ [ "$process/cwd" -ef "$FD_data_dir" ] && read -r name <"$process/comm"; } 2>/dev/null || continue
+		case $name in postgres | postmaster) ;; *) continue ;; esac
+		namespace=$(readlink "$process/ns/pid") || continue
+		[ "$namespace" = "$own_namespace" ] || say container yes
+		break
+	done
+	set -f
+}
+
 verb_readiness() {
 	read_now
 	began=$NOW
@@ -156,6 +182,8 @@ verb_readiness() {
 	say_shared_memory
 	say_killed_at_logout
 	say_address
+	say_utilities
+	say_container
 	say clock "$(date +%s)"
 	read_now
 	say took "$((NOW - began))"

@@ -11,7 +11,7 @@ verb_rejoin_run() {
 	find_work
 	# shellcheck disable=SC2153 # assigned in rejoin.sh
 	exec 8<"$WORK/lock"
-	flock -w 5 8 || exit 1
+	lock_within 5 8 || exit 1
 	read_rejoin
 	# shellcheck disable=SC2317 # there is no caller, so errors go to the state file
 	finish() { rejoin_failed "$3"; }
@@ -57,7 +57,7 @@ rejoin_failed() {
 lock_and_check() {
 	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || rejoin_failed "$DATA belongs to another cluster ($SYSTEM_IDENTIFIER)"
 	exec 9<"$DATA"
-	flock -w 30 9 || rejoin_failed "another action on $DATA is in progress"
+	lock_within 30 9 || rejoin_failed "another action on $DATA is in progress"
 	read_epoch
 	# No owner is recorded before the first incident.
 	{ [ "$SEEN_EPOCH" = "$FD_epoch" ] && { [ -z "$SEEN_OWNER" ] || [ "$SEEN_OWNER" = "$FD_owner" ]; }; } ||
