@@ -81,6 +81,34 @@ def _install(node: NodeName, major: int) -> Fix:
     return as_root(node, f"apt-get install postgresql-{major}", note)
 
 
+def container(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
+    """PostgreSQL does not run in a container, which is not supported yet."""
+    if not host.in_container:
+        return passes("its server was not found to run in a container")
+    return fails(
+        "its server runs in a container, which failoverd does not support yet: do not rely on a"
+        " failover",
+        here("failoverd setup", "after moving PostgreSQL out of the container"),
+    )
+
+
+def host_utilities(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
+    """The host's `head` and `sync` behave as a failover needs."""
+    if host.head_reads_ahead:
+        return fails(
+            "its `head -c` reads more input than requested, so sending WAL to it during a failover"
+            " can fail",
+            as_root(node, "apk add coreutils", "or install GNU coreutils in another way"),
+        )
+    if host.syncs_everything:
+        return warns(
+            "its `sync` flushes every file system instead of one file, so heavy writes or a hung"
+            " mount can delay or abort a failover",
+            as_root(node, "sync --version", "put GNU sync 8.24 or later into /usr/local/bin"),
+        )
+    return passes("no problem was detected with its `head` and `sync`")
+
+
 def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The owner of the data directory can connect over the Unix socket."""
     if not host.local_sql:
@@ -270,7 +298,7 @@ HOST_ROWS: tuple[Row, ...] = (
     *map(OfHost, (server_tools, local_sql, epoch_kept, configuration, extensions, readable_files,
                   disk_space, unit_restart, host_program)),
     OfNode(other_manager),
-    *map(OfHost, (own_unit, shared_memory)),
+    *map(OfHost, (own_unit, shared_memory, container, host_utilities)),
 )  # fmt: skip
 
 SLOW_LOGIN_S = 0.25

@@ -175,6 +175,12 @@ class HostReadiness:
     """The server's owner, if systemd removes that user's shared memory at logout."""
     kills_processes_of: str = ""
     """The SSH user, if logind kills that user's processes at logout."""
+    in_container: bool = False
+    """Whether the server runs in another PID namespace than failoverd's SSH session."""
+    head_reads_ahead: bool = False
+    """Whether `head -c` consumes more of a pipe than it prints, as BusyBox's does."""
+    syncs_everything: bool = False
+    """Whether `sync FILE` flushes every file system, as in uutils and GNU coreutils before 8.24."""
     start_gate: GateStatus | None = None
     """The state of the start gate, or None if the host did not report it."""
     sudo: bool | None = None
