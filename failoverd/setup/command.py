@@ -19,6 +19,7 @@ from failoverd.config.load import load
 from failoverd.config.models import Cluster, Daemon
 from failoverd.config.policy import USUAL_PASSWORD_FILE
 from failoverd.setup import auto_recovery, health_responder, start_gate, steps
+from failoverd.setup.addresses import with_measured_addresses
 from failoverd.setup.carry_out import (
     Record,
     carry_out,
@@ -28,7 +29,16 @@ from failoverd.setup.carry_out import (
     take_back,
     what_is_left,
 )
-from failoverd.setup.findings import Found, Member, choose_servers, is_name, members, not_named
+from failoverd.setup.findings import (
+    Found,
+    Member,
+    Server,
+    choose_servers,
+    is_name,
+    members,
+    not_named,
+    repmgr_witnesses,
+)
 from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in, this_machine
 from failoverd.setup.other_tools import TOOLS, Told, hand_over, read_other
 from failoverd.setup.plan import (
@@ -192,7 +202,7 @@ def take_all_back(
     any_kept = False
     with logged_in() as logins:
         targets = dict.fromkeys(entry["target"] for entry in record.made if entry["target"])
-        shells = {"": local, **{target: logins.to(target) for target in targets}}
+        shells = {"": local, **{target: logins.to(target, directly=False) for target in targets}}
         for title, reason in take_back(record, shells):
             click.echo(f"kept  {title}\n      {reason}" if reason else f"gone  {title}")
             any_kept = any_kept or bool(reason)
@@ -234,7 +244,8 @@ def _discover_members(
         for target in hosts[len(inspected) :]:
             wanted.say(f"Inspecting {target} ...")
             inspected.append(look_at(logins.to(target), [*roles, health_responder.ACCOUNT]))
-        servers = members(choose_servers(inspected, wanted.data_dir, wanted.port))
+        chosen = choose_servers(inspected, wanted.data_dir, wanted.port)
+        servers = with_measured_addresses(members(_without_witnesses(wanted, imported, chosen)))
         unlisted = not_named(servers)
         if unlisted and wanted.asks:
             wanted.say(f"These hosts also belong to the cluster: {', '.join(unlisted)}")
@@ -258,6 +269,20 @@ def _discover_members(
                 f"a primary and at least one standby are required; found {', '.join(seen)}"
             )
         return servers
+
+
+def _without_witnesses(
+    wanted: Wanted, imported: Sequence[Told], chosen: Sequence[tuple[Found, Server]]
+) -> list[tuple[Found, Server]]:
+    """Omit the witnesses among the nodes that were imported from repmgr, and report them."""
+    from_repmgr = {node.host for node in imported if node.tool == "repmgr"}
+    witnesses = [target for target in repmgr_witnesses(chosen) if target in from_repmgr]
+    for target in witnesses:
+        wanted.say(
+            f"{target} holds no copy of the cluster, so it is taken for a repmgr witness and will"
+            " not be monitored."
+        )
+    return [(host, server) for host, server in chosen if host.target not in witnesses]
 
 
 def _with_configured_names(servers: Sequence[Member], existing: Existing) -> tuple[Member, ...]:

@@ -14,6 +14,8 @@ from failoverd.core.facts.cluster import slot_name
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.text import visible
 
+IN_CONTAINER = "it runs in a container"
+
 
 @dataclass(frozen=True, slots=True)
 class Server:
@@ -58,6 +60,9 @@ class Found:
     """Other failover managers that run on the host."""
     has_systemd: bool = False
     has_start_gate: bool = False
+    lacks_sudo: bool = False
+    seen_as: Mapping[str, str] = field(default_factory=dict)
+    """This host's address as measured by each other server, keyed by that server's target."""
 
     @property
     def target(self) -> str:
@@ -67,7 +72,7 @@ class Found:
 
 _HOST_FIELDS = (
     "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
-    "has_start_gate",
+    "has_start_gate", "lacks_sudo",
 )  # fmt: skip
 
 
@@ -90,11 +95,12 @@ def read_host(shell: Shell, text: str) -> Found:
         frozenset(" ".join(values["addresses"]).split()), tuple(values["host_key"]),
         tuple(dict.fromkeys(values["manager"])),
         has_systemd=bool(values["has_systemd"]), has_start_gate=bool(values["has_start_gate"]),
+        lacks_sudo=bool(values["lacks_sudo"]),
     )  # fmt: skip
 
 
 def _server(values: Mapping[str, str]) -> Server:
-    trouble = "it runs in a container" if "container" in values else ""
+    trouble = IN_CONTAINER if "container" in values else ""
     if "sql_error" in values:
         trouble = f"its owner cannot connect with psql: {visible(values['sql_error'])}"
     texts = {attribute.name for attribute in fields(Server)} - {"port", "sql", "trouble"}
@@ -163,12 +169,35 @@ def _choose(host: Found, data_dir: str | None, port: int | None, clusters: set[s
             "Choose one with --port PORT or --data-dir DIRECTORY"
         )
     (server,) = matching
+    if server.trouble == IN_CONTAINER:
+        raise SetupError(
+            f"the server on {host.target} ({server.data_dir}) cannot be set up: {IN_CONTAINER},"
+            " which failoverd does not support yet. Nothing was changed."
+        )
     if server.trouble:
         raise SetupError(
             f"the server on {host.target} ({server.data_dir}) cannot be set up automatically:"
             f" {server.trouble}. Configure it by hand (docs/install.md)"
         )
     return server
+
+
+def repmgr_witnesses(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
+    """Return the targets among repmgr's nodes that are witnesses.
+
+    repmgr.conf does not mark a witness. It is a separate cluster without standbys, listed next to
+    a cluster that has some. Source: repmgr documentation, "Using a witness server".
+    """
+    replicated = {
+        server.sql["system_identifier"]
+        for _, server in chosen
+        if server.sql["in_recovery"] or server.sql["standbys"]
+    }
+    if len(replicated) != 1:
+        return []
+    return [
+        host.target for host, server in chosen if server.sql["system_identifier"] not in replicated
+    ]
 
 
 def members(chosen: Sequence[tuple[Found, Server]]) -> tuple[Member, ...]:
@@ -228,15 +257,25 @@ def not_named(cluster: Sequence[Member]) -> tuple[str, ...]:
     }
     if not cluster[0].is_primary:
         peers |= {str(up["host"]) for member in cluster if (up := member.server.sql["upstream"])}
-    listed = {
-        address for member in cluster for address in (*member.host.addresses, member.host.target)
-    }
+    listed = {member.host.target for member in cluster}
+    listed |= {address for member in cluster for address in _known_addresses(member.host)}
     return tuple(sorted(peers - listed))
 
 
-def replicates_from(member: Member, cluster: Sequence[Member]) -> tuple[str, ...]:
-    """Return the member's SSH address and any of its addresses that replication uses."""
+def _known_addresses(host: Found) -> set[str]:
+    """Return the host's addresses, including those that NAT keeps off its interfaces."""
+    return {*host.addresses, *host.seen_as.values(), host.machine.address}
+
+
+def replicates_from(member: Member, upstream: Member, cluster: Sequence[Member]) -> tuple[str, ...]:
+    """Return the addresses from which `upstream` must accept the member's replication.
+
+    These are the measured address, the member's SSH address, and any address of its interfaces
+    that replication already uses.
+    """
     servers = [other.server.sql for other in cluster]
     used = {str(standby["address"]) for sql in servers for standby in sql["standbys"]}
     used |= {str(sql["upstream"]["host"]) for sql in servers if sql["upstream"]}
-    return tuple(sorted({member.host.machine.own_address} | (used & member.host.addresses)))
+    own = member.host.machine.own_address
+    measured = member.host.seen_as.get(upstream.host.target, own)
+    return tuple(sorted({own, measured} | (used & member.host.addresses)))

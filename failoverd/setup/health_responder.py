@@ -119,7 +119,14 @@ def _access_rules(member: Member, members: Sequence[Member]) -> Step:
     The rules admit it locally and from every node. That includes this node's own addresses, because
     a rejoining node copies the primary's file.
     """
-    addresses = sorted({address for node in members for address in replicates_from(node, members)})
+    addresses = sorted(
+        {
+            address
+            for node in members
+            for upstream in members
+            for address in replicates_from(node, upstream, members)
+        }
+    )
     rules = [
         f"local postgres {ACCOUNT} peer",
         *(hba_rule("postgres", ACCOUNT, a) for a in addresses),

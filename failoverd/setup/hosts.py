@@ -24,6 +24,8 @@ from failoverd.text import visible
 CONNECT_S, COMMAND_S = 15, 120
 TARGET = re.compile(r"(?:[^\s@-][^\s@]*@)?[A-Za-z0-9_\[:][A-Za-z0-9_.:%\]-]*")
 """An SSH destination. A leading hyphen is rejected because ssh would read it as an option."""
+_OUTPUT_BEGINS = "failoverd-output-begins"
+"""A line that separates a script's output from anything that the login shell prints."""
 
 
 class SetupError(Exception):
@@ -68,7 +70,7 @@ class Shell:
         if self.password is not None:
             script = f"{self.password}\n{script}"
         # Read the whole script first, so that a command that reads stdin cannot consume the rest.
-        command = [*self.become, "sh", "-c", 'eval "$(cat)"']
+        command = [*self.become, "sh", "-c", f'echo {_OUTPUT_BEGINS}; eval "$(cat)"']
         if self.words:
             command = [*self.words, shlex.join(command)]
         try:
@@ -80,7 +82,8 @@ class Shell:
             raise SetupError(
                 f"{self.called or 'this machine'} did not answer within {timeout_s:.0f} s"
             ) from None
-        return Answer(done.returncode, done.stdout, done.stderr)
+        output = done.stdout.split(f"{_OUTPUT_BEGINS}\n", 1)[-1]
+        return Answer(done.returncode, output, done.stderr)
 
     def become_root(self) -> None:
         """Switch to root with sudo if necessary, asking for its password once.
@@ -142,18 +145,38 @@ def logged_in() -> Iterator[Logins]:
             logins.end()
 
 
+def _ssh_configuration(target: str) -> dict[str, str]:
+    """Return the options that ~/.ssh/config gives the target, with names in lower case."""
+    query = ["ssh", "-G", "--", target]
+    resolved = subprocess.run(query, capture_output=True, text=True, check=False).stdout
+    return dict(line.split(" ", 1) for line in resolved.splitlines() if " " in line)
+
+
 class Logins:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._options = ("-o", f"ControlPath={folder}/%C", "-o", "ControlPersist=60")
-        self._targets: list[str] = []
+        self._connections: list[tuple[str, list[str]]] = []
 
-    def to(self, target: str) -> Shell:
-        """Connect to a host and return its shell. Raises SetupError if the login fails."""
+    def to(self, target: str, *, directly: bool = True) -> Shell:
+        """Connect to a host and return its shell. Raises SetupError if the login fails.
+
+        `directly` ignores a configured jump host, as the daemon does. The host then sees this
+        machine's address, so the jump host is never granted access.
+        """
         if TARGET.fullmatch(target) is None:
             raise SetupError(f"{target!r} is not a host; write a name, an address or USER@HOST")
+        configured = _ssh_configuration(target)
+        skips_jump_host = directly and any(
+            configured.get(name, "none") != "none" for name in ("proxyjump", "proxycommand")
+        )
+        options = [*self._options, "-T"]
+        if skips_jump_host:
+            options += ["-o", "ProxyCommand=none"]  # this overrides ProxyJump too
+        if "remotecommand" in configured:  # OpenSSH before 7.6 rejects the option
+            options += ["-o", "RemoteCommand=none"]
         errors = self._folder / "errors"
-        command = ["ssh", "-M", "-N", "-f", *self._options, "-o", f"ConnectTimeout={CONNECT_S}"]
+        command = ["ssh", "-M", "-N", "-f", *options, "-o", f"ConnectTimeout={CONNECT_S}"]
         if not sys.stdin.isatty():
             command += ["-o", "BatchMode=yes"]
         # Capture output in a file, because the background ssh would hold a pipe open forever.
@@ -165,24 +188,27 @@ class Logins:
             )  # fmt: skip
         if done.returncode != 0:
             reason = Answer(done.returncode, errors.read_text(errors="replace"), "").complaint
+            if skips_jump_host:
+                raise SetupError(
+                    f"cannot log in to {target} without the jump host or ProxyCommand in your SSH"
+                    f" configuration: {reason}\nThe daemon connects directly. Allow that, or run"
+                    " failoverd on a machine that reaches the database hosts. Nothing was changed."
+                    f"\nTest it with: ssh -o ProxyCommand=none {target}"
+                )
             raise SetupError(
                 f"can't log in to {target}: {reason}\n"
                 f"`failoverd setup` uses your SSH configuration. Test it with: ssh {target}"
             )
-        self._targets.append(target)
-        shell = Shell(target, ("ssh", *self._options, "--", target))
-        # Resolve the host name and port through ~/.ssh/config.
-        query = ["ssh", "-G", "--", target]
-        resolved = subprocess.run(query, capture_output=True, text=True, check=False).stdout
-        options = dict(line.split(" ", 1) for line in resolved.splitlines() if " " in line)
-        shell.address = options.get("hostname", target.rpartition("@")[2])
-        shell.port = int(options.get("port", "22"))
+        self._connections.append((target, options))
+        shell = Shell(target, ("ssh", *options, "--", target))
+        shell.address = configured.get("hostname", target.rpartition("@")[2])
+        shell.port = int(configured.get("port", "22"))
         shell.become_root()
         return shell
 
     def end(self) -> None:
-        for target in self._targets:
+        for target, options in self._connections:
             subprocess.run(
-                ["ssh", *self._options, "-O", "exit", "--", target],
+                ["ssh", *options, "-O", "exit", "--", target],
                 capture_output=True, check=False,
             )  # fmt: skip

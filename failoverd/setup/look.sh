@@ -67,6 +67,12 @@ for process in /proc/[0-9]*; do
 	port=$(sed -n 4p "$lock")
 	say port "$port"
 	socket_dir=$(sed -n 5p "$lock")
+	# A relative socket directory starts at the data directory. "@" marks an abstract socket.
+	case $socket_dir in
+	'' | /* | @*) ;;
+	.) socket_dir=$data_dir ;;
+	*) socket_dir=$data_dir/$socket_dir ;;
+	esac
 	say socket_dir "$socket_dir"
 	owner=$(stat -L -c %U "$process/cwd")
 	say owner "$owner"
@@ -101,6 +107,7 @@ for folder in /usr/local/libexec "${program%/*}"; do
 	[ ! -e "$folder/failoverd-start-gate" ] || say has_start_gate yes
 done
 [ ! -d /run/systemd/system ] || say has_systemd yes
+command -v visudo >/dev/null || say lacks_sudo yes
 say addresses "$(ip -o addr show 2>/dev/null | sed -n 's#.* inet6\{0,1\} \([^/ ]*\).*#\1#p')"
 for key in /etc/ssh/ssh_host_*_key.pub; do
 	[ ! -r "$key" ] || say host_key "$(cut -d ' ' -f 1,2 "$key")"

@@ -138,7 +138,7 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
             yield steps.host_program(member, installed_program(cluster, member.name))
             yield steps.authorized_key(member, secrets.public_key)
         yield steps.access_rules(member, _rules(cluster, member, members))
-        if member.server.unit:
+        if member.server.unit and not member.host.lacks_sudo:
             yield steps.sudo_rules(member, member.server.unit)
     standbys = [member for member in members if not member.is_primary]
     if any(
@@ -192,7 +192,7 @@ def _rules(cluster: Cluster, member: Member, members: Sequence[Member]) -> list[
             address
             for other in members
             if other != member
-            for address in replicates_from(other, members)
+            for address in replicates_from(other, member, members)
         }
         database = cluster.replication.database
         rules += [hba_rule(database, user, other, replication=True) for other in sorted(others)]

@@ -17,8 +17,8 @@ mistakes() { sql -c "select format('line %s: %s', line_number, error) from pg_hb
 # Install the new file and validate it before reloading, because PostgreSQL rejects the whole file
 # if one line is invalid.
 put() {
-	chown --reference="$file" "$file.new"
-	chmod --reference="$file" "$file.new"
+	chown "$(stat -c %u:%g "$file")" "$file.new"
+	chmod "$(stat -c %a "$file")" "$file.new"
 	cp -p "$file" "$file.old"
 	mv "$file.new" "$file"
 	if wrong=$(mistakes 2>&1) && [ -z "$wrong" ]; then

@@ -1,5 +1,5 @@
 # Replaces the text of a file, keeping its owner, its mode and any symbolic link to it.
-has_sum() { echo "$1  $path" | sha256sum -c --status 2>/dev/null; }
+has_sum() { echo "$1  $path" | sha256sum -c >/dev/null 2>&1; }
 
 is_done() { has_sum "$sum"; }
 

@@ -1,7 +1,8 @@
-is_done() { echo "$sum  $path" | sha256sum -c --status 2>/dev/null; }
+is_done() { echo "$sum  $path" | sha256sum -c >/dev/null 2>&1; }
 
 act() {
-	mkdir -p "${path%/*}"
+	# Other users must be able to enter a new directory, even if root has a strict umask.
+	(umask 022 && mkdir -p "${path%/*}")
 	(umask 077 && printf '%s' "$content" >"$path.new")
 	[ -z "$owned_by" ] || chown "$owned_by" "$path.new"
 	chmod "$mode" "$path.new"

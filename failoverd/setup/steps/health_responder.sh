@@ -7,7 +7,7 @@ has_text() { [ "$(cat "$1" 2>/dev/null)" = "$2" ]; }
 as_account() { setpriv --reuid="$(id -u "$account")" --regid="$(id -g "$account")" --clear-groups -- "$@"; }
 
 is_done() {
-	printf '%s\n' "$sum  $path" "$password_sum  $passfile" | sha256sum -c --status 2>/dev/null &&
+	printf '%s\n' "$sum  $path" "$password_sum  $passfile" | sha256sum -c >/dev/null 2>&1 &&
 		has_text "$units/$socket" "$socket_text" && has_text "$units/failoverd-health@.service" "$service_text" &&
 		systemctl is-enabled --quiet "$socket" && { [ -z "$starts" ] || systemctl is-active --quiet "$socket"; }
 }

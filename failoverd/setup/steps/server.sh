@@ -1,8 +1,15 @@
 # Run a command as the data directory's owner. Avoid a PAM session, because closing one can remove
-# the server's shared memory.
+# the server's shared memory. CentOS 7's setpriv lacks --init-groups, and BusyBox's cannot change
+# the user at all.
 as_owner() {
-	[ "$(id -un)" = "$owner" ] || set -- setpriv --reuid="$(id -u "$owner")" --regid="$(id -g "$owner")" --init-groups -- "$@"
-	"$@"
+	if [ "$(id -un)" = "$owner" ]; then
+		"$@"
+	elif setpriv --help 2>&1 | grep -q -e --reuid; then
+		setpriv --reuid="$(id -u "$owner")" --regid="$(id -g "$owner")" --groups="$(id -G "$owner" | tr ' ' ,)" -- "$@"
+	else
+		# shellcheck disable=SC2016 # for the inner shell
+		su -s /bin/sh -c 'exec "$@"' -- "$owner" sh "$@"
+	fi
 }
 
 # Restrict search_path, so that functions and operators of ordinary users never run as superuser.

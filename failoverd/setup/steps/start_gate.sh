@@ -7,7 +7,7 @@ gate_directory() (
 	gate 2>/dev/null
 )
 
-is_our_script() { echo "$sum  $path" | sha256sum -c --status 2>/dev/null; }
+is_our_script() { echo "$sum  $path" | sha256sum -c >/dev/null 2>&1; }
 is_our_drop_in() { [ "$(cat "$drop_in" 2>/dev/null)" = "$drop_in_text" ]; }
 is_loaded() { systemctl show -p ExecStartPre "$unit" | grep -qF "$path"; }
 

@@ -1,0 +1,62 @@
+"""Measures the address from which each server sees the other hosts, which differs behind NAT.
+
+Each host tries to log in to the other servers as a role that no pg_hba.conf rule names. The
+server's refusal contains the client's address. Nothing is changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import re
+import shlex
+from collections.abc import Sequence
+from dataclasses import replace
+
+from failoverd.setup.findings import Member
+
+PROBE_ROLE = "failoverd_address_probe"
+CONNECT_S = 3
+
+
+def with_measured_addresses(members: Sequence[Member]) -> tuple[Member, ...]:
+    """Return the members, each with the addresses from which the other servers see it."""
+    measured = []
+    for member in members:
+        seen_as = {
+            other.host.target: address
+            for other in members
+            if other is not member and (address := _measure(member, other))
+        }
+        measured.append(replace(member, host=replace(member.host, seen_as=seen_as)))
+    return tuple(measured)
+
+
+def _measure(client: Member, server: Member) -> str:
+    """Return the client's address as the server sees it.
+
+    Returns "" if the server is unreachable, or if its rules for all roles already cover both
+    replication and ordinary connections from the client.
+    """
+    psql = shlex.join([
+        f"{client.server.bin_dir}/psql", "-Xw", "-c", "", "-h", server.host.machine.address,
+        "-p", str(server.server.port), "-U", PROBE_ROLE, "-d",
+    ])  # fmt: skip
+    script = "".join(
+        f"LC_ALL=C {psql} 'dbname=postgres connect_timeout={CONNECT_S} replication={mode}' 2>&1\n"
+        for mode in ("true", "false")
+    )
+    return refused_address(client.host.machine.run(script).output)
+
+
+def refused_address(output: str) -> str:
+    """Return the client address in a pg_hba.conf refusal, or "" if there is none.
+
+    The server may use another language, so only the file name and the quotes are relied on.
+    """
+    for line in output.splitlines():
+        refusal = line.partition("pg_hba.conf")[2]
+        for quoted in re.findall(r'["«»“]\s*([0-9a-fA-F:.]+)\s*["«»”]', refusal):
+            with contextlib.suppress(ValueError):
+                return str(ipaddress.ip_address(quoted))
+    return ""
