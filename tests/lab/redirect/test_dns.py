@@ -28,7 +28,7 @@ def test_application_using_dns_name_follows_failover(lab):
     wait_for_new_primary(w)
     went_on(w)
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "[x] Applications were redirected: dns: primary.db.test is 192.0.2.12" in report
+    assert "[x] Applications were redirected: dns: primary.db.test resolves to 192.0.2.12" in report
     assert SECRET not in report + w.daemon.log_text
     resolved = lab.app.run(["getent", "ahostsv4", "primary.db.test"], user=UNPRIVILEGED).stdout
     assert resolved.startswith("192.0.2.12 ")
