@@ -30,6 +30,7 @@ from failoverd.journal.codec import loads
 from failoverd.observability.metrics import Metrics, exposition
 from tests.sim.invariants.beliefs import Beliefs
 from tests.sim.invariants.candidates import fits
+from tests.sim.invariants.claims import ClaimChecks
 from tests.sim.invariants.dead_man import DeadManChecks
 from tests.sim.invariants.failovers import DaemonHistory, Failovers
 from tests.sim.invariants.followers import FollowerChecks
@@ -69,6 +70,7 @@ class Invariants:
         """The node that a daemon promoted most recently."""
         self.led = RedirectChecks(world, self.fail)
         self.losses = Losses(world, self.fail)
+        self.claims = ClaimChecks(world, self.fail, self.losses)
         self.dead_man = DeadManChecks(world, self.fail)
         self.visibility = Visibility(world)
         self.beliefs = Beliefs(world, self.fail)
@@ -112,6 +114,7 @@ class Invariants:
             outcomes = {name: connect_outcome(world, d.name, name) for name in world.hosts}
             self.visibility.sample(d.name, outcomes, saw_well, alive=alive)
             self.beliefs.sample(d, outcomes, receivers)
+            self.claims.sample(d, outcomes)
         world.kernel.after(SAMPLE_S, self._sample)
 
     # Checks on events in the simulated cluster.
@@ -326,6 +329,8 @@ class Invariants:
             self.begun.begins(d, known, after, alone=alone)
         if isinstance(after.state, Settling) and isinstance(before.state, Confirming):
             self.begun.confirmed(d, known, before, after)
+        if due.entry is not None and not self.independent:
+            self.claims.journaled(d, due.entry)
         if (
             after.promotion_requested
             and before.promotion_requested - after.promotion_requested

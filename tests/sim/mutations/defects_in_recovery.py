@@ -36,4 +36,6 @@ RECOVERY = of(
      "With `prefer_restart`, a host that is lost during the cooldown is not replaced."),
     ("hangs-fail-over-forever", "    return _failovers_in_last_day(machine, now) < policy.max_per_day + len(policy.nodes)\n", "    return True\n",
      "With `prefer_restart`, a fault that follows the primary moves it around forever."),
+    ("guard-claimed-without-a-stop", "    return None if job.job is Job.QUARANTINED else Hold.NOTHING\n", "    return Hold.STANDBY_SIGNAL\n",
+     "The report says that a standby.signal holds a primary that failoverd never reached."),
 )  # fmt: skip
