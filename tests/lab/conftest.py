@@ -3,6 +3,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.harness.claims import assert_claims_are_true
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.replaying import every_decision_comes_out_the_same
 
@@ -11,6 +12,7 @@ from tests.lab.harness.replaying import every_decision_comes_out_the_same
 def lab(tmp_path: Path) -> Iterator[Lab]:
     with Lab.start(tmp_path) as running:
         yield running
+        assert_claims_are_true(running)
     every_decision_comes_out_the_same(tmp_path)
 
 
