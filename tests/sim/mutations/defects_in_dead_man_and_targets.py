@@ -77,7 +77,7 @@ TARGETS = [
          "An answer from before the way was closed counts."),
         ("failed-is-led", "    if isinstance(reply.result, (results.Redirected, results.NotConfigured)):\n", "    if isinstance(reply.result, (results.Redirected, results.NotConfigured, results.EffectFailed)):\n",
          "A target that could not be led counts as led."),
-        ("led-to-one-in-doubt", "    if primary is None or (watching and machine.diagnosis not in FINE):", "    if primary is None:",
+        ("led-to-one-in-doubt", " or (watching and machine.diagnosis not in FINE)", "",
          "Applications are led to a primary that is not well."),
         ("old-looks-count", "            and report.look.began_at > max(job.since, machine.memory.primary_since)\n", "",
          "A look from before a way was led says that it leads elsewhere."),

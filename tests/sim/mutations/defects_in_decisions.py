@@ -74,8 +74,8 @@ DECISION = of(
     ),
     (
         "one-node-is-everyone",
-        "    if not all(machine.view.report(node).round for node in policy.nodes):",
-        "    if not any(machine.view.report(node).round for node in policy.nodes):",
+        "    if not all(machine.view.report(node).round for node in policy.nodes):\n        return state",
+        "    if not any(machine.view.report(node).round for node in policy.nodes):\n        return state",
         "A restart decides after looking at one node.",
     ),
 )
@@ -89,7 +89,7 @@ PROOF = of(
      "    writers", "An election goes on although somebody else was promoted on a later timeline."),
     ("writer-in-election", "machine.unexpected_writers\n    if writers:\n", "machine.unexpected_writers\n    if False:\n",
      "An election goes on beside another node that takes writes."),
-    ("void-proof-kept", "old.writable and old.server is not None and", "False and",
+    ("void-proof-kept", "proof.node in machine.writers and old is not None and", "False and",
      "The old primary, seen writable, does not void its proof."),
     ("asked-forgotten", "sorted(machine.promotion_requested)\n    if not requested:\n", "sorted(machine.promotion_requested)\n    if True:\n",
      "After a proof another node may be elected than the one that was asked to promote."),

@@ -146,8 +146,8 @@ EVIDENCE = of(
     ),
     (
         "guard-is-demotion",
-        "    if view.primary.held_by_our_guard:\n        return False\n",
-        "",
+        "    if view.primary.held_by_our_guard or ",
+        "    if ",
         "An old primary under our guard counts as demoted by somebody.",
     ),
 )

@@ -56,11 +56,11 @@ OTHERS = [
          "Two writable nodes are no split brain."),
     ),
     *of(
-        ("vouched-while-heard", "    if machine.primary_report.heard or diagnosis in _ALIVE_OR_BLIND:\n", "    if False:\n",
+        ("vouched-while-heard", "    if (report.heard and not displaced) or diagnosis in _ALIVE_OR_BLIND:\n", "    if False:\n",
          "A word is taken against a primary that answers."),
         ("paused-in-procedure", "    return machine.state if machine.in_procedure or machine.is_redirecting else Paused(by)\n", "    return Paused(by)\n",
          "A pause ends a failover in the middle."),
-        ("order-in-procedure", "Settling):\n        return _IN_PROGRESS\n    if isinstance(machine.state, Paused):\n        return _paused_message(machine.state)\n", "Settling):\n        pass\n    if isinstance(machine.state, Paused):\n        return _paused_message(machine.state)\n",
+        ("order-in-procedure", "Settling):\n        return _IN_PROGRESS\n    if isinstance(machine.state, Paused):\n        return _paused_message(machine, policy)\n", "Settling):\n        pass\n    if isinstance(machine.state, Paused):\n        return _paused_message(machine, policy)\n",
          "A second failover is ordered in the middle of one."),
         ("order-against-partition", "    if diagnosis not in OVERRIDABLE:\n", "    if False:\n",
          "An order overrides that others reach the primary."),
