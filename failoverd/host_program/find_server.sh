@@ -46,6 +46,12 @@ verb_installation() {
 	say data_dir "$FOUND_DATA"
 	say bin_dir "${FOUND_PROGRAM%/*}"
 	say port "$FOUND_PORT"
+	# A relative socket directory starts at the data directory. "@" marks an abstract socket.
+	case $FOUND_SOCKET in
+	'' | /* | @*) ;;
+	.) FOUND_SOCKET=$FOUND_DATA ;;
+	*) FOUND_SOCKET=$FOUND_DATA/$FOUND_SOCKET ;;
+	esac
 	say socket_dir "$FOUND_SOCKET"
 	say_own_unit "${chosen#/proc/}"
 	finish 0 found ""
