@@ -113,7 +113,8 @@ def _current_title(title: str) -> str:
 class Record:
     """The changes that `setup` has made, stored in a file that only its owner can read.
 
-    Entries are identified by node and step title, so a reworded title goes into EARLIER_TITLES.
+    An entry is identified by its node and its step's title. If you reword a title, add the old one
+    to EARLIER_TITLES.
     """
 
     def __init__(self, local: Shell, folder: str) -> None:
@@ -156,9 +157,9 @@ class Record:
 
 
 def take_back(record: Record, shells: Mapping[str, Shell]) -> Iterator[tuple[str, str]]:
-    """Undo the recorded steps, newest first.
+    """Undo the recorded setup steps, newest first.
 
-    Yields each step's title with the reason why it was kept, or "" if it was undone.
+    Yields each step's title and a reason: "" if the step was undone, and otherwise why it was not.
     """
     for entry in list(reversed(record.made)):
         targets = [entry["target"]]

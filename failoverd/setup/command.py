@@ -96,7 +96,7 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """The configuration file, existing or about to be written, before the last question."""
+    """The configuration as it stands before setup offers to add automatic recovery."""
 
     file: Path
     text: str
@@ -111,7 +111,10 @@ class Draft:
 
     @property
     def text_with_offer(self) -> str | None:
-        """Return the text with those settings, or None if they must be added by hand."""
+        """Return the configuration text with the settings for automatic recovery added.
+
+        Returns None if the operator has to add them by hand.
+        """
         return with_additions(self.text, {"clusters": {self.name: self.offer}})
 
 
@@ -181,10 +184,10 @@ def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[
 def take_all_back(
     file: Path, confirm: Callable[[str], None], end_daemon: Callable[[Shell, Path], None]
 ) -> int:
-    """Undo the changes of `set_up` that are unmodified and not in use.
+    """Undo the changes that setup made, except any that were modified since or are in use.
 
-    `end_daemon` receives the state directory and raises SetupError if the daemon must keep running.
-    Returns 1 if any change was kept, and 0 otherwise.
+    The callback `end_daemon` receives the state directory and raises SetupError if the daemon must
+    keep running. Returns 1 if any change was kept, and 0 otherwise.
     """
     local = this_machine(file.parent)
     record = Record(local, str(file.parent))
@@ -304,7 +307,7 @@ def _with_configured_names(servers: Sequence[Member], existing: Existing) -> tup
 
 
 def _with_imported_names(servers: Sequence[Member], imported: Sequence[Told]) -> tuple[Member, ...]:
-    """Apply the previous manager's priorities, and its name for the primary.
+    """Apply the priorities and the primary's name from a repmgr or Patroni configuration.
 
     Standbys keep the names that were detected.
     """
@@ -333,8 +336,9 @@ def _draft(
 def _should_gate(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> bool:
     """Return whether to install or update the start gate.
 
-    The gate can hold a start that used to succeed. So `--yes` alone, which a script may run after
-    every upgrade, does not introduce it into an existing installation.
+    The start gate is a script that can keep PostgreSQL from starting as a primary. Because that
+    changes behaviour, `--yes` alone does not add it to an existing installation: a script may run
+    `setup --yes` after every upgrade.
     """
     if wanted.start_gate is not None:
         return wanted.start_gate
@@ -450,7 +454,10 @@ def _health_steps(
 
 
 def _known_hosts(path: str, servers: Sequence[Member]) -> Step:
-    """Return the step that stores host keys read over the operator's verified SSH logins."""
+    """Return the setup step that writes the daemon's known_hosts file.
+
+    The keys were read over the operator's own SSH logins, which have verified the hosts.
+    """
     lines, title = [], [f"{path}: the SSH host keys"]
     for member in servers:
         shell = member.host.machine
@@ -470,9 +477,10 @@ def _fingerprint(key: str) -> str:
 def _should_only_observe(
     wanted: Wanted, imported: Sequence[Told], servers: Sequence[Member]
 ) -> bool:
-    """Return whether to start in observe mode, asking the operator if necessary.
+    """Return whether the daemon should only observe and never fail over, asking if necessary.
 
-    That is the case if another manager is active, or if applications would not find a new primary.
+    That is the case if another failover manager is active, or if applications would not find a new
+    primary.
     """
     managers = dict.fromkeys(manager for member in servers for manager in member.host.managers)
     detected = [TOOLS.get(manager, manager) for manager in managers]

@@ -130,7 +130,11 @@ class Member:
 def choose_servers(
     hosts: Sequence[Found], data_dir: str | None = None, port: int | None = None
 ) -> list[tuple[Found, Server]]:
-    """Choose one server per host, by the given options or by another host's system identifier."""
+    """Choose the PostgreSQL server to manage on each host.
+
+    If a host runs several, `data_dir` and `port` decide, or else the system identifier of a server
+    on another host.
+    """
     clusters = {
         str(host.servers[0].sql["system_identifier"])
         for host in hosts
@@ -201,7 +205,7 @@ def repmgr_witnesses(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
 
 
 def members(chosen: Sequence[tuple[Found, Server]]) -> tuple[Member, ...]:
-    """Return the named members, primary first.
+    """Return the cluster's servers with their node names, primary first.
 
     Raises SetupError if the system identifiers differ or there are several primaries.
     """
@@ -222,7 +226,7 @@ def members(chosen: Sequence[tuple[Found, Server]]) -> tuple[Member, ...]:
 
 
 def _names(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
-    """Name each node after its application_name if it is a standby, or else after its host."""
+    """Choose node names: a standby's application_name if it has one, or else the host name."""
     names: list[str] = []
     for host, server in chosen:
         own = server.sql["own_name"] if server.sql["in_recovery"] else ""
@@ -248,9 +252,10 @@ def is_name(text: str) -> bool:
 
 
 def not_named(cluster: Sequence[Member]) -> tuple[str, ...]:
-    """Return the addresses of replication peers that are not among the members.
+    """Return the addresses of servers that replicate with the cluster but were not listed.
 
-    These are the members' standbys and, if no member is a primary, their upstream servers.
+    These are the standbys of the listed servers and, if none of those is a primary, their upstream
+    servers.
     """
     peers = {
         str(standby["address"]) for member in cluster for standby in member.server.sql["standbys"]

@@ -66,7 +66,10 @@ class Shell:
     """The local host's IP address, as seen by the remote host."""
 
     def run(self, script: str, timeout_s: float = COMMAND_S) -> Answer:
-        """Run a script, as root after `become_root`. Raises SetupError on a timeout."""
+        """Run a script on the host. Raises SetupError on a timeout.
+
+        The script runs as root if `become_root` has switched to root.
+        """
         if self.password is not None:
             script = f"{self.password}\n{script}"
         # Read the whole script first, so that a command that reads stdin cannot consume the rest.

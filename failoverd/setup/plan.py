@@ -74,7 +74,7 @@ def cluster_of(text: str) -> Cluster:
 
 
 def with_found(cluster: Cluster, members: Sequence[Member]) -> Cluster:
-    """Fill in omitted `postgres` keys from the inspection, as the daemon does at run time."""
+    """Fill in omitted `postgres` keys with the values found on the hosts, as the daemon would."""
     installations = {
         NodeName(member.name): Installation(
             member.server.data_dir, member.server.bin_dir, member.server.port,
@@ -88,7 +88,7 @@ def with_found(cluster: Cluster, members: Sequence[Member]) -> Cluster:
 
 
 def _node(member: Member) -> dict[str, Any]:
-    """Return the member's node section, without default values."""
+    """Return a server's section of the configuration file, leaving out default values."""
     server, shell = member.server, member.host.machine
     node = Node(
         host=shell.address,
@@ -102,9 +102,9 @@ def _node(member: Member) -> dict[str, Any]:
 def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> None:
     """Raise SetupError if a server has a problem that must be fixed before setup.
 
-    `has_made(node, path)` returns whether setup created that file. A host program that setup
-    created is replaced if the data directory has moved. Any other is assumed to belong to a
-    different server.
+    One such problem is an installed host program that is set up for another data directory. If
+    setup itself created that file, the directory has merely moved and the file is replaced.
+    `has_made(node, path)` returns whether setup created it.
     """
     for member in members:
         major = member.server.major
@@ -170,7 +170,10 @@ def _roles(cluster: Cluster, primary: Member, secrets: Secrets) -> Iterator[Step
 
 
 def password_verifier(primary: Member, user: str, password: str, file: str) -> str:
-    """Return the password's SCRAM verifier. Raises SetupError if the role's password differs."""
+    """Return the SCRAM verifier to use for a role's password.
+
+    Raises SetupError if the role already exists with a different password.
+    """
     stored = primary.server.sql["passwords"].get(user, "")
     if not stored:
         return verifier(password)
