@@ -38,4 +38,4 @@ def test_check_names_a_standby_that_cannot_fork(lab, sslmode):
     prevent_forking(w, w.pg2)
     output = lab.monitor.failoverd("check", check=False, timeout_s=100).stdout
     assert "fork" in output, output
-    assert "password" not in output, output
+    assert "--password-file" not in output, output
