@@ -11,6 +11,7 @@ from typing import Any
 
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
 from failoverd.core.facts.unreplicated import Inventory
+from failoverd.core.facts.unreplicated_text import effects_of, qualified
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.preconditions import (
@@ -22,7 +23,6 @@ from failoverd.core.failover.preconditions import (
 from failoverd.core.failover.redirection import close_effects
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.nodes import upstream_for
-from failoverd.core.reporting.unreplicated import effects_of, qualified
 from failoverd.core.state.events import Order, Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Incident

@@ -27,10 +27,10 @@ from failoverd.config.certificates import verifying_context
 from failoverd.config.files import SecretMissing, reveal
 from failoverd.config.models import Notify, Webhook
 from failoverd.core.facts.cluster import Epoch, WallTime
+from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.journal_entry import JournalEntry, integrity_text
-from failoverd.core.reporting.unreplicated import qualified
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Confirming, name_of
 from failoverd.durable_file import write_file

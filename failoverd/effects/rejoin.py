@@ -16,9 +16,9 @@ from failoverd.effects.conninfo import passfile_line, replication_options, setti
 from failoverd.effects.context import Attempt, EffectContext, Node, failure_text
 from failoverd.effects.drain import drain_logical_slots
 from failoverd.effects.repoint import missing_wal
-from failoverd.probe.unreplicated import parse_inventory
 from failoverd.text import size
 from failoverd.transport.host import HostAnswer, HostExit
+from failoverd.transport.inventory import parse_inventory
 
 STATUS_LIMIT_S = 10.0
 SOURCE_LIMIT_S = 40.0

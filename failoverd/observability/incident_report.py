@@ -17,10 +17,10 @@ from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import CommandRun, NodeName, WalLoss, WallTime
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.unreplicated import Inventory
+from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, exceptions_text, qualified, repair
 from failoverd.core.failover.election import Election
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import RestartResult, hold_text
-from failoverd.core.reporting.unreplicated import LIST_UNLOGGED, exceptions_text, qualified, repair
 from failoverd.core.state import results
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS, Fenced, Result

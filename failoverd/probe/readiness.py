@@ -26,8 +26,8 @@ from failoverd.core.readiness.survey import (
 )
 from failoverd.host_program.program import digest
 from failoverd.journal.schema import DAMAGED
-from failoverd.probe.unreplicated import parse_inventory
 from failoverd.transport.host import Host, HostAnswer
+from failoverd.transport.inventory import parse_inventory
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
 
 CENTISECONDS = 100.0

@@ -149,11 +149,11 @@ def _details_of_nodes(machine):
 @pytest.mark.systemd
 def test_usr2_pause_survives_restart(started):
     started.run("systemctl", "kill", "--kill-whom=main", "-s", "USR2", "failoverd")
-    started.wait_for("StatusText", lambda text: "paused" in text)
+    started.wait_for("StatusText", lambda text: "paused" in text.lower())
     started.run("systemctl", "restart", "failoverd")
-    started.wait_for("StatusText", lambda text: "paused" in text)
+    started.wait_for("StatusText", lambda text: "paused" in text.lower())
     started.run("systemctl", "kill", "--kill-whom=main", "-s", "USR2", "failoverd")
-    started.wait_for("StatusText", lambda text: "paused" not in text)
+    started.wait_for("StatusText", lambda text: "paused" not in text.lower())
 
 
 @pytest.mark.systemd

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
+from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, MOST_NAMED, effects_of, psql_in
 from failoverd.core.readiness.fixes import Fix, as_postgres
 from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, not_known, passes, warns
-from failoverd.core.reporting.unreplicated import LIST_UNLOGGED, MOST_NAMED, effects_of, psql_in
 from failoverd.text import sql_identifier
 
 

@@ -23,6 +23,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.unreplicated import Inventory
+from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import final_election
 from failoverd.core.failover.salvage import exact_loss
@@ -44,7 +45,6 @@ from failoverd.core.reporting.sentences import (
     state_change_text,
     with_advice,
 )
-from failoverd.core.reporting.unreplicated import qualified
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine

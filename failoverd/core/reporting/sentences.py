@@ -23,8 +23,8 @@ from failoverd.core.facts.cluster import (
     ServerFacts,
 )
 from failoverd.core.facts.dead_man import FIRED
+from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover.election import Election
-from failoverd.core.reporting.unreplicated import qualified
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.jobs import Job, start_by_hand_advice
 from failoverd.core.state.machine import Machine

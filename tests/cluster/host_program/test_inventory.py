@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.demo import postgres
-from failoverd.probe.unreplicated import parse_inventory
 from failoverd.text import sql_identifier, sql_literal
+from failoverd.transport.inventory import parse_inventory
 from tests.cluster.harness import servers
 
 ODD = """a=b 'c' "d" \\ é"""

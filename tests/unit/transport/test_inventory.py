@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from failoverd.core.facts.unreplicated import Unreplicated, UnreplicatedKind
-from failoverd.probe.unreplicated import MOST_TABLES, parse_inventory
+from failoverd.transport.inventory import MOST_TABLES, parse_inventory
 
 JSON = st.recursive(st.none() | st.floats() | st.text(), lambda inner: st.lists(inner, max_size=4))
 

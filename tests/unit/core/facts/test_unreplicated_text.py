@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from failoverd.core.facts.cluster import ControlState, GateState, Lsn, Slot
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
-from failoverd.core.reporting.unreplicated import effects_of
+from failoverd.core.facts.unreplicated_text import effects_of
 from failoverd.core.state.effects import Checkpoint
 from failoverd.core.state.events import Observed, OperatorSwitchover
 from failoverd.core.state.results import Checkpointed
