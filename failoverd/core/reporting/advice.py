@@ -70,7 +70,7 @@ def advice_for_displaced_primary(machine: Machine, policy: Policy) -> str:
     restore = f"check the data volume and the address of {primary}"
     if machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE:
         return f"{restore}. No standby can take over while failoverd only monitors"
-    refusals = []
+    refusals: list[str] = []
     for confirmation in _confirmations(primary, machine, policy):
         refusal = command_refusal(machine, confirmation, policy)
         if refusal is None:

@@ -41,7 +41,7 @@ def restart_results(before: Machine, after: Machine) -> tuple[RestartResult, ...
     serves_again = isinstance(before.state, (Suspect, Blocked)) and isinstance(
         after.state, Watching
     )
-    results = []
+    results: list[RestartResult] = []
     for node, restart in sorted(after.restarts.items()):
         old = before.restarts.get(node)
         is_new_phase = old is None or old.phase is not restart.phase

@@ -99,4 +99,4 @@ def test_resumed_daemon_follows_failover_finished_by_operator(lab):
     )
     assert w.pg2.in_recovery
     assert w.pg1.postmaster is None
-    assert "Promoting pg2" not in w.daemon.log_text
+    assert "received promote request" not in w.pg2.server_log_text
