@@ -92,9 +92,10 @@ def on_one_line(text: str) -> str:
 
 
 def shortened(text: str, most: int) -> str:
-    """Shorten text to the length `most` by cutting out its middle.
+    """Shorten long text by replacing its middle with `[...]`.
 
-    Both ends are kept, because either may hold the error message.
+    The `most` parameter is the maximum number of characters to keep. Both ends are kept, because an
+    error message may be at either end.
     """
     if len(text) <= most:
         return text

@@ -299,8 +299,8 @@ def _answer(refused: str | None, status: int = 409) -> web.Response:
 def _peer(request: web.Request) -> str:
     """Return a name that identifies who sent the request.
 
-    Over TCP, it consists of the token file and the client's address. Over the Unix socket, it is
-    the client's user name.
+    Over TCP, the name has the form `TOKEN_FILE from ADDRESS`. Over the Unix socket, it is the
+    client's operating system user name.
     """
     if ASKED_BY in request:
         return request[ASKED_BY]

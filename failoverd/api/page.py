@@ -215,7 +215,7 @@ def _row(
 ) -> Iterator[str]:
     """Draw one chart, with gaps where values are missing.
 
-    The vertical axis ends at the highest value or at `least`, whichever is greater.
+    The vertical axis ends at the highest value. The `least` parameter sets a minimum for that end.
     """
     highest = max((value for value in values if value is not None), default=0.0)
     scale = max(highest, least)

@@ -98,7 +98,10 @@ def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
 
 
 def _of_stopped_daemon(obj: Context) -> Configuration | None:
-    """Return the configuration if the local daemon is stopped and we can read its journal."""
+    """Return the local daemon's configuration, so that its journal can be read directly.
+
+    Returns None unless that daemon is stopped and the current user can read the journal.
+    """
     if not isinstance(obj.daemon, str):
         return None
     try:

@@ -710,9 +710,10 @@ def _accept_host_key(obj: Context, node: str) -> None:
 
 
 def _remaining_changes(obj: Context, node: str, accepted: set[str]) -> dict[str, str]:
-    """Wait until the daemon has seen the accepted change, and return any further changes.
+    """Wait for the daemon to probe a node after `failoverd accept`, and return what else changed.
 
-    For example, a new data directory only becomes visible once the new host key is accepted.
+    Accepting one change can reveal another. For example, the daemon can only see a new data
+    directory once the new host key is accepted.
     """
     click.echo("Accepted. Waiting for failoverd to probe the node ...")
     deadline = time.monotonic() + SEEN_WITHIN_S  # noqa: TID251 - CLI timing

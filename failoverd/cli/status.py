@@ -54,7 +54,8 @@ def status_screen(status: Status) -> str:
 def _to_do(blocked: BlockedStatus | None) -> str:
     """Return the "To do" line for a cluster whose failover is blocked, or "".
 
-    If the line ends with a command, a shell comment explains its effect, so it can still be pasted.
+    If the line ends with a command, the command's effect is appended as a shell comment. The
+    command and the comment can then be pasted together.
     """
     if blocked is None or not blocked["advice"]:
         return ""
@@ -66,7 +67,7 @@ def _to_do(blocked: BlockedStatus | None) -> str:
 def _trouble(status: Status) -> list[str]:
     """Return lines that name the primary's problem and the reason why a failover is blocked.
 
-    They use the identifiers under which the documentation lists them.
+    Both are printed as codes that the operator can look up in the documentation.
     """
     lines = []
     if status["diagnosis"] not in (None, WELL):
@@ -129,7 +130,10 @@ def _targets(status: Status) -> list[str]:
 
 
 def _changed(status: Status) -> list[str]:
-    """Return a line for each node with a change to accept, such as a new data directory."""
+    """Return a warning for each node that has changed and needs `failoverd accept`.
+
+    An example of such a change is a new data directory.
+    """
     return [
         f"  {name}: {' and '.join(changed.values())}. failoverd will not act on it. If that change"
         f" is intended: failoverd accept {shell_word(name)}"

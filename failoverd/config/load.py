@@ -226,7 +226,10 @@ def _with_user_paths(configuration: Configuration) -> Configuration:
 
 
 def _missing_cluster_level(data: dict[str, Any]) -> tuple[Place, str] | None:
-    """Detect a missing `clusters:` line or cluster name, to report one error instead of many."""
+    """Return an error if the file omits the `clusters:` line or the cluster's name, else None.
+
+    Either mistake would otherwise cause many separate errors.
+    """
     clusters = data.get("clusters")
     if isinstance(clusters, dict) and _is_cluster(clusters):
         message = (
@@ -281,7 +284,10 @@ def _well_formed_part(data: dict[str, Any]) -> Configuration | None:
 
 
 def _remove_at(data: dict[str, Any], place: Place) -> None:
-    """Remove the value at a key path. If it is not in a mapping, remove the enclosing key."""
+    """Delete the key at the given path from the configuration data.
+
+    If the path leads into a list or a scalar, delete the key that holds that list or scalar.
+    """
     here: Any = data
     for part in place[:-1]:
         deeper = here.get(part) if isinstance(here, dict) else None

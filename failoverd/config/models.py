@@ -489,7 +489,7 @@ class OneOf(Section):
 
     @property
     def called(self) -> str:
-        """Return the configured name, or the kind if there is no name."""
+        """Return this item's `name` or, if it has none, its only other key (such as `haproxy`)."""
         return getattr(self, "name", None) or next(iter(self.written()))
 
 

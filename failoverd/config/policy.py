@@ -95,8 +95,8 @@ def is_left_out(cluster: Cluster, node: str) -> bool:
 def with_installations(cluster: Cluster, memory: Memory) -> Cluster:
     """Return the cluster's configuration with detected values for omitted `postgres` keys.
 
-    If a node's data directory has changed, that key stays unset, so that the host refuses every
-    action.
+    If a node's data directory has moved, `data_dir` is not filled in for that node. Without
+    `data_dir`, every action on that node's host is refused.
     """
     detected = {
         name: _with_detected_settings(cluster, NodeName(name), memory)

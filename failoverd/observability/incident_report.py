@@ -57,7 +57,7 @@ def last_loss(records: Told) -> WalLoss | None:
 
 
 def left_behind(records: Told) -> Inventory:
-    """Return the unreplicated data that the incident's promotion affected."""
+    """Return the objects, such as unlogged tables, that were not replicated to the new primary."""
     inventories = (entry.left_behind for _, entry in records if entry.left_behind.objects)
     return next(inventories, Inventory())
 
@@ -180,7 +180,7 @@ def _answers(records: Told, result: type[Result]) -> list[JournalEntry]:
 def _answered(records: Told, step: ProcedureStep, result: type[Result]) -> StepDone:
     """Return a checklist step, marked as done if the journal has a result of the given type.
 
-    The journal's sentences about those results are the evidence, without duplicates.
+    The step's evidence is the text of the matching journal entries, without duplicates.
     """
     evidence = dict.fromkeys(on_one_line(entry.sentence) for entry in _answers(records, result))
     return StepDone(step, bool(evidence), " / ".join(evidence) or "not done")
@@ -220,7 +220,11 @@ def _salvaged(records: Told) -> StepDone:
 
 
 def _not_configured(records: Told, state: StateName, section: str, otherwise: StepDone) -> StepDone:
-    """Return the checklist step, noting if it was skipped because `section` is not configured."""
+    """Return the checklist step given as `otherwise`, with a note if failoverd skipped it.
+
+    The note replaces the step's evidence. It says that the configuration section named by `section`
+    is missing.
+    """
     if not _is_unconfigured(records, state):
         return otherwise
     return otherwise._replace(evidence=NOT_CONFIGURED.format(section))
@@ -230,7 +234,7 @@ NOT_CONFIGURED = "{}: not configured"
 
 
 def _is_unconfigured(records: Told, state: StateName) -> bool:
-    """Return whether the action of the given failover state was skipped as not configured."""
+    """Return whether failoverd skipped a failover stage because it was not configured."""
     return any(entry.from_state is state for entry in _answers(records, results.NotConfigured))
 
 
@@ -364,9 +368,9 @@ def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
 def _boot_warning(records: Told, old: str) -> str:
     """Return a warning about what happens when the old primary's host boots again.
 
-    Journals from earlier releases do not record the answer. For those, the warning describes the
-    risk of a second primary: as a fact if an operator had to confirm that the old primary was down,
-    and otherwise as a possibility.
+    The journal normally records whether the old primary can still start as a primary. Journals from
+    earlier releases do not, so the warning then says that it may. If an operator had to confirm
+    that the old primary was down, the warning also states that failoverd did not stop it.
     """
     hold = next((entry.old_primary_hold for _, entry in records if entry.old_primary_hold), None)
     if hold is not None:
@@ -615,7 +619,7 @@ def line(cluster: str, number: Number, records: Told) -> IncidentWithTimeline:
 
 
 def _takeover(records: Told) -> Takeover:
-    """Return the old and the new primary, the length of the outage, and the loss."""
+    """Return the names of the old and new primary, the length of the outage, and the data loss."""
     confirmed = next(((a, e) for a, e in records if e.to_state is StateName.SETTLING), None)
     election, loss, length = last_election(records), last_loss(records), outage(records)
     fenced = (entry.runs for _, entry in records if entry.answer == ANSWERS[Fenced] and entry.runs)
@@ -634,8 +638,8 @@ def _takeover(records: Told) -> Takeover:
 def _old_primary(records: Told) -> str | None:
     """Return the name of the incident's old primary, or None if the journal does not name it.
 
-    The node that was merely suspected is used only as a fallback, because in a split brain the
-    outdated primary may be another node.
+    Entries that only record a suspected failure are consulted last. In a split brain, the suspected
+    node is not necessarily the outdated primary.
     """
     named = [entry for _, entry in records if entry.old_primary]
     named.sort(key=lambda entry: entry.to_state is StateName.SUSPECT)
@@ -645,8 +649,8 @@ def _old_primary(records: Told) -> str | None:
 def _decided(records: Told) -> tuple[WallTime, JournalEntry]:
     """Return the journal record of the incident's main decision.
 
-    That is the start of fencing or the discovery of a split brain. Without either, it is the
-    refusal to fail over, and failing that the first record.
+    This is the first record that starts fencing or reports a split brain. If there is none, it is
+    the refusal to fail over. If there is no refusal either, it is the incident's first record.
     """
     decided = (
         record for record in records if record[1].to_state is StateName.FENCING or record[1].split

@@ -123,7 +123,7 @@ class Incidents(IncidentReader):
         entry: JournalEntry,
         number: Epoch | None,
     ) -> None:
-        """Update an incident's report after a step that adds to it or ends the incident."""
+        """Rewrite an incident's report if a state transition adds to the incident or ends it."""
         self.changed(cluster)
         if number is None:
             doubted = isinstance(before.state, Suspect) and not isinstance(after.state, Suspect)

@@ -297,13 +297,13 @@ def forget(cluster: str) -> None:
 
 
 def becomes_blocked(before: Machine, after: Machine) -> bool:
-    """Return whether this step put the cluster in a blocked state, or changed the reason."""
+    """Return whether the cluster has just become blocked, or is now blocked for a new reason."""
     was, now = before.state, after.state
     return isinstance(now, Blocked) and not (isinstance(was, Blocked) and was.reason is now.reason)
 
 
 def _needs_operator(before: Machine, after: Machine) -> bool:
-    """Return whether this step created a situation that needs an operator."""
+    """Return whether a state transition has created a situation that needs an operator."""
     split = after.split_brain > before.split_brain or (
         after.diagnosis is Diagnosis.SPLIT_BRAIN and before.diagnosis is not after.diagnosis
     )
@@ -330,7 +330,7 @@ def _is_calm(event: Event, after: Machine, entry: JournalEntry) -> bool:
 
 
 def entry_fields(cluster: str, entry: JournalEntry, incident: int | None) -> dict[str, Any]:
-    """Return the structured fields of an entry, for log lines and live events."""
+    """Return the structured fields of a journal entry, for log lines and live events."""
     return {
         "cluster": cluster,
         "state": entry.to_state,

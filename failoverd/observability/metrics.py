@@ -84,7 +84,7 @@ LOOKS = ("held", "fresh", "write", "host", "local_socket", "reach_primary")
 
 
 def _looks_of(report: NodeReport) -> tuple[Look, ...]:
-    """Return the probe results in a node's report, in the order of the labels in `LOOKS`."""
+    """Return the result of each probe of one node, ordered like the probe names in `LOOKS`."""
     host = report.host
     return (
         report.held,
@@ -314,13 +314,13 @@ class Metrics:
         return added
 
     def notifying(self, target: str) -> None:
-        """Create the series of a notification target."""
+        """Create the metric series for a notification target, so that they start at 0."""
         for outcome in ("told", "failed", "given_up", "dropped"):
             self.notifications.labels(target, outcome)
         self.notices_queued.labels(target)
 
     def reloaded(self, *, ok: bool, at: float) -> None:
-        """Count a successful or refused reload."""
+        """Count a reload of the configuration, as either successful or refused."""
         self._reloads.labels("ok" if ok else "refused").inc()
         if ok:
             self._reloaded_at.set(at)
@@ -347,7 +347,10 @@ def _single(value: Value) -> Samples:
 
 
 def _one_of(members: Iterable[str], present: str | None) -> Samples:
-    """Return one sample per label value: 1 for the value equal to `present`, 0 for the rest."""
+    """Return one sample per label value, for a metric that represents an enum.
+
+    The sample is 1 for the label value given in the `present` parameter, and 0 for all others.
+    """
     return (((member,), member == present) for member in members)
 
 
@@ -396,7 +399,7 @@ def _diagnosis(cluster: ClusterMetrics) -> Diagnosis | None:
 
 
 def _reports(cluster: ClusterMetrics) -> Iterator[NodeReport]:
-    """Return the latest report of each node."""
+    """Return each node's latest probe results, which are empty if it has not been probed yet."""
     return (
         cluster.looks[node][0] if node in cluster.looks else NodeReport(node)
         for node in cluster.policy.nodes
@@ -417,9 +420,10 @@ def _jobs(cluster: ClusterMetrics) -> Samples:
 
 
 def _lagging(cluster: ClusterMetrics) -> Iterator[tuple[Labels, int, ServerFacts, int]]:
-    """Yield a tuple for each standby whose lag is known.
+    """Yield the replication figures of each standby whose lag is known.
 
-    It holds the labels, the lag, the server's facts, and the bytes that its promotion would lose.
+    Each tuple holds the metric labels, the lag in bytes, the server's probe data, and the bytes of
+    WAL that would be lost if this standby were promoted.
     """
     for node in cluster.policy.nodes:
         if node not in cluster.looks:
@@ -814,7 +818,7 @@ def _text(metric: Metric, cluster: ClusterMetrics) -> str:
 
 
 def _lines(name: str, labels: Labels, samples: tuple[tuple[Labels, Value], ...]) -> list[str]:
-    """Return a metric's text in pieces, which the caller joins with the cluster's name."""
+    """Return a metric's Prometheus text, split wherever the cluster's name must be inserted."""
     parts = [""]
     for values, value in samples:
         parts[-1] += f'{name}{{cluster="'
@@ -829,7 +833,7 @@ _remembered_lines = lru_cache(2048)(_lines)
 
 @lru_cache(64)
 def _histogram_lines(name: str, counts: tuple[int, ...], total_s: float) -> list[str]:
-    """Return a histogram's text in pieces, which the caller joins with the labels."""
+    """Return a histogram's Prometheus text, split wherever the labels must be inserted."""
     below = [*map(_number, itertools.accumulate(counts))]
     lines = _HISTOGRAM % (*below, below[-1], _number(total_s))
     return lines.replace("NAME", name).split("SERIES")

@@ -1,6 +1,6 @@
-"""Tracks, for reporting only, how long-lasting problems continue across state changes.
+"""Tracks two problems that can outlast a state change: a blocked failover and hanging commits.
 
-These are a blocked failover that is being retried, and commits that hang.
+The results are used only for reporting, never for decisions.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ class Ongoing:
             self.commits_hang_since = now.monotonic
 
     def block_of(self, machine: Machine) -> Blocked | None:
-        """Return the cluster's blocked state, or None if it is not blocked.
+        """Return the `Blocked` state that says why the failover cannot proceed, or None.
 
-        While the step that was blocked is being retried, the cluster still counts as blocked.
+        A failover still counts as blocked while failoverd retries the step at which it was blocked.
         """
         if isinstance(machine.state, Blocked):
             return machine.state

@@ -119,11 +119,11 @@ def status_document(  # noqa: PLR0913 - all but four are optional
 ) -> Status:
     """Return the status of a cluster as a JSON document.
 
-    Durations are seconds, and LSNs are in PostgreSQL's format. A daemon that is not the leader
-    refuses every command, so it suggests none.
+    Durations are seconds, and LSNs are in PostgreSQL's format. If this daemon is not the leader,
+    the document suggests no commands to the operator, because the daemon would refuse them.
 
-    `readiness` holds the results of the latest checks. If `ongoing` is given, a blocked failover is
-    still reported as blocked while it is being retried.
+    The `readiness` parameter holds the results of the latest readiness checks. If the `ongoing`
+    parameter is given, a blocked failover is still reported as blocked during a retry.
     """
     diagnosis = diagnose(machine.view, machine.memory, policy) if machine.looked_at else None
     preview = preview_failover(machine, now, policy)

@@ -94,7 +94,7 @@ def _procedure_of(records: Told) -> Told:
 
 
 def _bands(records: Told) -> list[_Band]:
-    """Return one band for each run of consecutive records in the same state."""
+    """Lay out the timeline as bands, one for each period that the cluster spent in one state."""
     spans: list[tuple[StateName, float, float]] = []
     for n, (at, entry) in enumerate(records):
         until = records[n + 1][0] if n + 1 < len(records) else at
@@ -116,7 +116,10 @@ def _bands(records: Told) -> list[_Band]:
 
 
 def _x(bands: Sequence[_Band], at: float) -> float:
-    """Return the x coordinate of a time, interpolated within its band and clamped to the edges."""
+    """Return the x coordinate of a point in time on the timeline.
+
+    Each state's band has its own time scale. A time outside the timeline maps to the nearest edge.
+    """
     for band in bands:
         if at <= band.ended:
             lasted = band.ended - band.began
@@ -141,7 +144,11 @@ def _drawn_bands(bands: Sequence[_Band]) -> Iterator[str]:
 def _drawn_lanes(
     records: Told, bands: Sequence[_Band], nodes: Sequence[str], top: int
 ) -> Iterator[str]:
-    """Yield a bar for each command, assuming that it ended when its result was journaled."""
+    """Draw one row per node, with a bar for each command that ran on that node.
+
+    The commands of a journal entry are assumed to have run back to back, ending at the time of the
+    entry.
+    """
     for row, node in enumerate(nodes):
         y = top + LANE * row
         yield (

@@ -33,10 +33,10 @@ def with_measured_addresses(members: Sequence[Member]) -> tuple[Member, ...]:
 
 
 def _measure(client: Member, server: Member) -> str:
-    """Return the client's address as the server sees it.
+    """Return the client's address as the server sees it, taken from a pg_hba.conf refusal.
 
-    Returns "" if the server is unreachable, or if its rules for all roles already cover both
-    replication and ordinary connections from the client.
+    Returns "" if there is no such refusal. That happens if the server is unreachable, or if
+    pg_hba.conf already covers replication and ordinary connections from the client for all roles.
     """
     psql = shlex.join([
         f"{client.server.bin_dir}/psql", "-Xw", "-c", "", "-h", server.host.machine.address,

@@ -15,7 +15,10 @@ Settings = Mapping[str, Mapping[str, Any]]
 
 
 def missing_settings(cluster: Cluster) -> Settings:
-    """Return the settings to add. A key that the operator has written is never changed."""
+    """Return the settings for automatic recovery that the cluster's configuration lacks.
+
+    Values that the operator has written are never replaced.
+    """
     ladder = cluster.fencing.ladder
     candidates = [node for node in cluster.nodes.values() if node.priority != "never"]
     can_arm = len(candidates) > 1 and any(rung.stop is not None for rung in ladder)
@@ -33,7 +36,7 @@ def missing_settings(cluster: Cluster) -> Settings:
 
 
 def as_lines(settings: Settings) -> Iterator[str]:
-    """Yield one line for each setting."""
+    """Yield each proposed setting as a line for the operator, such as `section.key: value`."""
     for section, keys in settings.items():
         for key, value in keys.items():
             if key == "ladder":
@@ -43,7 +46,7 @@ def as_lines(settings: Settings) -> Iterator[str]:
 
 
 def explanation(settings: Settings) -> str:
-    """Return what the settings do and what they put at risk."""
+    """Explain the benefits and risks of the proposed settings for automatic recovery."""
     failover = settings.get("failover", {})
     lines = ["failoverd can recover from more failures without an operator:"]
     if "fencing" in settings or "max_unseen_writes" in failover:

@@ -184,10 +184,12 @@ def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[
 def take_all_back(
     file: Path, confirm: Callable[[str], None], end_daemon: Callable[[Shell, Path], None]
 ) -> int:
-    """Undo the changes that setup made, except any that were modified since or are in use.
+    """Undo the changes that setup made. Return 1 if any had to be kept, and 0 otherwise.
 
-    The callback `end_daemon` receives the state directory and raises SetupError if the daemon must
-    keep running. Returns 1 if any change was kept, and 0 otherwise.
+    A change is kept if its result is still in use or has been modified since.
+
+    The `end_daemon` callback stops the daemon first. It receives a local shell and the state
+    directory, and raises SetupError if the daemon must keep running.
     """
     local = this_machine(file.parent)
     record = Record(local, str(file.parent))

@@ -132,8 +132,9 @@ def choose_servers(
 ) -> list[tuple[Found, Server]]:
     """Choose the PostgreSQL server to manage on each host.
 
-    If a host runs several, `data_dir` and `port` decide, or else the system identifier of a server
-    on another host.
+    If a host runs several servers, only those that match `data_dir` and `port` are considered. If
+    several remain, the choice is the one that shares its system identifier with the only server of
+    another host.
     """
     clusters = {
         str(host.servers[0].sql["system_identifier"])
@@ -187,10 +188,11 @@ def _choose(host: Found, data_dir: str | None, port: int | None, clusters: set[s
 
 
 def repmgr_witnesses(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
-    """Return the targets among repmgr's nodes that are witnesses.
+    """Return the hosts that run a repmgr witness server.
 
-    repmgr.conf does not mark a witness. It is a separate cluster without standbys, listed next to
-    a cluster that has some. Source: repmgr documentation, "Using a witness server".
+    repmgr.conf does not say which node is a witness. A server counts as one if exactly one cluster
+    uses replication and the server has a different system identifier. Source: repmgr documentation,
+    "Using a witness server".
     """
     replicated = {
         server.sql["system_identifier"]
@@ -273,10 +275,11 @@ def _known_addresses(host: Found) -> set[str]:
 
 
 def replicates_from(member: Member, upstream: Member, cluster: Sequence[Member]) -> tuple[str, ...]:
-    """Return the addresses from which `upstream` must accept the member's replication.
+    """Return the addresses from which one server must accept another's replication connections.
 
-    These are the measured address, the member's SSH address, and any address of its interfaces
-    that replication already uses.
+    The `member` parameter is the client, and `upstream` is the server that it connects to. The
+    result has the client's address as that server sees it, the client's SSH address, and any of the
+    client's interface addresses that replication already uses.
     """
     servers = [other.server.sql for other in cluster]
     used = {str(standby["address"]) for sql in servers for standby in sql["standbys"]}

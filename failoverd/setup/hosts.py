@@ -149,7 +149,7 @@ def logged_in() -> Iterator[Logins]:
 
 
 def _ssh_configuration(target: str) -> dict[str, str]:
-    """Return the options that ~/.ssh/config gives the target, with names in lower case."""
+    """Return the SSH options that apply to a host, from `ssh -G`. Their names are lower case."""
     query = ["ssh", "-G", "--", target]
     resolved = subprocess.run(query, capture_output=True, text=True, check=False).stdout
     return dict(line.split(" ", 1) for line in resolved.splitlines() if " " in line)
@@ -164,8 +164,9 @@ class Logins:
     def to(self, target: str, *, directly: bool = True) -> Shell:
         """Connect to a host and return its shell. Raises SetupError if the login fails.
 
-        `directly` ignores a configured jump host, as the daemon does. The host then sees this
-        machine's address, so the jump host is never granted access.
+        If the `directly` parameter is true, any configured jump host is bypassed, because the
+        daemon uses none. The host then sees this machine's address, so setup grants access to this
+        machine and not to the jump host.
         """
         if TARGET.fullmatch(target) is None:
             raise SetupError(f"{target!r} is not a host; write a name, an address or USER@HOST")

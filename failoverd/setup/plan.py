@@ -102,9 +102,11 @@ def _node(member: Member) -> dict[str, Any]:
 def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> None:
     """Raise SetupError if a server has a problem that must be fixed before setup.
 
-    One such problem is an installed host program that is set up for another data directory. If
-    setup itself created that file, the directory has merely moved and the file is replaced.
-    `has_made(node, path)` returns whether setup created it.
+    The problems are an unsupported PostgreSQL version, an error in pg_hba.conf, and a host program
+    (failoverd's script on the database host) that is configured for another data directory.
+
+    The last is allowed if setup installed that script, because the data directory has then merely
+    moved. The callback `has_made(node, path)` returns whether setup created a file.
     """
     for member in members:
         major = member.server.major

@@ -42,7 +42,11 @@ class StartGate:
 
     @property
     def path(self) -> str:
-        """Return the start gate script's path. If systemd runs it as root, root must own it."""
+        """Return the path at which to install the start gate script.
+
+        systemd runs the script as root, so root must own it. If systemd starts the server and setup
+        did not log in as root, the script therefore goes in a system directory.
+        """
         if self.unit and self.member.host.machine.user != "root":
             return f"{SYSTEM_FOLDER}/{SCRIPT_NAME}"
         return str(PurePosixPath(self.member.host.program).with_name(SCRIPT_NAME))

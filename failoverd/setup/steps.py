@@ -111,7 +111,7 @@ def known_hosts(path: str, lines: Sequence[str], title: str) -> Step:
 
 
 def _server_arguments(member: Member) -> dict[str, str]:
-    """Return the script arguments for connecting to the member's server on its host."""
+    """Return the arguments that a setup script needs to connect to its host's PostgreSQL server."""
     server = member.server
     return {
         "owner": server.owner, "bin_dir": server.bin_dir, "socket_dir": server.socket_dir,

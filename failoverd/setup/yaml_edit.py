@@ -13,11 +13,13 @@ from failoverd.config.document import as_yaml
 
 
 def with_additions(text: str, additions: Mapping[str, Any]) -> str | None:
-    """Return the text with the additions merged in, or None if that is not possible safely.
+    """Return the YAML text with new keys and list items added, or None if that is unsafe.
 
-    Mappings are merged. A list replaces nothing: it must start with the existing items, and the
-    rest are appended. The result is parsed and compared, which catches sections that are shared
-    through YAML anchors.
+    Mappings in `additions` are merged into the existing ones. A list in `additions` must repeat the
+    existing items, followed by the items to append.
+
+    The edited text is parsed and compared with the expected data. This detects an edit that also
+    changes another section through a YAML anchor.
     """
     repaired = as_yaml(text)
     try:
@@ -53,7 +55,7 @@ def _merged(old: Any, new: Any) -> Any:
 
 
 def _insertions(node: yaml.Node, additions: Any, text: str) -> Iterator[tuple[int, str]]:
-    """Yield each position in the text with what to insert there, innermost first."""
+    """Yield an offset and the text to insert there for each addition, most deeply nested first."""
     if isinstance(node, yaml.MappingNode):
         children = {key.value: value for key, value in node.value}
         for key in children.keys() & additions.keys():
