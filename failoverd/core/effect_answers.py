@@ -74,10 +74,11 @@ def record_answer(machine: Machine, reply: Replied, now: Now) -> Machine:
 
 
 def is_awaited(reply: Replied, machine: Machine) -> bool:
-    """Return whether the current state is still waiting for the result of this action.
+    """Return whether the state machine is still waiting for the result of this action.
 
-    Standbys are detached from the primary while it is being fenced, so those results still count in
-    the state that follows, unless the standby has been reattached in the meantime.
+    Normally a result counts only in the state that requested it. Detaching a standby is the
+    exception: it starts during fencing, and its result still counts during the election. That
+    result is ignored if the standby has been reattached in the meantime.
     """
     match reply.effect:
         case effects.MeasureDivergence() | effects.SetGate() | effects.Restart():
@@ -261,9 +262,9 @@ def _record_fence(machine: Machine, reply: Replied, effect: effects.Fence, now: 
 
 
 def _record_freeze(machine: Machine, reply: Replied, effect: effects.Freeze, _: Now) -> Machine:
-    """Schedule a standby to be reattached if the result of detaching it arrived too late.
+    """Schedule reattaching a standby if the reply to detaching it arrives after a state change.
 
-    This applies whether or not the attempt to detach it succeeded.
+    This applies whether or not the standby was successfully detached.
     """
     late = reply.visit != machine.visit
     saved = {effect.node: effect.saved, **machine.saved}
@@ -292,9 +293,9 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
 
 
 def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob | None:
-    """Return what remains of a node's job after an action's result, or None if it is done.
+    """Return a node's background job updated with an action's result, or None if the job is done.
 
-    The result of an action that belongs to another job changes nothing.
+    If the action belongs to a different job, the job is returned unchanged.
     """
     match reply.effect, job.job, reply.result:
         case (effects.Unguard() | effects.Unfence()) as asked, Job.OWED_UNGUARD, (

@@ -45,7 +45,10 @@ class Lease:
 
     @property
     def acts_until(self) -> Instant:
-        """Return when to stop acting, so that all actions expire before the lease does."""
+        """Return the latest time at which the leader may issue an action.
+
+        Any action issued by then expires on its host before the leadership lease ends.
+        """
         return Instant(self.renewed_at + self.ttl_s - ACTS_EXPIRE_S)
 
 

@@ -38,7 +38,10 @@ class OnCrash(enum.StrEnum):
 
 
 class CooldownMode(enum.StrEnum):
-    """Whether the cooldown and the daily limit forbid a failover, or only prefer a restart."""
+    """Whether the cooldown and the daily limit always forbid a failover.
+
+    The alternative is to prefer restarting the primary, and to fail over if that is impossible.
+    """
 
     STRICT = "strict"
     PREFER_RESTART = "prefer_restart"

@@ -125,8 +125,8 @@ def starting(
 def later_primary_missing(machine: Machine) -> str | None:
     """Explain why the only writable node cannot be trusted as the primary, or return None.
 
-    If another node is already on a later timeline, the primary of that timeline is out of reach and
-    may still accept writes.
+    If another node is already on a later timeline, a newer primary has existed. That primary may be
+    unreachable and still accept writes.
     """
     name = machine.only_writer
     server = machine.view.server(name)

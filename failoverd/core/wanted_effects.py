@@ -47,7 +47,7 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
 
 
 def awaits_power_off(effect: effects.Effect, machine: Machine) -> bool:
-    """Return whether the effect would start a server whose host may still lose power."""
+    """Return whether the action would start a server on a host with a pending power-off."""
     starts = isinstance(effect, (effects.Rejoin, effects.Unfence))
     return starts and effects.node_of(effect) in machine.powering_off
 
@@ -58,7 +58,7 @@ def is_allowed(effect: effects.Effect, policy: Policy) -> bool:
 
 
 def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
-    """Return the effects that the current state requires."""
+    """Return the actions to run in the current state of the failover state machine."""
     disarm, redirect = disarm_effects(machine), redirect_effects(machine)
     match machine.state:
         case states.Fencing() as state:
@@ -165,11 +165,11 @@ def reverting_effects(
     disarm: tuple[effects.DisarmDeadMan, ...],
     redirect: tuple[effects.Redirect, ...],
 ) -> Iterator[effects.Effect]:
-    """Yield the effects that undo a failover, starting with the standbys.
+    """Yield the actions that undo a failover, starting with reattaching the standbys.
 
-    The old primary is not started while an armed dead-man switch could stop it again. Applications
-    are redirected back immediately if it turned out to be alive, and otherwise once it has
-    restarted.
+    The old primary is not started while an armed dead-man switch could stop it again. If the old
+    primary needs a restart, applications are pointed back at it afterwards. Otherwise they are
+    pointed back immediately.
     """
     yield from thaw_all(machine, state.attempt)
     yield from () if state.restart and state.guard_owed else redirect
@@ -181,10 +181,11 @@ def reverting_effects(
 
 
 def returns_standbys(again: states.Fencing, machine: Machine) -> bool:
-    """Return whether to reattach the standbys while the primary cannot be fenced.
+    """Return whether to reattach the standbys to the primary after fencing it has failed.
 
-    A primary that may still be alive needs them for synchronous commits. Another daemon that is
-    acting on the cluster needs them too.
+    A primary that may still be alive needs its standbys for synchronous commits. They are also
+    reattached if another daemon has taken over, or if they may have been detached to make the
+    dead-man switch fire.
     """
     frozen_as_a_fence = machine.dead_man is not None and again.mode is effects.StopMode.IMMEDIATE
     report = machine.primary_report
@@ -223,9 +224,9 @@ def fencing_effects(
 def freezes_beside_fence(state: states.Fencing, machine: Machine) -> tuple[effects.Effect, ...]:
     """Return the actions that detach standbys while the primary is being fenced, to save time.
 
-    Detaching can be undone. Even so, a primary that may be alive normally keeps its standbys until
-    it is known to be fenced. They are detached earlier if the fence relies on the dead-man switch,
-    which fires only when no standby answers it.
+    A primary that may be alive normally keeps its standbys until it is known to be fenced, although
+    detaching can be undone. The exception is a fence that relies on the dead-man switch. That
+    switch fires only when no standby answers it, so the standbys are detached first.
     """
     if machine.promotion_requested:
         requested = sorted(machine.promotion_requested)

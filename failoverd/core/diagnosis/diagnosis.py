@@ -425,14 +425,14 @@ HEARD_BETWEEN_LOOKS = 0.95
 
 
 def stopped_long_enough_at(memory: Memory, policy: Policy) -> Instant | None:
-    """Return the time at which a suspended primary counts as failed, or None if none applies.
+    """Return when a suspended primary counts as failed, or None if this shortcut does not apply.
 
-    Once two probes have seen all of its processes stopped by a signal, there is no point in waiting
-    for another probe to time out.
+    The shortcut avoids waiting for another probe to time out. It has two conditions. First, two
+    probes have seen all of the primary's processes stopped by a signal.
 
-    This shortcut also requires that a standby heard from the primary after our last successful
-    probe. Without that, the time of the suspension is uncertain by up to one round of probes, and a
-    short pause could be mistaken for a failure.
+    Second, a standby heard from the primary after our last successful probe. Otherwise the time of
+    the suspension is uncertain by up to one round of probes, and a short suspension could be
+    mistaken for a failure.
     """
     doubt = memory.doubt
     if doubt is None or doubt.stopped_at is None or memory.last_alive_at is None:

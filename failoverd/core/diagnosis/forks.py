@@ -67,8 +67,9 @@ def forks_after_adopting(
 ) -> Mapping[NodeName, str]:
     """Return the nodes whose WAL conflicts with that of a newly adopted primary.
 
-    If the new primary was one of the conflicting nodes, its history is now the valid one, and the
-    nodes that shared the old history are returned instead.
+    Usually these are the nodes that conflicted with the previous primary. If the adopted node was
+    one of them, its history is now the valid one. The sides then swap: the nodes that agreed with
+    the previous primary are returned.
     """
     if primary not in memory.forked:
         return memory.forked

@@ -53,7 +53,10 @@ from failoverd.values import replace
 
 @dataclass(frozen=True, slots=True)
 class Calibration:
-    """Evidence that the host program has seen this server alive, as this user, in this boot."""
+    """A record that a host probe has seen the server running.
+
+    It is tied to the probe's operating system user, the data directory and the host's current boot.
+    """
 
     boot_id: str
     user: str
@@ -62,11 +65,11 @@ class Calibration:
     postmaster_started: str
 
     def is_of(self, facts: HostFacts) -> bool:
-        """Return whether `facts` come from the same user, data directory and boot as before.
+        """Return whether a host probe shows the recorded user, data directory and boot ID.
 
-        A later boot also matches if the host's start gate is closed, because the gate keeps a
-        primary from starting unnoticed. In that case the directory is compared by inode alone,
-        since device numbers can change with a boot.
+        A probe after a reboot also matches if the host's start gate is closed, because the gate
+        keeps a primary from starting unnoticed. The data directory is then compared by inode alone,
+        since a reboot can change device numbers.
         """
         if self.user != facts.user:
             return False
@@ -218,10 +221,11 @@ class Doubt:
 
     @property
     def heard_after(self) -> Instant:
-        """Return the time after which a message to a standby shows that the primary is alive.
+        """Return the cutoff time: only later messages to a standby show that the primary is alive.
 
-        The time of the primary's last answer to us would be too early. A busy primary always sends
-        more WAL after that answer, so it would seem alive even after a crash.
+        The cutoff is the start of the previous failed round of probes, or of the current one if it
+        is the first. The primary's last answer to us would be too early a cutoff. A busy primary
+        always sends more WAL after that answer, so it would seem alive even after a crash.
         """
         return self.began_at if self.previous_began_at is None else self.previous_began_at
 
@@ -538,8 +542,6 @@ def _forget_before_blindness(
     """Restart the failure timers after this daemon could not probe for a long time.
 
     Probes from before that gap no longer apply.
-
-    Probes from before that gap no longer apply.
     """
     memory = replace(memory, blinded=False)
     if not primary.heard or primary.began_at - alive_at <= policy.threshold_s:
@@ -565,11 +567,11 @@ def _signs_of_life(
 def last_heard_by(
     standby: NodeReport, primary: NodeReport, memory: Memory, policy: Policy
 ) -> Instant | None:
-    """Return when a standby or its host last heard from the primary, or None if not recently.
+    """Return when a standby or its host last heard from the primary, or None if too long ago.
 
-    Recently means after `Doubt.heard_after`. A standby that streams from another standby does not
-    count. A row in pg_stat_wal_receiver is not enough, because it remains until
-    wal_receiver_timeout.
+    Only contact after the cutoff `Doubt.heard_after` counts. WAL received from another standby does
+    not count. Nor does the mere presence of a row in pg_stat_wal_receiver, because the row remains
+    until wal_receiver_timeout.
     """
     doubt = memory.doubt
     since = primary.began_at if doubt is None else doubt.heard_after

@@ -16,7 +16,10 @@ from typing import NewType
 
 @dataclass(frozen=True, slots=True)
 class Maintenance:
-    """A period in which a standby is not promoted, raises no alerts, and no commit waits for it."""
+    """A standby's maintenance window.
+
+    During the window, the standby is not promoted and raises no alerts, and no commit waits for it.
+    """
 
     by: str
     until: WallTime
@@ -413,7 +416,10 @@ class NodeReport:
 
     @property
     def serves(self) -> bool:
-        """Return whether the server is writable and answers on both old and new connections."""
+        """Return whether the server is writable and answers on both of our connections.
+
+        One is the session that we keep open, and the other is a new connection.
+        """
         return self.held.ok and self.fresh.ok and self.writable
 
     @property

@@ -101,11 +101,11 @@ class ExpiryWindow:
 def window(
     dead_man: DeadMan | None, last_seen: ServerRun | None, frozen: Mapping[NodeName, Instant]
 ) -> ExpiryWindow | None:
-    """Return the period in which the dead-man switch provably has stopped the primary, or None.
+    """Return the period in which the dead-man switch has provably stopped the primary, or None.
 
-    `last_seen` identifies the postmaster that was last seen on the primary. `frozen` holds the
-    reachable standbys that we have detached, each with the time of the probe that last confirmed
-    this.
+    `last_seen` identifies the postmaster that was last seen on the primary. `frozen` maps each
+    reachable standby that we detached from the primary to the time of the last probe that showed it
+    detached.
     """
     if dead_man is None or last_seen is None or dead_man.armed_for != last_seen:
         return None
@@ -134,13 +134,11 @@ def marked_window(
 
 
 def sent_by_host_clock(uptime_s: float, answered_at: Instant, now: Instant) -> int:
-    """Return the timestamp to send with a renewal of the dead-man switch.
+    """Return the host's estimated uptime in centiseconds, to timestamp a dead-man switch renewal.
 
-    The unit is centiseconds of the host's uptime.
-
-    `uptime_s` comes from the host's last answer, which arrived at `answered_at`. The host read its
-    clock before then, so the result is never ahead of the host's clock. A renewal that is delayed
-    in transit therefore cannot postpone the switch for longer than we assume.
+    The host reported `uptime_s` in its last reply, which arrived at `answered_at`. It read its
+    clock before the reply arrived, so the estimate is never ahead of that clock. A renewal that is
+    delayed in transit therefore cannot keep the switch from firing for longer than we assume.
     """
     return int((uptime_s + max(0.0, now - answered_at)) * 100)
 

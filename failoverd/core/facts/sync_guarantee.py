@@ -125,7 +125,11 @@ def update_guarantee(
 
 
 def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since: Lsn | None) -> int:
-    """Count the synchronous standbys that have flushed all WAL written before they were named."""
+    """Count the synchronous standbys that have flushed WAL up to the position `since`.
+
+    That position is where the primary's WAL ended when the current `synchronous_standby_names` was
+    first seen.
+    """
     return sum(
         sender.sync_state in SYNCHRONOUS
         and requirement.covers(sender.application_name)
@@ -137,7 +141,7 @@ def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since:
 
 @dataclass(frozen=True, slots=True)
 class ManagedStandbys:
-    """Whether one standby is keeping up, judged by its flush position on the primary."""
+    """The replication progress of one standby, as the primary's pg_stat_replication shows it."""
 
     flushed: Lsn | None
     seen_at: Instant

@@ -51,7 +51,7 @@ def exceptions_text(inventory: Inventory) -> str:
 
 
 def qualified(loss: str, inventory: Inventory) -> str:
-    """Extend a statement about data loss to name lost objects that are not replicated."""
+    """Append the lost unreplicated objects, such as unlogged tables, to a data loss statement."""
     exceptions = exceptions_text(inventory)
     return f"{loss}, apart from {exceptions}" if exceptions else loss
 

@@ -435,7 +435,10 @@ def _why_excluded(
 
 @dataclass(frozen=True, slots=True)
 class _GuaranteeHolders:
-    """The standbys named in `synchronous_standby_names`, and how many a failover must reach."""
+    """The standbys named in `synchronous_standby_names`, which hold the acknowledged commits.
+
+    `needed` is how many of them must respond before a standby may be promoted.
+    """
 
     description: str
     needed: int
@@ -443,11 +446,12 @@ class _GuaranteeHolders:
     promised: frozenset[NodeName] = frozenset()
 
     def refusal(self, position: Lsn | None) -> str | None:
-        """Return why a standby at `position` might lack a synchronous commit, or None.
+        """Return why a standby at this WAL position might lack a synchronous commit, or None.
 
-        If k of n named standbys must confirm a commit, any n-k+1 of them include one that has it.
-        The candidate must have at least as much WAL as each of those. A preview passes None, and no
-        positions are compared.
+        Suppose that k of n named standbys must confirm each commit. Then any n-k+1 of them together
+        hold every commit, so that many must respond. The candidate must have at least as much WAL
+        as each one that responds. A failover preview passes `position=None`, which skips the WAL
+        comparison.
         """
         if len(self.available) < self.needed:
             available = listed(sorted(self.available), "none")

@@ -102,9 +102,9 @@ def with_wal_end(proof: FenceProof, end: WalEnd | None, memory: Memory) -> Fence
 def _loss_known_at_request(
     machine: Machine, node: NodeName, election: Election, proof: FenceProof
 ) -> tuple[WalLoss, WalEnd | None]:
-    """Return the data loss of a promotion that was already requested, and the old end of WAL.
+    """Return the data loss of an already requested promotion, and the old primary's end of WAL.
 
-    The figure recorded with the request is reused, unless the old primary has written since.
+    The values recorded with the request are reused, unless the old primary has written since.
     """
     if machine.requested_loss is not None and proof.wal_end in (None, machine.requested_wal_end):
         return machine.requested_loss, machine.requested_wal_end
@@ -117,11 +117,11 @@ def _loss_known_at_request(
 def interruption(
     proof: FenceProof, machine: Machine, now: Now, policy: Policy, *, lasting: bool = False
 ) -> Fencing | Starting | Reverting | None:
-    """Return the state to switch to if the failover cannot continue as it is, or else None.
+    """Return the state to switch to if the failover must be interrupted, or else None.
 
-    It cannot continue if a node unexpectedly accepts writes, or if the evidence that the old
-    primary is fenced has expired. Pass `lasting` to ignore that expiry during a long but harmless
-    step.
+    It is interrupted if a node unexpectedly accepts writes, or if the evidence that the old primary
+    is fenced has expired. With `lasting=True`, expired evidence is ignored. That is meant for a
+    long but harmless step, such as copying WAL.
     """
     if machine.promoted_by_others:
         return Starting()
@@ -245,10 +245,12 @@ def ended_by_others(
 def promoted_despite_failed_fence(fencing: Fencing, machine: Machine, since: Instant) -> bool:
     """Return whether our chosen standby was promoted, but another daemon has taken over since.
 
-    The old primary's host then refuses our fence, because it has seen a higher failover number
-    (epoch). This failover cannot continue, so the promotion is treated as one made from outside. We
-    do not retry with a higher number: a daemon that was suspended must not block the one that acted
-    in the meantime.
+    The old primary's host has then seen a higher failover number (epoch), and refuses our fencing
+    action. Our failover cannot continue, so the promotion is handled as if someone else had made
+    it.
+
+    We do not retry with a higher number. This daemon may have been suspended, and must not block
+    the daemon that acted in the meantime.
     """
     writer = machine.only_writer
     if not fencing.refused_by_epoch or writer is None or writer not in machine.promotion_requested:
@@ -293,7 +295,7 @@ def end_incident(primary: NodeName, diagnosis: Diagnosis) -> Reverting:
 
 
 def give_up_fence(fencing: Fencing, machine: Machine, by: str) -> Reverting:
-    """Return the state that undoes a failover because the operator paused before it had fenced."""
+    """Return the state that undoes a failover when an operator pauses it during fencing."""
     reachable = machine.view.report(fencing.primary).host.look.ok
     why = f"{by} requested a pause"
     return Reverting(fencing.primary, False, None, why, guard_owed=reachable)

@@ -2,13 +2,13 @@
 
 A manual failover ignores the failure threshold, the cooldown and the configured mode. It still
 requires proof that the old primary is fenced, and still checks each server's identity. It exceeds
-`max_data_loss` only if the command accepts that loss, and waives the synchronous guarantee only if
-the command overrules it and gives a reason.
+`max_data_loss` only if the command accepts that loss. It may risk synchronous commits only if the
+command explicitly allows that and gives a reason.
 
-An operator can confirm that an unreachable old primary is off. Such a primary may have kept
-committing, so the estimated loss grows until there is evidence that it stopped writing; here, that
-evidence is the confirmation. If the operator accepts the loss that `failoverd status` suggested
-during this incident, that is enough even if the estimate has grown while the command was typed.
+An unreachable old primary may have kept committing, so the estimated data loss keeps growing. An
+operator's confirmation that this primary is off ends the growth. The estimate may also grow while
+the operator types the command. It is therefore enough to accept an amount that `failoverd status`
+suggested during the same incident.
 """
 
 from __future__ import annotations
@@ -140,8 +140,8 @@ def _confirmed_incident(machine: Machine, command: events.OperatorVouches) -> In
 def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
     """Turn an operator's confirmation that a node is off into evidence that it is fenced.
 
-    The node counts as off from the first of these times that is known: the time that the operator
-    gave, the time it was seen dead, the time it was last probed.
+    The node counts as off from the time that the operator gave. If none was given, it counts as off
+    from when it was seen dead, or else from its last probe.
     """
     off_since, doubt = command.off_since, machine.memory.doubt
     if off_since is None and doubt is not None:
@@ -663,9 +663,9 @@ def _pause_state(machine: Machine, by: str) -> State:
 
 
 def _watch_again(machine: Machine, *, over: bool) -> State:
-    """Return the state that resumes monitoring if `over` is true, or else the current state.
+    """Return the state that resumes monitoring once a pause or a blocked failover has ended.
 
-    `over` means that the pause or the blocked state has ended.
+    The argument `over` says whether it has ended. If not, the current state is returned.
     """
     if not over:
         return machine.state

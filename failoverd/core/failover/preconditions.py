@@ -140,9 +140,9 @@ def _overrides_rate_limits(
 ) -> bool:
     """Return whether to fail over despite the cooldown and the daily limit (rule 14).
 
-    That is allowed only if the primary cannot be restarted. An unreachable primary is always
-    replaced. For other failures, the daily limit is raised by the number of nodes, so that a fault
-    which follows the primary role cannot cause endless failovers.
+    An unreachable primary overrides both limits. Any other failure overrides the cooldown only if
+    the primary cannot be restarted. The daily limit is then raised by the number of nodes, but not
+    removed. Otherwise a fault that strikes each new primary in turn could cause endless failovers.
     """
     if diagnosis is Diagnosis.UNREACHABLE:
         return True
@@ -278,9 +278,10 @@ def trial_election(
 def election_after_power_off(
     incident: Incident | None, machine: Machine, policy: Policy
 ) -> Election:
-    """Return which standby could be promoted if powering the primary off took its full timeout.
+    """Return which standby could be promoted after the slowest possible power-off of the primary.
 
-    If no failover has started yet, the time needed to detect the failure is added.
+    The data loss estimate assumes that the primary keeps writing until the power-off times out. If
+    no failover has started yet, it also includes the time needed to detect the failure.
     """
     takes_s = policy.power_off_s + (policy.threshold_s if incident is None else 0.0)
     terms = _trial_terms(incident, machine, policy, None)
@@ -335,7 +336,8 @@ def retry_at(now: Now, attempt: int) -> Instant:
 def needs_newer_look(state: Blocked, machine: Machine, now: Now) -> bool:
     """Return whether to probe the primary again before retrying its fence, in case it recovered.
 
-    This is unnecessary for a dead or silent server, because its fence checks again by itself.
+    No extra probe is needed if the server was dead or not answering. For such a server, the fencing
+    action itself checks for recovery before it stops anything.
     """
     pending = state.returns_to
     was_responding = (

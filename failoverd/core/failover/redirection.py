@@ -32,10 +32,11 @@ def redirect_effects(machine: Machine) -> tuple[Redirect, ...]:
 def close_effects(
     primary: NodeName, machine: Machine, *, pausing: bool = False
 ) -> tuple[CloseTarget, ...]:
-    """Return the effects that keep applications away from a primary that is about to stop.
+    """Return the actions that keep applications away from a primary that is about to stop.
 
-    `pausing` includes the targets that pause connections. Use it only for a planned stop, because
-    PgBouncer waits for transactions to end and a fence may fail.
+    With `pausing=True`, redirect targets that can pause connections, such as PgBouncer, are paused
+    too. Use that only for a planned stop, because PgBouncer waits for transactions to end and a
+    fence may fail.
     """
     return tuple(
         CloseTarget(primary, name, machine.epoch)

@@ -1,4 +1,7 @@
-"""Predict whether ending a pause would start a failover, so that no advice starts one unasked."""
+"""Predict whether ending a pause would start a failover.
+
+Messages that suggest `failoverd resume` use this to warn the operator.
+"""
 
 from __future__ import annotations
 

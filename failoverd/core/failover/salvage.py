@@ -100,10 +100,10 @@ def _elect_again(state: Salvaging, machine: Machine, policy: Policy) -> Salvagin
 def fence_after_salvage(
     state: Salvaging, result: Result, machine: Machine, policy: Policy
 ) -> Fencing:
-    """Fence the old primary again, because the evidence of its fence expired while copying WAL.
+    """Fence the old primary again, because the evidence of its fence expired during a WAL copy.
 
-    Nodes from which the copy failed are not tried again, because the evidence would expire each
-    time.
+    If copying from a node failed, that node is not used as a source again. Otherwise each new
+    attempt could outlast the evidence, and the failover would never finish.
     """
     failed = () if isinstance(result, Salvaged) or state.source is None else (state.source,)
     fencing = fence_after_expiry(state.proof, machine, policy)

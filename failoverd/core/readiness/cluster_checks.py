@@ -107,9 +107,10 @@ def unknown_walsenders(survey: Survey) -> Check | None:
 
 
 def _node_entry(application_name: str, address: str) -> str:
-    """Return a client's entry for `nodes`, with a placeholder for whatever cannot be used.
+    """Return a suggested `nodes` configuration entry for an unknown replication client.
 
-    The client chooses its own name, so only a plain one is copied into text that will be pasted.
+    A placeholder replaces a missing address or an unsuitable name. The client chooses its own
+    `application_name` and the operator will paste this text, so only a simple name is copied.
     """
     is_plain = re.fullmatch("[A-Za-z][A-Za-z0-9._-]{0,62}", application_name)
     name = application_name if is_plain and application_name != "walreceiver" else "NAME"

@@ -234,9 +234,9 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class RungTrial:
-    """The result of testing a fencing method without using it.
+    """The result of testing a fencing method without fencing anything.
 
-    `works` is None if it is untestable.
+    `works` is None if the method cannot be tested.
     """
 
     rung: str

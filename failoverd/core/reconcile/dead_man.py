@@ -300,19 +300,19 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
 def _is_only_proof(machine: Machine) -> bool:
     """Return whether to keep relying on the dead-man switch while its host does not answer.
 
-    This applies to a switch with a marker (a replicated catalog row that shows it was running). It
-    may be the only way to prove the primary stopped, and after a power cut a standby may need a few
-    more seconds before it can be promoted.
+    This applies only to a switch with a marker, a replicated catalog row that shows the switch was
+    running. Such a switch may be the only proof that the primary has stopped. It is kept even if no
+    standby can be promoted yet, because after a power cut a standby may need a few more seconds.
     """
     marked = machine.dead_man is not None and bool(machine.dead_man.marker)
     return marked and not machine.primary_report.host.look.ok
 
 
 def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:
-    """Return whether the primary's host answers while its WAL position has long been unknown.
+    """Return whether the primary's WAL position has long been unknown although its host answers.
 
-    Renewing the dead-man switch would then keep a primary running whose writes failoverd cannot
-    see.
+    Renewing the dead-man switch in that case would let the primary keep running while failoverd
+    cannot see how much it writes.
     """
     report, seen_at = machine.primary_report, machine.memory.primary_lsn_at
     if policy.max_unseen_writes_s is None or seen_at is None or machine.diagnosis in GONE:
@@ -359,9 +359,10 @@ def _without_proof(arming: Arming) -> Arming:
 
 
 def fired_without_successor(machine: Machine, policy: Policy) -> bool:
-    """Return whether to restart a primary that its dead-man switch stopped and no node replaced.
+    """Return whether the dead-man switch stopped the primary and no other node took over.
 
-    Every other node must be seen as a standby, because an unseen node may have been promoted.
+    Such a primary should be restarted. Every other node must be seen as a standby, because an
+    unreachable node may have been promoted.
     """
     node = machine.memory.primary
     facts = machine.primary_report.host.facts if node is not None else None

@@ -115,9 +115,10 @@ def pending_thaws(machine: Machine) -> dict[NodeName, SavedSettings]:
 
 
 def leads_standbys(machine: Machine) -> bool:
-    """Return whether standbys are still being pointed at their upstream, which delays a pause.
+    """Return whether any standby is still being reconfigured to follow its upstream.
 
-    A pause does not wait for a node that is not responding or whose job has failed several times.
+    A requested pause waits for this work. It does not wait for a standby that is not responding, or
+    whose reconfiguration has failed several times.
     """
     jobs = (job for n, job in machine.jobs.items() if machine.view.report(n).answers)
     in_progress = any(job.job in AT_ONCE and job.attempt < AT_ONCE_TRIES for job in jobs)

@@ -1,7 +1,8 @@
 """Keep servers running: restart crashed standbys, and primaries that are not to be replaced.
 
-A restart is a job of one node and not a state of the cluster. While the primary's restart is in
-progress, no automatic failover begins. failover/restart_safety.py says which restarts are safe.
+Restarts are tracked per node, separately from the failover state machine. While the primary is
+being restarted, no automatic failover begins. failover/restart_safety.py decides which restarts are
+safe.
 """
 
 from __future__ import annotations

@@ -61,8 +61,8 @@ def _requirement(setting: str) -> tuple[int, frozenset[str]]:
 def _confirm_in_force(machine: Machine, server: ServerFacts) -> Machine:
     """Record that synchronous_standby_names has the wanted value.
 
-    If failoverd had stopped relying on synchronous replication, it starts tracking it again from
-    the current WAL position.
+    failoverd may have stopped assuming that every acknowledged commit is on a standby. If so, it
+    makes that assumption again once enough standbys have flushed the primary's current WAL.
     """
     promise = machine.memory.promise
     if promise is not None and promise.void:
@@ -76,9 +76,10 @@ def _confirm_in_force(machine: Machine, server: ServerFacts) -> Machine:
 def _keeps_up(
     node: NodeName, others: Sequence[NodeName], primary: ServerFacts, machine: Machine
 ) -> ManagedStandbys:
-    """Track whether the standby keeps up: it has all WAL, or more than at the last poll.
+    """Return an updated record of whether a standby is keeping up with the primary.
 
-    A row in pg_stat_replication is not enough, because it remains until wal_sender_timeout.
+    A standby keeps up if it has flushed all WAL, or more WAL than at the last poll. Merely having a
+    row in pg_stat_replication is not enough, because the row remains until wal_sender_timeout.
     """
     before, name = machine.memory.keeping.get(node), machine.memory.name_on_primary(node)
     if before is not None and before.seen_at == primary.seen_at:

@@ -215,7 +215,10 @@ def effect_of_unblocking(machine: Machine, policy: Policy) -> str:
 
 
 def next_step(machine: Machine, policy: Policy) -> str:
-    """Return what `failoverd status` asks for, with the command's effect as a shell comment."""
+    """Return the next step that `failoverd status` recommends to the operator.
+
+    If the advice ends with a failoverd command, a shell comment explains what that command does.
+    """
     advice, effect = advice_to_unblock(machine, policy), effect_of_unblocking(machine, policy)
     if effect and advice.endswith(command_to_unblock(machine, policy)):
         return f"{advice}   # {effect}"

@@ -184,10 +184,11 @@ def _comparable(machine: Machine, server: ServerFacts, positions: Positions) -> 
 
 
 def _lag_s(server: ServerFacts, replayed: Lsn, positions: Positions) -> float | None:
-    """Return how long the primary has had WAL that the standby has not replayed.
+    """Return a standby's lag: the age in seconds of the oldest WAL that it has not replayed.
 
-    That is zero on an idle primary. If the standby is behind the oldest known position, the age of
-    its last replayed commit is used instead.
+    A standby that has caught up with an idle primary has zero lag. The age comes from the primary's
+    recorded WAL positions. If the standby is behind all of them, the age of its last replayed
+    commit is used, but at least the age of the oldest position.
     """
     if replayed < positions[0][1]:
         known_s = server.seen_at - positions[0][0]

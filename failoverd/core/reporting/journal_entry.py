@@ -364,7 +364,7 @@ def _synchronous_text(before: Machine, after: Machine) -> str:
 
 
 def _reason_is_answer(event: events.Event, after: Machine) -> bool:
-    """Return whether the new state's description already includes the result of the action."""
+    """Return whether the event is a failed action that the new state's text already describes."""
     if isinstance(after.state, states.Fencing) and not shows_reason(after.state):
         return False
     decisive = (effects.Fence, effects.Promote, effects.Confirm, effects.Retire, effects.Checkpoint)
@@ -491,7 +491,7 @@ _NOT_A_REFUSAL = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
 
 
 def _is_refusal(before: Machine, event: events.Event, after: Machine) -> bool:
-    """Return whether this step refused to start a failover that was due, for the first time."""
+    """Return whether this step is the first to block a failover that was due to start."""
     if before.incident is not None or not isinstance(after.state, states.Blocked):
         return False
     if after.state.reason in _NOT_A_REFUSAL or before.visit == after.visit:
@@ -502,7 +502,10 @@ def _is_refusal(before: Machine, event: events.Event, after: Machine) -> bool:
 
 
 def _election_of_step(before: Machine, after: Machine, policy: Policy) -> Election | None:
-    """Return the choice of a standby to promote that this step made, by computing it again."""
+    """Return the election of a standby that this step held, or None if it held none.
+
+    The result is computed again from the cluster state.
+    """
     if not isinstance(before.state, states.Electing) or after.memory.primary is None:
         return None
     if not isinstance(after.state, (states.Salvaging, states.Reverting)):

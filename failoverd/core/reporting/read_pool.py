@@ -81,9 +81,10 @@ def may_route_reads(machine: Machine, policy: Policy) -> bool:
 def resume_pool(
     routed: Collection[NodeName], machine: Machine, now: Instant, policy: Policy
 ) -> ReadPool | None:
-    """Build the read pool from the nodes that a target already routes reads to.
+    """Rebuild the pool of nodes that serve reads from a redirect target's current routing.
 
-    Return None until every node has been probed.
+    `routed` holds the nodes to which the target, such as HAProxy, already sends reads. Return None
+    until every node has been probed.
     """
     if not all(machine.view.report(node).round for node in policy.nodes):
         return None
@@ -168,9 +169,9 @@ def _is_failing_over(machine: Machine) -> bool:
 def _updated(
     member: Member, machine: Machine, node: NodeName, now: Instant, *, fit: bool
 ) -> Member:
-    """Update the record of a standby in the read pool from its latest probe.
+    """Update the record of a standby that serves reads, using the standby's latest probe.
 
-    A failed probe does not count against it while this daemon itself is cut off from the cluster.
+    A failed probe is ignored while this daemon itself is cut off from the cluster.
     """
     blind = machine.diagnosis is Diagnosis.BLIND
     if blind or machine.view.server(node) is not None:

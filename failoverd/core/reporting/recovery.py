@@ -31,10 +31,11 @@ class RestartResult:
 
 
 def restart_results(before: Machine, after: Machine) -> tuple[RestartResult, ...]:
-    """Return the restarts that this step completed or gave up.
+    """Return the server restarts that were completed or abandoned between two cluster states.
 
-    A primary's restart is complete when it serves again, which a probe may see before the host has
-    replied to the start. A standby's is complete when its host has replied.
+    A primary's restart is complete when the primary is healthy again. A probe may show that before
+    the host has replied to the start command. A standby's restart is complete when its host has
+    replied.
     """
     if not after.restarts:
         return ()
@@ -85,7 +86,7 @@ def hold_of(machine: Machine, node: NodeName | None) -> Hold | None:
 def hold_text(node: str, hold: Hold, *, past: bool = False) -> str:
     """Describe what happens to a replaced primary if its host boots.
 
-    Set `past` for a report that is read later.
+    `past=True` selects the past tense, for an incident report.
     """
     stopped = "did not stop" if past else "has not stopped"
     match hold:

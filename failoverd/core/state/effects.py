@@ -239,7 +239,10 @@ class PreparePrimary(OnNode):
 
 @dataclass(frozen=True, slots=True)
 class ArmDeadMan(OnNode):
-    """Arm the dead-man switch, which stops a primary cut off from the daemon and all standbys."""
+    """Arm the dead-man switch on the primary's host.
+
+    The switch stops the primary if that host loses contact with the daemon and with all standbys.
+    """
 
     standbys: frozenset[NodeName]
     ttl_s: float

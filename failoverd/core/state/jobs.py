@@ -165,9 +165,10 @@ def start_by_hand_advice(primary: NodeName) -> str:
 
 
 def job_after_proof(proof: FenceProof | None) -> Job:
-    """Return the follow-up job for a node that has just been fenced.
+    """Return the kind of background work that remains for a node that has just been fenced.
 
-    If it was not stopped through its host, it still has to be given a standby.signal.
+    Stopping the server through its host also writes a standby.signal. After any other fencing
+    method, such as a power-off, that file still has to be written.
     """
     stopped = proof is not None and proof.kind is ProofKind.STOPPED
     return Job.QUARANTINED if stopped else Job.OWED_GUARD

@@ -297,7 +297,7 @@ class Machine:
 
     @property
     def left_behind(self) -> Inventory:
-        """Return the unreplicated data that the promotion in progress affects."""
+        """Return the objects, such as unlogged tables, that lose data in the current promotion."""
         state = self.state.returns_to if isinstance(self.state, Blocked) else self.state
         # With synchronous replication, `loss.nothing` alone covers only acknowledged commits.
         has_all_wal = (
@@ -404,7 +404,7 @@ def after_clock_was_set(machine: Machine, by_s: float) -> Machine:
 
 
 def enter_state(before: Machine, state: State, now: Now) -> Machine:
-    """Move the cluster into its next state, and do the bookkeeping for entering that state."""
+    """Move the failover state machine to the given state, and record the transition."""
     if state == before.state:
         return before
     after = before
@@ -596,9 +596,10 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
 
 
 def _superseded_job(machine: Machine, node: NodeName) -> NodeJob:
-    """Return the job that marks a primary as replaced, and records its timeline at that moment.
+    """Return a background job that marks a former primary as replaced.
 
-    If the node already has a job, that job is kept.
+    The job records the node's timeline at this moment. If the node already has a background job,
+    that one is returned instead.
     """
     server = machine.view.server(node)
     timeline = machine.memory.timeline if server is None or server.in_recovery else server.timeline
@@ -606,7 +607,7 @@ def _superseded_job(machine: Machine, node: NodeName) -> NodeJob:
 
 
 def seen_since(view: ClusterView, instant: Instant) -> ClusterView:
-    """Return the probe results without those of probes that began before `instant`."""
+    """Return only the results of probes that began at or after the given time."""
     if all(report.began_at >= instant for report in view.nodes.values()):
         return view
     nodes = {name: report for name, report in view.nodes.items() if report.began_at >= instant}
@@ -614,9 +615,10 @@ def seen_since(view: ClusterView, instant: Instant) -> ClusterView:
 
 
 def with_epoch(machine: Machine) -> Machine:
-    """Give a new journal a failover number (epoch) above any that the hosts have already seen.
+    """Set a failover number (epoch) if the journal has none yet but a host has seen one.
 
-    Hosts refuse actions that carry a lower number.
+    The new number is higher than any that the hosts have seen, because a host refuses actions that
+    carry a lower number than its own.
     """
     is_behind = not machine.epoch and machine.memory.highest_epoch
     return replace(machine, epoch=machine.next_epoch) if is_behind else machine
