@@ -443,10 +443,11 @@ class Clusters:
             self.incidents.stepped(cluster, before, after, entry, number)
 
     def probed(self, cluster: str, report: NodeReport) -> None:
-        """Record a probe result in the metrics and charts, and take the cluster's lock if needed.
+        """Record a probe result in the metrics and charts.
 
-        Raises WatchedAlready if we have only this cluster and another daemon on this host manages
-        it.
+        If needed, also take the lock that keeps other daemons on this host from managing the
+        cluster. If another daemon holds that lock, raise WatchedAlready. If this daemon has other
+        clusters to monitor, only log the error instead.
         """
         alone = self._configuration.daemon.leadership.kind == "none"
         acts = self.supervisors[cluster].policy.mode is not Mode.OBSERVE
@@ -549,10 +550,11 @@ class ConfigurationFile:
         return stat.st_ino, stat.st_size, stat.st_mtime_ns
 
     async def compare(self, cluster: str, own: DaemonHostReadiness) -> DaemonHostReadiness:
-        """Check whether the file has changes for this cluster that are not in effect yet.
+        """Check whether the configuration file has changes that are not in effect yet.
 
-        Return `own`, the readiness facts of the daemon's host, with a note about any such change.
-        The file is parsed only once after each change.
+        The parameter `own` holds the readiness facts of the daemon's host. Return those facts, with
+        a note added if the settings of this cluster or of the daemon have changed. The file is
+        parsed again only when it changes.
         """
         async with self._reading:
             stamp = self._stamp()

@@ -52,7 +52,10 @@ class EffectRunner:
             self._open_shells()
 
     def _open_shells(self) -> None:
-        """Open shells in advance, to stop the primary and detach the standbys from it."""
+        """Open a shell on every host in advance, so that a failover can start sooner.
+
+        The failover uses these shells to stop the primary and to detach the standbys.
+        """
         context = self._context()
         for name, node in context.nodes.items():
             is_primary = name == context.memory.primary

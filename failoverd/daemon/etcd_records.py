@@ -81,7 +81,10 @@ class TermRecord:
 
 @dataclass(frozen=True, slots=True)
 class SharedMachine:
-    """The cluster state as stored in etcd, with its revision and the base for leadership terms."""
+    """The cluster state as stored in etcd.
+
+    It comes with its etcd revision, and with the number from which leadership terms are counted.
+    """
 
     changed: int = 0
     """The etcd revision of the last write, or 0 if it was never written."""
@@ -168,10 +171,10 @@ class PeerReports:
         return any(report.blind or not report.heard for report in self.reports.values())
 
     def note(self, keys: Mapping[str, KeyValue], asked_at: Instant) -> None:
-        """Update the other daemons' reports with what was just read from etcd.
+        """Update our copies of the other daemons' reports from the keys just read from etcd.
 
-        A report that has changed was written after our previous read. That tells us its maximum age
-        without relying on the other daemon's clock.
+        If a report has changed, it was written after our previous read. This gives the report's
+        maximum age without relying on the other daemon's clock.
         """
         reports: dict[str, DaemonReport] = {}
         for key, stored in keys.items():
@@ -272,9 +275,10 @@ class SharedIncidentLog:
         return ExtraWrites(((key, _record_text(record)),), obsolete)
 
     def _continued(self, record: Record) -> RecordPosition | None:
-        """Return the record's position in the current incident log, or None if it starts a new log.
+        """Return the position at which a journal record continues the incident log in etcd.
 
-        One log covers a suspected failure and the incident that follows from it.
+        Return None if the record must start a new log. One log covers a suspected failure and the
+        incident that follows from it.
         """
         last = self._last
         if last is None or last.number >= MOST:

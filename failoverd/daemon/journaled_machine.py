@@ -1,8 +1,9 @@
 """Enforces the order of every step: decide, journal, then act.
 
-A turn is a generator, so its caller cannot change the order. It yields the records to write, is
-sent the result of the write, and only then yields the effects to start. The supervisor drives it on
-the event loop; the simulator (tests/sim) drives it in virtual time.
+Each event is handled by a generator, called a turn, so that the caller cannot change this order.
+The generator first yields the records to write. The caller writes them and sends back the result.
+Only then does the generator yield the actions (effects) to start. The supervisor runs the generator
+on the event loop, and the simulator (tests/sim) runs it in virtual time.
 
 Steps that need no outside reply are decided in the same turn, so their records share one write.
 """
@@ -69,7 +70,10 @@ def effect_queue(effect: Effect) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class JournalWritten:
-    """The result of a journal write. It succeeded if `error` is empty and `held_back` is false."""
+    """The result of a journal write.
+
+    The write counts only if there was no error and this daemon was still the leader.
+    """
 
     error: str
     at: Instant
@@ -287,8 +291,10 @@ class JournaledMachine:
     def _effects_to_start(self, wanted: tuple[Effect, ...]) -> EffectsToStart:
         """Return the requested actions that have not been started yet.
 
-        An action runs only once while the state machine keeps requesting it. If the request ends
-        and later returns, the action runs again, because one state can last for months.
+        An action runs only once for as long as the state machine keeps requesting it. If the state
+        machine stops requesting the action and later requests it again, the action runs again. This
+        matters because the state machine can stay in one state for months, and may need the same
+        action several times.
         """
         visit, now_wanted = self.machine.visit, {(self.machine.visit, effect) for effect in wanted}
         self._unanswered = {key for key in self._unanswered if key[0] == visit}

@@ -180,9 +180,10 @@ class Leadership:
         await self._journal.append(*records)
 
     def looked(self, primary: NodeReport, *, blind: bool) -> None:
-        """Share a probe of the primary with the other daemons.
+        """Share the result of probing the primary with the other daemons.
 
-        `blind` means that this daemon reaches no node or cannot write its journal.
+        The parameter `blind` is true if this daemon cannot reach any node or cannot write its
+        journal.
         """
 
     async def run(self, on_change: Callable[[LeadershipChange], None]) -> None:

@@ -139,7 +139,11 @@ def notice(
 def restart_notices(
     cluster: str, after: Machine, entry: JournalEntry, incident: Epoch | None, at: WallTime
 ) -> Iterator[dict[str, Any]]:
-    """Yield notifications about restarts: of a restarted primary, and of each failed start."""
+    """Yield notifications about failoverd's attempts to restart servers.
+
+    There is one if a server was restarted as the primary, and one if failoverd gave up on
+    restarting a server.
+    """
     for result in entry.restarts:
         if result.gave_up or result.as_primary:
             kind = NoticeKind.RESTART_FAILED if result.gave_up else NoticeKind.RESTARTED
@@ -346,7 +350,11 @@ class _Refusals:
     again_at: float = 0.0
 
     def count_one_more(self) -> bool:
-        """Count a rejection, and return whether later notifications may now go first."""
+        """Count one more rejection of this notification.
+
+        Return True once it has been rejected so often that newer notifications may be sent ahead of
+        it.
+        """
         self.count += 1
         if self.count < HOLDS_UP:
             return False

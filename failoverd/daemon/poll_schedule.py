@@ -155,9 +155,10 @@ class PollSchedule:
 
 
 def is_calm(state: State) -> bool:
-    """Return whether routine polling is enough in this state.
+    """Return whether the cluster needs only routine polling.
 
-    It is during normal or paused monitoring, and while a switchover is still being prepared.
+    This is true during normal monitoring, during a pause, and while a switchover is still being
+    prepared.
     """
     if isinstance(state, Fencing):
         return state.preparation is not Preparation.DONE
@@ -194,9 +195,10 @@ ENDS_WITHIN_S = 0.1
 
 
 def next_look_at(machine: Machine, policy: Policy) -> Instant | None:
-    """Return the time for an extra probe of a suspect primary, or None if none is needed.
+    """Return when to run an extra probe of a primary that may have failed.
 
-    The caller runs only one probe for each time returned.
+    Return None if no extra probe is needed. If several calls return the same time, the caller
+    probes only once.
     """
     state = machine.state
     if not isinstance(state, Suspect) or machine.memory.primary is None or not policy.fast_path:
@@ -213,11 +215,13 @@ def next_look_at(machine: Machine, policy: Policy) -> Instant | None:
 
 
 def keeps_beat(cause: Cause, *, is_primary: bool) -> bool:
-    """Return whether an extra poll leaves the time of the next regular poll unchanged.
+    """Return whether the next regular poll stays on schedule after an extra poll.
 
-    It does for the primary, because its silence is measured on the regular schedule. The probe that
-    confirms a failure of the primary does move the schedule: a failover may start right after it,
-    and must not compete with a poll for the hosts.
+    It stays on schedule only for the primary, because regular polls measure how long the primary
+    has been silent.
+
+    The exception is the extra poll that confirms a failure of the primary. A failover may start
+    right after it, so the next regular poll is postponed to keep it out of the failover's way.
     """
     return is_primary and cause is not Cause.SECOND_LOOK
 
@@ -227,10 +231,11 @@ REMEMBERED_S = 120.0
 
 
 class LoopLag:
-    """Measures event loop lag with a timer: if the timer is late, so was everything else.
+    """Measures event loop lag by checking how late a timer fires.
 
-    It measures only inside `with`, while a node is being probed. Waking twenty times a second would
-    cost as much as all probes of a healthy two-node cluster.
+    The timer runs only inside a `with` block, while a node is being probed. It fires twenty times a
+    second, so running it all the time would cost as much as all probes of a healthy two-node
+    cluster.
     """
 
     def __init__(self) -> None:
@@ -253,7 +258,7 @@ class LoopLag:
     def worst_since(self, began: Instant) -> float:
         """Return the longest event loop delay since the time `began`, in seconds.
 
-        A delay that is only just ending is included.
+        If the timer is overdue and has not fired yet, that delay counts too.
         """
         worst = max(0.0, monotonic() - self._expected)
         for at, lag in reversed(self._samples):

@@ -70,7 +70,7 @@ class TargetLooks:
         return [group.create_task(self._watch(name)) for name in names]
 
     def hasten(self) -> None:
-        """Poll all targets now, because there is a new primary or a node is back."""
+        """Poll all redirect targets now, because there is a new primary or a node is back."""
         for event in self._hurry.values():
             event.set()
 

@@ -237,9 +237,10 @@ def _is_held_down(machine: Machine, node: NodeName) -> bool:
 def objectives_now(
     machine: Machine, policy: Policy, timing: FailoverTiming
 ) -> tuple[Objective, ...]:
-    """Estimate the outage and data loss of a failover now, for the recovery objectives.
+    """Estimate the outage and data loss of a failover that started now.
 
-    The estimate assumes that the standby that is missing the least WAL is promoted.
+    Return the estimates together with the recovery objectives. They assume that the standby with
+    the most WAL is promoted.
     """
     backlogs = [
         Backlog(
@@ -276,10 +277,11 @@ class Situation:
     """The nodes whose server answers and has been matched with its host."""
 
     def is_still(self, now: Situation) -> bool:
-        """Return whether probe results collected in this situation are valid in the current one.
+        """Return whether earlier probe results are still valid.
 
-        They are out of date if roles have changed or a node has come back. Losing a node does not
-        invalidate them.
+        `self` describes the cluster when the probes ran, and the parameter `now` describes it at
+        present. The results are out of date if roles have changed or a node has come back. They
+        stay valid if a node has become unreachable.
         """
         return self.roles == now.roles and now.there <= self.there
 

@@ -99,7 +99,7 @@ def run(path: Path) -> int:
 
 
 def leaf_of(errors: BaseExceptionGroup, kind: type[Exception]) -> BaseException | None:
-    """Return the first exception of that type in the group, at any depth, or None."""
+    """Return the first exception of type `kind` in a group or its subgroups, or None."""
     error: BaseException | None = errors.subgroup(kind)
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
@@ -107,7 +107,10 @@ def leaf_of(errors: BaseExceptionGroup, kind: type[Exception]) -> BaseException 
 
 
 def leave_to_owner(directory: Path) -> None:
-    """If running as root, chown the directory's files to its owner, who runs the service."""
+    """If running as root, chown every file in a directory to the directory's owner.
+
+    The service runs as that owner.
+    """
     owner = directory.stat()
     if os.geteuid() == 0 != owner.st_uid:
         for file in directory.rglob("*"):

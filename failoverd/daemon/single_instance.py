@@ -29,10 +29,10 @@ class WatchedClusters:
         self._held: dict[str, socket.socket] = {}
 
     def hold(self, cluster: str, system_identifier: str, address: str) -> None:
-        """Lock the cluster, or raise WatchedAlready.
+        """Lock the cluster, or raise WatchedAlready if another daemon holds the lock.
 
-        `address` is that of one of its nodes. It distinguishes a cloned cluster, which has the same
-        system identifier.
+        The lock is named after the system identifier and the address of one node. The address is
+        needed because a cloned cluster has the same system identifier as the original.
         """
         if cluster in self._held:
             return

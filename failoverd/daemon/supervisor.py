@@ -1,8 +1,8 @@
 """Supervises one cluster: handles its events in order and journals each step before acting.
 
-Probe results, effect replies, signals, commands and deadlines are all events on one queue with one
-consumer. Each effect replies exactly once, within its deadline. An unexpected error terminates the
-daemon, and the next start resumes from the journal.
+Probe results, results of actions, signals, commands and deadlines are all events. They share one
+queue with one consumer. Each action delivers exactly one result, within its deadline. An unexpected
+error terminates the daemon, and the next start resumes from the journal.
 """
 
 from __future__ import annotations

@@ -67,7 +67,10 @@ class WalOnDisk:
         return -(-self.end.end.bytes // self.block_bytes) * self.block_bytes
 
     def held(self, begin: int) -> bytes | None:
-        """Return the WAL pages from offset `begin` on, or None if the host did not send all."""
+        """Return the WAL from byte offset `begin` to the end, from the pages that the host sent.
+
+        Return None if those pages do not cover that whole range.
+        """
         skip = begin - self.pages_from.bytes
         reaches_end = self.pages_from.bytes + len(self.pages) == self.stop
         return self.pages[skip:] if self.pages and reaches_end and skip >= 0 else None
@@ -246,7 +249,7 @@ T = TypeVar("T")
 
 
 class NotDone(Exception):  # noqa: N818  # named after the outcome
-    """Raised to end an effect that failed or whose outcome is unknown."""
+    """Raised to end an action that failed or whose outcome is unknown."""
 
     def __init__(self, result: EffectFailed | StillAlive) -> None:
         super().__init__(result.evidence.sentence)
@@ -255,7 +258,7 @@ class NotDone(Exception):  # noqa: N818  # named after the outcome
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """One attempt to perform an effect on a node, with the log of the commands it ran."""
+    """One attempt to perform an action on a node, with a log of the commands that were run."""
 
     context: EffectContext
     name: NodeName
@@ -343,7 +346,8 @@ class Attempt:
     async def act(self, verb: str, clock: ClockSeen, timeout_s: float, **extra: str) -> HostAnswer:
         """Run an operation of the host program that changes something on the host.
 
-        The host refuses it if it arrives more than ACT_LIFETIME_S after the reading in `clock`.
+        The parameter `clock` is a recent reading of the host's clock. The host refuses a request
+        that arrives more than ACT_LIFETIME_S seconds after that reading.
         """
         return await self.ask(verb, timeout_s, **{**self.of_an_act(clock), **extra})
 
@@ -522,7 +526,10 @@ class RedirectTarget:
         raise NotImplementedError
 
     async def prepare(self, effect: Redirect, attempt: RedirectAttempt) -> None:
-        """Configure a target that is down to start with the right primary, if it supports that."""
+        """Prepare a redirect target that is down, so that it points at the primary once it starts.
+
+        This does nothing for targets that cannot be prepared.
+        """
 
     async def close(self, _primary: NodeName, _attempt: RedirectAttempt) -> str:
         """Stop routing applications to the given primary."""

@@ -309,11 +309,10 @@ async def _has_recovered(effect: Fence, attempt: Attempt) -> bool:
 
 
 def _wal_arguments(effect: Fence, context: EffectContext) -> dict[str, str]:
-    """Return the arguments that make the host's `stop` operation also return the last WAL pages.
+    """Return the arguments that ask a host to report its WAL when it stops the server.
 
-    It then reports where the WAL ends, too.
-
-    This saves a round trip when the candidate is missing only a little WAL.
+    The host's reply then includes the position at which the WAL ends, and the last WAL pages. This
+    saves a round trip if the standby to be promoted is missing only a little WAL.
     """
     if effect.wal_from is None:
         return {}
@@ -396,9 +395,11 @@ def _check_nothing_is_left(facts: HostFacts, *, runs_as_standby: bool) -> None:
 
 
 def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
-    """Raise NoProof unless the host probe looked at the same server that was last seen running.
+    """Check that a host probe examined the same server that was last seen running.
 
-    Finding no processes proves nothing unless the same probe has found them before.
+    A probe that looks in the wrong place also finds no PostgreSQL processes. So this probe must
+    match an earlier one that did find the processes, for example in its login user and data
+    directory. Raises NoProof if it does not.
     """
     memory = attempt.context.memory
     if facts.system_identifier != memory.system_identifier:
@@ -454,8 +455,11 @@ select pg_last_wal_receive_lsn()::text as received, max(last_msg_receipt_time)::
 async def sign_of_life(attempt: Attempt, *, off: bool) -> str | None:
     """Return a description of any evidence that the node is still running, or None.
 
-    If `off` is true, a response from its host also counts as evidence. This check exists because a
-    fence agent or command may be wrong, or may have been given the address of another host.
+    This check exists because a fence agent or command may be wrong, or may have been given the
+    address of another host.
+
+    The parameter `off` is true if the host is supposed to be powered off. Any response from the
+    host then counts as evidence too.
     """
     is_primary, receivers, host_is_up = await asyncio.gather(
         attempt.answers_as_primary(),
@@ -496,7 +500,11 @@ async def _active_receivers(attempt: Attempt) -> str | None:
 
 
 async def _received_from(primary: Attempt) -> dict[str, tuple[object, object]]:
-    """Return the received LSN and last message time of each standby that may follow the node."""
+    """Return the received LSN and last message time of each standby of the old primary.
+
+    A standby is included unless it has reported no message time or is known to stream from another
+    node.
+    """
     nodes = [node for name, node in primary.context.nodes.items() if name != primary.name]
     return {
         name: (answer.row["received"], answer.row["heard"])
@@ -641,10 +649,11 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
 
 
 async def _check_markers(arming: Arming, attempt: Attempt) -> None:
-    """Raise NoProof unless the standbys show that the dead-man switch was still running.
+    """Check on the standbys that the primary's dead-man switch was still running.
 
-    Each standby that the switch queries must have replayed all its WAL and still have the switch's
-    marker, a catalog row that exists only while the switch runs.
+    While the switch runs, it keeps a marker row in a system catalog. Each standby that the switch
+    queries must have replayed all the WAL it received, and must still have that row. Raises NoProof
+    otherwise.
     """
 
     async def check(standby: Attempt) -> str:
@@ -729,9 +738,10 @@ async def _undetached_standby(arming: Arming, attempt: Attempt) -> str:
 
 
 async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
-    """Wait until the time `opens`, by which the dead-man switch must have stopped the server.
+    """Wait until the dead-man switch must have stopped the server.
 
-    Raises NoProof if the host responds in the meantime, because another method can then fence it.
+    The parameter `opens` is that time. Raises NoProof if the host responds in the meantime, because
+    another fencing method can then be used.
     """
     context = attempt.context
     unlogged = replace(attempt, runs=CommandLog())

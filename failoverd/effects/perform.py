@@ -1,6 +1,9 @@
-"""Perform an effect by dispatching it to the function for its type.
+"""Run an action that the state machine has requested, such as fencing or promotion.
 
-Once another daemon is the leader, no further calls are made to any host, even mid-effect.
+The code calls such an action an effect. Each type of action has its own function.
+
+Once another daemon is the leader, no more calls are made to any host, even in the middle of an
+action.
 """
 
 from __future__ import annotations
@@ -29,7 +32,10 @@ from failoverd.effects.salvage import salvage
 
 
 async def perform(effect: effects.Effect, context: EffectContext) -> Result:
-    """Perform an effect and return its result or failure. Do nothing unless we are the leader."""
+    """Run an action, and return its result or failure.
+
+    If this daemon is not the leader, return a failure without running the action.
+    """
     if not context.may_act():
         return EffectFailed("not_leading", Evidence(NOT_LEADING))
     try:

@@ -141,10 +141,13 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
 
 
 async def _check_proof(effect: Promote, attempt: Attempt, expiry: _Expiry | None = None) -> None:
-    """Raise NotDone if the old primary may be powered on again or another node accepts writes.
+    """Check just before a promotion that no other node can be a primary.
 
-    If `expiry` is given, the time limit of the promote request starts before the other nodes are
-    probed.
+    Raises NotDone if the old primary was powered off but may be on again, or if another node
+    accepts writes.
+
+    If `expiry` is given, this also starts the time limit of the promote request. The limit starts
+    before the other nodes are probed, so it includes the time that the probes take.
     """
     name, context = effect.proof.node, attempt.context
     powered_off = effect.proof.kind is ProofKind.POWERED_OFF
@@ -251,10 +254,11 @@ NAMES = "select current_setting('synchronous_standby_names') as names"
 
 
 async def _set_synchronous_standbys(effect: Promote, attempt: Attempt, session: SqlSession) -> None:
-    """Set synchronous_standby_names so that commits do not wait for the old primary's standbys.
+    """Set synchronous_standby_names on the standby that is being promoted.
 
-    A failure here is corrected later. With `synchronous: managed` the list is empty, because no
-    standby streams from the candidate yet.
+    Otherwise its commits could wait for the old primary's standbys. With `synchronous: managed` the
+    new list is empty, because no standby streams from this server yet. If the change fails here,
+    the setting is corrected later.
     """
     current = await session.row(NAMES, timeout_s=attempt.context.poll_timeout_s)
     if current.ok and current.row["names"] != effect.synchronous:
@@ -292,7 +296,10 @@ async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
 
 
 async def _left_recovery(context: EffectContext, session: SqlSession) -> bool:
-    """Return whether the server has left recovery, polling every 5 ms until the next request."""
+    """Poll the server every 5 ms, and return whether it has left recovery.
+
+    Give up when a query fails, or when it is time to repeat the promote request.
+    """
     until = context.monotonic() + ASK_EVERY_S
     while context.monotonic() < until:
         answer = await session.again(ROLE, timeout_s=context.poll_timeout_s)

@@ -218,7 +218,10 @@ HOW = {
 
 
 async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed:
-    """Run a checkpoint, take a current inventory, and let logical consumers catch up."""
+    """Prepare a primary for shutdown: run a checkpoint and let logical consumers catch up.
+
+    The result includes a current list of the primary's unreplicated data, such as unlogged tables.
+    """
     attempt = Attempt(context, effect.node, "no_checkpoint", effect.epoch)
     limit_s, seconds = context.limits.checkpoint_s, str(int(context.limits.checkpoint_s))
     until = Instant(context.monotonic() + limit_s)

@@ -151,10 +151,10 @@ class _WalCopy:
         return wal if wal.end == self._effect.known_end else None
 
     async def _read_unreplayed(self, end: WalEnd) -> WalOnDisk:
-        """Read the candidate's WAL from its replay position, always including the last record.
+        """Read the WAL that the standby to be promoted has not replayed yet.
 
-        Earlier WAL may be gone: the candidate replays what arrives and removes it at a
-        restartpoint.
+        The last record is read even if it has been replayed. Older WAL may be gone, because the
+        standby replays WAL as it is copied and removes replayed WAL at a restartpoint.
         """
         replayed = await replay_position(self._candidate) or Lsn(0)
         start = max(self._position, min(replayed, end.last_record))

@@ -75,11 +75,14 @@ def source_for(verb: str) -> str:
 
 @functools.cache
 def _pieces() -> tuple[Sequence[tuple[str, str]], Mapping[str, frozenset[str]]]:
-    """Split the shell program into functions, and list the words that each one contains.
+    """Split the shell program into its functions and the top-level code between them.
 
-    Each piece is a (function name, text) pair, and top-level code has the empty name. Of the
-    top-level code, only the first file's words are listed. The dispatch code names every operation,
-    so listing its words would make all functions look necessary.
+    Return the pieces as (function name, text) pairs, and the words that occur in each function.
+    Top-level code has "" as its name.
+
+    The words are used to find which functions an operation needs. For top-level code, they are
+    taken only from the first *.sh file. This leaves out the dispatch code, which names every
+    operation and would make all functions look necessary.
     """
     text, end = _COMMENT.sub("", source()), 0
     pieces: list[tuple[str, str]] = []

@@ -37,9 +37,10 @@ class RecordError(Exception):
 
 # Writing.
 def encode(value: object, *, secrets: bool = True) -> Any:
-    """Return the value as JSON data. Without `secrets`, saved setting values become `***`.
+    """Return the value as JSON data.
 
-    Raises RecordError for a value that could not be read back.
+    If `secrets` is false, the values of saved PostgreSQL settings are replaced with `***`. Raises
+    RecordError for a value that could not be decoded again.
     """
     encoded = json.loads(_text(value))
     return encoded if secrets else _without_secrets(encoded)

@@ -46,7 +46,8 @@ class JournalReader:
     def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
         """Return the suspected failures that did not lead to a failover, oldest first.
 
-        They are false alarms, refused failovers, and failures that were left to others to handle.
+        They include false alarms, refused failovers, and failures that failoverd reported without
+        failing over.
         """
         per_file = self._in_each_file(lambda history: history.doubts(cluster, limit))
         by_number = {doubt.number: doubt for doubts in per_file for doubt in doubts}

@@ -652,9 +652,10 @@ class History:
         return commits_resumed(self._timed_entry(cluster, rows[0])) if rows else None
 
     def decided(self, cluster: str, number: int | str) -> tuple[Record, ...]:
-        """Return the records of an incident or a false alarm with their inputs, oldest first.
+        """Return the records of one incident or false alarm, oldest first.
 
-        A false alarm is identified by a name such as `s41`.
+        The records include the inputs from which each decision was made. A false alarm is
+        identified by a name such as `s41`.
         """
         if isinstance(number, int):
             rows = self._of_incident(READ, cluster, number)

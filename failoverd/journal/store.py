@@ -80,9 +80,10 @@ class Journal(JournalReader):
     async def append(self, *records: Record) -> None:
         """Commit and fsync the records in one transaction, or raise JournalFailed.
 
-        After a missed deadline, a write in progress may still be committed. That is safe: every
-        effect checks the current state before it acts, so an extra record is harmless, whereas an
-        action without a record is not. A write that has not started is dropped.
+        On a timeout, a write that has not started is dropped, but a write in progress may still be
+        committed. The journal then has a record whose actions were not started. That is harmless,
+        because every action first checks the actual state of the servers. Only an action without a
+        record would be unsafe.
         """
         committed: Future[None] = Future()
         self._waiting.append((records, committed))
@@ -289,7 +290,7 @@ class Journal(JournalReader):
         os.close(self._lock)
 
     def _close_file(self) -> None:
-        """Close the file and remove its log."""
+        """Close the journal file and remove its SQLite write-ahead log."""
         self._writer.close()
         self._history.db.close()
         schema.remove_log(self.path)

@@ -232,7 +232,10 @@ class NodeProbe:
         return self._sql.held
 
     def open_ahead(self, timeout_s: float) -> None:
-        """Open shells in advance for the probes of a suspect primary that are about to start."""
+        """Open two shells on the host in advance, so that the next host probes start sooner.
+
+        This is used when the primary may have failed.
+        """
         self._host.open_ahead(_host_limit_s(timeout_s))
         self._host.open_ahead(_socket_limit_s(timeout_s) + ROUND_TRIP_S)
 
@@ -448,7 +451,11 @@ class NodeProbe:
     async def _host_report(
         self, attention: Attention, *, local_socket: bool, late_s: float = 0.0
     ) -> HostReport:
-        """Probe the host, limiting its socket check so it ends with this poll's other probes."""
+        """Probe the host and, if `local_socket` is true, the server's Unix socket.
+
+        If this probe starts `late_s` seconds into the poll, the socket's timeout is shortened so
+        that it ends together with the poll's other probes.
+        """
         return await look_at_host(
             self._host,
             self._arguments,

@@ -303,7 +303,10 @@ class SqlProbe:
         return replace(server, pending_restart=self._pending_restart)
 
     def connect_now(self, min_timeout_s: float) -> None:
-        """Start a new connection alongside the running query, with the same deadline."""
+        """Start testing a new connection while the status query is still running.
+
+        The test has the same deadline as the query, but gets at least `min_timeout_s` seconds.
+        """
         if self._connecting is None and self._ends_at is not None:
             left_s = max(min_timeout_s, self._ends_at - self._monotonic())
             connecting = connect(self._address, self._monotonic, left_s, like=self.held)

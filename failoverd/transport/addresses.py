@@ -33,7 +33,11 @@ class NodeAddresses:
     """
 
     def __init__(self, nodes: Iterable[tuple[str, str]] = ()) -> None:
-        """Take a pair for each node: its configured `host`, and the address that standbys use."""
+        """Set up the mapping from addresses to nodes.
+
+        The parameter `nodes` has one pair per node: the node's configured `host`, and the address
+        at which standbys connect to the node.
+        """
         pairs = list(nodes)
         self._configured = {canonical_address(alias): host for host, alias in pairs}
         self._configured |= {canonical_address(host): host for host, _ in pairs}

@@ -114,11 +114,11 @@ def sql_outcome(error: BaseException, *, connecting: bool) -> Failure:
 
 
 def _fork_failure(error: BaseException) -> str:
-    """Return the message for a postmaster that could not fork, or "" for any other error.
+    """Return a message if the error means that the postmaster could not fork, or else "".
 
-    PostgreSQL sends no other error in reply to a TLS request. asyncpg withholds its text there,
-    because it is not authenticated. Source: src/backend/postmaster/postmaster.c,
-    report_fork_failure_to_client.
+    Any error in reply to a TLS request counts as a fork failure, because PostgreSQL sends no other
+    error at that point. Its text is not available: asyncpg hides it because the server is not
+    authenticated yet. Source: src/backend/postmaster/postmaster.c, report_fork_failure_to_client.
     """
     if isinstance(error, ConnectionError) and "error response during SSL exchange" in str(error):
         return "it sent an error before TLS began, as it does when it cannot fork a new process"

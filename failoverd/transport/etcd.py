@@ -90,7 +90,7 @@ class _Answer(BaseModel):
 
     @property
     def found(self) -> dict[str, KeyValue]:
-        """The keys in this response and all nested ones."""
+        """The key-value entries in this response and in all nested responses, by key."""
         keys = {entry.key: entry for entry in self.kvs}
         for part in filter(None, (self.response_range, *self.responses)):
             keys |= part.found

@@ -1,9 +1,11 @@
 """Call failoverd's shell program (the host program) on a database host.
 
-The program is sent on standard input. Any data follows it there, and the program reads that from
-descriptor 3. On standard output, data follows a line `data=COUNT`. Without a count, the data
-extends to the line that starts with `verdict=`. A slow reader slows down the writer, so only the
-current block is kept in memory.
+The program is sent to a shell on standard input. Input data, if any, is sent right after the
+program, which reads the data from file descriptor 3.
+
+The program announces output data with a line `data=COUNT`, where COUNT is the size in bytes. If
+COUNT is omitted, the data ends before the line that starts with `verdict=`. Data is read only as
+fast as it is consumed, so only one block is in memory at a time.
 """
 
 from __future__ import annotations
@@ -98,7 +100,7 @@ ANSWER_LIMIT = 4 * 1024 * 1024
 
 
 async def read_answer(text: bytes, stdin: Writer, stdout: Reader, limit: int = ANSWER_LIMIT) -> str:
-    """Send `text` on standard input and return the output."""
+    """Write `text` to a process's standard input, and return the process's output."""
     stdin.write(text)
     stdin.write_eof()
     return (await read_ends(stdout, limit)).decode(errors="backslashreplace")
@@ -223,7 +225,7 @@ class HostAnswer:
     """A machine-readable cause of the failure, such as HOST_KEY or BECOME. Usually empty."""
 
     def field(self, name: str) -> str:
-        """Return the first value of a key, or the empty string."""
+        """Return the value of the reply's first `name=value` line, or "" if there is none."""
         return self.fields.get(name, ("",))[0]
 
     def number(self, name: str) -> int | None:

@@ -370,11 +370,11 @@ async def connect(
 ) -> tuple[Look, SqlSession | None]:
     """Open a new session within `timeout_s`. Return the outcome and the session, if any.
 
-    The parameter `like` is an existing session whose TLS context (or lack of TLS) is reused,
-    because building a context takes as long as the rest of the connection. If the server rejects
-    that, the configured mode is tried.
+    Building a TLS context takes as long as the rest of the connection. To save that time, pass an
+    existing session as `like`. The new session then reuses its TLS context, or uses no TLS if it
+    had none. If the server rejects this, the connection is retried with the configured sslmode.
 
-    A context with a client certificate is never reused this way, as the certificate may have been
+    If a client certificate is configured, `like` is ignored, because the certificate may have been
     renewed.
     """
     if address.sslcert is not None:

@@ -162,7 +162,10 @@ class _ShellAhead:
         return not (self._request.done() or self._task.done() or self._task.cancelling())
 
     async def use(self, text: bytes, exchange: Exchange) -> tuple[int | None, str]:
-        """Run a program in this shell. From here on, only the caller's timeout applies."""
+        """Run a program in this shell, and return its exit status and output.
+
+        This cancels the shell's own timeout, so the caller must set one.
+        """
         self._limit.cancel()
         self._request.set_result((text, exchange))
         return await self._task

@@ -29,9 +29,10 @@ MARK = "; written by failoverd: its databases are led to the primary (docs/redir
 
 
 async def _databases(console: Console, attempt: RedirectAttempt) -> dict[str, dict[str, str]]:
-    """Return the rows of SHOW DATABASES by name.
+    """Return the rows of SHOW DATABASES, by database name.
 
-    If PgBouncer as a whole is paused, every row is marked paused, which SHOW DATABASES does not do.
+    SHOW DATABASES does not show that PgBouncer as a whole is paused. In that case, this function
+    marks every row as paused.
     """
     rows = (await _run(console, "SHOW DATABASES", attempt)).rows
     state = await console.run("SHOW STATE")  # an error before PgBouncer 1.22
@@ -127,9 +128,10 @@ class PgBouncer(RedirectTarget):
         )
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
-        """Report where the databases point, and whether any are paused or disabled.
+        """Report where PgBouncer's databases point, and whether any are paused or disabled.
 
-        Also fails if the file is not writable, so that this is noticed before a failover needs it.
+        Raises RedirectFailed if PgBouncer is unreachable or its databases file is not writable. The
+        file is checked here so that a problem is noticed before a failover has to rewrite it.
         """
         began = attempt.context.monotonic()
         try:

@@ -1,7 +1,8 @@
-"""Read and change the nodes that a redirect target routes reads to.
+"""Query and change the nodes to which a load balancer, pooler or DNS name sends reads.
 
-Each class is configured with the backend, databases or name for reads, and shares no connection or
-lock with the target for writes. A redirect therefore never waits for it.
+Each class manages only the HAProxy backend, PgBouncer databases or DNS name that is used for reads.
+The classes share no connection or lock with the code that redirects writes, so redirecting writes
+never waits for them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Probe redirect targets such as HAProxy, point them at the primary, or block access to it."""
+"""Probe and change redirect targets, such as HAProxy.
+
+A target can be pointed at the primary, or told to stop routing applications to the primary.
+"""
 
 from __future__ import annotations
 
