@@ -557,7 +557,7 @@ class HaproxyReaders(Readers):
     """Keeps a second backend pointed at the standbys that are fit for reads."""
 
     backend: Word | None = None
-    """Backend for reads, with one server per node. Defaults to the target's, plus `_read`."""
+    """Backend for reads, with one server per node. Defaults to the write backend plus `_read`."""
 
 
 class PgBouncerReaders(Readers):
@@ -566,14 +566,14 @@ class PgBouncerReaders(Readers):
     suffix: DatabaseWords = "_read"
     """Appended to the name of each of the target's `databases` to name its copy for reads."""
     file: AbsolutePath | None = None
-    """A second file that PgBouncer includes. Defaults to the target's, as in failoverd-read.ini."""
+    """A second file that PgBouncer includes. Defaults to the first file's name with `-read`."""
 
 
 class DnsReaders(Readers):
     """Keeps a second name pointed at the standbys that are fit for reads."""
 
     record: RecordName | None = None
-    """Record name for reads. Defaults to the target's plus `-read`, or to `read` for `@`."""
+    """Record name for reads. Defaults to the write record plus `-read`, or to `read` for `@`."""
 
 
 _SAME_AS_WRITES = "uses the same {} for reads as for writes"

@@ -315,7 +315,7 @@ class Clusters:
         self._begin(diff.added)
         for name, setup in setups.items():
             self.supervisors[name].reload(setup)
-        log.logger().info(f"configuration reloaded; cluster changes: {diff}")
+        log.logger().info(f"configuration reloaded: {diff}")
         await self._move_balancer_checks(diff.changed, before)
         await self._remove(diff.removed)
         self._log_pitfalls()
@@ -517,7 +517,8 @@ class Changes:
 
     def __str__(self) -> str:
         groups = {"added": self.added, "removed": self.removed, "changed": self.changed}
-        return "; ".join(f"{word}: {', '.join(n)}" for word, n in groups.items() if n) or "none"
+        parts = [f"clusters {word}: {', '.join(names)}" for word, names in groups.items() if names]
+        return "; ".join(parts) or "no cluster has changed"
 
 
 def changes(before: Configuration, after: Configuration) -> Changes:

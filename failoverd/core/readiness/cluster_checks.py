@@ -61,7 +61,7 @@ def failover_possible(survey: Survey) -> Check | None:
     if survey.primary is None:
         return fails(why, here("first fix the failures of the `sql` check"))
     if survey.view.server(survey.primary) is None:
-        message = f"no failover from {survey.primary} is possible now: {why}"
+        message = f"{survey.primary} cannot be replaced automatically now: {why}"
     else:
         message = f"if {survey.primary} failed now, no standby would take over: {why}"
     if survey.shared is not None and survey.shared.leader and not survey.shared.leads:
