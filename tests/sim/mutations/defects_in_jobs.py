@@ -66,7 +66,7 @@ OTHERS = [
          "An order overrides that others reach the primary."),
     ),
     *of(
-        ("asks-before-it-writes", "        if records:\n            error, at", "        yield self._ask(decided.effects)\n        if records:\n            error, at",
+        ("asks-before-it-writes", "        if records:\n            error, at", "        yield self._effects_to_start(decided.effects)\n        if records:\n            error, at",
          "Effects are asked for before the journal is written."),
         ("failed-write-goes-on", "            if error:\n                yield from", "            if False:\n                yield from",
          "A journal that cannot be written holds nothing back."),

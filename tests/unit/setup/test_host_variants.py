@@ -14,7 +14,7 @@ from failoverd.setup.addresses import refused_address
 from failoverd.setup.findings import choose_servers, not_named, repmgr_witnesses
 from failoverd.setup.hosts import Shell
 from failoverd.setup.steps import SUDOERS, new_file
-from tests.unit.setup.test_setup import host, lines, pair, query_result, steps_for
+from tests.support.inspected_hosts import host, lines, pair, query_result, steps_for
 
 PREFIX = 'psql: error: connection to server at "198.51.100.11", port 5432 failed: '
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 from pathlib import Path
 
@@ -18,55 +17,16 @@ from failoverd.core.facts.cluster import NodeName
 from failoverd.daemon.connections import installed_program, nodes_of
 from failoverd.host_program.program import PINNED
 from failoverd.setup.carry_out import Record
-from failoverd.setup.findings import Member, choose_servers, members, not_named, read_host
+from failoverd.setup.findings import Member, choose_servers, members, not_named
 from failoverd.setup.hosts import TARGET, SetupError, Shell
 from failoverd.setup.other_tools import Told, hand_over, read_other
 from failoverd.setup.plan import (
-    Secrets,
-    cluster_of,
     configuration_text,
     refuse,
-    steps_of,
     with_found,
 )
 from failoverd.setup.steps import known_hosts, new_file
-
-KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHoHHGXfLSWbzD3dPPk8O58TYYKKPbH3l9s/HKsEQPzL failoverd"
-SECRETS = Secrets("private", KEY, "a password", "another")
-
-
-def query_result(**overrides):
-    """Return the inspection query's result for a primary without standbys."""
-    return {
-        "system_identifier": "7", "in_recovery": False, "version": 150018, "upstream": None,
-        "hba_file": "/data/pg_hba.conf", "hba_errors": [], "keeps_wal": False, "own_name": "",
-        "slot": "", "synchronous": "", "standbys": [], "passwords": {}, **overrides,
-    }  # fmt: skip
-
-
-def lines(port=5432, data_dir="/data", sql=None, **more):
-    values = {
-        "server": port, "data_dir": data_dir, "bin_dir": "/usr/pgsql-15/bin", "port": port,
-        "socket_dir": "/run/postgresql", "owner": "postgres", "superuser": "postgres", "unit": "",
-        "debian_cluster": "", "sql": json.dumps(sql or query_result()), **more,
-    }  # fmt: skip
-    return "".join(f"{name}={value}\n" for name, value in values.items())
-
-
-def host(name, text, address="192.0.2.11", more=""):
-    shell = Shell(name, address=address, own_address=address, seen_from="192.0.2.1")
-    program = "program=/usr/local/libexec/failoverd-host\n"
-    rest = f"host_name={name}\naddresses=127.0.0.1 {address}\n"
-    return read_host(shell, text + program + more + rest)
-
-
-def pair(primary=None, standby=None, **second):
-    streams = [{"name": "pg2", "address": "192.0.2.12"}]
-    pg1 = host("pg1", lines(sql=query_result(standbys=streams, **(primary or {}))))
-    follows = {"in_recovery": True, "upstream": {"host": "192.0.2.11", "port": 5432}}
-    standby_sql = query_result(**follows, own_name="pg2", **(standby or {}))
-    pg2 = host("pg2.example.com", lines(sql=standby_sql, **second), "192.0.2.12")
-    return members(choose_servers([pg2, pg1]))
+from tests.support.inspected_hosts import host, lines, pair, query_result, steps_for
 
 
 def written(servers, tmp_path, **options):
@@ -74,11 +34,6 @@ def written(servers, tmp_path, **options):
     text = configuration_text(servers, "/etc/failoverd", "main", **{"observe": False, **options})
     file.write_text(text)
     return text, load(file, check_files=False).clusters["main"]
-
-
-def steps_for(servers):
-    text = configuration_text(servers, "/etc/failoverd", "main", observe=False)
-    return list(steps_of(with_found(cluster_of(text), servers), servers, SECRETS))
 
 
 def test_configuration_lists_shared_settings_once(tmp_path):
