@@ -474,7 +474,9 @@ def _after_promotion(
         if standby != primary and not machine.kept_out(standby):
             jobs[standby] = NodeJob(Job.REPOINTING, machine.epoch, said=_why_down(machine, standby))
     if old is not None:
-        old_job = Job.REJOINING if trigger == "switchover" else job_after_proof(proof)
+        old_job = job_after_proof(proof)
+        if trigger == "switchover" and old_job is Job.QUARANTINED:
+            old_job = Job.REJOINING
         jobs[old] = NodeJob(old_job, machine.epoch)
     jobs[primary] = NodeJob(Job.EQUIPPING, machine.epoch)
     memory = replace(

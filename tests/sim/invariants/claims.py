@@ -101,7 +101,12 @@ class ClaimChecks:
         was_blind = self.blind_at.get((d.name, old), -1e9) > self.records[d.name][0][0] - 5.0
         if least is None or (was_blind and report["diagnosis"] not in UNSEEN):
             return  # The daemon cannot know when, during a partition, the primary really failed.
-        last = next((commit.at for commit in reversed(commits) if commit.node == old), 0.0)
+        until = self.world.now
+        if report["diagnosis"] == "hung":
+            # It may wake up while it is being fenced, which no probe can see.
+            records = self.records[d.name]
+            until = next((at for at, e in records if e.to_state is StateName.FENCING), until)
+        last = next((c.at for c in reversed(commits) if c.node == old and c.at <= until), 0.0)
         promoted_at = self.world.server(new).promoted_at
         first = next((commit.at for commit in commits if commit.at >= promoted_at), self.world.now)
         if least > max(0.0, first - last) + self._tolerance_s:
