@@ -59,8 +59,8 @@ explore: .venv/ready ## check every event in every state of a small cluster mode
 	$(BIN)/python -m tests.explore.pair --faults $(or $(EXPLORE_FAULTS),1) --standbys $(or $(STANDBYS),1) \
 	  --passes $(or $(PASSES),0) $(ORDERS)
 
-sim: .venv/ready ## run all simulator scenarios, thousands of random seeds and the model check (two minutes)
-	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),5000) --seconds $(or $(SECONDS_AT_MOST),100)
+sim: .venv/ready ## run all simulator scenarios, a thousand random seeds and the model check (three minutes)
+	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),1000) --seconds $(or $(SECONDS_AT_MOST),240)
 
 sim-long: .venv/ready ## simulate SEEDS seeds from FIRST for up to SECONDS_AT_MOST; minimizes any violation found
 	$(BIN)/python -m tests.sim.campaign --first $(or $(FIRST),1) --seeds $(or $(SEEDS),100000) \

@@ -262,7 +262,10 @@ class Machine:
             if report.server is not None and report.server.in_recovery:
                 timeline = timelines.get(report.name, Timeline(0))
                 timelines[report.name] = max(timeline, report.server.timeline)
-        accounted_for = {*self.jobs, *self.promotion_requested, self.memory.primary}
+        # A standby that merely has to be repointed has no reason to be on a later timeline.
+        repointed = (Job.DETACHED, Job.REPOINTING)
+        explained = (node for node, job in self.jobs.items() if job.job not in repointed)
+        accounted_for = {*explained, *self.promotion_requested, self.memory.primary}
         return sorted(
             n
             for n, timeline in timelines.items()

@@ -85,6 +85,8 @@ class Losses:
         accepted = incident is not None and incident.accept_loss_bytes is not None
         if limit_s is None or accepted or m.state.loss.proven:
             return
+        if m.state.proof.kind is ProofKind.POWERED_OFF:
+            limit_s += 3.0  # The `stop` method times out first, which is not counted in advance.
         _, lost = self.lost.get(m.state.candidate, (0, []))
         times = [c.at for c in self.world.acknowledged if c.at > seen_at and c.number in lost]
         if times and times[-1] - times[0] > limit_s:

@@ -155,17 +155,21 @@ def _ask(world: World, server: Server, w: Watcher, now: float) -> None:
 
 
 def _fires(world: World, host: Host, w: Watcher) -> Steps:
-    """Lay the guard and kill the server, then keep killing unguarded starts for the hold time."""
+    """Lay the guard and kill the server, then kill unguarded starts until the guard is in place."""
     w.ended = "fired"
     server = host.server
     world.happened("fired", (host, w))
     world.log(host.name, "its dead-man fires")
     _lay_guard(world, host, w)
     yield 0.02 if server.standby_signal else 0.3
-    while host.up and host.boot == w.boot and host.dead_man is w:
+    quiet = 0
+    while quiet < 2 and host.up and host.boot == w.boot and host.dead_man is w:
         if host.runs and server.processes and not _held_down(server):
             world.die(server)
             server.orphan = False
+            quiet = 0
+        elif host.runs and server.standby_signal:
+            quiet += 1
         if host.runs and not server.standby_signal:
             _lay_guard(world, host, w)
         if host.uptime(world.now) >= w.renewed + w.hold_s:
