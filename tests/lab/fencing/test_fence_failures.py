@@ -196,7 +196,7 @@ def test_fence_works_through_become_command(lab):
 def test_different_cluster_in_data_directory_is_not_fenced(lab):
     w = watched(lab, rate=50)
     replace_with_another_cluster(w)
-    w.wait(lambda: w.status()["diagnosis"] == "unclear", 30, "it is unclear")
+    w.wait(lambda: w.status()["diagnosis"] == "misconfigured", 30, "the other cluster is seen")
     before = w.status()["consecutive_failures"]
     w.wait(
         lambda: w.status()["consecutive_failures"] >= before + 5, 30, "five more probes have failed"

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.lab.harness.lab import Lab
-from tests.lab.harness.server import DatabaseHost
+from tests.lab.harness.server import DATA_DIR, DatabaseHost
 from tests.support.waiting import NotYetError
 
 Report = dict[str, Any]
@@ -98,6 +98,8 @@ def _false_hold(report: Report, old: DatabaseHost) -> Iterator[str]:
     if fenced_at is None or all(e.get("old_primary_hold") != "standby_signal" for e in entries):
         return
     with contextlib.suppress(OSError):
+        if not old.data.samefile(f"/proc/{old.init_pid}/root{DATA_DIR}"):
+            return  # The test has mounted another file system there.
         is_guarded = (old.data / "standby.signal").exists()
         is_running = old.postmaster is not None
         # File times lag the clock by up to one kernel tick.
