@@ -40,7 +40,7 @@ class Divergence:
     complete: bool
     """False if the counts are lower bounds, because WAL was removed or the scan ran out of time."""
     running: bool
-    """Whether the node was accepting writes during the count, so that there may be more now."""
+    """Whether the node may have accepted writes during the count, so there may be more now."""
     commands: tuple[str, ...]
     """Commands that show the transactions. Run them on the host as the data directory's owner."""
     first_commit: str = ""
@@ -50,7 +50,7 @@ class Divergence:
     @property
     def sentence(self) -> str:
         at_least = "" if self.complete else "at least "
-        running = ", and still accepts writes" if self.running else ""
+        running = ", and may still accept writes" if self.running else ""
         if self.complete and not self.commits and not self.wal_bytes:
             return f"{self.node} has no transaction that {self.against} lacks{running}"
         when = f" (the last at {self.last_commit})" if self.last_commit else ""

@@ -103,7 +103,7 @@ def test_guard_survives_reboot_if_unit_cannot_be_masked(lab):
     assert w.pg1.run(["cat", "/proc/sys/kernel/random/boot_id"]).stdout != boot_id
     w.wait(lambda: w.status()["nodes"]["pg1"]["role"] == "standby", 30, "pg1 is up, read-only")
     assert w.pg1.in_recovery
-    assert w.status()["nodes"]["pg1"]["guard"] == "ours"
+    w.wait(lambda: w.status()["nodes"]["pg1"]["guard"] == "ours", 30, "its guard is seen")
     assert w.status()["state"] == "watching"
     assert_pg2_has_all_commits(w)
 

@@ -47,4 +47,4 @@ def test_incomplete_count_is_described_as_lower_bound():
     )
     incomplete = divergence(complete=False, running=True).sentence
     assert "at least 7 transactions and at least 900 bytes" in incomplete
-    assert incomplete.endswith("and still accepts writes")
+    assert incomplete.endswith("and may still accept writes")
