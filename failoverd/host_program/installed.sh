@@ -47,6 +47,8 @@ case ${1-} in
 	;;
 as_owner)
 	is_count "${2-}" || refuse "the request has no timeout"
+	# Ubuntu's default timeout, from uutils, would add up to 100 ms to each call.
+	! command -v gnutimeout >/dev/null 2>&1 || exec gnutimeout -k 2 "$2" "$0" run "${3-}"
 	exec timeout -k 2 "$2" "$0" run "${3-}"
 	;;
 run) ;;

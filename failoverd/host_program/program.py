@@ -20,6 +20,7 @@ from pathlib import Path
 _FIRST = (
     "prologue",
     "arguments",
+    "utilities",
     "observe",
     "may_act",
     "gate",

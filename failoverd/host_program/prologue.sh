@@ -133,6 +133,39 @@ lock_within() {
 	flock --help 2>&1 | grep -q BusyBox && (wait_for "${1}00" 0.02 flock -n "$2")
 }
 
+# is_multi_call NAME: succeed if the utility is part of one large program, such as BusyBox or uutils.
+# shellcheck disable=SC3013 # every supported shell has -ef
+is_multi_call() { [ -L "/usr/bin/$1" ] || [ -L "/usr/local/bin/$1" ] || [ "/usr/bin/$1" -ef /bin/busybox ]; }
+
+# portable_timeout -k GRACE SECONDS COMMAND...: run the `timeout` of BusyBox or uutils, and return
+# 124 if time ran out. They return 143 or 125 then, but also for other reasons.
+#
+# BusyBox leaves a process behind for up to a second, which must not inherit our locks (descriptors 8
+# and 9). The subshell holds them instead, for exactly as long as the command runs.
+portable_timeout() {
+	(
+		read_now
+		began=$NOW
+		command timeout "$@" 8<&- 9<&-
+		status=$?
+		case $status in 125 | 143) ;; *) exit "$status" ;; esac
+		[ "$1" != -k ] || shift 2
+		case $1 in *.*) fraction=${1#*.}00 ;; *) fraction=00 ;; esac
+		centiseconds "${1%.*}.${fraction%"${fraction#??}"}"
+		limit=$NUMBER
+		read_now
+		[ $((NOW - began)) -lt "$limit" ] || exit 124
+		exit "$status"
+	)
+}
+
+# Ubuntu installs GNU timeout as gnutimeout. Its default, from uutils, adds up to 100 ms to each call.
+if command -v gnutimeout >/dev/null 2>&1; then
+	timeout() { gnutimeout "$@"; }
+elif is_multi_call timeout; then
+	timeout() { portable_timeout "$@"; }
+fi
+
 # Settings for our SQL sessions, overriding the defaults of the role, the database and the server.
 # The search path allows only built-in functions and operators, because any user could have created
 # others with the same names. The rest makes a statement parse and run the same way on every server.

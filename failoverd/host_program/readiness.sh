@@ -127,15 +127,6 @@ say_address() {
 	! timeout -k 1 2 ip -o addr show 2>/dev/null | grep -F " $FD_address/" | grep -q ' secondary ' || say address secondary
 }
 
-# Report utilities that lack a behavior we rely on. `sync` is judged by its version, because trying
-# one that ignores its arguments would flush every file system.
-say_utilities() {
-	[ "$(printf ab | { head -c 1 >/dev/null && cat; })" = b ] || say head_reads_ahead yes
-	case $(sync --version 2>/dev/null) in
-	*uutils* | *'coreutils) 8.2'[0-3]*) say syncs_everything yes ;;
-	esac
-}
-
 # Report a server that uses this data directory from another PID namespace.
 # shellcheck disable=SC3013 # as in works_here
 say_container() {

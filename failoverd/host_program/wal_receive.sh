@@ -54,9 +54,9 @@ mark_archived() { { : >"$DATA/pg_wal/archive_status/$1.done" && owned "$DATA/pg_
 
 # take COUNT: read COUNT bytes from standard input, followed by their checksum.
 take() {
-	head -c "$1" 2>/dev/null >"$ASIDE"
+	read_bytes "$1" 2>/dev/null >"$ASIDE"
 	arrived=$(stat -c %s "$ASIDE" 2>/dev/null)
-	told=$(head -c 64 2>/dev/null)
+	told=$(read_bytes 64 2>/dev/null)
 	REFUSED="only ${arrived:-0} of $1 bytes were received and written"
 	[ "$arrived" = "$1" ]
 }

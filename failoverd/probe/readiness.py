@@ -104,6 +104,7 @@ def host_readiness(
         kills_processes_of=answer.field("kills_processes_of"),
         in_container=answer.field("container") == "yes",
         head_reads_ahead=answer.field("head_reads_ahead") == "yes",
+        broken_utilities=answer.fields.get("broken_utility", ()),
         syncs_everything=answer.field("syncs_everything") == "yes",
         sudo={"yes": True, "no": False}.get(answer.field("sudo")),
         address_secondary=answer.field("address") == "secondary",

@@ -175,10 +175,13 @@ async def write_stream(
     program: bytes, stdin: Writer, stdout: Reader, blocks: AsyncIterator[bytes], hear: Hear
 ) -> str:
     """Run the program with `blocks` as its input data and return its output."""
-    feeding = asyncio.create_task(_feed(program, stdin, blocks))
+    begun = asyncio.Event()
+    feeding = asyncio.create_task(_feed(program, stdin, blocks, begun))
     try:
         output = ""
         while len(output) <= LINES_LIMIT and (line := await stdout.readline()):
+            if line.startswith(b"begin="):
+                begun.set()
             output += line.decode(errors="replace")
             hear(line.decode(errors="replace").rstrip("\n"))
         return output
@@ -187,10 +190,17 @@ async def write_stream(
         await asyncio.gather(feeding, return_exceptions=True)
 
 
-async def _feed(program: bytes, stdin: Writer, blocks: AsyncIterator[bytes]) -> None:
+async def _feed(
+    program: bytes, stdin: Writer, blocks: AsyncIterator[bytes], begun: asyncio.Event
+) -> None:
+    """Send the program, and then the data once the program has begun.
+
+    BusyBox's `head`, which reads the program, would also consume data that is sent earlier.
+    """
     try:
         stdin.write(program)
         await stdin.drain()
+        await begun.wait()
         async for block in blocks:
             stdin.write(block)
             await stdin.drain()

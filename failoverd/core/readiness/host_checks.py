@@ -92,8 +92,29 @@ def container(survey: Survey, node: NodeName, host: HostReadiness) -> Check | No
     )
 
 
+_UTILITY_DEFECTS = {
+    "flock": "its `flock` is missing or does not lock, so failoverd cannot act on this node",
+    "timeout": "its `timeout` does not end a command or report that, so a hung server can go"
+    " undetected",
+    "sync": "its `sync` cannot write a file to disk, so failoverd cannot act on this node",
+}
+
+
 def host_utilities(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The host's `head` and `sync` behave as a failover needs."""
+    """The host's `flock`, `timeout`, `head` and `sync` behave as a failover needs."""
+    if host.broken_utilities:
+        package = "util-linux" if host.broken_utilities == ("flock",) else "coreutils"
+        return fails(
+            "; ".join(
+                _UTILITY_DEFECTS.get(name, f"its `{name}` does not work")
+                for name in host.broken_utilities
+            ),
+            as_root(
+                node,
+                f"type {' '.join(host.broken_utilities)}",
+                f"install the distribution's {package} package, and remove any other version",
+            ),
+        )
     if host.head_reads_ahead:
         return fails(
             "its `head -c` reads more input than requested, so sending WAL to it during a failover"
@@ -106,7 +127,7 @@ def host_utilities(survey: Survey, node: NodeName, host: HostReadiness) -> Check
             " mount can delay or abort a failover",
             as_root(node, "sync --version", "put GNU sync 8.24 or later into /usr/local/bin"),
         )
-    return passes("no problem was detected with its `head` and `sync`")
+    return passes("its `flock`, `timeout`, `head` and `sync` behave as a failover needs")
 
 
 def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:

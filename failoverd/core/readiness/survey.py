@@ -178,9 +178,11 @@ class HostReadiness:
     in_container: bool = False
     """Whether the server runs in another PID namespace than failoverd's SSH session."""
     head_reads_ahead: bool = False
-    """Whether `head -c` consumes more of a pipe than it prints, as BusyBox's does."""
+    """Whether the host has no way to read an exact number of bytes from a pipe."""
+    broken_utilities: tuple[str, ...] = ()
+    """The utilities that did not behave as required when they were tried, such as `flock`."""
     syncs_everything: bool = False
-    """Whether `sync FILE` flushes every file system, as in uutils and GNU coreutils before 8.24."""
+    """Whether syncing one file flushes every file system."""
     start_gate: GateStatus | None = None
     """The state of the start gate, or None if the host did not report it."""
     sudo: bool | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -15,25 +16,36 @@ from failoverd.host_program.program import program
 from tests.support.installed_program import install
 
 PINS = {"data_dir": "/nowhere", "bin_dir": "/nowhere", "port": "5432", "socket_dir": "/nowhere"}
-FLOCK, TIMEOUT, HEAD = map(shutil.which, ("flock", "timeout", "head"))
+FLOCK, TIMEOUT, HEAD, BUSYBOX = map(shutil.which, ("flock", "timeout", "head", "busybox"))
+needs_busybox = pytest.mark.skipif(not BUSYBOX, reason="BusyBox is not installed")
 BUSYBOX_FLOCK = f"""flock() {{
     case $1 in -n) {FLOCK} "$@" ;; *) echo 'BusyBox v1.35.0' >&2; return 1 ;; esac
 }}"""
 
 
 def run(script, shell="sh", **environment):
-    """Run a script after the prologue."""
-    definitions = (Path(host_program.__file__).parent / "prologue.sh").read_text()
+    """Run a script after the prologue and the portable utilities."""
+    folder = Path(host_program.__file__).parent
+    definitions = "".join(
+        (folder / f"{name}.sh").read_text() for name in ("prologue", "utilities", "try_utilities")
+    )
     return subprocess.run(
-        [shell, "-s"], input=f"FD_port=5432\n{definitions}\n{script}", text=True,
+        [*shell.split(), "-s"], input=f"FD_port=5432\n{definitions}\n{script}", text=True,
         env={**os.environ, **environment}, capture_output=True, timeout=60, check=False,
     )  # fmt: skip
 
 
-def ask(verb, stand_in, **arguments):
-    """Run a verb with a shell function in place of a utility, and return the reply's lines."""
-    text = program({**PINS, "verb": verb, "nonce": "n", **arguments})
-    script = f"{stand_in}\n".encode() + text
+def replaced(directory, **scripts):
+    """Write stand-ins for utilities, and return the shell command that puts them first in PATH."""
+    for name, script in scripts.items():
+        (directory / name).write_text(f"#!/bin/sh\n{script}\n")
+        (directory / name).chmod(0o755)
+    return f"PATH={directory}:$PATH"
+
+
+def ask(verb, **arguments):
+    """Run a verb, and return the reply's lines."""
+    script = program({**PINS, "verb": verb, "nonce": "n", **arguments})
     result = subprocess.run(["sh"], input=script, capture_output=True, timeout=60, check=False)
     return result.stdout.decode().splitlines()
 
@@ -49,29 +61,61 @@ def test_lock_is_taken_only_when_it_is_free(tmp_path, stand_in):
 
 @pytest.mark.parametrize("status", [125, 143], ids=["uutils", "busybox"])
 def test_other_exit_status_is_a_timeout_only_after_the_time_limit(tmp_path, status):
-    (tmp_path / "pg_isready").write_text("#!/bin/sh\nexec sleep 60\n")
-    (tmp_path / "pg_isready").chmod(0o755)
-    expired = f'timeout() {{ {TIMEOUT} "$@"; return {status}; }}'
-    assert "answer=no_response" in ask("reach", expired, bin_dir=str(tmp_path), seconds="0.3")
-    early = f"timeout() {{ return {status}; }}"
-    assert "verdict=cannot" in ask("reach", early, bin_dir=str(tmp_path), seconds="30.0")
+    path = replaced(tmp_path, timeout=f'{TIMEOUT} "$@"; exit {status}')
+    assert run(f"{path}; portable_timeout -k 1 0.3 sleep 60").returncode == 124
+    assert run(f"{path}; portable_timeout -k 1 30 true").returncode == status
+
+
+@needs_busybox
+def test_busybox_timeout_reports_a_timeout_and_does_not_keep_the_lock(tmp_path):
+    (tmp_path / "timeout").symlink_to(BUSYBOX)
+    path = replaced(tmp_path)
+    assert run(f"{path}; portable_timeout -k 1 0.3 sleep 60").returncode == 124
+    lock = f"exec 9<{tmp_path}; flock -n 9"
+    assert run(f"{path}; {lock}; portable_timeout -k 1 9 true; {lock}").returncode == 0
+
+
+@needs_busybox
+def test_bytes_are_read_exactly_with_busybox(tmp_path):
+    for name in ("head", "dd"):
+        (tmp_path / name).symlink_to(BUSYBOX)
+    read = "seq 100000 | { read_bytes 588881 >/dev/null; read_bytes 6; echo +; cat; }"
+    result = run(f"{replaced(tmp_path)}; is_multi_call() {{ :; }}; {read}")
+    assert result.stdout.endswith("=\n\n99999+\n\n100000\n")
+
+
+@pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
+def test_old_coreutils_sync_only_the_named_files(tmp_path):
+    path = replaced(tmp_path, sync="echo 'sync (GNU coreutils) 8.22'")
+    (tmp_path / "file").write_text("kept")
+    trace = f"strace -f -y -e trace=fsync,sync -o {tmp_path}/trace sh"
+    assert run(f"{path}; probe_sync; sync {tmp_path}/file {tmp_path}", trace).returncode == 0
+    synced = re.findall(r"sync\((?:1<(.*)>)?\)", (tmp_path / "trace").read_text())
+    assert synced == [f"{tmp_path}/file", str(tmp_path)]
+    assert (tmp_path / "file").read_text() == "kept"
+    assert run(f"{path}; probe_sync; sync {tmp_path}/missing").returncode == 1
 
 
 @pytest.mark.parametrize(
-    ("stand_in", "reported"),
+    ("stand_ins", "reported"),
     [
-        ("", set()),
-        (f'head() {{ cat | {HEAD} "$@"; }}', {"head_reads_ahead=yes"}),
-        ("sync() { echo 'sync (GNU coreutils) 8.22'; }", {"syncs_everything=yes"}),
-        ("sync() { echo 'sync (uutils coreutils) 0.8.0'; }", {"syncs_everything=yes"}),
-        ("sync() { echo 'sync (GNU coreutils) 8.30'; }", set()),
+        ({}, []),
+        ({"head": f'cat | {HEAD} "$@"'}, ["head_reads_ahead=yes"]),
+        ({"sync": "true"}, ["syncs_everything=yes"]),
+        ({"sync": "false"}, ["broken_utility=sync"]),
+        ({"flock": "true"}, ["broken_utility=flock"]),
+        ({"flock": "exit 127"}, ["broken_utility=flock"]),
+        ({"timeout": "echo unknown option -k >&2; exit 1"}, ["broken_utility=timeout"]),
+        (
+            {"timeout": f'{TIMEOUT} "$@"; s=$?; exit $((s == 124 ? 1 : s))'},
+            ["broken_utility=timeout"],
+        ),
     ],
 )
-def test_readiness_reports_deficient_utilities(tmp_path, stand_in, reported):
+def test_readiness_tries_the_utilities(tmp_path, stand_ins, reported):
     (tmp_path / "PG_VERSION").write_text("15\n")
-    reply = ask("readiness", stand_in, data_dir=str(tmp_path), state_dir=str(tmp_path / "state"))
-    assert "verdict=seen" in reply
-    assert {"head_reads_ahead=yes", "syncs_everything=yes", "container=yes"} & {*reply} == reported
+    result = run(f"{replaced(tmp_path, **stand_ins)}; FD_data_dir={tmp_path}; say_utilities")
+    assert result.stdout.splitlines()[1:] == reported
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can create a PID namespace")
@@ -83,7 +127,7 @@ def test_readiness_reports_a_server_in_another_pid_namespace(tmp_path):
     pipe = subprocess.PIPE
     with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as server:
         assert server.stdout.readline()
-        reply = ask("readiness", "", data_dir=str(tmp_path), state_dir=str(tmp_path / "state"))
+        reply = ask("readiness", data_dir=str(tmp_path), state_dir=str(tmp_path / "state"))
     assert "container=yes" in reply
 
 

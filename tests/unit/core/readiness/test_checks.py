@@ -180,6 +180,7 @@ BROKEN = [
     ("own_unit", of_host(PG1, shared_unit="postgresql", own_unit="postgresql@15-main"), FAIL,
      "a failover would stop too", "postgres.service of pg1 to postgresql@15-main"),
     ("container", of_host(PG1, in_container=True), FAIL, "in a container", "failoverd setup"),
+    ("host_utilities", of_host(PG1, broken_utilities=("flock",)), FAIL, "not lock", "util-linux"),
     ("host_utilities", of_host(PG1, head_reads_ahead=True), FAIL, "head -c", "coreutils"),
     ("host_utilities", of_host(PG1, syncs_everything=True), WARN, "every file system", "sync"),
     ("shared_memory", of_host(PG1, loses_memory_of="pg"), WARN, "RemoveIPC", "enable-linger pg"),
