@@ -6,6 +6,7 @@ daemon that is still starting.
 
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 import warnings
@@ -18,6 +19,7 @@ def main() -> None:
         warnings.simplefilter("ignore")  # library warnings are not meant for operators
     if "run" in sys.argv[1:]:
         signal.pthread_sigmask(signal.SIG_BLOCK, HELD)
+        gc.disable()  # This speeds up the imports. The daemon enables it again before monitoring.
     from failoverd.cli.main import cli  # noqa: PLC0415 - imported after blocking the signals
 
     cli(prog_name="failoverd")

@@ -81,6 +81,7 @@ def run(path: Path) -> int:
         clusters = Clusters(configuration, path, journal, Metrics())
         gc.freeze()  # Objects created at startup are permanent, so collections can skip them.
         gc.set_threshold(COLLECT_AFTER)
+        gc.enable()
         asyncio.run(end_when_out_of_memory(Service(clusters, configuration.daemon).run()))
     except (JournalError, ControlSocketFailed) as error:
         log.logger().error(str(error))

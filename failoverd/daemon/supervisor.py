@@ -38,7 +38,7 @@ from failoverd.core.state.events import (
 )
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.restart import follower_machine, take_over_machine
-from failoverd.core.state.states import Salvaging
+from failoverd.core.state.states import Salvaging, Starting, Watching
 from failoverd.core.wanted_effects import effects_ahead
 from failoverd.daemon.dead_man_renewal import DeadManRenewal, RenewalResult
 from failoverd.daemon.effect_runner import EffectRunner
@@ -326,7 +326,10 @@ class Supervisor:
 
         Return False if the decision was not journaled or not applied.
         """
-        primary = self.machine.memory.primary
+        primary, was_starting = (
+            self.machine.memory.primary,
+            isinstance(self.machine.state, Starting),
+        )
         turn = self._journaled.turn(event, clock.now(), self.policy)
         done, written = False, None
         while True:
@@ -350,6 +353,9 @@ class Supervisor:
         if done and primary != self.machine.memory.primary:
             self._polling.look_at_everyone()
             self._target_probes.hasten()
+        if done and was_starting and isinstance(self.machine.state, Watching):
+            # The first probes may already show a failure, so do not wait for the next poll.
+            self._queue.put_nowait(DeadlinePassed())
         if done:
             self._polling.hasten()
             self._effects.begin_ahead(group, effects_ahead(self.machine, self.policy))

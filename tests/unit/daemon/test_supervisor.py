@@ -14,6 +14,7 @@ from failoverd.core.facts.dead_man import Arming, Phase
 from failoverd.core.policy import NodePolicy, Policy
 from failoverd.core.readiness.survey import DaemonHostReadiness
 from failoverd.core.state.machine import Machine
+from failoverd.core.state.states import Watching
 from failoverd.daemon.clusters import ConfigurationFile
 from failoverd.daemon.leadership import Leadership
 from failoverd.daemon.poll_schedule import LoopLag, PollBudget, SharedResources
@@ -83,6 +84,23 @@ async def test_reload_does_not_wait_for_action_on_hung_host(tmp_path):
         supervisor.request_stop()
         await running
     assert before.acts == 1
+    journal.close()
+
+
+@pytest.mark.timeout(60)
+async def test_first_probes_are_diagnosed_without_waiting_for_a_second_poll(tmp_path):
+    journal = Journal(tmp_path)
+    shared = SharedResources(LoopLag(), PollBudget(), SshConnectionPool(clock.monotonic))
+    nodes = {PG1: Node(PG1, Host(hangs=False), ADDRESS, {})}
+    setup = ClusterSetup(replace(POLICY, interval_s=86400.0), nodes, {})
+    machine = Machine(memory=replace(Machine().memory, primary=PG1))
+    listener, states = NullListener(), []
+    listener.stepped = lambda _, step: states.append(step.before.state)
+    supervisor = Supervisor("main", setup, machine, Leadership(journal, "main"), listener, shared)
+    running = asyncio.create_task(supervisor.run())
+    await until(lambda: Watching() in states, "the primary is diagnosed")
+    supervisor.request_stop()
+    await running
     journal.close()
 
 
