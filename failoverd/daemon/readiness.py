@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
@@ -413,13 +413,13 @@ class ReadinessMonitor:
         if nodes is not self._nodes:
             await self._pace.survey_turn(len(nodes))
             self._reset_if_reconfigured()
-            await self._probe(nodes.values(), BY_ITSELF_S)
+            await self._probe(nodes.values(), BY_ITSELF_S, again_if_outdated=True)
             await self._try_rungs(BY_ITSELF_S)
         elif not self.is_of_now:
             if self.judged_at is not None:
                 await asyncio.sleep(self.judged_at + AGAIN_AFTER_CHANGE_S - clock.monotonic())
             await self._pace.survey_turn(len(nodes))
-            await self._probe(nodes.values(), BY_ITSELF_S)
+            await self._probe(nodes.values(), BY_ITSELF_S, again_if_outdated=True)
         for node in list(nodes.values()):
             ready = not any(check.failed for check in self.checks)
             await self._rest(self._pace.survey_every_s(ready=ready) / len(nodes))
@@ -470,7 +470,14 @@ class ReadinessMonitor:
         if self._watched.nodes is not self._nodes:
             self._nodes, self._findings = self._watched.nodes, ReadinessFindings()
 
-    async def _probe(self, nodes: Iterable[Node], within_s: float) -> None:
+    async def _probe(
+        self, nodes: Collection[Node], within_s: float, *, again_if_outdated: bool = False
+    ) -> None:
+        """Probe the nodes and evaluate the checks.
+
+        `again_if_outdated` repeats the probes once if the cluster changed while they ran, so that
+        a fault that has ended is not logged as a failed check.
+        """
         findings, probed, situation = self._findings, asyncio.Event(), self._situation()
         async with asyncio.TaskGroup() as background:
             background.create_task(self._wait_until_stable(probed))
@@ -480,6 +487,9 @@ class ReadinessMonitor:
                 own = group.create_task(self._probe_own_host())
             findings.own = own.result()
             probed.set()
+        if again_if_outdated and not situation.is_still(self._situation()):
+            await self._probe(nodes, within_s)
+            return
         self._judged = situation
         self.judge()
 

@@ -131,6 +131,8 @@ case ${2-} in
 	text=$(head -c "$2")
 	;;
 esac
+# The daemon opens a session ahead of a possible fence, and closes it unused if none is needed.
+[ -n "$text" ] || exit 126
 read_arguments <<END
 $text
 END

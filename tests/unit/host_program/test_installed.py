@@ -117,7 +117,6 @@ TEXTS = {
     "a command between two values": lines() + "FD_epoch='1'$(touch owned)'2'\n#!/bin/sh\n",
     "a value that does not end": lines() + "FD_epoch='1\n#!/bin/sh\n",
     "half a request": lines(),
-    "nothing": "",
     "a variable of the shell": lines() + "PATH=/tmp\n#!/bin/sh\n",
     "an argument that nobody knows": lines() + "FD_x=1\n#!/bin/sh\n",
     "a name that is code": lines() + "FD_x;touch owned;y=1\n#!/bin/sh\n",

@@ -47,6 +47,12 @@ def test_refusal_is_logged_with_the_client_address_and_without_the_request(progr
     )
 
 
+def test_session_that_is_closed_unused_is_not_logged_as_a_refusal(program):
+    request = environment(program, "timeout -k 2 5 sh -s")
+    result = subprocess.run([program], env=request, input=b"", capture_output=True, check=False)
+    assert (result.returncode, result.stdout, result.stderr) == (126, b"", b"")
+
+
 async def test_check_shows_the_reason_even_if_syslog_is_not_running(program):
     class ForcedCommandHost(LocalHost):
         """Runs the installed program in place of each command, as sshd does."""
