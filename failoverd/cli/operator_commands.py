@@ -64,9 +64,20 @@ def current_state(primary: str, now: Status) -> str:
     return f"{primary} is not working and has not been replaced. To do: {advice}"
 
 
+def is_retrying(now: Status) -> bool:
+    """Return whether the daemon is retrying the step at which a failover was blocked."""
+    block = now.get("blocked")
+    return bool(block and block.get("retrying"))
+
+
+def is_blocked(now: Status) -> bool:
+    """Return whether the cluster is blocked, and no retry is in progress."""
+    return now["state"] == "blocked" and not is_retrying(now)
+
+
 def was_reverted(now: Status) -> bool:
     """Return whether a failover attempt has ended with a working primary or in a blocked state."""
-    return now["state"] == "blocked" or (now["state"] == "watching" and now["diagnosis"] in SERVES)
+    return is_blocked(now) or (now["state"] == "watching" and now["diagnosis"] in SERVES)
 
 
 def over_since(accepted_at: float) -> Callable[[Status], bool]:
@@ -78,7 +89,7 @@ def over_since(accepted_at: float) -> Callable[[Status], bool]:
     """
 
     def over(now: Status) -> bool:
-        if now["state"] == "blocked":
+        if is_blocked(now):
             return bool(now["since_s"] <= time.monotonic() - accepted_at)  # noqa: TID251
         return bool(now["state"] == "watching")
 
@@ -184,7 +195,8 @@ def _act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepte
         if answer["ok"]:
             click.echo(accepted)
             return accepted_at
-        if obj.status()["state"] not in ATTEMPTS or accepted_at >= deadline:
+        now = obj.status()
+        if not (now["state"] in ATTEMPTS or is_retrying(now)) or accepted_at >= deadline:
             fail(f"refused: {answer['message']}")
         if not announced:
             click.echo("failoverd is in the middle of a failover attempt. Waiting for the result.")
@@ -210,7 +222,7 @@ def fence(obj: Context, node: str) -> None:
 
     def over(now: Status) -> bool:
         to_be_stopped = now["nodes"][node]["job"] in ("owed_fence", "owed_guard")
-        return now["state"] != "fencing" and not to_be_stopped
+        return now["state"] != "fencing" and not is_retrying(now) and not to_be_stopped
 
     if obj.follow(over)["nodes"][node]["job"] != "quarantined":
         click.echo(f"failoverd has not verified that {node} is stopped. Check: failoverd status")

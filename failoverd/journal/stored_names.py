@@ -88,6 +88,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "ServerFacts": frozenset({"collations", "pending_restart", "settings_loaded"}),
     "SyncGuarantee": frozenset({"impostor"}),
     "Suspect": frozenset({"counted"}),
+    "WalLoss": frozenset({"synchronous_only"}),
 }
 """Fields added since the first release, as `"ClassInCode": {"name_in_code"}`.
 

@@ -50,6 +50,8 @@ class Takeover(TypedDict):
     """The bounds of what applications saw. The upper one is None if it is not known."""
     lost_bytes: int | None
     loss_proven: bool
+    synchronous_only: bool
+    """Whether the loss is proven only for commits that waited for a synchronous standby."""
     not_replicated: str
     """The data that was lost in addition, because replication does not carry it. Often empty."""
 

@@ -192,6 +192,8 @@ def _lost(incident: IncidentSummary) -> str:
     lost, proven = incident["lost_bytes"], incident["loss_proven"]
     if lost is None:
         return "and the data loss is not known yet"
+    if incident.get("synchronous_only"):
+        return "and no synchronous commit was lost"
     if proven:
         return f"and {size(lost)} of WAL were lost" if lost else "and no data was lost"
     return f"and {unproven_loss_text(lost)}"
@@ -397,7 +399,8 @@ def lost_text(incident: IncidentSummary) -> str:
     lost = _lost_wal_text(incident)
     if not incident.get("not_replicated"):
         return lost
-    has_all_wal = incident["loss_proven"] and not incident["lost_bytes"]
+    is_exact = incident["loss_proven"] and not incident.get("synchronous_only")
+    has_all_wal = is_exact and not incident["lost_bytes"]
     return "unreplicated data only" if has_all_wal else f"{lost}, plus unreplicated data"
 
 
@@ -407,6 +410,8 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
         return ""
     if lost is None:
         return "not known yet"
+    if incident.get("synchronous_only"):
+        return "no synchronous commit"
     if proven:
         return size(lost) if lost else "nothing"
     return f"{size(lost)} (estimate)" if lost else "unknown"

@@ -9,6 +9,7 @@ import enum
 import json
 import re
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -146,7 +147,7 @@ class ProcedureStep(enum.StrEnum):
     READ_LOG = "The new primary's log shows the promotion"
     CONFIRM = "A new timeline and a committed write were seen"
     REDIRECT = "Applications were redirected"
-    REPOINT = "Other standbys follow the new primary"
+    REPOINT = "The other standbys were pointed at the new primary"
     REJOIN = "The old primary is a standby again"
 
 
@@ -266,6 +267,10 @@ def _repointed(records: Told) -> StepDone:
     alone = election is not None and election.candidate is not None and not election.refused
     if alone and not done.done:
         return StepDone(ProcedureStep.REPOINT, True, "there is no other standby")
+    repointed = {run.node for entry in _answers(records, results.Repointed) for run in entry.runs}
+    others = _other_standbys(records, _old_primary(records) or "")
+    if done.done and (left := [node for node in others if node not in repointed]):
+        return StepDone(done.step, False, f"{done.evidence} / not repointed: {listed(left)}")
     return done
 
 
@@ -631,6 +636,7 @@ def _takeover(records: Told) -> Takeover:
         "outage_max_s": length.max_s,
         "lost_bytes": None if loss is None else loss.lost_bytes,
         "loss_proven": loss is not None and loss.proven,
+        "synchronous_only": loss is not None and loss.synchronous_only,
         "not_replicated": exceptions_text(left_behind(records)),
     }
 
@@ -670,6 +676,9 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
     """Return the full report as a JSON document, without any saved server settings."""
     loss = last_loss(records)
     election = next((entry.election for _, entry in records if entry.election is not None), None)
+    if election is not None and election.loss is not None:
+        sentence = qualified(election.loss.sentence, left_behind(records))
+        election = replace(election, loss=replace(election.loss, sentence=sentence))
     lines, unreadable = server_log(records)
     head = line(cluster, number, records)
     return {

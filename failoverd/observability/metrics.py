@@ -487,6 +487,11 @@ def _maintenance(cluster: ClusterMetrics) -> Samples:
         yield (node,), window.until
 
 
+def _state(cluster: ClusterMetrics) -> Samples:
+    machine = cluster.machine
+    return _one_of(StateName, name_of(cluster.ongoing.block_of(machine) or machine.state))
+
+
 def _blocked(cluster: ClusterMetrics) -> Samples:
     block = cluster.ongoing.block_of(cluster.machine)
     return _one_of(BlockReason, None if block is None else block.reason)
@@ -512,8 +517,9 @@ METRICS = (
     # Monitoring.
     Metric(
         "failoverd_state", "gauge", ("state",),
-        "1 for the current state (docs/design.md#states).",
-        lambda cluster: _one_of(StateName, name_of(cluster.machine.state)),
+        "1 for the current state (docs/design.md#states). A blocked failover stays `blocked`"
+        " while it is retried.",
+        _state,
     ),
     Metric(
         "failoverd_state_transitions_total", "counter", ("from_state", "to_state", "trigger"),

@@ -132,7 +132,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     as_blocked = machine if block is None else replace(machine, state=block)
     document: Status = {
         "cluster": name,
-        "state": str(name_of(machine.state)),
+        "state": str(name_of(as_blocked.state)),
         "sentence": state_sentence(as_blocked),
         "since_s": round(max(0.0, now.monotonic - machine.entered_at), 3),
         "diagnosis": str(diagnosis) if diagnosis is not None else None,

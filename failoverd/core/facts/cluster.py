@@ -597,6 +597,8 @@ class WalLoss:
     proven: bool
     """Whether the true end of the old primary's WAL is known. If not, the loss is an estimate."""
     sentence: str
+    synchronous_only: bool = False
+    """Whether only synchronous commits are known to be safe. The old primary's WAL was not read."""
 
     @property
     def nothing(self) -> bool:

@@ -356,11 +356,12 @@ def _judge_loss(
         # This needs `refusal is None`: salvage may fail to recover a missing guaranteed commit.
         more = f"; {loss.sentence}" if loss.proven else ""
         lost_bytes = loss.lost_bytes if loss.proven else 0
-        reason, loss = None, WalLoss(lost_bytes, True, f"{ACKNOWLEDGED_ARE_SAFE}{more}")
+        sentence = f"{ACKNOWLEDGED_ARE_SAFE}{more}"
+        reason, loss = None, WalLoss(lost_bytes, True, sentence, synchronous_only=not loss.proven)
     return loss, refusal or reason
 
 
-ACKNOWLEDGED_ARE_SAFE = "no acknowledged commit is lost, thanks to synchronous replication"
+ACKNOWLEDGED_ARE_SAFE = "no commit that waited for synchronous replication is lost"
 OVERRULED = "acknowledged commits may be missing, since the synchronous guarantee was overruled"
 LOWERED = "acknowledged commits may be missing, since commits did not wait for enough standbys"
 

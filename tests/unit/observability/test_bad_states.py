@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.api.page import ClusterOnPage, last_hours, page, topology
+from failoverd.cli.operator_commands import is_blocked
 from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import Evidence, GateState, Instant, Lsn, Outcome, ProofKind
 from failoverd.core.state.effects import Fence
@@ -74,6 +75,9 @@ def test_block_is_reported_during_its_retry():
     assert status["blocked"]["advice"].partition(" --")[0] == advice.partition(" --")[0]
     assert "blocked: no_fence_proof; retrying now" in status_screen(status)
     assert cluster.metric("blocked", reason="no_fence_proof") == 1
+    assert status["state"] == "blocked"
+    assert cluster.metric("state", state="blocked") == 1
+    assert not is_blocked(status), "a command must wait for the result of the retry"
     cluster.answered(Fence, NO_PROOF)
     assert cluster.metrics.clusters["main"].ongoing.block_is_repeated
 

@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from failoverd.core.facts.cluster import CommandRun, Evidence
+from failoverd.core.facts.cluster import CommandRun, Evidence, GateState, ProofKind
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
 from failoverd.core.state.events import (
@@ -25,6 +25,7 @@ from failoverd.core.state.results import (
     DivergenceMeasured,
     EffectFailed,
     Rejoined,
+    Repointed,
     Salvaged,
     StillAlive,
 )
@@ -34,14 +35,15 @@ from failoverd.journal.records import TimedEntry, false_alarms
 from failoverd.observability import incident_report as parted
 from failoverd.observability import incident_report as report
 from failoverd.observability import log
-from failoverd.observability.headline import HISTORY, history_row
+from failoverd.observability.headline import HISTORY, account, history_row
 from failoverd.observability.incident_report import MOST_STEPS, ProcedureStep
 from failoverd.observability.metrics import exposition
 from failoverd.observability.status_document import status_document
 from failoverd.text import span
-from tests.support.builders import PAIR, PG2, WORDS, dead, healthy, watching
+from tests.support.builders import PAIR, PG2, WORDS, dead, healthy, sender, streaming, watching
 from tests.support.divergence import divergence
 from tests.support.incident_teller import Teller
+from tests.support.reported import reported
 from tests.support.scripted_failover import PG1, POLICY, Story, failover
 from tests.support.split_brain import counts, isolated
 
@@ -493,3 +495,28 @@ def test_history_counts_the_commits_of_a_stale_primary(split_brain_teller):
         for end in range(1, len(rows) + 1)
     ]
     assert [*dict.fromkeys(filter(None, lost))] == ["unknown", "at least 5 commits", "7 commits"]
+
+
+def test_loss_that_rests_on_synchronous_replication_is_not_reported_as_no_data_lost():
+    cluster = reported(replace(PAIR, restart=False), GateState.NONE)
+    for _ in range(3):
+        cluster.sees(healthy(sync="pg2", senders=(sender(PG2, "sync"),)), streaming())
+    cluster.loses_primary_host().promotes_pg2(kind=ProofKind.POWERED_OFF)
+    number = cluster.machine.epoch
+    line = report.summary("main", number, [(r.at, r.entry) for r in cluster.happened[number]])
+    assert (line["lost_bytes"], line["loss_proven"], line["synchronous_only"]) == (0, True, True)
+    assert account(line).endswith("and no synchronous commit was lost.")
+    assert history_row(line)[HISTORY.index("LOST")] == "no synchronous commit"
+
+
+def test_repointing_is_done_only_when_every_other_standby_was_repointed(succeeded):
+    at, elected = next(row for row in succeeded if row[1].election is not None)
+    others = replace(elected.election, refused={"pg3": "is behind", "pg4": "is behind"})
+    rows = [*succeeded, (at, replace(elected, election=others))]
+
+    def repointed(node):
+        runs = (CommandRun(node, "follow", "", 0.0),)
+        return at, replace(elected, election=None, answer=ANSWERS[Repointed], runs=runs)
+
+    assert not done([*rows, repointed("pg3")])[ProcedureStep.REPOINT]
+    assert done([*rows, repointed("pg3"), repointed("pg4")])[ProcedureStep.REPOINT]

@@ -51,6 +51,11 @@ def test_switchover_qualifies_every_claim_and_lists_the_repairs():
     assert "prices" not in report
 
 
+def test_election_in_the_json_report_is_qualified_too():
+    report = document(*incident_of(switched_over(EVERYTHING)))
+    assert "apart from the rows of the unlogged table" in report["election"]["loss"]["sentence"]
+
+
 def test_failover_names_the_subscription():
     cluster = reported(POLICY, GateState.NONE)
     cluster.happens(Observed(cluster.machine.view, inventory=EVERYTHING))
