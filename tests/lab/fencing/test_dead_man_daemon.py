@@ -58,6 +58,7 @@ def test_isolated_primary_stops_itself_before_standby_is_promoted(lab):
     writer = start_local_writer(w.pg1)
     lab.link_down(w.pg1)
     w.wait_until_failed_over(40)
+    w.assert_outage_was_reported()
     writer.communicate(timeout=10)
     assert w.pg1.processes("postgres") == []
     assert last_acknowledged(w.pg1) < promoted_at(w.pg2)

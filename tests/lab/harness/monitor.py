@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -240,6 +241,15 @@ class Monitor(Host):
         return self.run(
             command, user=UNPRIVILEGED, check=check, timeout_s=timeout_s, env=environment
         )
+
+    def failoverd_in_terminal(self, *words: str, typed: str) -> subprocess.CompletedProcess[str]:
+        """Run a CLI command in a pseudo-terminal, and answer its prompt with `typed`."""
+        environment = {**python_tree.ENVIRONMENT, "FAILOVERD_CONFIG": CONFIG, "SHELL": "/bin/sh"}
+        command = shlex.join([*python_tree.failoverd_command(), *words])
+        return self.run(
+            ["script", "-qefc", command, "/dev/null"],
+            user=UNPRIVILEGED, check=False, timeout_s=120, env=environment, input=f"{typed}\n",
+        )  # fmt: skip
 
     def ssh(self, host: DatabaseHost, *words: str) -> subprocess.CompletedProcess[str]:
         """Run a command on `host` as `postgres`, using the daemon's SSH key."""

@@ -23,6 +23,11 @@ def test_switchover_names_unlogged_table_before_and_after(lab):
     finding = wait_for_finding(lab, "unreplicated_data")
     assert (finding["verdict"], TABLE in finding["sentence"]) == ("warn", True)
 
+    declined = lab.monitor.failoverd_in_terminal("switchover", typed="n")
+    assert TABLE in declined.stdout.partition("[y/N]")[0]
+    assert "[y/N]" in declined.stdout
+    assert (declined.returncode, w.failovers_begun()) == (1, 0)
+
     w.wait(lambda: not w.status()["switchover_obstacles"], 60, "a switchover is possible")
     output = lab.monitor.failoverd("switchover", "--yes", timeout_s=120).stdout
     assert TABLE in output.partition("About to stop")[0]

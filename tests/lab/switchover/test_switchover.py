@@ -33,6 +33,7 @@ def test_switchover_loses_nothing_and_old_primary_rejoins(lab):
     account = w.ledger.check(pg3, enough=100)
     assert account.lost == ()
     assert account.timelines == (1, 2)
+    w.assert_outage_was_reported()
     assert w.status()["cooldown_remaining_s"] == 0
     report = lab.monitor.failoverd("report", "--full").stdout
     for expected in (
