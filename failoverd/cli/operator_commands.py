@@ -156,7 +156,10 @@ def confirm_fenced(
         if click.prompt("Type the node's name to confirm") != node:
             fail("The name does not match. Nothing was done.")
     message = f"Accepted: continuing without {node}."
+    before = obj.status()
     accepted_at = _act_between_attempts(obj, "fenced", body, message)
+    if before["primary"] != node and not before["incident"]:
+        return  # The node was replaced earlier, so there is no failover to follow.
     _follow(obj, node, over_since(accepted_at))
 
 

@@ -179,7 +179,7 @@ def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
     """Check the requirements of the dead-man switch, if it is one of the fencing methods.
 
     It must be the last method, `stop` must be a method too, and at least two nodes must be eligible
-    for promotion.
+    for promotion. A single node is exempt, because its switch is simply not armed.
     """
     ladder = cluster.fencing.ladder
     for number, rung in enumerate(ladder):
@@ -195,7 +195,7 @@ def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
         candidates = [
             node for node, settings in cluster.nodes.items() if settings.priority != "never"
         ]
-        if len(candidates) < 2:
+        if len(candidates) < 2 <= len(cluster.nodes):
             message = "has no failover candidate: every other node has priority: never"
             yield at, f"{message}; write another priority, or remove dead_man"
         for unknown in sorted(set(rung.dead_man.standbys or []) - set(cluster.nodes)):

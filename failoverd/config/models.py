@@ -1377,7 +1377,7 @@ class HealthChecks(Section):
 class Cluster(Section):
     """One primary and its standbys."""
 
-    nodes: Annotated[dict[NameOfNode, Node], Field(min_length=2)]
+    nodes: Annotated[dict[NameOfNode, Node], Field(min_length=1)]
     """The servers by name. A standby's application_name must match its name here."""
     transport: Literal["ssh", "local"] = "ssh"
     """How host commands run: `ssh`, or `local` if the daemon runs on the database host."""

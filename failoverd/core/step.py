@@ -18,6 +18,7 @@ from failoverd.core.failover.switchover import note_switchover, update_schedule
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import update_dead_man
 from failoverd.core.reconcile.gates import update_gates
+from failoverd.core.reconcile.membership import forget_removed_nodes
 from failoverd.core.reconcile.nodes import update_node_jobs, update_rejoins
 from failoverd.core.reconcile.restarts import update_restarts
 from failoverd.core.reconcile.split_brain import update_split_brain
@@ -65,6 +66,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
     if isinstance(event, events.Observed):
         machine = update_targets(machine)
         if not machine.in_procedure:
+            machine = forget_removed_nodes(machine, policy)
             machine = update_split_brain(machine, policy)
             machine = update_node_jobs(machine, policy)
             machine = update_sync_standbys(machine, policy)

@@ -44,6 +44,7 @@ from failoverd.daemon.etcd_records import (
     read_peer_report,
     read_shared,
 )
+from failoverd.daemon.node_list import KnownNodeList, next_node_list, read_node_list
 from failoverd.durable_file import write_file
 from failoverd.journal.codec import VERSION, RecordError, dumps
 from failoverd.journal.records import Record
@@ -179,6 +180,9 @@ class Leadership:
         """
         await self._journal.append(*records)
 
+    def use_nodes(self, hosts: Mapping[str, str]) -> None:
+        """Set the nodes of this daemon's configuration, with the host of each."""
+
     def looked(self, primary: NodeReport, *, blind: bool) -> None:
         """Share the result of probing the primary with the other daemons.
 
@@ -283,6 +287,11 @@ class EtcdLeadership(Leadership):
         self._leader_key = f"{self._prefix}leader"
         self._machine_key = f"{self._prefix}machine"
         self._daemons = f"{self._prefix}daemons/"
+        self._nodes_key = f"{self._prefix}nodes"
+        self._own_nodes: Mapping[str, str] = {}
+        self._known_nodes = KnownNodeList(journal.directory, cluster)
+        self._outdated = ""
+        """Why this daemon's list of nodes keeps it from leading, or "" if it does not."""
         self._shared = SharedMachine()
         self._incident_log = SharedIncidentLog(self._prefix)
         self._leader_revision = 0
@@ -338,6 +347,9 @@ class EtcdLeadership(Leadership):
         return LeadershipStatus(
             "etcd", leads, name, address, int(self.term), failing, others, self._state_unreadable
         )
+
+    def use_nodes(self, hosts: Mapping[str, str]) -> None:
+        self._own_nodes = hosts
 
     def looked(self, primary: NodeReport, *, blind: bool) -> None:
         self._primary_report = primary
@@ -431,7 +443,7 @@ class EtcdLeadership(Leadership):
             self._hurry.clear()
             try:
                 await self._poll()
-                self._failing, self._state_unreadable = "", False
+                self._failing, self._state_unreadable = self._outdated, bool(self._outdated)
             except (EtcdFailed, JournalFailed, RecordError) as failed:
                 # Keep the other daemons' last reports, which can still hold back a failover.
                 self._failing, self._state_unreadable = str(failed), isinstance(failed, RecordError)
@@ -449,11 +461,10 @@ class EtcdLeadership(Leadership):
         keys = await self._read()
         leader = keys.get(self._leader_key)
         self._others.note(keys, asked_at)
-        if self._defers_to_others():
+        await self._compare_nodes(keys)
+        if self._outdated or self._defers_to_others():
             if leader is not None and leader.lease == self._lease.id != 0:
-                self._leader_revision = 0
-                self._stop()
-                await self._client.give_up(self._leader_key, leader.created, LOOK_LIMIT_S)
+                await self._step_down(leader)
                 return
         elif leader is None and self._lease.id and not self._lease.failing:
             # Raises if we cannot parse it, so that we do not claim leadership.
@@ -463,13 +474,47 @@ class EtcdLeadership(Leadership):
             # No other daemon can write now, so this read shows the last leader's final state.
             keys = await self._read()
             leader = keys.get(self._leader_key)
+            await self._compare_nodes(keys)
         self._leader = read_leader(leader)
         mine = leader is not None and leader.lease == self._lease.id != 0
-        if mine and leader is not None:
+        if mine and leader is not None and self._outdated:
+            await self._step_down(leader)
+        elif mine and leader is not None:
+            await self._publish_nodes(leader, keys.get(self._nodes_key))
             await self._lead(leader, keys.get(self._machine_key))
         else:
             self._leader_revision = 0
             self._follow(keys.get(self._machine_key))
+
+    async def _step_down(self, leader: KeyValue) -> None:
+        self._leader_revision = 0
+        self._stop()
+        await self._client.give_up(self._leader_key, leader.created, LOOK_LIMIT_S)
+
+    async def _compare_nodes(self, keys: Mapping[str, KeyValue]) -> None:
+        """Compare this daemon's nodes with the list that a leader has published in etcd."""
+        published, known = read_node_list(keys.get(self._nodes_key)), self._known_nodes
+        self._outdated = known.why_outdated(published, self._own_nodes)
+        if published and published.matches(self._own_nodes) and not known.is_known(published):
+            # A full disk must not keep this daemon from following, or from stepping down.
+            with contextlib.suppress(JournalFailed):
+                await asyncio.to_thread(known.keep, published)
+
+    async def _publish_nodes(self, leader: KeyValue, stored: KeyValue | None) -> None:
+        """Write the leader's list of nodes to etcd if it has changed. Raises EtcdFailed."""
+        published = read_node_list(stored)
+        wanted = next_node_list(published, self._own_nodes)
+        if wanted == published or not wanted.nodes:
+            return
+        holds = (self._leader_key, leader.created)
+        unchanged = (self._nodes_key, 0 if stored is None else stored.changed)
+        result = await self._client.write_if(
+            holds, unchanged, wanted.text, ExtraWrites(), LOOK_LIMIT_S
+        )
+        if isinstance(result, Refused):
+            raise EtcdFailed("the leader changed while the list of nodes was being written")
+        with contextlib.suppress(JournalFailed):
+            await asyncio.to_thread(self._known_nodes.keep, wanted)
 
     async def _read(self) -> Mapping[str, KeyValue]:
         """Read the etcd keys that are polled every second.

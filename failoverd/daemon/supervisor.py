@@ -182,6 +182,7 @@ class Supervisor:
                     pending.policy, pending.nodes, pending.targets,
                 )  # fmt: skip
                 self._readers = pending.readers
+            self.leadership.use_nodes({name: node.host for name, node in self.policy.nodes.items()})
             async with asyncio.TaskGroup() as group:
                 background = [*self._polling.begin(group), *self._target_probes.begin(group)]
                 background += self.read_routing.begin(group, self._readers)

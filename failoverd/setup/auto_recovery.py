@@ -21,7 +21,8 @@ def missing_settings(cluster: Cluster) -> Settings:
     """
     ladder = cluster.fencing.ladder
     candidates = [node for node in cluster.nodes.values() if node.priority != "never"]
-    can_arm = len(candidates) > 1 and any(rung.stop is not None for rung in ladder)
+    has_successor = len(candidates) > 1 or len(cluster.nodes) == 1  # A standby will be added.
+    can_arm = has_successor and any(rung.stop is not None for rung in ladder)
     failover: dict[str, Any] = {}
     if cluster.failover.max_data_loss:  # 0 allows no loss, seen or unseen
         seconds = unseen_writes_to_allow_s(to_policy(cluster))

@@ -185,7 +185,11 @@ def test_configuration_schema_is_compatible(still_there):
 
     # Node names allow more characters than in the first release; the next test covers that.
     text = json.dumps(bare(schema())).replace(NODE_NAME, FIRST_RELEASE_NAME)
-    still_there("configuration", json.loads(text))
+    current = json.loads(text)
+    # The first release required two nodes. Accepting one as well is compatible.
+    nodes = current["$defs"]["Cluster"]["properties"]["nodes"]
+    nodes["minProperties"] = max(2, nodes["minProperties"])
+    still_there("configuration", current)
 
 
 @settings(derandomize=True, deadline=None)

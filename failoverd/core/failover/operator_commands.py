@@ -457,6 +457,11 @@ def _refuse_confirmation(
         # The node counts as promoted. No other node may be promoted until it is known to be off.
         responds = machine.view.report(node).heard
         return f"{node} is responding, so it is not off" if responds else None
+    if _is_unfenced_former_primary(machine, node, policy):
+        report = machine.view.report(node)
+        if report.heard or report.host.look.ok:
+            return f"{node} or its host responds. To stop it: failoverd fence {node}"
+        return None
     if _unproved_fence(machine) is None and not _may_confirm_before_fence(machine, policy):
         return "no failover is waiting for a fence confirmation"
     if node != machine.memory.primary:
@@ -468,6 +473,14 @@ def _refuse_confirmation(
     if not machine.in_procedure and (obstacle := why_nobody_is_promoted(machine)) is not None:
         return obstacle[0]
     return _refuse_time(machine, command) or _refuse_loss(machine, command, policy)
+
+
+def _is_unfenced_former_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether a node other than the primary may accept writes and is yet to be stopped."""
+    job = machine.jobs.get(node)
+    is_pending = job is not None and job.job in (Job.OWED_FENCE, Job.SUPERSEDED)
+    is_former = node in policy.nodes and node != machine.memory.primary
+    return is_pending and is_former and not machine.in_procedure
 
 
 def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
@@ -681,6 +694,8 @@ def _confirm_fence(
         guarded = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch))
         after = _give_up_requested(machine, node, now, policy)
         return guarded.without_request(node).without_position(node), after
+    if _is_unfenced_former_primary(machine, node, policy):
+        return machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch)), machine.state
     proof = replace(confirmed_fence(machine, command, policy)[0], proved_at=now.monotonic)
     fencing, incident = _unproved_fence(machine), _confirmed_incident(machine, command)
     if fencing is not None:

@@ -60,6 +60,9 @@ def failover_possible(survey: Survey) -> Check | None:
     why = "; ".join(survey.obstacles)
     if survey.primary is None:
         return fails(why, here("first fix the failures of the `sql` check"))
+    if len(survey.policy.nodes) == 1 and survey.view.report(survey.primary).serves:
+        add = here("failoverd add HOST", "a host with PostgreSQL's packages")
+        return warns(f"{survey.primary} is the only node, so no standby could take over", add)
     if survey.view.server(survey.primary) is None:
         message = f"{survey.primary} cannot be replaced automatically now: {why}"
     else:
@@ -95,26 +98,22 @@ def unknown_walsenders(survey: Survey) -> Check | None:
     if not unknown:
         return passes("only nodes of this cluster stream from the primary")
     clients = [f"{name or 'unnamed'} from {address or 'localhost'}" for name, address in unknown]
-    entries = ", ".join(_node_entry(name, address) for name, address in unknown)
     return warns(
         f"the primary streams to clients missing from the configuration ({listed(clients)}):"
         " they would not be repointed after a failover",
-        here(
-            f"nodes: {{{entries}}}",
-            "omit priority to allow its promotion; or stop that client",
-        ),
+        *(here(_add_command(*client), "if it is a standby; or stop it") for client in unknown),
     )
 
 
-def _node_entry(application_name: str, address: str) -> str:
-    """Return a suggested `nodes` configuration entry for an unknown replication client.
+def _add_command(application_name: str, address: str) -> str:
+    """Return the command that adopts an unknown replication client as a node.
 
-    A placeholder replaces a missing address or an unsuitable name. The client chooses its own
-    `application_name` and the operator will paste this text, so only a simple name is copied.
+    The client chooses its own `application_name` and the operator will paste this text, so only a
+    simple name is copied.
     """
     is_plain = re.fullmatch("[A-Za-z][A-Za-z0-9._-]{0,62}", application_name)
-    name = application_name if is_plain and application_name != "walreceiver" else "NAME"
-    return f"{name}: {{host: {address or 'ITS_ADDRESS'}, priority: never}}"
+    name = f" --name {application_name}" if is_plain and application_name != "walreceiver" else ""
+    return f"failoverd add {shell_word(address or 'localhost')}{name}"
 
 
 def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
@@ -343,7 +342,7 @@ def rto(survey: Survey) -> Check | None:
 
 def not_covered(survey: Survey) -> Check | None:
     """A primary whose host is lost or isolated could be replaced automatically."""
-    if not survey.objectives:
+    if not survey.objectives or len(survey.policy.nodes) == 1:
         return None
     gaps = [objective for objective in survey.objectives if objective.worst_s is None]
     unfenced = [objective for objective in gaps if not objective.chosen]

@@ -53,7 +53,7 @@ class Coverage:
 
 def is_configured(policy: Policy) -> dict[str, bool]:
     """Return whether automatic failover is configured for a crash, and for the loss of a host."""
-    automatic = policy.mode is Mode.AUTOMATIC
+    automatic = policy.mode is Mode.AUTOMATIC and len(policy.nodes) > 1
     needs_no_host = policy.dead_man is not None or policy.fences_without_host
     return {"crash": automatic, "host_loss": automatic and needs_no_host}
 

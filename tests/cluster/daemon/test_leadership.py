@@ -150,6 +150,28 @@ async def test_next_leader_resumes_from_the_state_that_the_previous_one_journale
         await second.candidacy.append(record(3, visit=2))
 
 
+PAIR = {"pg1": "192.0.2.11", "pg2": "192.0.2.12"}
+TRIO = {**PAIR, "pg3": "192.0.2.13"}
+
+
+async def test_daemon_with_outdated_nodes_leads_only_after_its_reload(store, tmp_path):
+    async with members(store, tmp_path, "a", "b") as (a, b):
+        for member in (a, b):
+            member.candidacy.use_nodes(PAIR)
+        await until(lambda: len(list(tmp_path.glob("*/nodes-main.json"))) == 2, "both agree")
+        first, second = (a, b) if a.leads else (b, a)
+        first.candidacy.use_nodes(TRIO)
+        await until(lambda: "outdated" in second.candidacy.standing.sentence, "it notices")
+        assert "pg3 (at 192.0.2.13)" in second.candidacy.standing.sentence
+        await first.lease.give_back()
+        await first.die()
+        await until(lambda: not second.candidacy.standing.leader, "it sees that nobody leads")
+        assert not any(isinstance(turn, LeadershipGained) for turn in second.turns)
+        assert "/t/main/leader" not in await second.client.read("/t/main/", 10.0)
+        second.candidacy.use_nodes(TRIO)
+        await until(lambda: second.leads, "it leads with the current nodes")
+
+
 def transition(epoch, visit, source, target):
     entry = JournalEntry(EntryKind.TRANSITION, source, target, Trigger.AUTOMATIC, f"now {target}")
     machine = Machine(epoch=Epoch(epoch), visit=visit)

@@ -103,7 +103,7 @@ def ladder(rung):
         (SHORT.replace("/data", "/data\n      become: {a: 1}"), "is not a list (got a mapping)"),
         (SHORT.replace("/data", "/data\n      become: [su, 'a b']"),
          "contains whitespace or a shell metacharacter"),
-        (SHORT.replace("      pg2: {host: 192.0.2.12}\n", ""), "nodes: has too few entries"),
+        ("clusters: {main: {nodes: {}}}\n", "nodes: has too few entries"),
         (SHORT.replace("host: 192.0.2.12", "priority: 3"), "nodes.pg2.host: is missing"),
         (SHORT.replace("192.0.2.12", "192.0.2.12:5433"), "includes a port (got '192.0.2.12:5433')"),
         (SHORT.replace("192.0.2.12", "[2001:db8::1]:5433"),

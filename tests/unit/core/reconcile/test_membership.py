@@ -1,0 +1,70 @@
+"""A cluster may have one node, and nodes that leave the configuration are forgotten."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import ClusterView, Epoch, GateState
+from failoverd.core.failover.operator_commands import command_refusal
+from failoverd.core.failover.preconditions import trial_election
+from failoverd.core.state import effects
+from failoverd.core.state.events import Observed, OperatorVouches
+from failoverd.core.state.jobs import Job, NodeJob
+from tests.support.builders import (
+    PAIR,
+    PG1,
+    PG2,
+    cut_off,
+    gone,
+    healthy,
+    streaming,
+    watching,
+)
+from tests.support.unattended import down_primary
+
+ALONE = replace(PAIR, nodes={PG1: PAIR.nodes[PG1]})
+
+
+def without_pg2(daemon, primary=None):
+    daemon.policy = ALONE
+    daemon.at += 1
+    return daemon.happens(Observed(ClusterView({PG1: (primary or healthy())(PG1, daemon.at)})))
+
+
+def test_node_that_returns_under_its_name_is_a_candidate_only_after_it_streams():
+    daemon = without_pg2(watching())
+    daemon.policy = PAIR
+    daemon.sees(healthy(), cut_off())
+    assert "never seen streaming" in trial_election(None, daemon.machine, PAIR).sentence
+    daemon.sees(healthy(), streaming())
+    assert trial_election(None, daemon.machine, PAIR).candidate == PG2
+
+
+@pytest.mark.parametrize(
+    ("job", "kept"),
+    [(Job.OWED_GUARD, [Job.OWED_GUARD]), (Job.REJOINING, [Job.QUARANTINED]), (Job.REPOINTING, [])],
+)
+def test_removed_node_keeps_only_the_record_that_it_was_fenced(job, kept):
+    daemon = watching()
+    daemon.machine = daemon.machine.with_job(PG2, NodeJob(job, Epoch(1)))
+    assert [job.job for job in without_pg2(daemon).machine.jobs.values()] == kept
+
+
+def test_only_node_is_restarted_after_a_crash():
+    daemon = without_pg2(watching())
+    for _ in range(2):
+        without_pg2(daemon, down_primary(GateState.NONE))
+    assert [restart.node for restart in daemon.asked(effects.Restart)] == [PG1]
+    assert daemon.asked(effects.Fence) == []
+
+
+@pytest.mark.parametrize("job", [Job.OWED_FENCE, Job.SUPERSEDED])
+def test_pending_fence_of_a_former_primary_can_be_confirmed_only_while_it_is_silent(job):
+    daemon, confirmation = watching(), OperatorVouches("me", PG2, "it was unplugged")
+    daemon.machine = daemon.machine.with_job(PG2, NodeJob(job, Epoch(1)))
+    assert "responds" in command_refusal(daemon.machine, confirmation, PAIR)
+    daemon.sees(healthy(), gone()).told(confirmation)
+    assert daemon.machine.jobs[PG2].job is Job.OWED_GUARD
+    assert daemon.machine.memory.primary == PG1
