@@ -37,7 +37,7 @@ LEAVING_A_PROCESS = {"dead_man_arm": "dead_man_watch", "rejoin_start": "rejoin_r
 _NAME = re.compile(r"[a-z][a-z0-9_]*")
 
 
-NEWER_ARGUMENTS = frozenset({"packer", "unrelated_managers"})
+NEWER_ARGUMENTS = frozenset({"consumers", "secret_logins", "packer", "unrelated_managers"})
 """Arguments that the installed program of release 0.1.0 does not know, and would refuse.
 
 They are sent after an empty FD_program, where that release stops reading arguments. Later releases

@@ -28,6 +28,7 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE
 : "${FD_source=}" "${FD_method=auto}" "${FD_history=}" "${FD_timeline=}" "${FD_slot=}" "${FD_total=}" "${FD_tablespaces=0}"
 : "${FD_limit=3600}" "${FD_source_conninfo=}" "${FD_secret_passfile=}" "${FD_secret_settings=}" "${FD_forward=}"
 : "${FD_file=}" "${FD_lines=}" "${FD_address=}" "${FD_interface=}" "${FD_root=}" "${FD_ask=yes}"
+: "${FD_secret_logins=}" "${FD_consumers=}"
 
 EXIT_WRONG_CLUSTER=10
 EXIT_NOT_DONE=11

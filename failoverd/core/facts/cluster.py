@@ -552,6 +552,9 @@ PROOF_LIFETIME_S = 30.0
 FROZEN_SLOT = "failoverd_frozen_"
 """The prefix of a frozen standby's `primary_slot_name`. The epoch follows it."""
 
+TRIAL_LOGIN_NAME = "failoverd rehearsal"
+"""The application_name with which a node tries its replication login to another one."""
+
 SLOT_NAME = re.compile(r"[a-z0-9_]{1,63}")
 """Source: PostgreSQL documentation, "Querying and Manipulating Replication Slots"."""
 

@@ -1,0 +1,233 @@
+# Try out, on copies, a change of postgresql.auto.conf and a start of the server. The server and its
+# files are not touched. The copies are in a directory whose name starts with pgsql_tmp, which base
+# backups and pg_rewind skip. Source: PostgreSQL documentation, "Making a Base Backup".
+SCRATCH_NAME=pgsql_tmp.failoverd
+
+# Print the values that a start would use, and the errors that PostgreSQL can already see in its
+# files. pg_hba.conf comes last, because reading it fails if the file is missing.
+say_next_settings() {
+	printf '%s\n' "with file as materialized (select lower(name) as name, setting, seqno, error from pg_file_settings),
+		next as (select name, setting as now, case when source in ('command line', 'override') then setting
+		  else coalesce((select setting from file where name = s.name order by seqno desc limit 1),
+		    case when source = 'configuration file' and not exists (select from file where name is null)
+		         then boot_val else setting end) end as setting
+		  from pg_settings s where name ~ '^(max_|ssl_)' or name in ('primary_conninfo', 'port', 'huge_pages',
+		    'listen_addresses', 'unix_socket_directories', 'logging_collector', 'log_directory'))
+		select case when name = 'primary_conninfo' then 'saved_conninfo_b64=' ||
+		              translate(encode(decode(replace(setting, '\\', '\\\\'), 'escape'), 'base64'), chr(10), '')
+		            when name = 'ssl_passphrase_command' then name || '=' || (setting <> '')
+		            else name || '=' || setting end from next
+		union all select 'in_recovery=' || pg_is_in_recovery();
+		select 'hba_error=' || coalesce(min('line ' || line_number || ': ' || error) filter (where type is null),
+		  case when count(*) = 0 then 'it has no rules' end, '') from pg_hba_file_rules;" | sql 3
+}
+
+# next_setting NAME: set VALUE from the output of say_next_settings, which is in NEXT_SETTINGS.
+next_setting() {
+	VALUE=$LINE_END$NEXT_SETTINGS
+	case $VALUE in *"$LINE_END$1="*) VALUE=${VALUE#*"$LINE_END$1="} ;; *) VALUE='' ;; esac
+	VALUE=${VALUE%%"$LINE_END"*}
+}
+
+# Create the directory SCRATCH, and remove any that a killed rehearsal has left.
+make_scratch() {
+	set +f
+	for left in "$DATA/$SCRATCH_NAME".*; do
+		[ ! -e "$left" ] || [ -d "/proc/${left##*.}" ] || rm -rf "$left"
+	done
+	set -f
+	SCRATCH=$DATA/$SCRATCH_NAME.$$
+	trap 'rm -rf "$SCRATCH"' EXIT
+	trap 'exit 143' HUP PIPE TERM
+	mkdir "$SCRATCH" 2>/dev/null
+}
+
+# Print why postgresql.auto.conf could not be replaced, as CODE DETAIL. The code that a failover uses
+# runs on a copy. Whatever protects only the original is checked separately.
+why_settings_are_unwritable() {
+	original=$DATA/postgresql.auto.conf
+	if [ -e "$original" ]; then
+		[ -r "$original" ] || { echo unreadable && return; }
+		attributes=$(lsattr -d "$original" 2>/dev/null)
+		case ${attributes%% *} in *[ia]*) echo immutable && return ;; esac
+		mount_point=$(printf '%s' "$original" | sed 's/\\/\\134/g; s/ /\\040/g')
+		! grep -q -s -F " $mount_point " /proc/self/mountinfo || { echo mounted && return; }
+	fi
+	# shellcheck disable=SC2317,SC2329 # a copy need not be durable, and some hosts would flush every disk
+	sync() { :; }
+	errors=$({
+		{ [ ! -e "$original" ] || cp -p "$original" "$SCRATCH/"; } && write_settings "primary_conninfo = ''" "$SCRATCH"
+	} 2>&1) || echo "failed $(first_line "$errors")"
+}
+
+# Print the command-line arguments of the last start, one per line. Source:
+# src/backend/postmaster/postmaster.c, CreateOptsFile.
+last_start_arguments() { sed -n '1{s/^[^"]*"//;s/"$//;s/" "/\n/g;p;}' "$DATA/postmaster.opts" 2>/dev/null; }
+
+# Run the postmaster on SCRATCH with the server's own configuration, and set TRIAL to its output. It
+# parses the configuration, checks the directory's mode, and loads the preloaded libraries and the
+# TLS files. Version 15 and later then print the size of the shared memory and exit. Older versions
+# exit because they have nowhere to listen. No version opens a socket or starts another process.
+# The program runs under another name, so that nothing mistakes it for a server.
+run_trial_postmaster() {
+	find_configuration
+	read_server_environment
+	{
+		mkdir "$SCRATCH/global" "$SCRATCH/base" "$SCRATCH/pg_notify" "$SCRATCH/pg_dynshmem" &&
+			cp "$DATA/PG_VERSION" "$SCRATCH/" && cp "$DATA/global/pg_control" "$SCRATCH/global/" &&
+			ln -s "$FD_bin_dir/postgres" "$SCRATCH/failoverd-trial" &&
+			{ [ ! -e "$DATA/postgresql.auto.conf" ] || ln -s -f "$DATA/postgresql.auto.conf" "$SCRATCH/"; } &&
+			owned "$SCRATCH" "$SCRATCH/PG_VERSION" "$SCRATCH/global" "$SCRATCH/global/pg_control" "$SCRATCH/base" \
+				"$SCRATCH/pg_notify" "$SCRATCH/pg_dynshmem"
+	} 2>/dev/null || return 1
+	# A mode that is too open is reported without copying it, because others could then write here.
+	case $(stat -c %a "$DATA") in 700 | 750 | 2700 | 2750) ;; *) say start_problem "the mode of $DATA must be 0700 or 0750" ;; esac
+	IFS=$LINE_END
+	# shellcheck disable=SC2046 # one argument per line
+	set -- $(last_start_arguments)
+	unset IFS
+	for name in ssl_cert_file ssl_key_file ssl_ca_file ssl_crl_file ssl_crl_dir ssl_dh_params_file; do
+		next_setting "$name"
+		case $VALUE in '' | /*) ;; *) set -- "$@" -c "$name=$DATA/$VALUE" ;; esac
+	done
+	next_setting ssl_passphrase_command
+	[ "$VALUE" != true ] || set -- "$@" -c ssl=off # that command may prompt a person
+	read -r major <"$DATA/PG_VERSION"
+	if [ "$major" -ge 15 ]; then
+		set -- -C shared_memory_size "$@"
+	else
+		set -- "$@" -c shared_buffers=1MB -c huge_pages=off
+	fi
+	# shellcheck disable=SC2016,SC2086 # the inner shell expands $@; split the command prefix into words
+	TRIAL=$(printf '%s\nexec "$@" </dev/null\n' "$SERVER_ENVIRONMENT" | timeout -k 1 3 $FD_become sh -s -- \
+		"$SCRATCH/failoverd-trial" "$@" -D "$CONFIG_DIR" -c config_file="$CONFIG_FILE" -c data_directory="$SCRATCH" \
+		-c listen_addresses= -c unix_socket_directories= -c logging_collector=off -c log_destination=stderr \
+		-c log_min_messages=warning -c log_line_prefix= -c lc_messages=C 2>&1)
+	case $? in 124 | 125 | 137 | 143) return 1 ;; esac
+}
+
+say_trial_start() {
+	run_trial_postmaster || return 1
+	case $TRIAL in
+	*'no socket created for listening'*) ;;
+	*'checksum in control file'* | *'"root" execution'*) return 1 ;; # the copy was torn, or we cannot switch users
+	*)
+		megabytes=${TRIAL##*"$LINE_END"}
+		if is_number "$megabytes"; then
+			say_memory_problem "$megabytes"
+		else
+			error=$(printf '%s\n' "$TRIAL" | grep -v -E 'system is shut down|LOG:  starting |^(WARNING|HINT|LOCATION)' |
+				sed -E 's/^(FATAL|LOG|DETAIL): +//' | tail -n 2 | tr '\n' ';' | sed "s/;\$//; s/;/; /g; s,/$SCRATCH_NAME.$$,,g")
+			say start_problem "${error:-the postmaster exits without a message}"
+		fi
+		;;
+	esac
+}
+
+# say_memory_problem MEGABYTES: report if the kernel would refuse that much shared memory. Source:
+# Linux, Documentation/mm/overcommit-accounting.rst.
+say_memory_problem() {
+	total_kb=0 huge_kb=0
+	while read -r key value _; do
+		case $key in MemTotal: | SwapTotal:) total_kb=$((total_kb + value)) ;; Hugetlb:) huge_kb=$value ;; esac
+	done </proc/meminfo
+	{ read -r overcommit </proc/sys/vm/overcommit_memory; } 2>/dev/null || overcommit=1
+	next_setting huge_pages
+	if [ "$VALUE" = on ] && grep -q Hugetlb /proc/meminfo && [ "$1" -gt $((huge_kb / 1024)) ]; then
+		say start_problem "huge_pages is on and it needs $1 MB, but the host has $((huge_kb / 1024)) MB of huge pages"
+	elif [ "$overcommit" != 1 ] && [ "$1" -gt $((total_kb / 1024)) ]; then
+		say start_problem "it needs $1 MB of shared memory, but the host has $((total_kb / 1024)) MB including swap"
+	fi
+}
+
+# is_writable_directory PATH: test as the server's owner. A relative path starts at the data directory.
+is_writable_directory() {
+	# shellcheck disable=SC2016,SC2086 # the inner shell expands the script; split the prefix
+	timeout -k 1 2 $FD_become sh -c 'cd "$1" && [ -d "$2" ] && [ -w "$2" ]' sh "$DATA" "$1" 2>/dev/null
+}
+
+# Report the problems of a start that come after the point at which the trial postmaster exits.
+say_later_start_problems() {
+	next_setting hba_error
+	case $NEXT_SETTINGS in *hba_error=*) ;; *) VALUE=$(complaint "$NEXT_SETTINGS") ;; esac
+	[ -z "$VALUE" ] || say start_problem "pg_hba.conf cannot be loaded (${VALUE#psql: })"
+	next_setting port
+	[ "$VALUE" = "$FD_port" ] || say start_problem "it would listen on port $VALUE instead of $FD_port"
+	next_setting unix_socket_directories
+	printf '%s\n' "$VALUE" | tr ',' '\n' | sed 's/^[ "]*//; s/[ "]*$//' | while IFS= read -r directory; do
+		case $directory in '' | @*) continue ;; esac
+		is_writable_directory "$directory" </dev/null || say start_problem "it cannot create its socket in $directory"
+	done
+	next_setting logging_collector
+	case $VALUE in on | true | yes | 1)
+		next_setting log_directory
+		case $VALUE in /*) ;; *) VALUE=$DATA/$VALUE ;; esac
+		directory=${VALUE%/}
+		[ -e "$directory" ] || directory=${directory%/*}/ # the server creates the last component
+		is_writable_directory "$directory" || say start_problem "it cannot write its log in $VALUE"
+		;;
+	esac
+	say_listen_problem
+	[ ! -e "$DATA/recovery.conf" ] || say start_problem "$DATA/recovery.conf exists, which PostgreSQL refuses"
+	next_setting in_recovery
+	if [ "$VALUE" = true ]; then
+		say_lowered_limits
+	elif [ -e "$DATA/backup_label" ]; then
+		say start_problem "$DATA/backup_label exists, so it would try to restore a backup"
+	fi
+}
+
+# A start fails if no listen address is available. Only IPv4 addresses are judged, not names.
+say_listen_problem() {
+	next_setting listen_addresses
+	case $VALUE in '' | *[!0-9.,\ ]* | *0.0.0.0* | *127.*) return 0 ;; esac
+	assigned=$(timeout -k 1 2 ip -o addr show 2>/dev/null) && ! grep -q -s 1 /proc/sys/net/ipv4/ip_nonlocal_bind || return 0
+	for address in $(printf '%s' "$VALUE" | tr , ' '); do
+		case $assigned in *" $address/"* | *" $address "*) return 0 ;; esac
+	done
+	say start_problem "the host has none of its listen_addresses ($VALUE)"
+}
+
+# A standby does not start with limits below those of the primary, which its control file records.
+say_lowered_limits() {
+	for pair in max_connections:max_connections max_worker_processes:max_worker_processes max_wal_senders:max_wal_senders \
+		max_prepared_transactions:max_prepared_xacts max_locks_per_transaction:max_locks_per_xact; do
+		required=${CONTROL_OUTPUT#*"${pair#*:} setting:"}
+		required=${required%%"$LINE_END"*}
+		required=${required##* }
+		next_setting "${pair%:*}"
+		! is_number "$VALUE" || ! is_number "$required" || [ "$VALUE" -ge "$required" ] ||
+			say start_problem "${pair%:*} would be $VALUE, which is less than the primary's $required"
+	done
+}
+
+# Report a time limit that systemd applies to crash recovery. With these types of unit, the start
+# lasts until the server accepts connections. Source: systemd.service(5), TimeoutStartSec.
+say_start_timeout() {
+	name_unit
+	[ -n "$UNIT" ] || return 0
+	properties=$(timeout -k 1 2 systemctl show -p Type -p TimeoutStartUSec "$UNIT" 2>/dev/null)
+	case $properties in *Type=notify* | *Type=forking*) ;; *) return 0 ;; esac
+	limit=${properties#*TimeoutStartUSec=}
+	case ${limit%%"$LINE_END"*} in 0 | infinity) ;; *) say start_timeout "${limit%%"$LINE_END"*}" ;; esac
+}
+
+verb_rehearse() {
+	need mkdir cp mv rm ln tail
+	find_data_dir
+	NEXT_SETTINGS=$(say_next_settings)
+	next_setting in_recovery
+	[ -n "$VALUE" ] || not_done not_read "$(complaint "$NEXT_SETTINGS")"
+	say in_recovery "$VALUE" data_dir "$DATA"
+	next_setting saved_conninfo_b64
+	say saved_conninfo_b64 "$VALUE"
+	if make_scratch; then
+		say unwritable "$(why_settings_are_unwritable)"
+		! say_trial_start || say start_tried yes
+	else
+		say unwritable "failed no file can be created in $DATA"
+	fi
+	say_later_start_problems
+	say_start_timeout
+	finish 0 rehearsed ""
+}
