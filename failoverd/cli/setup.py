@@ -71,6 +71,8 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
         sys.exit(set_up(wanted, agreed))
     except SetupError as error:
         fail(str(error))
+    except OSError as error:
+        fail(f"{error.filename or 'setup'}: {error.strerror or error}. Fix this, then try again.")
 
 
 @click.command("start-gate")

@@ -9,14 +9,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import asyncssh
+from pydantic import TypeAdapter
 
+from failoverd.config.grants import verifier
 from failoverd.setup.findings import Found, read_host
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.plan import Secrets
+from failoverd.setup.preconditions import refuse_impossible, run_each
 from failoverd.setup.steps import DONE, TO_DO, Step, new_file
 
-_SEPARATOR = "\x1e"
-_INSPECTION_SCRIPTS = [Path(__file__).parent / name for name in ("steps/server.sh", "look.sh")]
+_INSPECTION_SCRIPTS = [
+    Path(__file__).parent / name for name in ("steps/server.sh", "steps/sshd.sh", "look.sh")
+]
 
 
 def look_at(shell: Shell, roles: Sequence[str]) -> Found:
@@ -31,12 +35,14 @@ def look_at(shell: Shell, roles: Sequence[str]) -> Found:
     return read_host(shell, result.output)
 
 
-def read_secrets(local: Shell, key: Path, *passwords: Path | None) -> Secrets:
+def read_secrets(local: Shell, key: Path, *passwords: Path | None, ecdsa: bool = False) -> Secrets:
     """Read the SSH key and passwords, generating missing ones without writing them.
 
-    Raises SetupError if the existing key is unusable.
+    A new key is of type Ed25519, unless `ecdsa` is true. Raises SetupError if an existing key or
+    password is unusable.
     """
-    new_key = asyncssh.generate_private_key("ssh-ed25519", comment="failoverd")
+    algorithm = "ecdsa-sha2-nistp384" if ecdsa else "ssh-ed25519"
+    new_key = asyncssh.generate_private_key(algorithm, comment="failoverd")
     private = _read_file(local, str(key)) or new_key.export_private_key().decode()
     try:
         kind, public, *_ = asyncssh.import_private_key(private).export_public_key().split()
@@ -48,11 +54,23 @@ def read_secrets(local: Shell, key: Path, *passwords: Path | None) -> Secrets:
 
 def read_password(local: Shell, file: Path) -> str:
     """Return the password in the file, or a new one if there is none."""
-    return _read_file(local, str(file)).partition("\n")[0] or secrets.token_hex(16)
+    password = _read_file(local, str(file)).partition("\n")[0] or secrets.token_hex(16)
+    try:
+        verifier(password)
+    except ValueError:
+        raise SetupError(
+            f"the password in {file} is not printable ASCII, so setup cannot set it. Change it, or"
+            " move the file away to get a new one. Nothing was changed."
+        ) from None
+    return password
 
 
 def _read_file(local: Shell, file: str) -> str:
-    return local.run(f"cat {shlex.quote(file)} 2>/dev/null").output
+    """Return the file's text, or "" if it is missing. Raises SetupError if it is unreadable."""
+    result = local.run(f'file={shlex.quote(file)}; [ ! -e "$file" ] || cat "$file"')
+    if result.status != 0:
+        raise SetupError(f"cannot read {file}: {result.complaint}. Nothing was changed.")
+    return result.output
 
 
 def what_is_left(plan: Sequence[Step], shells: Mapping[str, Shell]) -> list[Step]:
@@ -63,22 +81,24 @@ def what_is_left(plan: Sequence[Step], shells: Mapping[str, Shell]) -> list[Step
     pending = []
     for node in dict.fromkeys(step.node for step in plan):
         steps = [step for step in plan if step.node == node]
-        script = "".join(f"(\n{step.look}) 2>&1\necho {_SEPARATOR}$?\n" for step in steps)
-        parts = f"\n{shells[node].run(script).output}".split(_SEPARATOR)
-        for step, output, rest in zip(steps, parts, parts[1:], strict=False):
-            status, reason = rest.partition("\n")[0], output.partition("\n")[2].strip()
-            if status not in (str(DONE), str(TO_DO)):
+        results = run_each(shells[node], [step.look for step in steps])
+        for step, (status, reason) in zip(steps, results, strict=True):
+            if status not in (DONE, TO_DO):
                 where = node or "this machine"
                 raise SetupError(
                     f"cannot check a step on {where}: {step.title}: {reason} ({status})"
                 )
-            if status == str(TO_DO):
+            if status == TO_DO:
                 pending.append(step)
     return sorted(pending, key=plan.index)
 
 
 def carry_out(plan: Sequence[Step], shells: Mapping[str, Shell], record: Record) -> Iterator[Step]:
-    """Run and record the steps, yielding each when done. Raises SetupError on a failure."""
+    """Run and record the steps, yielding each when done. Raises SetupError on a failure.
+
+    The preconditions of all steps are checked before the first one runs.
+    """
+    refuse_impossible([*plan, record.step], shells)
     for step in plan:
         result = shells[step.node].run(step.act)
         if result.status != 0:
@@ -110,6 +130,10 @@ def _current_title(title: str) -> str:
     return title
 
 
+_ENTRIES = TypeAdapter(list[dict[str, str]])
+_ENTRY_KEYS = frozenset({"target", "node", "title", "take_back", "on"})
+
+
 class Record:
     """The changes that `setup` has made, stored in a file that only its owner can read.
 
@@ -121,7 +145,15 @@ class Record:
         self._local = local
         self._path = f"{folder}/setup.json"
         written = _read_file(local, self._path)
-        stored: list[dict[str, str]] = json.loads(written) if written else []
+        try:
+            stored = _ENTRIES.validate_json(written or "[]")
+        except ValueError:
+            stored = [{}]
+        if any(_ENTRY_KEYS - entry.keys() or not entry["title"] for entry in stored):
+            raise SetupError(
+                f"{self._path} is damaged, so setup does not know what it has created. Restore the"
+                " file, or move it away; `--undo` then removes only later changes."
+            )
         self.made = [{**entry, "title": _current_title(entry["title"])} for entry in stored]
 
     def add(self, step: Step, target: str) -> None:
@@ -141,9 +173,14 @@ class Record:
             (entry["node"], entry["title"].split(":")[0]) == (node, path) for entry in self.made
         )
 
-    def _write(self) -> None:
+    @property
+    def step(self) -> Step:
+        """Return the step that writes this record to its file."""
         text = json.dumps(self.made, indent=1) + "\n"
-        result = self._local.run(new_file("", "", self._path, text, mode="600").act)
+        return new_file("", f"{self._path}: the record for --undo", self._path, text, mode="600")
+
+    def _write(self) -> None:
+        result = self._local.run(self.step.act)
         if result.status != 0:
             raise SetupError(f"{self._path} could not be written: {result.complaint}")
 

@@ -51,6 +51,7 @@ from failoverd.setup.plan import (
     steps_of,
     with_found,
 )
+from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.steps import Step
 from failoverd.setup.yaml_edit import with_additions
 
@@ -124,7 +125,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
     `confirm` exits the program if the operator declines. Raises SetupError with a hint.
     """
     existing = _existing_cluster(wanted)
-    imported = [read_other(file.read_text(), str(file)) for file in wanted.before]
+    imported = [read_other(file.read_text(errors="replace"), str(file)) for file in wanted.before]
     local = this_machine(wanted.file.parent)
     with logged_in() as logins:
         servers = _discover_members(wanted, existing, imported, logins)
@@ -149,6 +150,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
         final_steps = functools.partial(_final_steps, draft, local, pending, starts=not by_hand)
         to_confirm = [*pending, *final_steps(recovers=bool(wanted.auto_recovery))]
         if to_confirm:
+            refuse_impossible([*to_confirm, record.step], shells)
             confirm("\n".join(_describe_plan(to_confirm, shells)))
         # This question comes last, so that scripted answers to the others keep their meaning.
         pending = [*pending, *final_steps(recovers=_should_recover(wanted, draft))]
@@ -425,7 +427,8 @@ def _plan(cluster: Cluster, local: Shell, servers: Sequence[Member]) -> list[Ste
     plan: list[Step] = []
     password = None if cluster.sql.password else cluster.sql.password_file or USUAL_PASSWORD_FILE
     replication = cluster.replication.password_file
-    secrets = read_secrets(local, cluster.ssh.key, password, replication)
+    ecdsa = any(member.host.refuses_ed25519 for member in servers)
+    secrets = read_secrets(local, cluster.ssh.key, password, replication, ecdsa=ecdsa)
     daemon = _daemon_user(local)
     for file, content, title in (
         (cluster.ssh.key, secrets.private_key, "failoverd's own SSH key"),

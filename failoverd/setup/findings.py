@@ -61,6 +61,8 @@ class Found:
     has_systemd: bool = False
     has_start_gate: bool = False
     lacks_sudo: bool = False
+    refuses_ed25519: bool = False
+    """Whether sshd rejects Ed25519 keys, as it does in FIPS mode."""
     seen_as: Mapping[str, str] = field(default_factory=dict)
     """This host's address as measured by each other server, keyed by that server's target."""
 
@@ -72,12 +74,23 @@ class Found:
 
 _HOST_FIELDS = (
     "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
-    "has_start_gate", "lacks_sudo",
+    "has_start_gate", "lacks_sudo", "refuses_ed25519",
 )  # fmt: skip
+_PUBLIC_KEY = re.compile(r"\S+ (?=\S)(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}[A-Za-z0-9+/=]=)?")
 
 
 def read_host(shell: Shell, text: str) -> Found:
-    """Parse the output of `look.sh`."""
+    """Parse the output of `look.sh`. Raises SetupError if it is malformed."""
+    try:
+        return _host(shell, text)
+    except ValueError as error:
+        raise SetupError(
+            f"cannot inspect {shell.called}: its reply is malformed ({visible(str(error))})."
+            " If its server was starting or stopping, try again. Nothing was changed."
+        ) from None
+
+
+def _host(shell: Shell, text: str) -> Found:
     servers: list[dict[str, str]] = []
     values: dict[str, list[str]] = {name: [] for name in _HOST_FIELDS}
     for line in text.splitlines():
@@ -92,10 +105,11 @@ def read_host(shell: Shell, text: str) -> Found:
         shell, "".join(values["host_name"]), tuple(map(_server, servers)),
         "".join(values["program"]),
         "".join(shlex.split("".join(values["watched"]))),
-        frozenset(" ".join(values["addresses"]).split()), tuple(values["host_key"]),
+        frozenset(" ".join(values["addresses"]).split()),
+        tuple(dict.fromkeys(filter(_PUBLIC_KEY.fullmatch, values["host_key"]))),
         tuple(dict.fromkeys(values["manager"])),
         has_systemd=bool(values["has_systemd"]), has_start_gate=bool(values["has_start_gate"]),
-        lacks_sudo=bool(values["lacks_sudo"]),
+        lacks_sudo=bool(values["lacks_sudo"]), refuses_ed25519=bool(values["refuses_ed25519"]),
     )  # fmt: skip
 
 
@@ -103,6 +117,8 @@ def _server(values: Mapping[str, str]) -> Server:
     trouble = IN_CONTAINER if "container" in values else ""
     if "sql_error" in values:
         trouble = f"its owner cannot connect with psql: {visible(values['sql_error'])}"
+    if "data_dir" not in values or not (trouble or "sql" in values):
+        raise ValueError("a server's details are missing")
     texts = {attribute.name for attribute in fields(Server)} - {"port", "sql", "trouble"}
     return Server(
         **{name: values[name] for name in texts & values.keys()},

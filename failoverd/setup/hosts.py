@@ -101,7 +101,7 @@ class Shell:
                 f"cannot run commands on {self.called or 'this machine'}: {result.complaint}"
             )
         self.user = lines[1]
-        if connection := lines[2].split():  # source: ssh(1), SSH_CONNECTION
+        if len(connection := lines[2].split()) > 2:  # source: ssh(1), SSH_CONNECTION
             self.seen_from, self.own_address = connection[0], connection[2]
         if lines[0] == "0":
             return
@@ -113,7 +113,8 @@ class Shell:
     def _ask_for_sudo(self) -> None:
         where = self.called or "this machine"
         question = f"Password for sudo on {where} (leave empty to continue as {self.user}): "
-        self.password = getpass.getpass(question) or None
+        with contextlib.suppress(EOFError):
+            self.password = getpass.getpass(question) or None
         if self.password is None:
             return
         self.become = ("sudo", "-k", "-S", "-p", "")
@@ -128,7 +129,7 @@ class Shell:
 def this_machine(folder: Path) -> Shell:
     """Return a local shell, which uses sudo only if the user cannot write to `folder`."""
     shell = Shell("")
-    nearest = next(path for path in (folder, *folder.parents) if path.exists())
+    nearest = next(path for path in (folder, *folder.parents) if os.access(path, os.F_OK))
     if not os.access(nearest, os.W_OK):
         shell.become_root()
     return shell
@@ -151,7 +152,7 @@ def logged_in() -> Iterator[Logins]:
 def _ssh_configuration(target: str) -> dict[str, str]:
     """Return the SSH options that apply to a host, from `ssh -G`. Their names are lower case."""
     query = ["ssh", "-G", "--", target]
-    resolved = subprocess.run(query, capture_output=True, text=True, check=False).stdout
+    resolved = subprocess.run(query, capture_output=True, errors="replace", check=False).stdout
     return dict(line.split(" ", 1) for line in resolved.splitlines() if " " in line)
 
 

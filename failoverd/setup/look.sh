@@ -1,6 +1,6 @@
 # Prints facts about the host and its PostgreSQL servers as name=value lines, and changes nothing.
-# Root sees all servers, and other users see only their own. steps/server.sh must be prepended,
-# because it defines `sql`.
+# Root sees all servers, and other users see only their own. steps/server.sh and steps/sshd.sh
+# must be prepended.
 set -u
 LC_ALL=C PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin PGCONNECT_TIMEOUT=5
 export LC_ALL PATH PGCONNECT_TIMEOUT
@@ -12,7 +12,11 @@ say() { printf '%s=%s\n' "$1" "$(printf '%s' "$2" | tr '\n' ' ')"; }
 # not `postgres`.
 ask() {
 	for superuser in postgres "$owner"; do
-		answer=$(sql -c "$QUESTION" 2>&1) && say superuser "$superuser" && say sql "$answer" && return
+		answer=$(sql -c "$QUESTION" 2>&1) || continue
+		say superuser "$superuser"
+		# Warnings at login, for example about collation versions, come before the result.
+		say sql "$(printf '%s\n' "$answer" | sed -n '/^{/,$p')"
+		return
 	done
 	say sql_error "$answer"
 }
@@ -112,6 +116,11 @@ say addresses "$(ip -o addr show 2>/dev/null | sed -n 's#.* inet6\{0,1\} \([^/ ]
 for key in /etc/ssh/ssh_host_*_key.pub; do
 	[ ! -r "$key" ] || say host_key "$(cut -d ' ' -f 1,2 "$key")"
 done
+sshd_setting hostkey | while IFS= read -r key; do
+	case $key in /etc/ssh/ssh_host_*_key) [ ! -r "$key.pub" ] || continue ;; esac
+	! public=$(ssh-keygen -y -f "$key" 2>/dev/null </dev/null) || say host_key "$(echo "$public" | cut -d ' ' -f 1,2)"
+done
+accepts_key_type ssh-ed25519 || say refuses_ed25519 yes
 for process in /proc/[0-9]*; do
 	{ read -r name <"$process/comm"; } 2>/dev/null || continue
 	case $name in

@@ -57,7 +57,7 @@ def read_other(text: str, file: str) -> Told:
     """Parse a repmgr.conf or a Patroni YAML file. Raises SetupError for anything else."""
     try:
         document = yaml.safe_load(text)
-    except yaml.YAMLError:
+    except (yaml.YAMLError, ValueError, RecursionError):  # an invalid date is a ValueError
         document = None
     if isinstance(document, dict) and isinstance(document.get("postgresql"), dict):
         return _patroni(document, file)
@@ -76,7 +76,7 @@ def _repmgr(settings: Mapping[str, str], file: str) -> Told:
         "repmgr",
         settings.get("node_name", ""),
         host[1].strip("'"),
-        None if not priority.isdigit() else "never" if int(priority) == 0 else int(priority),
+        None if not priority.isdecimal() else "never" if int(priority) == 0 else int(priority),
     )
 
 
@@ -86,7 +86,11 @@ def _patroni(document: Mapping[str, Any], file: str) -> Told:
     if not host:
         raise SetupError(f"{file} has no postgresql.connect_address")
     tags = document.get("tags") or {}
+    if not isinstance(tags, dict):
+        raise SetupError(f"{file}: `tags` is not a mapping")
     priority = tags.get("failover_priority")
+    if isinstance(priority, int) and priority < 0:
+        priority = 0  # Patroni never promotes such a node either
     never = tags.get("nofailover") is True or priority == 0
     return Told(
         "patroni", str(document.get("name", "")), host, "never" if never else priority

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import yaml
+from pydantic import ValidationError
 
 from failoverd.config.grants import NEWEST_MAJOR, OLDEST_MAJOR, has_password, verifier
 from failoverd.config.models import Cluster, Configuration, Node, Postgres, Ssh
@@ -19,7 +21,7 @@ from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.start_gate import StartGate
 from failoverd.setup.steps import Step
-from failoverd.text import hba_rule
+from failoverd.text import hba_rule, visible
 
 USUAL_FOLDER = str(USUAL_PASSWORD_FILE.parent)
 """The directory in which the SSH key, password and known_hosts are found by default."""
@@ -68,9 +70,25 @@ def configuration_text(members: Sequence[Member], folder: str, name: str, *, obs
 
 
 def cluster_of(text: str) -> Cluster:
-    """Parse a generated configuration and return its only cluster."""
-    (cluster,) = Configuration.model_validate(yaml.safe_load(text)).clusters.values()
+    """Parse a generated configuration and return its only cluster. Raises SetupError."""
+    with _valid_for("the cluster"):
+        (cluster,) = Configuration.model_validate(yaml.safe_load(text)).clusters.values()
     return cluster
+
+
+@contextlib.contextmanager
+def _valid_for(subject: str) -> Iterator[None]:
+    """Raise SetupError if the block uses a value that the configuration does not allow."""
+    try:
+        yield
+    except ValidationError as error:
+        first = error.errors()[0]
+        place = ".".join(str(part) for part in first["loc"] if part != "[key]")
+        problem = first["msg"].removeprefix("Value error, ")
+        raise SetupError(
+            f"cannot write a valid configuration for {subject}: {visible(f'{place}: {problem}')}."
+            " Correct the option or the setting that it comes from. Nothing was changed."
+        ) from None
 
 
 def with_found(cluster: Cluster, members: Sequence[Member]) -> Cluster:
@@ -90,12 +108,13 @@ def with_found(cluster: Cluster, members: Sequence[Member]) -> Cluster:
 def _node(member: Member) -> dict[str, Any]:
     """Return a server's section of the configuration file, leaving out default values."""
     server, shell = member.server, member.host.machine
-    node = Node(
-        host=shell.address,
-        priority=100 if member.priority is None else member.priority,
-        postgres=Postgres(port=server.port, superuser=server.superuser),
-        ssh=Ssh(user=server.owner, port=shell.port),
-    )
+    with _valid_for(member.name):
+        node = Node(
+            host=shell.address,
+            priority=100 if member.priority is None else member.priority,
+            postgres=Postgres(port=server.port, superuser=server.superuser),
+            ssh=Ssh(user=server.owner, port=shell.port),
+        )
     return node.model_dump(mode="json", exclude_defaults=True)
 
 
@@ -121,6 +140,11 @@ def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> N
             raise SetupError(
                 f"{member.host.program} on {member.name} is already set up for another server"
                 f" ({member.host.watched}). Set up a second server by hand: docs/install.md"
+            )
+        if not member.host.machine.seen_from:
+            raise SetupError(
+                f"the login shell on {member.name} does not pass on SSH_CONNECTION, so setup cannot"
+                " tell which address to admit. Log in as another user. Nothing was changed."
             )
         if member.server.sql["hba_errors"]:
             raise SetupError(

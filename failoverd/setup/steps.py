@@ -1,7 +1,7 @@
 """Defines the changes that `failoverd setup` makes, each as a shell script in `steps/`.
 
 Every script defines `is_done`, `act` and `take_back`. The same text is executed, printed for
-pasting, and recorded for `--undo`.
+pasting, and recorded for `--undo`. Each also needs a function in `steps/preconditions.sh`.
 """
 
 from __future__ import annotations
@@ -47,6 +47,7 @@ class Step:
         variables = {name: value for name, value in self.arguments.items() if name not in without}
         parts = [f"{name}={shlex.quote(value)}\n" for name, value in variables.items()]
         files = ["server"] if "owner" in self.arguments else []
+        files += ["sshd"] if self.program == "authorized_key" else []
         parts += [(_FOLDER / f"{name}.sh").read_text() for name in (*files, self.program)]
         return "cd /\n" + "".join(parts)
 
@@ -57,6 +58,12 @@ class Step:
         It exits with DONE or TO_DO. Any other status is an error.
         """
         return f"{self._text('content', 'statements', 'secret')}is_done || exit {TO_DO}\n"
+
+    @property
+    def precondition(self) -> str:
+        """Return a script that changes nothing, and fails with the reason if `act` would fail."""
+        checks = (_FOLDER / "preconditions.sh").read_text()
+        return f"{self._text('secret')}{checks}can_{self.program}\nexit $REFUSED\n"
 
     @property
     def act(self) -> str:
@@ -193,8 +200,10 @@ def host_program(member: Member, text: str) -> Step:
     path = member.host.program
     title = f"{path}: the host program, the only command that failoverd may run"
     made = f"# First, on failoverd's host: failoverd host-program {member.name} > failoverd-host\n"
+    step = new_file(member.name, title, path, text, mode="755")
     return replace(
-        new_file(member.name, title, path, text, mode="755"),
+        step,
+        arguments={**step.arguments, "owner": member.server.owner},
         instead=f"{made}install -D -m 755 failoverd-host {path}",
     )
 

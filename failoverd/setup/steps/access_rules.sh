@@ -21,12 +21,12 @@ put() {
 	chmod "$(stat -c %a "$file")" "$file.new"
 	cp -p "$file" "$file.old"
 	mv "$file.new" "$file"
-	if wrong=$(mistakes 2>&1) && [ -z "$wrong" ]; then
+	if wrong=$(mistakes) && [ -z "$wrong" ]; then
 		rm "$file.old"
 		sql -c 'select pg_reload_conf()' >/dev/null
 	else
 		mv "$file.old" "$file"
-		echo "$file was left unchanged, because the new version has an error: $wrong" >&2
+		echo "$file was left unchanged, because the new version has an error: ${wrong:-it could not be checked}" >&2
 		exit 1
 	fi
 }

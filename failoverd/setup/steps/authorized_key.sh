@@ -1,7 +1,8 @@
 find_file() {
 	home=$(getent passwd "$owner" | cut -d : -f 6)
-	file=$(sshd -T -C "user=$owner,host=localhost,addr=127.0.0.1" 2>/dev/null | sed -n 's/^authorizedkeysfile \([^ ]*\).*/\1/p')
-	file=$(echo "${file:-.ssh/authorized_keys}" | sed "s,%h,$home,g; s,%u,$owner,g")
+	connection="user=$owner,host=$from,addr=$from"
+	configured=$(sshd_setting authorizedkeysfile "$connection" | cut -d ' ' -f 1)
+	file=$(echo "${configured:-.ssh/authorized_keys}" | sed "s,%h,$home,g; s,%u,$owner,g; s,%U,$(id -u "$owner"),g")
 	case $file in /*) ;; *) file=$home/$file ;; esac
 	line="restrict,from=\"$from\",command=\"$command\" $key"
 }
@@ -18,10 +19,32 @@ others() {
 	grep -F "$blob" "$file" 2>/dev/null | grep -F 'from="' | grep -vF "from=\"$from\""
 }
 
-# Write as the owner, so that a symlink in the owner's home cannot redirect a write by root.
+# Succeed if the file is in a directory such as /etc/ssh/keys: root owns every directory on the way,
+# and the data directory's owner can write to none.
+is_managed_by_root() {
+	for directory in "${file%/*}" "$(readlink -f "${file%/*}")"; do
+		while [ -n "$directory" ] && [ "$directory" != / ]; do
+			if [ -e "$directory" ]; then
+				{ [ "$(stat -L -c %u "$directory")" = 0 ] && ! as_owner test -w "$directory"; } || return 1
+			fi
+			directory=${directory%/*}
+		done
+	done
+}
+
+# Elsewhere, write as the owner, so that a symlink of the owner's cannot redirect a write by root.
 write() {
-	# shellcheck disable=SC2016 # for the inner shell
-	as_owner sh -c 'umask 077; mkdir -p "${1%/*}"; cat >"$1.new" && mv "$1.new" "$1"' sh "$file"
+	if is_managed_by_root; then
+		(
+			umask 022 # sshd reads the file as the user who logs in
+			mkdir -p "${file%/*}"
+			[ ! -e "$file" ] || cp -p "$file" "$file.new"
+			cat >"$file.new" && mv "$file.new" "$file"
+		)
+	else
+		# shellcheck disable=SC2016 # for the inner shell
+		as_owner sh -c 'umask 077; mkdir -p "${1%/*}"; cat >"$1.new" && mv "$1.new" "$1"' sh "$file"
+	fi
 	! command -v restorecon >/dev/null || restorecon -R "${file%/*}"
 }
 

@@ -1,4 +1,5 @@
-is_done() { echo "$sum  $path" | sha256sum -c >/dev/null 2>&1; }
+# If $owner is set, the file is a program that this user must be able to run.
+is_done() { echo "$sum  $path" | sha256sum -c >/dev/null 2>&1 && { [ -z "${owner-}" ] || as_owner test -x "$path"; }; }
 
 act() {
 	# Other users must be able to enter a new directory, even if root has a strict umask.

@@ -206,7 +206,8 @@ def test_hand_over_stops_the_other_manager_first():
 def test_authorized_key_is_added_once_and_keeps_other_entries(tmp_path):
     file = tmp_path / ".ssh/authorized_keys"
     file.parent.mkdir()
-    program = (Path(setup.__file__).parent / "steps/authorized_key.sh").read_text()
+    folder = Path(setup.__file__).parent / "steps"
+    program = (folder / "sshd.sh").read_text() + (folder / "authorized_key.sh").read_text()
     other = 'restrict,from="192.0.2.9",command="/x" ssh-ed25519 OURS failoverd\n'
     file.write_text(f"ssh-rsa SOMEBODY\nssh-ed25519 OURS failoverd\n{other}")
     variables = "from=192.0.2.1 command=/x key='ssh-ed25519 OURS failoverd' owner=nobody\n"
