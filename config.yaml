@@ -114,6 +114,7 @@ clusters:
       #  - haproxy:
       #      socket: /run/haproxy/admin.sock   # or host: and port: 9999
       #      backend: postgres          # one server per node, with the same name; or servers: {pg1: a}
+      #      endpoint: 192.0.2.5:5432   # where applications connect; failoverd verifies redirects there
       #      agent: {listen: 192.0.2.1, ports: {pg1: 9201, pg2: 9202}}
       #      timeout: 3s
       #      readers: {max_lag: 5s, fallback: primary, backend: postgres_read}
@@ -136,9 +137,14 @@ clusters:
       #      zone: example.com
       #      record: primary
       #      ttl: 5
+      #      name_servers: [192.0.2.54] # the default is the zone's NS records
       #      readers: {record: replica, fallback: none}
       #      key: {name: failoverd, algorithm: hmac-sha256, secret: {file: /etc/failoverd/tsig}}
       #  - command: {argv: [/usr/local/bin/redirect], check: false}
+    # application:                      # tried on every candidate, and after each change of roles
+    #   connection: host=192.0.2.100 dbname=app user=app
+    #   password: {file: /etc/failoverd/application}
+    #   query: select 1 from orders limit 1
     # health_checks: {listen: 192.0.2.1, ports: {pg1: 8001, pg2: 8002}}   # docs/load-balancers.md
 daemon:
   listen: 127.0.0.1:9187                # status page, metrics and API; read-only without a token

@@ -394,3 +394,30 @@ tests:
               summary: "main: the standby pg2 is down"
               description: "PostgreSQL on this node has not answered for two minutes. Run `failoverd status` to see why it was not restarted."
               runbook_url: "docs/recovery.md#failoverdstandbydown"
+  - name: a failed end-to-end check alerts, one that is not verified does not
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_redirect_end_to_end{cluster="main",target="dns",result="failed"}', values: '0 1x12'}
+      - {series: 'failoverd_redirect_end_to_end{cluster="main",target="haproxy",result="failed"}', values: '0x13'}
+      - {series: 'failoverd_redirect_end_to_end{cluster="main",target="haproxy",result="not_verified"}', values: '1x13'}
+      - {series: 'failoverd_application_ok{cluster="main"}', values: '1 0x12'}
+      - {series: 'failoverd_application_ok{cluster="other"}', values: '1x13'}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: FailoverdRedirectFailing}
+      - eval_time: 1m
+        alertname: FailoverdRedirectFailing
+        exp_alerts:
+          - exp_labels: {"severity": "critical", "cluster": "main", "target": "dns", "result": "failed"}
+            exp_annotations:
+              summary: "main: connections through dns do not reach the primary"
+              description: "A connection through this redirect target is refused or reaches another server. Run `failoverd status` for the address or name server that is wrong."
+              runbook_url: "docs/recovery.md#failoverdredirectfailing"
+      - {eval_time: 20s, alertname: FailoverdApplicationFailing}
+      - eval_time: 1m
+        alertname: FailoverdApplicationFailing
+        exp_alerts:
+          - exp_labels: {"severity": "critical", "cluster": "main"}
+            exp_annotations:
+              summary: "main: the application cannot use the primary"
+              description: "The login or query of the `application` section fails. failoverd does not fail over because of this. Run `failoverd status` for the error."
+              runbook_url: "docs/recovery.md#failoverdapplicationfailing"

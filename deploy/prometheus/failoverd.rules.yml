@@ -111,6 +111,30 @@ groups:
             The second line of `failoverd status` gives the reason.
           runbook_url: docs/recovery.md#failoverdcoveragelapsed
 
+      - alert: FailoverdRedirectFailing
+        expr: >-
+          failoverd_redirect_end_to_end{result="failed"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.cluster }}: connections through {{ $labels.target }} do not reach the primary"
+          description: >-
+            A connection through this redirect target is refused or reaches another server. Run
+            `failoverd status` for the address or name server that is wrong.
+          runbook_url: docs/recovery.md#failoverdredirectfailing
+
+      - alert: FailoverdApplicationFailing
+        expr: >-
+          failoverd_application_ok == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.cluster }}: the application cannot use the primary"
+          description: >-
+            The login or query of the `application` section fails. failoverd does not fail over
+            because of this. Run `failoverd status` for the error.
+          runbook_url: docs/recovery.md#failoverdapplicationfailing
+
       - alert: FailoverdRestartFailed
         expr: >-
           failoverd_restart_given_up == 1

@@ -21,9 +21,11 @@ from failoverd.core.readiness.checks import run_checks
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.machine import Machine
 from failoverd.daemon.connections import nodes_of, redirect_targets
+from failoverd.daemon.end_to_end import probe_end_to_end
 from failoverd.daemon.leadership import seen_in_etcd
 from failoverd.daemon.readiness import ReadinessFindings, survey_of
 from failoverd.effects.context import EffectContext, Node
+from failoverd.effects.redirect.application import application_of
 from failoverd.effects.redirect.redirect import look_at
 from failoverd.observability.documents import Readiness
 from failoverd.observability.status_document import readiness_document
@@ -62,6 +64,8 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
         )  # fmt: skip
         async with asyncio.TaskGroup() as group:
             targets = [group.create_task(look_at(key, context)) for key in redirects]
+            application = application_of(cluster)
+            clients = group.create_task(probe_end_to_end(machine, policy, application, context))
     finally:
         await asyncio.gather(
             *(node.host.close() for node in nodes.values()),
@@ -71,7 +75,7 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
     seen: dict[TargetName, TargetReport] = {report.name: report for report in reports}
     machine = replace(machine, targets_seen=seen)
     survey = survey_of(findings, machine, clock.now(), policy, timing)
-    survey = replace(survey, dead_man=None, shared=shared.result())
+    survey = replace(survey, dead_man=None, shared=shared.result(), end_to_end=clients.result())
     return readiness_document(run_checks(survey), survey.objectives, 0.0)
 
 

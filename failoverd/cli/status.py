@@ -23,6 +23,7 @@ from failoverd.observability.documents import BlockedStatus, Readiness, Status
 from failoverd.observability.headline import (
     WELL,
     advice_for_hanging_commits,
+    end_to_end_notes,
     node_columns,
     node_notes,
     node_row,
@@ -125,7 +126,7 @@ def _targets(status: Status) -> list[str]:
         if target["owed"] and target["retry_in_s"] is not None:
             retry = f"next retry in {target['retry_in_s']} s"
             lines.append(f"    failed {target['failures']} times, {retry}")
-    lines += [f"  {note}" for note in read_routing_notes(status)]
+    lines += [f"  {note}" for note in (*end_to_end_notes(status), *read_routing_notes(status))]
     return ["", "applications:", *lines] if lines else []
 
 

@@ -212,6 +212,7 @@ def check_files(configuration: models.Configuration) -> Iterator[Problem]:
         at: Place = ("clusters", name)
         yield from _check_programs_and_secrets(cluster.fencing.ladder, (*at, "fencing", "ladder"))
         yield from _check_programs_and_secrets(cluster.redirect, (*at, "redirect"))
+        yield from _check_programs_and_secrets(cluster.application, (*at, "application"))
         for node, written in cluster.nodes.items():
             yield from _check_programs_and_secrets(written.agent, (*at, "nodes", node, "agent"))
             settings = node_settings(cluster, node)

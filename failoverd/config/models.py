@@ -28,6 +28,7 @@ from pydantic import (
 )
 from pydantic.fields import FieldInfo
 
+from failoverd.config.connection_string import ConnectionStringError, parse_connection_string
 from failoverd.config.places import CONTROL_SOCKET, STATE_DIR
 from failoverd.core.facts.dead_man import (
     FIRES_WITHIN_S,
@@ -609,6 +610,11 @@ class Haproxy(Section):
     """
     agent: AgentCheck | None = None
     """Makes failoverd answer HAProxy's agent checks."""
+    endpoint: Listen | None = None
+    """Address and port to which applications connect, such as 192.0.2.5:5432.
+
+    Without it, redirects are not verified end to end (docs/redirect.md#verification).
+    """
     timeout: Span = duration("3s")
     """Timeout for one request to HAProxy."""
     readers: HaproxyReaders | None = None
@@ -656,6 +662,8 @@ class PgBouncer(Section):
     """SSH settings for PgBouncer's host. Defaults to the cluster's settings."""
     addresses: Addresses = {}
     """The address at which PgBouncer reaches each node. Defaults to the node's `host`."""
+    endpoint: Listen | None = None
+    """Address and port to which applications connect. Defaults to `host` and `port`."""
     pause_timeout: Span = duration("2s")
     """How long to wait for open transactions to end.
 
@@ -748,6 +756,11 @@ class Dns(Section):
     """TSIG key that signs the updates."""
     addresses: Addresses = {}
     """The IP address at which applications reach each node. Defaults to the node's `host`."""
+    name_servers: list[Host] | None = None
+    """The other name servers that must return the primary's address.
+
+    Defaults to the servers in the zone's NS records.
+    """
     timeout: Span = duration("3s")
     """Timeout for one request to the name server."""
     readers: DnsReaders | None = None
@@ -772,6 +785,8 @@ class RedirectCommand(Section):
     """Program and arguments. docs/redirect.md describes the program's input."""
     check: bool = False
     """Whether to also run the program every 30 s to check where applications are routed."""
+    endpoint: Listen | None = None
+    """Address and port to which applications connect, for verifying redirects end to end."""
     timeout: Span = duration("10s")
     """Time after which the program is killed."""
 
@@ -1374,6 +1389,41 @@ class HealthChecks(Section):
     """Maps each node to the port on which the load balancer checks it."""
 
 
+LONGEST_APPLICATION_TIMEOUT_S = 6.0
+"""A longer timeout would keep `failoverd check` from finishing within 10 s."""
+
+
+class Application(Section):
+    """A login and query that test the application's access (docs/redirect.md#the-application)."""
+
+    connection: str
+    """The application's libpq connection string or URI, without the password."""
+    password: Secret | None = None
+    """Source of the application's password."""
+    query: Annotated[
+        str, _matches(r"\s*[^\s\x00][^\x00]*", "is not a query", "one SQL statement")
+    ] = "select 1"
+    """One statement, which runs in a read-only transaction. It passes if it raises no error."""
+    timeout: Span = duration("3s")
+    """Timeout for the login and the query together, at most 6s."""
+
+    @field_validator("timeout")
+    @classmethod
+    def _in_bounds(cls, timeout: float) -> float:
+        if timeout > LONGEST_APPLICATION_TIMEOUT_S:
+            raise WrongValueError("is too long", "at most 6s, and a quicker query")
+        return timeout
+
+    @model_validator(mode="after")
+    def _check_connection(self) -> Self:
+        """Validate the connection string here, so that the error does not quote its text."""
+        try:
+            parse_connection_string(self.connection)
+        except ConnectionStringError as error:
+            raise WrongValueError(f"connection {error.wrong}", error.instead) from None
+        return self
+
+
 class Cluster(Section):
     """One primary and its standbys."""
 
@@ -1413,6 +1463,8 @@ class Cluster(Section):
 
     None is needed if applications use target_session_attrs.
     """
+    application: Application | None = None
+    """Tries the application's own login, before and after each change of roles."""
     health_checks: HealthChecks | None = None
     """Serves /primary, /replica and similar paths to load balancers (docs/load-balancers.md)."""
 

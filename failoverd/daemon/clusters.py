@@ -33,6 +33,7 @@ from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import NodeReport
 from failoverd.core.policy import Mode
+from failoverd.core.readiness.end_to_end import Reach
 from failoverd.core.readiness.recovery_time import Objective
 from failoverd.core.readiness.survey import Check, DaemonHostReadiness, Verdict
 from failoverd.core.reconcile.nodes import pending_thaws
@@ -48,13 +49,15 @@ from failoverd.daemon.cluster_tasks import ClusterTasks, Work, start_times
 from failoverd.daemon.connections import nodes_of, read_targets, redirect_targets
 from failoverd.daemon.dead_man_renewal import RenewalResult
 from failoverd.daemon.dry_run import dry_run_document
+from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.leadership import LeadershipSetup, leadership_document
-from failoverd.daemon.notifications import Notifications, notice, restart_notices
+from failoverd.daemon.notifications import Notifications, end_to_end_notice, notice, restart_notices
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
 from failoverd.daemon.readiness import ReadinessMonitor
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
 from failoverd.daemon.supervisor import LET_GO_WITHIN_S, ClusterSetup, Supervisor
+from failoverd.effects.redirect.application import application_of
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import log
@@ -121,6 +124,8 @@ class Clusters:
         self.supervisors[supervisor.name] = supervisor
         self.readiness[supervisor.name] = self._readiness_monitor(supervisor)
         supervisor.surveyed_inventory = self.readiness[supervisor.name].inventory
+        self.readiness[supervisor.name].end_to_end = lambda: supervisor.end_to_end.findings
+        supervisor.end_to_end.on_findings = self.readiness[supervisor.name].judge_again
         self._recent[supervisor.name] = RecentHours(clock.monotonic())
 
     def _supervise(self, name: str, section: Cluster) -> NewCluster:
@@ -368,6 +373,8 @@ class Clusters:
         )  # fmt: skip
         if readers := supervisor.read_routing.status():
             document["readers"] = readers
+        if end_to_end := supervisor.end_to_end.status():
+            document["end_to_end"] = end_to_end
         return {**document, "leadership": leadership_document(standing)}
 
     def told(self) -> list[str]:
@@ -386,7 +393,8 @@ class Clusters:
     async def check(self, cluster: str) -> Readiness:
         """Run the readiness checks now and return their results. Changes nothing."""
         monitor = self.readiness[cluster]
-        await monitor.look_now()
+        await asyncio.gather(monitor.look_now(), self.supervisors[cluster].end_to_end.look_now())
+        monitor.judge()
         return _readiness(monitor)
 
     async def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]:
@@ -407,6 +415,7 @@ class Clusters:
         for name, supervisor in self.supervisors.items():
             self._metrics.clusters[name].leads = supervisor.leadership.standing.leads
             self._metrics.clusters[name].readers = supervisor.read_routing.status()
+            self._metrics.clusters[name].end_to_end = supervisor.end_to_end.status()
         return exposition(self._metrics, wanted)
 
     def recent(self, cluster: str) -> RecentSeries:
@@ -468,6 +477,22 @@ class Clusters:
             if len(self.supervisors) == 1:
                 raise
             log.logger().error(str(error), cluster=cluster)  # Keep monitoring the other clusters.
+
+    def verified(self, cluster: str, change: ChangedResult) -> None:
+        """Log an end-to-end result, add it to its incident's report, and notify of a failure."""
+        supervisor, has_failed = self.supervisors[cluster], change.result.reach is Reach.FAILED
+        write_log = log.logger().warning if has_failed else log.logger().info
+        write_log(change.sentence, cluster=cluster, kind=READINESS)
+        if not supervisor.leadership.standing.leads:
+            return
+        if change.incident is not None:
+            self.incidents.changed(cluster)
+            self.incidents.write_soon(cluster, change.incident, say=False)
+        if has_failed:
+            machine = supervisor.machine
+            self._notifications.note(
+                end_to_end_notice(cluster, machine, change.entry(machine), change.incident)
+            )
 
     def began_late(self, seconds: float) -> None:
         self._metrics.round_late.observe(seconds)
@@ -617,5 +642,9 @@ def cluster_setup(
         for node, connection in nodes_of(name, completed, shared.lines).items()
     }
     return ClusterSetup(
-        to_policy(completed), nodes, redirect_targets(completed), read_targets(completed)
+        to_policy(completed),
+        nodes,
+        redirect_targets(completed),
+        read_targets(completed),
+        application_of(completed),
     )

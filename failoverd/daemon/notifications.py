@@ -109,6 +109,8 @@ class NoticeKind(enum.StrEnum):
     """A server does not start, and failoverd has stopped trying."""
     COMMITS_AT_RISK = "commits_at_risk"
     """The primary was restored to an earlier state, or a synchronous standby has an impostor."""
+    END_TO_END_FAILED = "end_to_end_failed"
+    """A connection through a redirect target, or the application's login or query, fails."""
 
 
 def notice(
@@ -150,6 +152,15 @@ def restart_notices(
             advice = "fix the cause, then: failoverd ack" if result.gave_up else ""
             context = _context(cluster, after, entry, incident, at)
             yield _message(kind, result.sentence, advice) | context
+
+
+def end_to_end_notice(
+    cluster: str, machine: Machine, entry: JournalEntry, incident: Epoch | None
+) -> dict[str, Any]:
+    """Return the notification that applications do not reach the primary, or cannot use it."""
+    advice = f"failoverd check --cluster {cluster}"
+    message = _message(NoticeKind.END_TO_END_FAILED, entry.sentence, advice)
+    return message | _context(cluster, machine, entry, incident, clock.wall())
 
 
 def _message(kind: NoticeKind, sentence: str, advice: str) -> dict[str, Any]:

@@ -25,6 +25,7 @@ from failoverd.core.failover.preconditions import (
 )
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import run_checks
+from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.host_checks import SLOW_LOGIN_S
 from failoverd.core.readiness.recovery_time import Backlog, FailoverTiming, Objective, objectives
 from failoverd.core.readiness.survey import (
@@ -351,6 +352,8 @@ class ReadinessMonitor:
         self.judged_at: Instant | None = None
         self._judged = Situation()
         self._outdated = asyncio.Event()
+        self.end_to_end: Callable[[], EndToEndFindings] = EndToEndFindings
+        """Returns the latest results of connecting as an application does."""
 
     @property
     def is_of_now(self) -> bool:
@@ -521,6 +524,11 @@ class ReadinessMonitor:
                 group.create_task(self._findings.try_rungs(node, within_s))
         self.judge()
 
+    def judge_again(self) -> None:
+        """Evaluate the checks again with new end-to-end results, unless a probe is due anyway."""
+        if self.checks and self.is_of_now and not self._must_wait():
+            self.judge()
+
     def judge(self) -> None:
         """Evaluate the readiness checks on the stored probe results.
 
@@ -530,6 +538,7 @@ class ReadinessMonitor:
             return
         watched, timing = self._watched, self._timing()
         survey = survey_of(self._findings, watched.machine, clock.now(), watched.policy, timing)
+        survey = replace(survey, end_to_end=self.end_to_end())
         standing = watched.leadership.standing
         survey = replace(survey, shared=None if standing.kind == "none" else standing)
         if not standing.leads:

@@ -42,6 +42,7 @@ from failoverd.core.state.states import Salvaging, Starting, Watching
 from failoverd.core.wanted_effects import effects_ahead
 from failoverd.daemon.dead_man_renewal import DeadManRenewal, RenewalResult
 from failoverd.daemon.effect_runner import EffectRunner
+from failoverd.daemon.end_to_end import ChangedResult, EndToEnd
 from failoverd.daemon.journaled_machine import (
     JOURNAL_RETRY_S,
     EffectsToStart,
@@ -60,6 +61,7 @@ from failoverd.daemon.poll_schedule import SharedResources
 from failoverd.daemon.polling import Polling, TargetLooks
 from failoverd.daemon.read_routing import Readers, ReadRouting
 from failoverd.effects.context import EffectContext, Node, RedirectTarget, WalOnDisk
+from failoverd.effects.redirect.application import Application
 from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
 from failoverd.observability import log
@@ -77,6 +79,8 @@ class Observer(Protocol):
     def stepped(self, cluster: str, step: StepDone) -> None: ...
 
     def probed(self, cluster: str, report: NodeReport) -> None: ...
+
+    def verified(self, cluster: str, change: ChangedResult) -> None: ...
 
     def began_late(self, seconds: float) -> None: ...
 
@@ -99,6 +103,10 @@ class ClusterSetup:
     nodes: Mapping[NodeName, Node]
     targets: Mapping[TargetName, RedirectTarget]
     readers: Readers = field(default_factory=dict)
+    application: Application | None = None
+
+
+_Queued = Event | _SubmittedCommand | ClusterSetup | LeadershipChange | ChangedResult | None
 
 
 class Supervisor:
@@ -120,9 +128,9 @@ class Supervisor:
         self._readers = setup.readers
         self.read_routing = ReadRouting(self, self._effect_context)
         self._observer = observer
-        self._queue: asyncio.Queue[
-            Event | _SubmittedCommand | ClusterSetup | LeadershipChange | None
-        ] = asyncio.Queue()
+        self._queue: asyncio.Queue[_Queued] = asyncio.Queue()
+        self._application = setup.application
+        self.end_to_end = EndToEnd(self, self._effect_context, self._queue.put_nowait)
         self._polling = Polling(self, shared, self._on_report, self._on_poll, observer.began_late)
         self._effects = EffectRunner(
             lambda: replace(self._effect_context(), may_act=leadership.may_act),
@@ -181,11 +189,12 @@ class Supervisor:
                 self.policy, self.nodes, self._targets = (
                     pending.policy, pending.nodes, pending.targets,
                 )  # fmt: skip
-                self._readers = pending.readers
+                self._readers, self._application = pending.readers, pending.application
             self.leadership.use_nodes({name: node.host for name, node in self.policy.nodes.items()})
             async with asyncio.TaskGroup() as group:
                 background = [*self._polling.begin(group), *self._target_probes.begin(group)]
                 background += self.read_routing.begin(group, self._readers)
+                background += self.end_to_end.begin(group, self._application)
                 background.append(group.create_task(self._renewals.run()))
                 background.append(group.create_task(self.leadership.run(self._queue.put_nowait)))
                 await self._consume(group)
@@ -233,8 +242,19 @@ class Supervisor:
                     self._lead(shared, group)
                 case LeadershipLost(machine=shared):
                     self._follow(shared)
+                case ChangedResult():
+                    await self._report_end_to_end(event)
                 case _:
                     await self._step_or_retry(event, group)
+
+    async def _report_end_to_end(self, change: ChangedResult) -> None:
+        """Add an end-to-end result to its incident's report. The state machine does not see it."""
+        machine = self.machine
+        if change.incident is not None and self._journaled.leads and machine.incident is None:
+            entry = change.entry(machine)
+            record = Record(self.name, clock.wall(), change.incident, entry, machine)
+            await self._write_records((record,))
+        self._observer.verified(self.name, change)
 
     async def _apply_command(self, command: Command, group: asyncio.TaskGroup) -> str | None:
         """Apply a command. Return None once it is journaled, or the refusal reason."""
@@ -300,9 +320,7 @@ class Supervisor:
             return False
         return not (armed.phase is Phase.DISARMING and armed.failed)
 
-    async def _next_event(
-        self,
-    ) -> Event | _SubmittedCommand | ClusterSetup | LeadershipChange | None:
+    async def _next_event(self) -> _Queued:
         wake_at = self._journaled.wake_at
         if wake_at is None:
             return await self._queue.get()
@@ -345,12 +363,14 @@ class Supervisor:
                 case StepDone():
                     self.stepped_at = clock.monotonic()
                     self._observer.stepped(self.name, request)
+                    self.end_to_end.note_change_of_roles(request.after)
                 case EffectsToStart():
                     if not isinstance(self.machine.state, Salvaging):
                         self._effects.end_salvage()
                     self._effects.begin(group, request)
         self.stepped_at = clock.monotonic()
         self.read_routing.stepped()
+        self.end_to_end.stepped()
         if done and primary != self.machine.memory.primary:
             self._polling.look_at_everyone()
             self._target_probes.hasten()

@@ -5,17 +5,122 @@ as_root() {
 	if [ "$ME" = 0 ]; then timeout -k 1 4 "$@"; else timeout -k 1 4 $FD_root "$@"; fi 2>&1
 }
 
-# Set HERE to the matching addresses on the interface, one per line. The prefix length is ignored,
-# because the host answers on the address with any length.
+# Set ADDRESSES to the interface's IPv4 addresses as `ip` prints them, and HERE to those that match
+# ours, one per line. The prefix length is ignored, because the host answers with any length.
 is_here() {
-	HERE=$(ip -o -4 addr show dev "$FD_interface" 2>/dev/null | while read -r _ _ _ address _; do
-		case $address in "${FD_address%/*}" | "${FD_address%/*}"/*) echo "$address" ;; esac
-	done)
+	ADDRESSES=$(ip -o -4 addr show dev "$FD_interface" 2>/dev/null) ||
+		cannot "there is no interface $FD_interface on this host"
+	HERE=''
+	for word in $ADDRESSES; do
+		[ "${previous_word-}" != inet ] || [ "${word%/*}" != "${FD_address%/*}" ] || HERE=${HERE:+$HERE$LINE_END}$word
+		previous_word=$word
+	done
 	[ -n "$HERE" ]
 }
 
+# Succeed unless sudo refuses the command. Other prefixes than sudo cannot be asked.
+may_as_root() {
+	[ "$ME" != 0 ] || return 0
+	case ${FD_root%% *} in sudo | */sudo) ;; *) return 0 ;; esac
+	# shellcheck disable=SC2086 # split the command prefix into words
+	timeout -k 1 2 $FD_root -l "$@" >/dev/null 2>&1
+}
+
+# dependents_of ADDRESS: print the addresses that Linux would delete together with this one, each
+# with the arguments that add it again. These are the later addresses of the same subnet, unless
+# promote_secondaries is on. Source: Linux, "IP Sysctl".
+dependents_of() {
+	for scope in all "$FD_interface"; do
+		{ read -r promotes <"/proc/sys/net/ipv4/conf/$scope/promote_secondaries"; } 2>/dev/null || promotes=0
+		[ "$promotes" = 0 ] || return 0
+	done
+	printf '%s\n' "$ADDRESSES" | grep -F " inet $1 " | grep -q -v ' secondary ' || return 0
+	ip -o -4 addr show dev "$FD_interface" to "$1" | while read -r _ _ _ other details; do
+		case "/${other#*/} $details" in "/${1#*/} "*'secondary '*) ;; *) continue ;; esac
+		# shellcheck disable=SC2086 # split the details into words
+		echo "$other$(address_arguments $details)"
+	done
+}
+
+# Convert an address's details from the output of `ip addr show` to arguments of `ip addr add`.
+address_arguments() {
+	while [ $# -gt 0 ]; do
+		case $1 in
+		brd | scope | metric | valid_lft | preferred_lft) printf ' %s %s' "$1" "${2%sec}" ;;
+		noprefixroute) printf ' %s' "$1" ;;
+		"$FD_interface":*) printf ' label %s' "${1%\\}" ;;
+		esac
+		shift
+	done
+}
+
+promotion_setting() { echo "net/ipv4/conf/$FD_interface/promote_secondaries=$1"; }
+
+# may_restore LINES: succeed if we may add all of these addresses again.
+may_restore() {
+	printf '%s\n' "$1" | while read -r arguments; do
+		# shellcheck disable=SC2086 # split the arguments into words
+		may_as_root ip addr add $arguments dev "$FD_interface" || exit 1
+	done
+}
+
+# Remove our address and no other. If Linux would remove others with it, turn that behavior off for
+# a moment, or else add them again. With permission for neither, keep the address.
 remove_address() {
-	for address in $HERE; do said=$(as_root ip addr del "$address" dev "$FD_interface"); done
+	for address in $HERE; do
+		dependents=$(dependents_of "$address")
+		if [ -z "$dependents" ]; then
+			said=$(as_root ip addr del "$address" dev "$FD_interface")
+		elif as_root sysctl -w "$(promotion_setting 1)" >/dev/null; then
+			said=$(as_root ip addr del "$address" dev "$FD_interface")
+			as_root sysctl -w "$(promotion_setting 0)" >/dev/null
+		elif may_restore "$dependents"; then
+			said=$(as_root ip addr del "$address" dev "$FD_interface") || continue
+			printf '%s\n' "$dependents" | while read -r arguments; do
+				# shellcheck disable=SC2086 # split the arguments into words
+				as_root ip addr add $arguments dev "$FD_interface" >/dev/null || say not_restored "$arguments"
+			done
+		else
+			not_done not_removed "Linux would remove ${dependents%% *} together with $address. To prevent that, run this there as root: sysctl -w $(promotion_setting 1)"
+		fi
+	done
+}
+
+# Report whether the server would accept connections at our address: its socket must be bound to all
+# addresses, or to ours. /proc/net/tcp lists listening sockets (state 0A) first, in hexadecimal and
+# in the host's byte order.
+say_listening() {
+	IFS=.
+	# shellcheck disable=SC2086 # split the address into bytes
+	set -- ${FD_address%/*}
+	unset IFS
+	ours=$(printf '%02X%02X%02X%02X %02X%02X%02X%02X' "$4" "$3" "$2" "$1" "$@")
+	port=$(printf %04X "$FD_port") listens=''
+	while read -r _ bound _ state _; do
+		case $state in st) continue ;; 0A) ;; *) break ;; esac
+		[ "${bound#*:}" = "$port" ] || continue
+		case " 00000000 $ours " in *" ${bound%:*} "*) listens=yes ;; *) listens=${listens:-no} ;; esac
+	done </proc/net/tcp
+	[ -z "$listens" ] || say listens "$listens" # nothing is known while the server is down
+}
+
+# Report what would keep this host from taking over our address, or from releasing it.
+say_obstacles() {
+	say_listening
+	for action in add del; do
+		may_as_root ip addr "$action" "$FD_address" dev "$FD_interface" ||
+			say denied "ip addr $action $FD_address dev $FD_interface"
+	done
+	may_as_root arping -U -c 2 -w 3 -I "$FD_interface" -s "${FD_address%/*}" "${FD_address%/*}" ||
+		may_as_root arping -U -c 2 -w 3 -I "$FD_interface" -S "${FD_address%/*}" "${FD_address%/*}" ||
+		say denied "arping -U"
+	for address in $HERE; do
+		dependents=$(dependents_of "$address")
+		[ -n "$dependents" ] || continue
+		! may_as_root sysctl -w "$(promotion_setting 1)" || continue
+		printf '%s\n' "$dependents" | while read -r other _; do say endangered "$other"; done
+		! may_restore "$dependents" || say can_restore yes
+	done
 }
 
 # Announce the address by ARP. Neighbors that miss this keep sending to the old host. The three
@@ -46,13 +151,14 @@ last_line() { printf '%s\n' "$1" | sed -n '$p'; }
 verb_virtual_ip() {
 	need ip arping
 	case $FD_address in [0-9]*/[0-9]*) ;; *) cannot "no address was given" ;; esac
-	ip link show dev "$FD_interface" >/dev/null 2>&1 || cannot "there is no interface $FD_interface on this host"
+	is_here
 	read_boot
 	find_host_state
 	not_announced=$HOST_STATE/${FD_address%/*}.not_announced # while this exists, the daemon retries
 	if [ "$FD_mode" = look ]; then
 		say_boot
-		is_here || finish 0 absent ""
+		[ "$FD_port" = 0 ] || say_obstacles # only a readiness check names the server's port
+		[ -n "$HERE" ] || finish 0 absent ""
 		[ ! -e "$not_announced" ] || say announced no
 		finish 0 here ""
 	fi

@@ -277,6 +277,21 @@ class ReadersStatus(TypedDict):
     """Why the last attempt to probe or change the target failed, or an empty string."""
 
 
+class VerificationStatus(TypedDict):
+    """The result of connecting as an application does."""
+
+    result: str
+    """`verified`, `not_verified`, `failed` or `pending`."""
+    sentence: str
+
+
+class EndToEndStatus(TypedDict):
+    """Whether connections through each redirect target, and the application's own, work."""
+
+    targets: Mapping[str, VerificationStatus]
+    application: VerificationStatus | None
+
+
 class LeadershipSummary(TypedDict):
     """Which of several daemons is the leader, the one that may act on the cluster."""
 
@@ -333,6 +348,8 @@ class Status(TypedDict):
     last_incident: IncidentSummary | None
     readers: NotRequired[Mapping[str, ReadersStatus]]
     """The targets that have `readers`. It is absent if there are none."""
+    end_to_end: NotRequired[EndToEndStatus]
+    """It is absent without a redirect target and without an `application` section."""
     readiness: NotRequired[Readiness]
     headline: NotRequired[tuple[str, str]]
     """The current situation, and what would happen if the primary failed."""

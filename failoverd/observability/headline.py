@@ -461,3 +461,13 @@ def read_routing_notes(status: Status) -> list[str]:
             notes.append(f"Reads through {name} go to {nodes}{why}.")
         notes += [f"Not to {node}: {reason}." for node, reason in pool["excluded"].items()]
     return notes
+
+
+def end_to_end_notes(status: Status) -> list[str]:
+    """Return sentences that say whether connections through each target reach the primary."""
+    if "end_to_end" not in status:
+        return []
+    results = {f"Through {name}": item for name, item in status["end_to_end"]["targets"].items()}
+    if (application := status["end_to_end"]["application"]) is not None:
+        results["The application"] = application
+    return [as_sentence(f"{subject}: {item['sentence']}") for subject, item in results.items()]

@@ -20,6 +20,7 @@ from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, exceptions_text, qualified, repair
 from failoverd.core.failover.election import Election
+from failoverd.core.readiness.end_to_end import LABELS, Reach
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import RestartResult, hold_text
 from failoverd.core.state import results
@@ -29,6 +30,7 @@ from failoverd.core.state.states import StateName
 from failoverd.durable_file import write_file
 from failoverd.journal.codec import encode
 from failoverd.journal.records import COMMITS_RESUMED, Told
+from failoverd.observability import end_to_end_report as end_to_end
 from failoverd.observability.documents import (
     IncidentSummary,
     IncidentWithTimeline,
@@ -241,7 +243,8 @@ def _is_unconfigured(records: Told, state: StateName) -> bool:
 
 def _redirected(records: Told) -> StepDone:
     """Return the checklist step for redirecting clients, from each target's latest result."""
-    last = {entry.target: entry for _, entry in records if entry.target and entry.answer}
+    answers = (entry for _, entry in records if entry.answer and not end_to_end.is_result(entry))
+    last = {entry.target: entry for entry in answers if entry.target}
     closed = ANSWERS[results.TargetClosed]
     last = {name: entry for name, entry in last.items() if entry.answer != closed}
     step = ProcedureStep.REDIRECT
@@ -249,12 +252,15 @@ def _redirected(records: Told) -> StepDone:
         done = _answered(records, step, results.Redirected)
         return done if done.done else _not_configured(records, StateName.SETTLING, "redirect", done)
     redirected = {name: entry.answer == ANSWERS[results.Redirected] for name, entry in last.items()}
+    verdicts = end_to_end.verdicts(records)
     outcomes = [
         ("" if redirected[name] else "NOT YET: ")
         + on_one_line(entry.target_result or entry.sentence)
+        + (f" ({LABELS[verdicts.get(name, Reach.UNVERIFIED)]})" if redirected[name] else "")
         for name, entry in sorted(last.items())
     ]
-    return StepDone(step, all(redirected.values()), " / ".join(outcomes))
+    has_failed = any(verdicts.get(name) is Reach.FAILED for name in last)
+    return StepDone(step, all(redirected.values()) and not has_failed, " / ".join(outcomes))
 
 
 def _repointed(records: Told) -> StepDone:
@@ -315,6 +321,7 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
             steps = [_manual_step(step, old, new, records) for step in skipped] + _loss_steps(
                 records, old
             )
+            steps = [*end_to_end.next_steps(records), *steps]
             if left_behind(records).objects:
                 steps.append("Repair the data that was not replicated, as this report describes.")
             if any(entry.trigger == "automatic" and entry.outcome for _, entry in records):
@@ -701,6 +708,7 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
             {"step": step, "done": done, "evidence": evidence}
             for step, done, evidence in procedure(records)
         ],
+        "end_to_end": end_to_end.document(records),
         "server_log": lines,
         "server_log_unreadable": unreadable,
         "next": next_steps(head, records),
@@ -757,6 +765,8 @@ def _figures(head: IncidentSummary) -> Iterator[str]:
 
 def _first_page(head: IncidentSummary, records: Told) -> Iterator[tuple[str, list[str]]]:
     yield "What to do next", [f"- {step}" for step in next_steps(head, records)]
+    if sentences := end_to_end.sentences(records):
+        yield "Applications", [f"- {_text(sentence)}" for sentence in sentences]
     steps = course(records, head["old_primary"], head["new_primary"])
     if (inventory := left_behind(records)).objects:
         new = head["new_primary"] or "the new primary"

@@ -46,6 +46,7 @@ from failoverd.core.failover.preconditions import (
 )
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import NAMES, failing
+from failoverd.core.readiness.end_to_end import Reach
 from failoverd.core.readiness.recovery_time import Fault, Objective
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
@@ -61,7 +62,7 @@ from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import EffectFailed, LossMeasured, Salvaged
 from failoverd.core.state.states import BlockReason, State, StateName, name_of
 from failoverd.core.transitions import declared_transitions
-from failoverd.observability.documents import ReadersStatus
+from failoverd.observability.documents import EndToEndStatus, ReadersStatus
 from failoverd.observability.incident_report import UNDER_WAY
 from failoverd.observability.log import DROPPED
 from failoverd.observability.ongoing import Ongoing
@@ -133,6 +134,7 @@ class ClusterMetrics:
     ongoing: Ongoing = field(default_factory=Ongoing)
     leads: bool = True
     readers: Mapping[str, ReadersStatus] = field(default_factory=dict)
+    end_to_end: EndToEndStatus | None = None
     checks: tuple[Check, ...] = ()
     objectives: tuple[Objective, ...] = ()
     looks: dict[NodeName, tuple[NodeReport, Machine]] = field(default_factory=dict)
@@ -452,7 +454,26 @@ def _targets(cluster: ClusterMetrics) -> Samples:
     machine = cluster.machine
     for target in cluster.policy.targets:
         job, seen = machine.targets.get(target, TargetJob()), machine.targets_seen.get(target)
-        yield (target,), leads_to_primary(job, seen, machine.memory.primary)
+        has_failed = _end_to_end_result(cluster, target) == Reach.FAILED
+        yield (target,), leads_to_primary(job, seen, machine.memory.primary) and not has_failed
+
+
+def _end_to_end_result(cluster: ClusterMetrics, target: str) -> str:
+    """Return the result of connecting through a redirect target, or "" if there is none yet."""
+    status = cluster.end_to_end and cluster.end_to_end["targets"].get(target)
+    return status["result"] if status else ""
+
+
+def _end_to_end(cluster: ClusterMetrics) -> Samples:
+    for target in cluster.policy.targets:
+        for reach in Reach:
+            yield (target, reach), _end_to_end_result(cluster, target) == reach
+
+
+def _application(cluster: ClusterMetrics) -> Samples:
+    status = cluster.end_to_end and cluster.end_to_end["application"]
+    if status and status["result"] in (Reach.VERIFIED, Reach.FAILED):
+        yield (), status["result"] == Reach.VERIFIED
 
 
 def _read_pools(cluster: ClusterMetrics) -> Samples:
@@ -743,8 +764,21 @@ METRICS = (
     # Redirect targets.
     Metric(
         "failoverd_redirect_leads_to_primary", "gauge", ("target",),
-        "1 if the redirect target points only at the primary; 0 if not, or if it is unreachable.",
+        "1 if the redirect target points only at the primary; 0 if not, if it is unreachable, or"
+        " if a connection through it fails.",
         _targets,
+    ),
+    Metric(
+        "failoverd_redirect_end_to_end", "gauge", ("target", "result"),
+        "1 for the result of the last connection through the target: `verified`, `not_verified`"
+        " or `failed`.",
+        _end_to_end,
+    ),
+    Metric(
+        "failoverd_application_ok", "gauge", (),
+        "1 if the login and query of the `application` section work on the primary; absent if"
+        " unknown.",
+        _application,
     ),
     Metric(
         "failoverd_redirects_total", "counter", ("target", "outcome"),

@@ -25,7 +25,7 @@ ORDER = (
     "Cluster", "Node", "Postgres", "Sql", "Secret", "Ssh", "Detection", "Failover", "Fencing",
     "Rung", "Agent", "OwnCommand", "DeadMan", "NodeAgent", "Limits", "Target", "Haproxy",
     "AgentCheck", "HaproxyReaders", "PgBouncer", "PgBouncerReaders", "VirtualIp", "Dns", "DnsKey",
-    "DnsReaders", "RedirectCommand", "Replication",
+    "DnsReaders", "RedirectCommand", "Application", "Replication",
     "Switchover", "HealthChecks",
     "Daemon", "Tls", "Log", "Leadership", "Notify", "Webhook", "NotifyCommand",
 )  # fmt: skip
@@ -91,6 +91,7 @@ _KEY = {
             "Switchover",
         )
     },
+    "Application": "clusters.NAME.application",
     "HealthChecks": "clusters.NAME.health_checks",
     "Daemon": "daemon",
     "Tls": "daemon.tls",

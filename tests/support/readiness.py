@@ -17,6 +17,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.policy import DeadManPolicy, TargetPolicy
 from failoverd.core.readiness.checks import run_checks
+from failoverd.core.readiness.end_to_end import EndToEndFindings, Reach, Verification
 from failoverd.core.readiness.recovery_time import Backlog, FailoverTiming, RungTiming, objectives
 from failoverd.core.readiness.server_checks import PRIVILEGES
 from failoverd.core.readiness.survey import (
@@ -134,11 +135,13 @@ def healthy() -> Survey:
     agent = RungTiming("agent", 2.0, "/usr/sbin/fence_ipmilan")
     means = FailoverTiming((RungTiming("stop"), agent), rto_s=20.0)
     fine = look(Outcome.OK, story.at)
+    reached = Verification(Reach.VERIFIED, "a connection reaches pg1")
     return Survey(
         at=WallTime(WALL),
         view=replace(sees, nodes={PG1: primary, PG2: standby}),
         memory=memory,
         policy=policy,
+        end_to_end=EndToEndFindings({target: reached}, {target: ()}, reached, {PG1: "", PG2: ""}),
         found=Findings(
             server_looks={PG1: fine, PG2: fine},
             servers={PG1: server(PG1), PG2: server(PG2)},
@@ -280,3 +283,8 @@ def known_as(change):
 
 def checks_of(survey, name):
     return [check for check in run_checks(survey) if check.name == name]
+
+
+def as_client(**changes):
+    """Return a function that changes a survey's end-to-end results."""
+    return lambda survey: replace(survey, end_to_end=replace(survey.end_to_end, **changes))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from failoverd.core.readiness import client_checks as client
 from failoverd.core.readiness import cluster_checks as cluster
 from failoverd.core.readiness import host_checks as host
 from failoverd.core.readiness import recovery_checks as recovery
@@ -18,7 +19,7 @@ from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdi
 
 ROWS: tuple[Row, ...] = (
     *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *unreplicated.ROWS,
-    *cluster.ROWS, *recovery.ROWS,
+    *cluster.ROWS, *client.ROWS, *recovery.ROWS,
 )  # fmt: skip
 
 NAMES = tuple(row.judge.__name__ for row in ROWS)

@@ -22,6 +22,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.fixes import Fix
 from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
 from failoverd.core.state.jobs import TargetReport
@@ -278,6 +279,7 @@ class Survey:
     targets: Mapping[TargetName, TargetReport] = field(
         default_factory=dict[TargetName, TargetReport]
     )
+    end_to_end: EndToEndFindings = field(default_factory=EndToEndFindings)
     dead_man: str | None = None
     """Why the dead-man switch is not armed. Empty if it is; None if it cannot apply at all.
 

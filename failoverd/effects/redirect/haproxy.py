@@ -88,7 +88,7 @@ class Haproxy(RedirectTarget):
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
         began = attempt.context.monotonic()
-        servers = await self._servers(attempt)
+        servers = await self.listed_servers(attempt)
         if self.config.server:
             return attempt.seen(began, *self._by_address(servers))
         open_to = {n for n, name in self.servers.items() if _accepts_connections(servers[name])}
@@ -112,7 +112,7 @@ class Haproxy(RedirectTarget):
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
         """Disable the other nodes and end their sessions, then enable the primary."""
-        servers, commands = await self._servers(attempt), list[str]()
+        servers, commands = await self.listed_servers(attempt), list[str]()
         if self.config.server:
             (host, port), opened = self.addresses[effect.primary], servers[self.config.server]
             if not _same_endpoint(opened.address, (host, port)):
@@ -129,7 +129,7 @@ class Haproxy(RedirectTarget):
         """Put the primary's server into maintenance and end its sessions."""
         name = self.config.server or self.servers[primary]
         await self._send(self._commands_to_close(name), attempt)
-        server = (await self._servers(attempt))[name]
+        server = (await self.listed_servers(attempt))[name]
         if server.admitted:
             raise RedirectFailed(f"{self._path(name)} did not go into maintenance")
         return f"{self._path(name)} is in maintenance"
@@ -148,7 +148,8 @@ class Haproxy(RedirectTarget):
         """Send commands and ignore their output. The caller checks the state afterwards."""
         await attempt.ran("; ".join(commands), ask(self.config, commands))
 
-    async def _servers(self, attempt: RedirectAttempt) -> dict[str, Server]:
+    async def listed_servers(self, attempt: RedirectAttempt) -> dict[str, Server]:
+        """Return the backend's servers by name. Raises RedirectFailed if one of ours is missing."""
         backend = self.config.backend
         command = f"show servers state {backend}"
         output = await attempt.ran(command, ask(self.config, [command]))

@@ -98,7 +98,7 @@ class HaproxyReaders(Haproxy):
     """
 
     async def routed(self, attempt: RedirectAttempt) -> Routed:
-        servers = await self._servers(attempt)
+        servers = await self.listed_servers(attempt)
         return Routed(frozenset(n for n, name in self.servers.items() if servers[name].admitted))
 
     async def route(
@@ -109,7 +109,7 @@ class HaproxyReaders(Haproxy):
         New servers are enabled before old ones are disabled, so that disconnected clients can
         reconnect.
         """
-        servers = await self._servers(attempt)
+        servers = await self.listed_servers(attempt)
         opening, closing = list[str](), list[str]()
         for node, name in sorted(self.servers.items()):
             if node not in nodes:

@@ -76,6 +76,14 @@ class VirtualIp(RedirectTarget):
             raise RedirectFailed(f"could not add the address to {primary}: {_failure_text(added)}")
         return ""
 
+    def interface_of(self, node: NodeName) -> str:
+        return self.config.interfaces.get(node, self.config.interface)
+
+    async def inspect(self, node: NodeName, attempt: RedirectAttempt) -> HostAnswer:
+        """Ask a host whether it could take over and release the address. This changes nothing."""
+        port = str(attempt.context.nodes[node].address.port)
+        return await self._call(node, attempt, mode="look", port=port)
+
     async def _probe_all_hosts(self, attempt: RedirectAttempt) -> Mapping[NodeName, HostAnswer]:
         nodes = sorted(attempt.context.nodes)
         answers = await asyncio.gather(*(self._call(node, attempt, mode="look") for node in nodes))
@@ -87,7 +95,7 @@ class VirtualIp(RedirectTarget):
             "system_identifier": attempt.context.memory.system_identifier or "",
             "state_dir": connection.arguments.get("state_dir", ""),
             "address": self.config.address,
-            "interface": self.config.interfaces.get(node, self.config.interface),
+            "interface": self.interface_of(node),
             "root": " ".join(self.config.become),
         }
         return await attempt.call(connection.host, "virtual_ip", {**arguments, **extra})

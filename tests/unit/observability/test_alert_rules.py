@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
 import pytest
 
 from failoverd.core.facts.cluster import WallTime
+from failoverd.core.policy import TargetPolicy
 from failoverd.core.state.events import OperatorMaintains, OperatorPause
 from failoverd.observability.metrics import exposition as served
 from tests.support import monitored
@@ -34,6 +36,10 @@ def failover_and_maintenance():
 def exposition():
     """Return the metrics of a healthy cluster and of a failover, which cover every series."""
     metrics = told(failover_and_maintenance(), told(Story().all_well()))
+    verified = {"result": "verified", "sentence": ""}
+    main = metrics.clusters["main"]
+    main.policy = replace(main.policy, targets={"dns": TargetPolicy()})
+    main.end_to_end = {"targets": {"dns": verified}, "application": verified}
     return b"".join(served(metrics)).decode()
 
 

@@ -66,6 +66,7 @@ def test_every_documented_metric_exists_at_startup():
         "failoverd_diverged_commits",
         "failoverd_diverged_wal_bytes",
         "failoverd_last_incident_info",
+        "failoverd_application_ok",
         "failoverd_read_pool_member",
         "failoverd_read_pool_failing",
         "failoverd_maintenance_end_timestamp_seconds",

@@ -13,6 +13,7 @@ from failoverd.core.facts.unreplicated import Inventory, Unreplicated, Unreplica
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import Mode, NodePolicy
 from failoverd.core.readiness.checks import NAMES, failing, run_checks
+from failoverd.core.readiness.end_to_end import Reach, RedirectProblem, Verification
 from failoverd.core.readiness.fixes import as_postgres, as_root, here
 from failoverd.core.readiness.recovery_time import (
     Backlog,
@@ -33,6 +34,7 @@ from tests.support.readiness import (
     FOUND,
     GB,
     PG3,
+    as_client,
     certificate,
     checks_of,
     finds,
@@ -70,6 +72,9 @@ AGENT_TIMEOUT = RungTrial("agent", False, "Connection timed out")
 LONG = Reader(4711, "report", "psql", 1200.0)
 UNLOGGED = Inventory((Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.baskets", "shop"),))
 UNINSPECTED = Inventory((Unreplicated(UnreplicatedKind.UNINSPECTED_DATABASE, "shop"),))
+REFUSED = Verification(Reach.FAILED, "it reaches no server")
+DEAF = RedirectProblem("it would not answer", (here("listen"),), PG2)
+BEHIND = RedirectProblem("ns2 is behind", (here("send NOTIFY"),), is_certain=False)
 NO_GATE = GateStatus("none", problem="the start gate is not installed")
 BYPASSED = GateStatus("closed", problem="the running server was not started through the gate")
 
@@ -115,6 +120,14 @@ def on_another_network(survey):
 
 
 BROKEN = [
+    ("end_to_end", as_client(targets={"dns": REFUSED}), FAIL, "dns: it reaches no", "endpoint"),
+    ("end_to_end", as_client(problems={"dns": (BEHIND,)}), WARN, "dns: ns2 is behind", "NOTIFY"),
+    ("redirect_to_node", as_client(problems={"vip": (DEAF,)}), FAIL, "vip: it would", "listen"),
+    ("application", as_client(application=REFUSED), FAIL, "reaches no server", "`application`"),
+    ("application_login", as_client(login_errors={PG1: "", PG2: "no entry"}), FAIL,
+     "works on pg1, but not on pg2: no entry", "give pg2 the pg_hba.conf rules"),
+    ("application_login", as_client(login_errors={PG1: "no entry", PG2: "no entry"}), WARN,
+     "cannot be tested on pg2", "from failoverd's host"),
     # Check name, fault, expected verdict, text in the message, text in the fix.
     ("sql", no_server(PG1, Outcome.REFUSED), FAIL, "PostgreSQL refuses connections",
      "systemctl start postgresql-16   # on pg1 as root"),

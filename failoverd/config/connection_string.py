@@ -1,0 +1,148 @@
+"""Parses an application's libpq connection string, in keyword or URI form.
+
+Error messages never quote the string, because it may contain a password. Source: PostgreSQL,
+"Connection Strings".
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import unquote
+
+SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
+DEFAULT_PORT, HIGHEST_PORT = 5432, 65535
+
+_USED = (
+    "host", "port", "dbname", "user", "sslmode", "sslrootcert", "sslcert", "sslkey", "options",
+    "target_session_attrs",
+)  # fmt: skip
+_IGNORED = frozenset(
+    {
+        "application_name", "fallback_application_name", "client_encoding", "connect_timeout",
+        "keepalives", "keepalives_count", "keepalives_idle", "keepalives_interval",
+        "load_balance_hosts", "tcp_user_timeout",
+    }
+)  # fmt: skip
+"""Parameters that do not decide whether a login succeeds."""
+
+_PAIR = re.compile(r"\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|(?!')((?:[^\s\\]|\\.)*))\s*")
+_URI = re.compile(r"postgres(?:ql)?://(?:([^@/]*)@)?([^/?]*)(?:/([^?]*))?(?:\?(.*))?")
+_URI_HOST = re.compile(r"(?:\[([^\]]*)\]|([^:]*))(?::(.*))?")
+_HOST = re.compile(r"[A-Za-z0-9_:][A-Za-z0-9._:%-]*")
+
+
+class ConnectionStringError(ValueError):
+    """An unusable connection string, with the problem and what to write instead."""
+
+    def __init__(self, wrong: str, instead: str) -> None:
+        super().__init__(f"{wrong}; write {instead}")
+        self.wrong, self.instead = wrong, instead
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionString:
+    """The parameters of a connection string that decide where and how a client logs in."""
+
+    endpoints: tuple[tuple[str, int], ...]
+    """The hosts and ports, in the order in which libpq tries them."""
+    user: str
+    database: str
+    sslmode: str = "prefer"
+    sslrootcert: Path | None = None
+    sslcert: Path | None = None
+    sslkey: Path | None = None
+    options: str = ""
+    skips_standbys: bool = False
+    """Whether `target_session_attrs` makes the client try the next host if it finds a standby."""
+
+
+def parse_connection_string(text: str) -> ConnectionString:
+    """Parse a connection string, or raise ConnectionStringError."""
+    uri = _URI.fullmatch(text)
+    values = dict(_keyword_pairs(text) if uri is None else _uri_pairs(uri))
+    if values.keys() & {"password", "passfile", "sslpassword"}:
+        raise ConnectionStringError("contains a password", "password: {file: /path} beside it")
+    if values.keys() - {*_USED, *_IGNORED}:
+        raise ConnectionStringError("has an unsupported parameter", f"only {', '.join(_USED)}")
+    if any(not value.isprintable() for value in values.values()):
+        raise ConnectionStringError("has a control character", "one line of text")
+    if not (values.get("host") and values.get("user")):
+        raise ConnectionStringError("lacks a host or a user", "host=NAME dbname=NAME user=NAME")
+    sslmode = values.get("sslmode") or "prefer"
+    if sslmode not in SSL_MODES:
+        raise ConnectionStringError("has an unknown sslmode", f"one of {', '.join(SSL_MODES)}")
+    wanted = values.get("target_session_attrs") or "any"
+    if wanted not in ("any", "read-write", "primary"):
+        raise ConnectionStringError(
+            "does not look for the primary", "target_session_attrs=read-write, or omit it"
+        )
+    if bool(values.get("sslcert")) != bool(values.get("sslkey")):
+        raise ConnectionStringError("has only one of sslcert and sslkey", "both or neither")
+    uses_system_cas = values.get("sslrootcert") == "system"
+    return ConnectionString(
+        endpoints=_endpoints(values["host"], values.get("port", "")),
+        user=values["user"],
+        database=values.get("dbname") or values["user"],
+        sslmode="verify-full" if uses_system_cas else sslmode,
+        sslrootcert=None if uses_system_cas else _path(values.get("sslrootcert")),
+        sslcert=_path(values.get("sslcert")),
+        sslkey=_path(values.get("sslkey")),
+        options=values.get("options", ""),
+        skips_standbys=wanted != "any",
+    )
+
+
+def _keyword_pairs(text: str) -> Iterator[tuple[str, str]]:
+    position = 0
+    while position < len(text):
+        pair = _PAIR.match(text, position)
+        if pair is None:
+            raise ConnectionStringError(
+                "is not a connection string",
+                "host=NAME dbname=NAME user=NAME, or postgresql://USER@HOST/DATABASE",
+            )
+        yield pair[1], re.sub(r"\\(.)", r"\1", pair[2] or pair[3] or "")
+        position = pair.end()
+
+
+def _uri_pairs(uri: re.Match[str]) -> Iterator[tuple[str, str]]:
+    user, has_password, _ = (uri[1] or "").partition(":")
+    if has_password:
+        yield "password", ""
+    hosts = [host for part in uri[2].split(",") if (host := _URI_HOST.fullmatch(part))]
+    yield "user", unquote(user)
+    yield "host", ",".join(unquote(host[1] or host[2] or "") for host in hosts)
+    yield "port", ",".join(host[3] or "" for host in hosts)
+    yield "dbname", unquote(uri[3] or "")
+    for parameter in filter(None, (uri[4] or "").split("&")):
+        name, _, value = parameter.partition("=")
+        yield unquote(name), unquote(value)
+
+
+def _endpoints(host_list: str, port_list: str) -> tuple[tuple[str, int], ...]:
+    hosts = host_list.split(",")
+    ports = [port or str(DEFAULT_PORT) for port in port_list.split(",")]
+    if not all(map(_HOST.fullmatch, hosts)):
+        raise ConnectionStringError("has an invalid host", "host names or IP addresses")
+    if not all(
+        re.fullmatch("[0-9]{1,5}", port) and 0 < int(port) <= HIGHEST_PORT for port in ports
+    ):
+        raise ConnectionStringError("has an invalid port", f"a number from 1 to {HIGHEST_PORT}")
+    if len(ports) not in (1, len(hosts)):
+        raise ConnectionStringError("has more or fewer ports than hosts", "one port, or one each")
+    return tuple((host, int(ports[index % len(ports)])) for index, host in enumerate(hosts))
+
+
+def _path(text: str | None) -> Path | None:
+    if text and not text.startswith("/"):
+        raise ConnectionStringError("has a relative path", "paths that begin with /")
+    return Path(text) if text else None
+
+
+def pooled_database(name: str, parameters: str) -> str:
+    """Return the real name of a PgBouncer database, given its name and its parameters there."""
+    real = re.search(r"(?:^|\s)dbname\s*=\s*(?:'((?:[^']|'')*)'|(\S+))", parameters)
+    return name if real is None else real[2] or real[1].replace("''", "'")

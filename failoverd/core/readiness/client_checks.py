@@ -1,0 +1,97 @@
+"""Checks that applications reach the primary now, and could reach any node that replaces it."""
+
+from __future__ import annotations
+
+from failoverd.core.facts.cluster import NodeName, TargetName
+from failoverd.core.readiness.end_to_end import Reach, RedirectProblem
+from failoverd.core.readiness.fixes import here
+from failoverd.core.readiness.survey import (
+    Check,
+    OfCluster,
+    OfNode,
+    Row,
+    Survey,
+    fails,
+    not_known,
+    passes,
+    warns,
+)
+
+TARGET_FIX = here("correct the target or its endpoint (docs/redirect.md#verification)")
+
+
+def _problems(survey: Survey, node: NodeName | None) -> list[tuple[TargetName, RedirectProblem]]:
+    return [
+        (name, problem)
+        for name, problems in sorted(survey.end_to_end.problems.items())
+        for problem in problems
+        if problem.node == node
+    ]
+
+
+def _judge(problems: list[tuple[TargetName, RedirectProblem]]) -> Check:
+    verdict = fails if any(problem.is_certain for _, problem in problems) else warns
+    fixes = dict.fromkeys(fix for _, problem in problems for fix in problem.fixes)
+    return verdict("; ".join(f"{name}: {problem.sentence}" for name, problem in problems), *fixes)
+
+
+def end_to_end(survey: Survey) -> Check | None:
+    """A connection through each redirect target reaches the primary, and it accepts changes."""
+    results = sorted(survey.end_to_end.targets.items())
+    problems = [
+        (name, RedirectProblem(result.detail, (TARGET_FIX,)))
+        for name, result in results
+        if result.reach is Reach.FAILED
+    ] + _problems(survey, None)
+    if problems:
+        return _judge(problems)
+    summary = "; ".join(f"{name} is {result.sentence}" for name, result in results)
+    return passes(summary) if summary else None
+
+
+def redirect_to_node(survey: Survey, node: NodeName) -> Check | None:
+    """Each redirect target could be moved to and from the node, and clients would reach it."""
+    if not survey.end_to_end.problems or survey.policy.nodes[node].never:
+        return None
+    problems = _problems(survey, node)
+    return _judge(problems) if problems else passes("no obstacle to a redirect was found")
+
+
+def application(survey: Survey) -> Check | None:
+    """The `application` section's connection reaches the primary, and its query works there."""
+    result = survey.end_to_end.application
+    if result is None:
+        return None
+    if result.reach is Reach.FAILED:
+        return fails(
+            result.detail,
+            here("correct `application` or its access (docs/redirect.md#the-application)"),
+        )
+    return (passes if result.reach is Reach.VERIFIED else not_known)(result.detail)
+
+
+def application_login(survey: Survey, node: NodeName) -> Check | None:
+    """The login and query of the `application` section work on every candidate."""
+    errors, primary = survey.end_to_end.login_errors, survey.primary
+    if node not in errors or primary is None or node == primary:
+        return None
+    if not errors[node]:
+        return passes("the application's login and query work")
+    if errors.get(primary):
+        return warns(
+            f"the application cannot be tested on {node} ({errors[node]}), because it also fails"
+            f" directly on the primary {primary}",
+            here("allow the application's role to log in from failoverd's host, in pg_hba.conf"),
+        )
+    return fails(
+        f"the application works on {primary}, but not on {node}: {errors[node]}",
+        here(f"give {node} the pg_hba.conf rules, certificate and extensions of {primary}"),
+    )
+
+
+ROWS: tuple[Row, ...] = (
+    OfCluster(end_to_end),
+    OfNode(redirect_to_node),
+    OfCluster(application),
+    OfNode(application_login),
+)

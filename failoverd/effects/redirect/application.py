@@ -1,0 +1,107 @@
+"""Tries the login and query of the `application` section, on each node and through its endpoint."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+
+from failoverd.config import models as section
+from failoverd.config.connection_string import parse_connection_string, pooled_database
+from failoverd.config.files import reveal
+from failoverd.core.facts.cluster import SPOKE, NodeName
+from failoverd.core.readiness.end_to_end import Reach, Verification
+from failoverd.effects.context import EffectContext
+from failoverd.effects.redirect.arrival import arrival, shown, visit_node
+from failoverd.transport.client import ClientLogin, Visit, visit
+
+
+@dataclass(frozen=True, slots=True)
+class Application:
+    """How a cluster's application connects, and a query that shows that it can work."""
+
+    config: section.Application
+    endpoints: tuple[tuple[str, int], ...]
+    skips_standbys: bool
+    login: ClientLogin
+    direct_database: str
+    """The database's name on the servers. The connection string may use an alias of PgBouncer."""
+
+    def login_at(self, endpoint: tuple[str, int]) -> ClientLogin:
+        """Return the login for one of the hosts in the connection string."""
+        return replace(self.login, certificate_name=endpoint[0])
+
+    def direct_login(self, host: str) -> ClientLogin:
+        """Return the login for an address that leads to a server without a pooler in between.
+
+        With one host in the connection string, clients expect that name in every node's
+        certificate. With several, they use each node's own name.
+        """
+        name = self.login.certificate_name if len(self.endpoints) == 1 else host
+        return replace(self.login, database=self.direct_database, certificate_name=name)
+
+
+def application_of(cluster: section.Cluster) -> Application | None:
+    """Build the cluster's application from its configuration, or return None if it has none."""
+    config = cluster.application
+    if config is None:
+        return None
+    parsed, secret = parse_connection_string(config.connection), config.password
+    login = ClientLogin(
+        parsed.user, parsed.database, lambda: None if secret is None else reveal(secret),
+        parsed.endpoints[0][0], parsed.sslmode, parsed.sslrootcert, parsed.sslcert, parsed.sslkey,
+        parsed.options,
+    )  # fmt: skip
+    real_names = (
+        pooled_database(parsed.database, target.pgbouncer.databases[parsed.database])
+        for target in cluster.redirect
+        if target.pgbouncer is not None and parsed.database in target.pgbouncer.databases
+    )
+    direct_database = next(real_names, parsed.database)
+    return Application(config, parsed.endpoints, parsed.skips_standbys, login, direct_database)
+
+
+async def verify_application(
+    application: Application, primary: NodeName, context: EffectContext
+) -> Verification:
+    """Connect with the application's connection string, and run its query on the primary."""
+    config, endpoints = application.config, application.endpoints
+    direct, *visits = await asyncio.gather(
+        visit_node(primary, context),
+        *(visit(at, application.login_at(at), config.timeout, config.query) for at in endpoints),
+    )
+    subject, errors = f"the application's connection as {application.login.user}", []
+    for endpoint, result in zip(endpoints, visits, strict=True):
+        if result.started_us is None:
+            errors.append(f"{subject} to {shown(endpoint)} fails: {result.error}")
+        elif result.in_recovery and application.skips_standbys:
+            errors.append(f"{shown(endpoint)} leads to a standby")
+        else:
+            arrived = arrival(f"{subject} to {shown(endpoint)}", result, direct, primary, context)
+            if arrived.reach is Reach.FAILED:
+                return arrived
+            if not result.ok:
+                return Verification(Reach.FAILED, f"the application's query fails: {result.error}")
+            return replace(arrived, detail=f"{arrived.detail}, and its query works")
+    return Verification(Reach.FAILED, "; ".join(errors))
+
+
+async def login_errors(
+    application: Application, nodes: Collection[NodeName], context: EffectContext
+) -> dict[NodeName, str]:
+    """Try the application's login and query directly on each node. Return the errors by node.
+
+    A node whose server is down is left out, because other checks report that.
+    """
+
+    async def attempt(node: NodeName) -> Visit:
+        address, config = context.nodes[node].address, application.config
+        login = application.direct_login(address.host)
+        return await visit((address.host, address.port), login, config.timeout, config.query)
+
+    results = zip(nodes, await asyncio.gather(*map(attempt, nodes)), strict=True)
+    return {
+        node: result.error
+        for node, result in results
+        if result.outcome in SPOKE or context.view.report(node).server is not None
+    }

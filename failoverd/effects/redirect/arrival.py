@@ -1,0 +1,61 @@
+"""Finds out whether a client's connection has arrived at a particular node."""
+
+from __future__ import annotations
+
+from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.readiness.end_to_end import Reach, Verification
+from failoverd.effects.context import EffectContext
+from failoverd.transport.client import ClientLogin, Visit, visit
+
+CONNECT_S = 3.0
+
+NOT_SERVED = frozenset({Outcome.REFUSED, Outcome.LOST})
+"""The endpoint's host answered, but no server is behind it. A proxy then closes the connection."""
+
+
+def shown(endpoint: tuple[str, int]) -> str:
+    """Format a host and port for a message."""
+    host, port = endpoint
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def monitoring_login(node: NodeName, context: EffectContext) -> ClientLogin:
+    """Return the monitoring role's login, which expects the certificate of the given node."""
+    address = context.nodes[node].address
+    return ClientLogin(
+        address.user, address.database, address.password, address.host, address.sslmode,
+        address.sslrootcert, address.sslcert, address.sslkey,
+    )  # fmt: skip
+
+
+async def visit_node(node: NodeName, context: EffectContext) -> Visit:
+    """Identify a node's server by connecting to the node's own address."""
+    address = context.nodes[node].address
+    return await visit((address.host, address.port), monitoring_login(node, context), CONNECT_S)
+
+
+def arrival(
+    subject: str, result: Visit, direct: Visit, node: NodeName, context: EffectContext
+) -> Verification:
+    """Judge whether a connection reached a node, by comparing it with a direct connection.
+
+    `subject` names the connection in the result's text.
+    """
+    if result.started_us is None:
+        if result.outcome in NOT_SERVED and direct.ok:
+            return Verification(Reach.FAILED, f"{subject} reaches no server: {result.error}")
+        return Verification(Reach.UNVERIFIED, f"{subject} from failoverd's host: {result.error}")
+    if not direct.ok:
+        detail = f"{subject} reaches a server, but {node} does not answer for comparison"
+        return Verification(Reach.UNVERIFIED, detail)
+    if result.started_us == direct.started_us:
+        return Verification(Reach.VERIFIED, f"{subject} reaches {node}")
+    started = str(result.started_us // 1_000_000)
+    matches = [
+        name
+        for name, report in context.view.nodes.items()
+        if name != node and report.server and report.server.postmaster_started == started
+    ]
+    unnamed = "a standby" if result.in_recovery else "another server that accepts writes"
+    other = matches[0] if len(matches) == 1 else unnamed
+    return Verification(Reach.FAILED, f"{subject} reaches {other}, not {node}")

@@ -1,0 +1,191 @@
+"""Finds out, without changing anything, whether a redirect to each node would work."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Collection, Iterator, Mapping
+
+from failoverd.core.facts.addresses import canonical_address, is_name
+from failoverd.core.facts.cluster import NodeName, TargetName
+from failoverd.core.readiness.end_to_end import Reach, RedirectProblem
+from failoverd.core.readiness.fixes import alter_system, as_root, here
+from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFailed
+from failoverd.effects.redirect.arrival import monitoring_login, shown
+from failoverd.effects.redirect.dns import DnsName
+from failoverd.effects.redirect.haproxy import Haproxy
+from failoverd.effects.redirect.pgbouncer import PgBouncer
+from failoverd.effects.redirect.verification import LIMIT_S, connect_through
+from failoverd.effects.redirect.virtual_ip import VirtualIp
+from failoverd.text import listed, shell_word
+from failoverd.transport import dns
+from failoverd.transport.addresses import resolve
+from failoverd.transport.haproxy import ask
+from failoverd.transport.host import HostAnswer
+
+Problems = list[RedirectProblem]
+
+TRANSFER_S = 2.0
+"""How long a secondary name server may take to catch up before it is reported."""
+
+
+async def rehearse_redirect(
+    name: TargetName, nodes: Collection[NodeName], context: EffectContext
+) -> tuple[RedirectProblem, ...]:
+    """Return what would keep a target from bringing clients to any of these nodes.
+
+    A target or host that does not answer is not reported here, because other checks do that.
+    """
+    target = context.targets[name]
+    attempt = RedirectAttempt(name, context, target.timeout_s)
+    steps: list[Awaitable[Problems]] = []
+    match target:
+        case VirtualIp():
+            steps = [_virtual_ip_on(node, target, attempt) for node in nodes]
+        case DnsName():
+            steps = [_update_permission(target), _lagging_name_servers(target)]
+            steps += [_address_of(node, target.addresses, context) for node in nodes]
+        case Haproxy():
+            steps = [_haproxy_level(target, attempt), _haproxy_servers(target, nodes, attempt)]
+            moved = nodes if target.config.server else ()
+            steps += [_address_of(node, target.addresses, context) for node in moved]
+        case PgBouncer():
+            steps = [_address_of(node, target.addresses, context) for node in nodes]
+        case _:
+            pass
+    results = await asyncio.gather(*map(_unless_silent, steps))
+    return tuple(problem for problems in results for problem in problems)
+
+
+async def _unless_silent(step: Awaitable[Problems]) -> Problems:
+    with contextlib.suppress(OSError, RedirectFailed, dns.DnsFailed):
+        async with asyncio.timeout(LIMIT_S):
+            return await step
+    return []
+
+
+async def _address_of(
+    node: NodeName, addresses: Mapping[NodeName, tuple[str, int]], context: EffectContext
+) -> Problems:
+    """Check that the address which the target would use for a node leads to that node."""
+    endpoint = addresses[node]
+    if endpoint[0] == context.nodes[node].address.host:
+        return []  # Every poll tests this address.
+    result = await connect_through(endpoint, [monitoring_login(node, context)], node, context)
+    if result.reach is not Reach.FAILED:
+        return []
+    fix = here(f"correct the target's `addresses`, or listen_addresses on {node}")
+    return [RedirectProblem(result.detail, (fix,), node)]
+
+
+async def _virtual_ip_on(node: NodeName, target: VirtualIp, attempt: RedirectAttempt) -> Problems:
+    answer = await target.inspect(node, attempt)
+    return list(virtual_ip_problems(node, target, answer))
+
+
+def virtual_ip_problems(
+    node: NodeName, target: VirtualIp, answer: HostAnswer
+) -> Iterator[RedirectProblem]:
+    """Yield the problems in a host's reply about whether it could take over the virtual IP."""
+    address, interface = target.config.address.partition("/")[0], target.interface_of(node)
+    if not answer.done and answer.field("reason"):
+        fix = here("prepare the host for the virtual IP (docs/redirect.md#a-virtual-ip)")
+        yield RedirectProblem(answer.field("reason"), (fix,), node)
+    if answer.field("listens") == "no":
+        yield RedirectProblem(
+            f"PostgreSQL on {node} would not answer at {address}: it listens only on those of its"
+            " listen_addresses that its host had when it started",
+            (alter_system(node, "listen_addresses", "'*'", restart=True),),
+            node,
+        )
+    if denied := answer.fields.get("denied"):
+        fix = here(f"add the sudo rules on {node} (docs/redirect.md#a-virtual-ip)")
+        yield RedirectProblem(f"sudo does not allow {listed(denied)}", (fix,), node)
+    if others := answer.fields.get("endangered"):
+        setting = shell_word(f"net/ipv4/conf/{interface}/promote_secondaries=1")
+        file = "/etc/sysctl.d/90-failoverd.conf"
+        can_restore = answer.field("can_restore") == "yes"
+        consequence = "they would be gone for a moment" if can_restore else "it would not be moved"
+        yield RedirectProblem(
+            f"Linux would remove {listed(others)} from {interface} together with {address},"
+            f" because promote_secondaries is off, so {consequence}",
+            (as_root(node, f"echo {setting} >> {file} && sysctl -p {file}"),),
+            node,
+            is_certain=not can_restore,
+        )
+
+
+async def _update_permission(target: DnsName) -> Problems:
+    refusal = await dns.update_refusal(target.config)
+    fix = here("check the key and the zone's update policy (docs/redirect.md#dns)")
+    return [RedirectProblem(refusal, (fix,))] if refusal else []
+
+
+async def _lagging_name_servers(target: DnsName) -> Problems:
+    """Report name servers that lack earlier changes to the zone, and so would miss the next."""
+    zone = target.config
+    newest, servers = await asyncio.gather(dns.serial(zone), dns.name_servers(zone))
+
+    async def lag_of(server: dns.NameServer) -> Problems:
+        serial = await dns.serial(server.view_of(zone))
+        if dns.is_older(serial, newest):
+            await asyncio.sleep(TRANSFER_S)
+            serial = await dns.serial(server.view_of(zone))
+        if not dns.is_older(serial, newest):
+            return []
+        sentence = (
+            f"{server} has version {serial} of the zone, while {zone.server} has {newest}, so it"
+            " may keep the old primary's address after a failover"
+        )
+        fix = here(f"make {zone.server} send NOTIFY to it, and allow its zone transfers")
+        return [RedirectProblem(sentence, (fix,), is_certain=False)]
+
+    results = await asyncio.gather(*(_unless_silent(lag_of(server)) for server in servers))
+    return [problem for problems in results for problem in problems]
+
+
+async def _haproxy_level(target: Haproxy, attempt: RedirectAttempt) -> Problems:
+    level = (await attempt.ran("show cli level", ask(target.config, ["show cli level"]))).strip()
+    if level not in ("user", "operator"):
+        return []
+    fix = here("add `level admin` to HAProxy's `stats socket`")
+    return [RedirectProblem(f"its socket has level {level}, which cannot change servers", (fix,))]
+
+
+async def _haproxy_servers(
+    target: Haproxy, nodes: Collection[NodeName], attempt: RedirectAttempt
+) -> Problems:
+    """Check that the server which HAProxy has for each node has that node's address.
+
+    HAProxy may use another network. An unexpected address is therefore reported only if it belongs
+    to another node, or if some other node's server does have the expected address.
+    """
+    if target.config.server:
+        return []
+    servers, context = await target.listed_servers(attempt), attempt.context
+    actual = {node: servers[name].address for node, name in target.servers.items()}
+
+    async def is_as_configured(node: NodeName) -> bool:
+        (host, port), (ip, actual_port) = target.addresses[node], actual[node]
+        if is_name(ip) or not actual_port:  # HAProxy has not resolved it, or maps the port.
+            return True
+        return port == actual_port and canonical_address(ip) in await resolve(host, LIMIT_S)
+
+    expected = await asyncio.gather(*map(is_as_configured, nodes))
+
+    def check(node: NodeName) -> Problems:
+        sentence = (
+            f"its server {target.servers[node]} is at {shown(actual[node])}, but {node} is at"
+            f" {shown(target.addresses[node])}"
+        )
+        fix = here(f"correct that server in HAProxy, or set `addresses` for {node}")
+        is_other_node = any(
+            other != node and (connection.is_at(*actual[node]) or actual[other] == actual[node])
+            for other, connection in context.nodes.items()
+        )
+        if not (is_other_node or any(expected)):
+            return []
+        return [RedirectProblem(sentence, (fix,), node, is_certain=is_other_node)]
+
+    odd = [node for node, is_expected in zip(nodes, expected, strict=True) if not is_expected]
+    return [problem for node in odd for problem in check(node)]
