@@ -225,7 +225,8 @@ def _maintenance(by: str, body: dict[str, Any]) -> Command:
     until = WallTime(clock.wall() + seconds) if on else None
     if body.get("node") is not None:
         return events.OperatorMaintains(by, _node(body), until, reason)
-    return events.OperatorPause(by, until, reason) if on else events.OperatorResume(by)
+    why = f"maintenance: {reason}" if reason else "maintenance"
+    return events.OperatorPause(by, until, why) if on else events.OperatorResume(by)
 
 
 def _fenced(by: str, body: dict[str, Any]) -> Command:

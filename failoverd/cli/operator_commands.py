@@ -290,6 +290,8 @@ def failover(
     if overrule_synchronous:
         body |= _overrule_fields(reason)
     before, old = obj.with_primary()
+    if before["incident"] and (block := before["blocked"]) and block["advice"] and not dry_run:
+        fail(f"refused: a failover has already begun, and is blocked. To do: {block['advice']}")
     _say_what_would_be_done(before, to)
     if dry_run:
         tell_dry_run(obj, body)

@@ -201,7 +201,9 @@ def survey_of(
         else "",
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
         failed_rejoins={
-            node: job.said for node, job in machine.jobs.items() if has_given_up_rejoining(job)
+            node: job.said
+            for node, job in machine.jobs.items()
+            if has_given_up_rejoining(job, policy)
         },
         to_do=next_step(machine, policy),
         by_hand=command_by_hand(machine, policy),
@@ -466,7 +468,8 @@ class ReadinessMonitor:
         self._reset_if_reconfigured()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._probe(self._nodes.values(), ASKED_S))
-            group.create_task(self._try_rungs(ASKED_S))
+            group.create_task(self._try_rungs(ASKED_S, then_judge=False))
+        self.judge()
 
     def _reset_if_reconfigured(self) -> None:
         """Discard the results of the readiness probes if the configured nodes have changed."""
@@ -517,12 +520,14 @@ class ReadinessMonitor:
                 return
             await asyncio.sleep(AGAIN_S)
 
-    async def _try_rungs(self, within_s: float) -> None:
+    async def _try_rungs(self, within_s: float, *, then_judge: bool = True) -> None:
+        """Test the fencing methods. Pass `then_judge=False` while other probes are running."""
         self._rungs_at = clock.monotonic()
         async with asyncio.TaskGroup() as group:
             for node in self._nodes.values():
                 group.create_task(self._findings.try_rungs(node, within_s))
-        self.judge()
+        if then_judge:
+            self.judge()
 
     def judge_again(self) -> None:
         """Evaluate the checks again with new end-to-end results, unless a probe is due anyway."""

@@ -96,7 +96,8 @@ def advice(node: Node) -> str:
     script = "; ".join(commands(node))
     as_user = "" if node.become else ", as the owner of the data directory"
     return (
-        f"make sure that {node.name} is stopped and stays stopped (on its host{as_user}: {script})"
+        f"power off the host of {node.name}, or make sure in another way that {node.name} is"
+        f" stopped and stays stopped (on its host{as_user}: {script})"
     )
 
 
@@ -121,7 +122,7 @@ def _stop_command(node: Node) -> str:
         return shlex.join(["sudo", "systemctl", "stop", arguments["service"]])
     if arguments.get("debian_cluster"):
         version, _, name = arguments["debian_cluster"].partition("/")
-        return shlex.join(["sudo", "pg_ctlcluster", version, name, "stop", "-m", "immediate"])
+        return _as_owner(node, ["pg_ctlcluster", version, name, "stop", "-m", "immediate"])
     pg_ctl = f"{arguments['bin_dir']}/pg_ctl"
     return _as_owner(node, [pg_ctl, "-D", arguments["data_dir"], "stop", "-m", "immediate"])
 

@@ -65,6 +65,8 @@ class IncidentSummary(Takeover):
     """False if that number is a lower bound."""
     id: int | str
     cluster: str
+    blocked: bool
+    """Whether the incident is an unfinished failover that cannot continue by itself."""
     outcome: str
     trigger: str
     diagnosis: str

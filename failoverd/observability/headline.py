@@ -161,7 +161,7 @@ def what_happened(incident: IncidentSummary) -> str:
     """Summarize an incident in a sentence or two."""
     if incident["new_primary"]:
         return account(incident)
-    under_way = incident["outcome"] == "under_way"
+    under_way = incident["outcome"] == "under_way" and not incident.get("blocked")
     return incident["sentence"] if under_way else incident["statement"]
 
 
@@ -376,6 +376,7 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     new = incident["new_primary"]
     old = incident["old_primary"] or ("the old primary" if new else "the primary")
     ended = _ENDED.get(str(incident["outcome"]), str(incident["outcome"]))
+    ended = "blocked: {cause}" if incident.get("blocked") else ended
     happened = ended.format(
         old=old, cause=cause(incident), nodes=listed(incident.get("restarted", ()))
     )

@@ -322,6 +322,12 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
                 records, old
             )
             steps = [*end_to_end.next_steps(records), *steps]
+            if _commits_still_hang(records):
+                steps.insert(
+                    0,
+                    f"Commits on {new} were waiting for a synchronous standby. If they still are,"
+                    " bring one back or change `synchronous_standby_names`.",
+                )
             if left_behind(records).objects:
                 steps.append("Repair the data that was not replicated, as this report describes.")
             if any(entry.trigger == "automatic" and entry.outcome for _, entry in records):
@@ -346,8 +352,16 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
                 " failed probes. Typical causes are packet loss, a server out of connections, or a"
                 " timeout that is too short (`detection`, docs/detection.md)."
             ]
+        case _ if head["blocked"]:
+            return ["Run `failoverd status` for the command that lets the failover continue."]
         case _:
             return ["The incident is in progress. Run `failoverd status` for its current state."]
+
+
+def _commits_still_hang(records: Told) -> bool:
+    """Return whether commits hung after the promotion, and were not seen to resume."""
+    hung = any(entry.commits_hang for entry in _answers(records, results.Confirmed))
+    return hung and all(entry.answer != COMMITS_RESUMED for _, entry in records)
 
 
 def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
@@ -603,12 +617,15 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
     ended_at, ended = _ended(records)
     restarts = _restarts(records) if outcome(records) in RESTARTS else []
     restart_text = " ".join(result.sentence for result in restarts)
+    block = _lasting_block(records)
+    ended = block or ended
     diverged = latest(records) if is_split(records) else []
     is_exact = bool(diverged) and all(node.complete and not node.running for node in diverged)
     return {
         "id": number,
         "cluster": cluster,
         "outcome": outcome(records),
+        "blocked": block is not None,
         "trigger": str(decided.trigger),
         "diagnosis": decided.diagnosis,
         "suspected": iso_time(records[0][0]),
@@ -622,6 +639,22 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
         "diverged_commits_exact": is_exact,
         **_takeover(records),
     }
+
+
+def _lasting_block(records: Told) -> JournalEntry | None:
+    """Return the entry that blocked an unfinished failover, unless it has made progress since.
+
+    A retry of the blocked step is not progress.
+    """
+    if outcome(records) != UNDER_WAY:
+        return None
+    block = None
+    for _, entry in records:
+        if entry.to_state is StateName.BLOCKED:
+            block = block if entry.from_state is StateName.BLOCKED else entry
+        elif block is not None and entry.to_state is not block.from_state:
+            block = None
+    return block
 
 
 def line(cluster: str, number: Number, records: Told) -> IncidentWithTimeline:
@@ -727,7 +760,8 @@ def title(cluster: str, number: Number, records: Told) -> str:
     if head["outcome"] in _TITLES:
         return f"{_TITLES[head['outcome']]} {number} of cluster {cluster}"
     called = _TITLES.get(head["trigger"], "Incident")
-    return f"{called} {number} of cluster {cluster}: {head['outcome'].replace('_', ' ')}"
+    result = "blocked" if head["blocked"] else head["outcome"].replace("_", " ")
+    return f"{called} {number} of cluster {cluster}: {result}"
 
 
 def markdown(cluster: str, number: Number, records: Told, *, full: bool = True) -> str:
@@ -757,7 +791,9 @@ def markdown(cluster: str, number: Number, records: Told, *, full: bool = True) 
 
 def _figures(head: IncidentSummary) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
-    yield f"- Began {began} UTC and took {head['duration_s']:.1f} s; {head['trigger']}"
+    is_over = head["outcome"] != UNDER_WAY
+    took = f"took {head['duration_s']:.1f} s" if is_over else "has not ended"
+    yield f"- Began {began} UTC and {took}; {head['trigger']}"
     if head["new_primary"]:
         yield f"- Write outage: {outage_text(head)}"
         yield f"- Lost: {lost_text(head)}"

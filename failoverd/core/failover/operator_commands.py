@@ -640,7 +640,9 @@ def _accept(machine: Machine, command: events.OperatorAccepts, *_: object) -> Ap
 
 
 def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Applied:
-    job = NodeJob(Job.REJOINING, machine.epoch, said=f"requested by {command.by}")
+    job = NodeJob(
+        Job.REJOINING, machine.epoch, said=f"{command.by} requested the rejoin of {command.node}"
+    )
     return machine.with_job(command.node, job), machine.state
 
 

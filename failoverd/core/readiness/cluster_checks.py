@@ -49,7 +49,11 @@ def one_primary(survey: Survey) -> Check | None:
         return not_known("the primary is not responding")
     if not writable and all(survey.view.server(node) is None for node in survey.policy.nodes):
         return not_known("no server is responding")
-    to_do = here(survey.to_do) if survey.to_do else here("failoverd status", "docs/recovery.md")
+    to_do = (
+        here(survey.to_do)
+        if survey.to_do
+        else here("make exactly one node the primary, as docs/recovery.md describes")
+    )
     return fails(message, to_do)
 
 
@@ -78,7 +82,7 @@ def failover_possible(survey: Survey) -> Check | None:
     if survey.policy.mode is not Mode.AUTOMATIC:
         which = f", which {effect}" if effect else ""
         fixes.append(here("failover: {mode: automatic}", f"then failoverd reload{which}"))
-    otherwise = "finish any maintenance, then fix the other failed checks"
+    otherwise = "first fix the other failed checks"
     return fails(message, *(fixes or [here(otherwise)]))
 
 
@@ -164,7 +168,7 @@ def dead_man(survey: Survey) -> Check | None:
     message = f"the dead-man switch is not armed: {survey.dead_man}"
     if _limits_prevent_arming(survey):
         return warns(message, *_loss_limit_fixes(survey))
-    return fails(message, here("failoverd status", "shows what it is waiting for"))
+    return fails(message, here("remove that cause, and failoverd arms the switch again"))
 
 
 def _cost_of_dead_man(survey: Survey) -> str:
@@ -306,7 +310,9 @@ def leadership(survey: Survey) -> Check | None:
             here("etcdctl endpoint health", "PostgreSQL keeps running: docs/several-daemons.md"),
         )
     if not shared.leads and not shared.leader:
-        fix = here("failoverd status", "on each daemon's host: docs/several-daemons.md")
+        fix = here(
+            "etcdctl endpoint health", "each daemon must reach etcd: docs/several-daemons.md"
+        )
         return fails("no daemon is the leader, so a failed primary would not be replaced", fix)
     if not shared.others:
         return warns(
@@ -352,9 +358,8 @@ def not_covered(survey: Survey) -> Check | None:
         return warns(
             f"if the primary's host is lost or isolated, {unfenced[0].why}",
             here(
-                "failoverd status",
                 "list only running standbys in synchronous_standby_names, or raise"
-                " failover.max_data_loss",
+                " failover.max_data_loss"
             ),
         )
     if survey.host_loss_gap and survey.policy.fences_without_host:

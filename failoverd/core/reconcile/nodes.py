@@ -251,9 +251,10 @@ LEFT_OUT = frozenset({Job.QUARANTINED, Job.DIVERGED, Job.SUPERSEDED})
 """The jobs of nodes that can rejoin, automatically or on command."""
 
 
-def has_given_up_rejoining(job: NodeJob) -> bool:
-    """Return whether the node has used up its automatic attempts to rejoin."""
-    return job.job in LEFT_OUT and job.failures >= TRIES
+def has_given_up_rejoining(job: NodeJob, policy: Policy) -> bool:
+    """Return whether the node has failed to rejoin, and no automatic attempt is left."""
+    attempts = TRIES if policy.rejoin is RejoinChoice.AUTO else 1
+    return job.job in LEFT_OUT and job.failures >= attempts
 
 
 def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:

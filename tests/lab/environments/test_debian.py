@@ -89,8 +89,8 @@ def test_suggested_commands_stop_debian_server(lab):
     w.pg1.sigstop_all()
     advice = lab.monitor.wait_for_state("blocked", 60)["blocked"]["advice"]
     commands = advice.partition("data directory: ")[2].partition("),")[0]
-    assert commands.endswith("; sudo pg_ctlcluster 15 main stop -m immediate")
+    assert commands.endswith("; pg_ctlcluster 15 main stop -m immediate")
+    assert advice.startswith("power off the host of pg1")
     w.pg1.sigcont_all()
-    # This host has no sudo rules, so run the commands as root.
-    w.pg1.run(["sh", "-c", commands.replace("sudo ", "")])
+    w.pg1.run(["sh", "-c", commands], user="postgres")
     assert w.pg1.postmaster is None

@@ -152,7 +152,7 @@ def test_slow_fence_command_is_cancelled_while_the_dead_man_proof_still_holds(mo
     [
         ("", "/usr/bin/pg_ctl -D /data stop -m immediate"),
         ("      service: postgresql-17", "sudo systemctl stop postgresql-17"),
-        ("      debian_cluster: 15/main", "sudo pg_ctlcluster 15 main stop -m immediate"),
+        ("      debian_cluster: 15/main", "pg_ctlcluster 15 main stop -m immediate"),
         ("      stop_command: [/opt/pg, stop, it now]", "/opt/pg stop 'it now'"),
         (
             "      become: sudo -n -u postgres",

@@ -14,7 +14,8 @@ from failoverd.core.facts.cluster import Evidence, GateState, Instant, Lsn, Outc
 from failoverd.core.state.effects import Fence
 from failoverd.core.state.results import EffectFailed
 from failoverd.core.state.states import Fencing
-from failoverd.observability.headline import node_columns, node_row
+from failoverd.observability.headline import history_row, node_columns, node_row
+from failoverd.observability.incident_report import markdown, summary
 from failoverd.observability.recent import RecentHours
 from tests.support.builders import HERE, PAIR, PG1, PG2, gone, healthy, sender, streaming
 from tests.support.reported import reported
@@ -80,6 +81,21 @@ def test_block_is_reported_during_its_retry():
     assert not is_blocked(status), "a command must wait for the result of the retry"
     cluster.answered(Fence, NO_PROOF)
     assert cluster.metrics.clusters["main"].ongoing.block_is_repeated
+
+
+def test_report_and_history_show_a_block_until_the_failover_continues():
+    cluster = blocked().loses_primary_host(3)
+
+    def incident():
+        number = cluster.machine.epoch
+        return "main", number, [(record.at, record.entry) for record in cluster.happened[number]]
+
+    title, _, opening, *_ = markdown(*incident()).splitlines()
+    assert title.endswith(": blocked")
+    assert opening.startswith("Needs you: ")
+    assert history_row(summary(*incident()))[1].startswith("blocked: ")
+    cluster.fenced(kind=ProofKind.POWERED_OFF)
+    assert history_row(summary(*incident()))[1].startswith("in progress: ")
 
 
 def test_block_ends_when_a_retry_succeeds():

@@ -274,7 +274,7 @@ BROKEN = [
      "if pg1 failed now, no standby would take over: it waits", "failoverd ack"),
     ("failover_possible", lambda s: policy(mode=Mode.MANUAL)(whole(obstacles=("mode",))(s)), FAIL,
      "mode", "mode: automatic"),
-    ("failover_possible", whole(obstacles=("no candidate",)), FAIL, "no candidate", "then fix"),
+    ("failover_possible", whole(obstacles=("no candidate",)), FAIL, "no candidate", "first fix"),
     ("fence_rungs", finds(rungs={PG1: (AGENT_TIMEOUT,)}), WARN, "Connection timed out",
      "action=status"),
     ("fence_rungs",
@@ -286,7 +286,7 @@ BROKEN = [
     ("leadership", whole(shared=standing(failing="too new", state_unreadable=True)), FAIL,
      "this daemon cannot become the leader: too new", "upgrade"),
     ("leadership", whole(shared=standing(others=("b",))), FAIL,
-     "no daemon is the leader", "on each daemon's host"),
+     "no daemon is the leader", "must reach etcd"),
     ("leadership", whole(shared=standing(leads=True)), WARN, "no other", "another"),
     ("dead_man", whole(dead_man="pg1 wrote so much", dead_man_loss_bytes=140 << 20), WARN,
      "pg1 wrote so much", "failover: {max_unseen_writes: 10s, max_data_loss: 128MB}"),
@@ -295,7 +295,7 @@ BROKEN = [
     ("dead_man", unarmed(max_unseen_writes_s=10.0), WARN, "not armed", "max_data_loss: 4098MB"),
     ("dead_man", unarmed(max_data_loss_bytes=0), WARN, "not armed", "synchronous: managed"),
     ("dead_man", whole(dead_man="it is being armed", dead_man_pending=True), UNKNOWN, "about", ""),
-    ("dead_man", whole(dead_man="no standby streams"), FAIL, "no standby streams", "status"),
+    ("dead_man", whole(dead_man="no standby streams"), FAIL, "no standby streams", "that cause"),
     ("redirect", target(Outcome.UNKNOWN), FAIL, "cannot be queried", "redirect"),
     ("redirect", target(Outcome.OK, PG2), FAIL, "points at pg2, not at pg1", "redirect"),
     ("unknown_walsenders", sees(PG1, senders=(STALE,)), WARN, "cdc from 198.51.100.7",
@@ -410,6 +410,7 @@ def test_fault_is_reported_by_its_check_with_a_fix(name, broken, verdict, senten
     results = [check for check in checks_of(broken(healthy()), name) if check.verdict is verdict]
     assert results, checks_of(broken(healthy()), name)
     assert any(sentence in check.sentence and fix in check.fix for check in results), results
+    assert not any("status --watch" in check.fix for check in results), "a fix must not only watch"
 
 
 def test_every_check_has_a_fault_case():
