@@ -21,6 +21,7 @@ from failoverd.journal.store import Journal
 from failoverd.observability import explanation, log
 from failoverd.observability import incident_report as report
 from failoverd.observability.documents import IncidentSummary, IncidentWithTimeline
+from failoverd.observability.end_to_end_report import is_result
 from failoverd.observability.headline import WELL
 from failoverd.observability.incident_report import Number
 
@@ -80,7 +81,9 @@ class IncidentReader:
         return explanation.text(cluster, number, replayed) if replayed else None
 
     def _replayed(self, cluster: str, number: Number) -> list[Replayed]:
-        return [replay(record) for record in self._reader.decided(cluster, number)]
+        """Replay the incident's decisions. An end-to-end result is not one of them."""
+        records = self._reader.decided(cluster, number)
+        return [replay(record) for record in records if not is_result(record.entry)]
 
 
 class Incidents(IncidentReader):

@@ -7,6 +7,7 @@ from pathlib import Path
 from failoverd.journal.records import replay
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
+from failoverd.observability.end_to_end_report import is_result
 
 
 def every_decision_comes_out_the_same(below: Path) -> int:
@@ -33,6 +34,8 @@ def _replay(journal: Journal, cluster: str, *, all_of_its_own: bool) -> int:
     for number in (*journal.incidents(cluster), *doubts):
         for replayed in map(replay, journal.decided(cluster, number)):
             entry = replayed.record.entry
+            if is_result(entry):  # It is part of the report, but it is not a decision.
+                continue
             assert not replayed.differs, (
                 f"{cluster}, incident {number}: {entry.from_state} -> {entry.to_state}"
                 f" ({entry.sentence}) replays differently: {replayed.differs}"

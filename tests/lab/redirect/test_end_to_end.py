@@ -1,0 +1,240 @@
+"""Redirects and the application's login are verified from the client's side, on real hosts."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.lab.harness import balancer, name_server, pooler
+from tests.lab.harness.end_to_end import application, complaints, wait_for_report, wait_for_result
+from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.server import APPLICATION_PASSWORD, APPLICATION_ROLE, DATABASE, HBA, PORT
+from tests.lab.harness.ways import Way, all_lead_to, coming_by, wait_for_new_primary
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
+
+ADDRESS = "192.0.2.100"
+VIRTUAL_IP = {"virtual_ip": {"address": f"{ADDRESS}/24", "interface": "eth0"}}
+SUDO = "Defaults !use_pty\npostgres ALL=(root) NOPASSWD: /usr/bin/arping"
+ANY_IP_COMMAND = f"{SUDO}, /usr/sbin/ip"
+
+
+def listen_on(host, addresses):
+    host.configure({"listen_addresses": addresses})
+    host.pg_ctl_stop()
+    host.start()
+
+
+def set_access_rules(host, rules):
+    (host.data / "pg_hba.conf").write_text(rules)
+    host.pg_ctl("reload")
+
+
+def test_virtual_ip_not_listened_on(lab):
+    """A server listens only on those of its listen_addresses that its host had at its start."""
+
+    def prepare(lab):
+        pg1, pg2 = lab.servers
+        pg1.run_in_network(["ip", "addr", "add", f"{ADDRESS}/24", "dev", "eth0"])
+        for host in (pg1, pg2):
+            host.may_sudo(ANY_IP_COMMAND)
+            listen_on(host, f"{host.address},{ADDRESS}")
+        pg2.wait_until_streaming()
+
+    w = coming_by(lab, Way("address", ADDRESS), [VIRTUAL_IP], prepare=prepare)
+    assert "192.0.2.100:5432 reaches pg1" in wait_for_result(lab, "virtual_ip", "verified", "pg1")
+    ((check, text),) = complaints(lab).items()
+    assert check == ("redirect_to_node", "pg2")
+    assert text.startswith("fail: virtual_ip: PostgreSQL on pg2 would not answer at 192.0.2.100")
+    assert "alter system set listen_addresses" in text
+
+    w.pg1.kill9_postmaster()
+    wait_for_new_primary(w, 60)
+    assert "reaches no server" in wait_for_result(lab, "virtual_ip", "failed", "pg2")
+    assert lab.monitor.metric("failoverd_redirect_leads_to_primary") == 0
+    assert lab.monitor.metric("failoverd_redirect_end_to_end", result="failed") == 1
+    wait_for_report(lab, "[ ] Applications were redirected")
+    status = lab.monitor.failoverd("status", check=False).stdout
+    assert "Through virtual_ip: FAILS end to end" in status
+    assert "All is well" not in status
+    assert w.failovers_begun() == 1
+
+
+@pytest.mark.campaign
+def test_stale_name_server(lab):
+    """The zone's second name server gets no NOTIFY, and keeps the old primary's address."""
+    servers = []
+
+    def prepare(lab):
+        servers.extend(name_server.with_stale_secondary(lab, "192.0.2.11"))
+        lab.monitor.private_file("tsig", name_server.SECRET + "\n")
+
+    w = coming_by(lab, Way("pg1", "192.0.2.11"), [name_server.TARGET], prepare=prepare)
+    assert "ns2.db.test (192.0.2.54) returns" in wait_for_result(lab, "dns", "verified", "pg1")
+    assert complaints(lab) == {}
+    lab.monitor.private_file("tsig", "d3Jvbmcgc2VjcmV0\n")
+    assert "rejects the key failoverd" in complaints(lab)["end_to_end", ""]
+    lab.monitor.private_file("tsig", name_server.SECRET + "\n")
+
+    w.pg1.kill9_postmaster()
+    wait_for_new_primary(w, 60)
+    stale = "the name server ns2.db.test (192.0.2.54) returns 192.0.2.11, not pg2's 192.0.2.12"
+    assert stale in wait_for_result(lab, "dns", "failed", "pg2")
+    assert lab.monitor.metric("failoverd_redirect_leads_to_primary") == 0
+    wait_for_report(lab, "returns 192.0.2.11")
+    text = complaints(lab)["end_to_end", ""]
+    assert stale in text
+    assert "has version 1 of the zone, while 192.0.2.53 has 2" in text
+
+    servers[1].refresh()
+    wait_for_result(lab, "dns", "verified", "pg2")
+    wait_for_report(lab, "[x] Applications were redirected")
+    assert lab.monitor.metric("failoverd_redirect_leads_to_primary") == 1
+
+
+OURS, ANOTHER = "198.51.100.10/24", "198.51.100.50/24"
+OWN_ADDRESS_ONLY = (
+    f"{SUDO}, /usr/sbin/ip addr add {OURS} dev eth0, /usr/sbin/ip addr del {OURS} dev eth0"
+)
+SETTING = "net.ipv4.conf.eth0.promote_secondaries"
+
+
+def addresses(host):
+    """Return the lines of `ip addr show` by address, without the flag `secondary`."""
+    lines = host.run_in_network(["ip", "-o", "-4", "addr", "show", "eth0"]).splitlines()
+    return {line.split()[3]: line.replace(" secondary", "") for line in lines}
+
+
+@pytest.mark.parametrize(
+    "rights",
+    ["ip", *(pytest.param(name, marks=pytest.mark.campaign) for name in ("sysctl", "neither"))],
+)
+def test_secondary_addresses(lab, rights):
+    """Linux removes the later addresses of a subnet together with the first, by default."""
+    rules = {
+        "ip": ANY_IP_COMMAND,
+        "sysctl": f"{OWN_ADDRESS_ONLY}, /usr/sbin/sysctl",
+        "neither": OWN_ADDRESS_ONLY,
+    }
+    servers = pg1, pg2 = lab.pair(synchronous=False)
+    for host in servers:
+        host.may_sudo(rules[rights])
+        host.run(["sysctl", "-w", f"{SETTING}=0", f"{SETTING.replace('eth0', 'all')}=0"])
+    redirect = [{"virtual_ip": {"address": OURS, "interface": "eth0"}}]
+    w = planned(lab, servers=servers, rate=5, redirect=redirect, limits={"redirect": "3s"})
+    w.wait(lambda: all_lead_to(lab, "pg1"), 60, "pg1 has the virtual IP")
+    more = ["brd", "+", "label", "eth0:web"]
+    pg1.run_in_network(["ip", "addr", "add", ANOTHER, *more, "dev", "eth0"])
+    others = {address: line for address, line in addresses(pg1).items() if address != OURS}
+    warning = complaints(lab).get(("redirect_to_node", "pg1"), "")
+    assert warning[:4] == {"ip": "warn", "sysctl": "", "neither": "fail"}[rights]
+    assert rights == "sysctl" or f"would remove {ANOTHER}" in warning
+
+    pg1.kill9_postmaster()
+    if rights == "neither":
+        w.wait(lambda: f"would remove {ANOTHER} together" in w.daemon.log_text, 60, "it refuses")
+        assert addresses(pg1).keys() == {OURS, *others}
+        assert OURS not in addresses(pg2)
+        pg1.run(["sysctl", "-w", f"{SETTING}=1"])
+    w.wait(lambda: all_lead_to(lab, "pg2"), 60, "the virtual IP has moved")
+    assert OURS in addresses(pg2)
+    assert addresses(pg1) == others
+    assert pg1.run(["sysctl", "-n", SETTING]).stdout.strip() == str(int(rights == "neither"))
+    # failoverd's host has no route to that subnet, so the host's own state decides.
+    wait_for_result(lab, "virtual_ip", "not_verified", "pg2")
+    assert lab.monitor.metric("failoverd_redirect_leads_to_primary") == 1
+
+
+def test_proxies_and_application_are_verified_after_each_change_of_roles(lab):
+    servers = pg1, pg2 = lab.pair(synchronous=False)
+    proxy = balancer.Balancer(lab)
+    for host in (proxy, pooler.Pooler(lab)):
+        host.start()
+    redirect = [
+        balancer.target(endpoint=f"{balancer.ADDRESS}:{PORT}"),
+        {"name": "no-endpoint", **balancer.target()},
+        pooler.target(lab, databases={"shop": f"dbname={DATABASE}"}),
+    ]
+    notify = [{"command": {"argv": ["/bin/sh", "-c", "cat >>/var/lib/failoverd/notices"]}}]
+    w = planned(
+        lab, servers=servers, rate=5, redirect=redirect, daemon={"notify": notify},
+        application=application(lab, pooler.ADDRESS, "shop"), failover={"cooldown": "0s"},
+    )  # fmt: skip
+    for target in ("haproxy", "pgbouncer", None):
+        wait_for_result(lab, target, "verified", "pg1")
+    assert complaints(lab) == {}
+
+    w.wait(lambda: not w.status()["switchover_obstacles"], 60, "a switchover could begin")
+    lab.monitor.failoverd("switchover", "--yes", timeout_s=120)
+    for target in ("haproxy", "pgbouncer", None):
+        assert "reaches pg2" in wait_for_result(lab, target, "verified", "pg2")
+    wait_for_report(lab, "The application is verified end to end")
+    wait_for_report(lab, "The redirect by no-endpoint is not verified end to end")
+    assert lab.monitor.metric("failoverd_redirect_leads_to_primary", target="no-endpoint") == 1
+    assert lab.monitor.metric("failoverd_application_ok") == 1
+    wait_until_all_stream(w)
+
+    # The application's pg_hba.conf line is missing on the standby.
+    set_access_rules(pg1, f"host all {APPLICATION_ROLE} all reject\n{HBA}")
+    ((check, text),) = complaints(lab).items()
+    assert check == ("application_login", "pg1")
+    assert text.startswith("fail: the application works on pg2, but not on pg1: pg_hba.conf")
+    pg2.kill9_postmaster()
+    wait_for_result(lab, None, "failed", "pg1")
+    assert lab.monitor.metric("failoverd_application_ok") == 0
+    report = wait_for_report(lab, "The application FAILS end to end")
+    notices = lab.monitor.state / "notices"
+    w.wait(lambda: "end_to_end_failed" in notices.read_text(), 30, "a notification is sent")
+    wait_until_all_stream(w)
+    assert (w.failovers_begun(), w.status()["primary"]) == (2, "pg1")
+    document = json.loads(lab.monitor.failoverd("report", "--json").stdout)
+    assert {item["target"]: item["result"] for item in document["end_to_end"]}[None] == "failed"
+    assert APPLICATION_PASSWORD not in report + w.daemon.log_text + notices.read_text()
+
+    set_access_rules(pg1, HBA)
+    wait_for_result(lab, None, "verified", "pg1")
+    assert "end to end" not in lab.monitor.failoverd("explain").stdout
+
+
+@pytest.mark.campaign
+def test_wrong_haproxy_server_is_reported_before_and_after_a_failover(lab):
+    def prepare(lab):
+        proxy = balancer.Balancer(lab)
+        proxy.run(["sed", "-i", "s/192.0.2.12:5432/192.0.2.11:5432/", "/etc/haproxy.cfg"])
+        proxy.start()
+
+    target = balancer.target(endpoint=f"{balancer.ADDRESS}:{PORT}")
+    w = coming_by(lab, Way("proxy", balancer.ADDRESS), [target], prepare=prepare)
+    expected = "fail: haproxy: its server pg2 is at 192.0.2.11:5432, but pg2 is at 192.0.2.12:5432"
+    assert complaints(lab)["redirect_to_node", "pg2"].startswith(expected)
+    w.daemon.stop()
+    assert complaints(lab)["redirect_to_node", "pg2"].startswith(expected)
+    w.restart()
+    w.wait(lambda: not w.status()["outlook"]["obstacles"], 60, "a failover would work")
+    w.pg1.kill9_postmaster()
+    assert "reaches no server" in wait_for_result(lab, "haproxy", "failed", "pg2")
+
+
+@pytest.mark.campaign
+def test_silent_endpoints_delay_neither_the_failover_nor_the_check(lab):
+    """Each attempt waits for its timeout, because the endpoint's packets are dropped."""
+
+    def prepare(lab):
+        proxy = balancer.Balancer(lab)
+        proxy.start()
+        lab.drop(lab.monitor, proxy, port=PORT)
+
+    target = balancer.target(endpoint=f"{balancer.ADDRESS}:{PORT}")
+    section = {**application(lab, balancer.ADDRESS), "timeout": "6s"}
+    way = Way("proxy", balancer.ADDRESS)
+    w = coming_by(lab, way, [target], prepare=prepare, application=section)
+    # The command line gives up on a check that takes too long.
+    assert complaints(lab).keys() == {("application", "")}
+    w.pg1.kill9_postmaster()
+    w.wait(lambda: all_lead_to(lab, "pg2"), 60, "HAProxy points at pg2")
+    wait_for_new_primary(w)
+    assert w.status()["end_to_end"]["targets"]["haproxy"]["result"] == "pending"
+    assert "timed out" in wait_for_result(lab, "haproxy", "not_verified", "pg2")
+    assert lab.monitor.metric("failoverd_redirect_leads_to_primary") == 1
+    wait_for_report(lab, "[x] Applications were redirected")
