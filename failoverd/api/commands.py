@@ -18,6 +18,7 @@ from typing import Any, Protocol
 from aiohttp import hdrs, web
 
 from failoverd import clock
+from failoverd.api.rolling_restart import parse_program_report, parse_restart
 from failoverd.api.routes import Source, application, cluster_of
 from failoverd.api.server import peer_of
 from failoverd.config.files import read_token
@@ -26,7 +27,7 @@ from failoverd.core.facts.cluster import Instant, NodeName, WallTime
 from failoverd.core.state import events
 from failoverd.core.state.events import Command, Order, Trigger
 from failoverd.observability import log
-from failoverd.observability.documents import Readiness
+from failoverd.observability.documents import Readiness, RestartPlan
 from failoverd.text import on_one_line
 
 ASKED_BY = web.RequestKey("asked_by", str)
@@ -82,6 +83,7 @@ class DaemonControl(Source, Protocol):
     async def check(self, cluster: str) -> Readiness: ...
     async def reload(self, by: str) -> str | None: ...
     async def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]: ...
+    async def restart_plan(self, cluster: str, command: events.OperatorRestarts) -> RestartPlan: ...
 
 
 LONGEST_S = 100 * 365 * 86400.0
@@ -99,6 +101,7 @@ def control_application(daemon: DaemonControl, *middlewares: Any) -> web.Applica
             web.post("/api/v1/reload", _reload),
             web.post("/api/v1/clusters/{cluster}/rehearsal", _dry_run),
             web.post("/api/v1/clusters/{cluster}/check", _check),
+            web.post("/api/v1/clusters/{cluster}/restart-plan", _restart_plan),
             *(
                 web.post(f"/api/v1/clusters/{{cluster}}/{verb}", _command_handler(command))
                 for verb, command in COMMANDS.items()
@@ -125,6 +128,16 @@ async def _dry_run(request: web.Request) -> web.Response:
     except ValueError as error:
         return _answer(f"bad request: {error}", 400)
     return web.json_response(await request.app[DAEMON].rehearsal(cluster, order))
+
+
+async def _restart_plan(request: web.Request) -> web.Response:
+    """Return the order in which `restart` would restart the nodes. Changes nothing."""
+    cluster = cluster_of(request)
+    try:
+        command = parse_restart(_peer(request), await _body(request))
+    except ValueError as error:
+        return _answer(f"bad request: {error}", 400)
+    return web.json_response(await request.app[DAEMON].restart_plan(cluster, command))
 
 
 async def _check(request: web.Request) -> web.Response:
@@ -270,6 +283,9 @@ COMMANDS: dict[str, CommandParser] = {
     "rejoin": lambda by, body: events.OperatorRejoins(by, _node(body)),
     "switchover": _switchover,
     "cancel": lambda by, _: events.OperatorCancels(by),
+    "restart": parse_restart,
+    "restart-cancel": lambda by, _: events.OperatorCancelsRestart(by),
+    "restart-program": parse_program_report,
     "ack": lambda by, _: events.OperatorAcknowledges(by),
 }
 

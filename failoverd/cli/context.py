@@ -41,10 +41,12 @@ class Context:
         self.wanted = cluster
         self.yes, self.wait, self.timeout_s = False, True, 0.0
 
-    def ask(self, method: str, where: str, body: dict[str, Any] | None = None) -> tuple[int, Any]:
+    def ask(
+        self, method: str, where: str, body: dict[str, Any] | None = None, timeout_s: float = 10.0
+    ) -> tuple[int, Any]:
         """Send a request to the daemon. Exit with status 3 or 4 if it does not respond."""
         try:
-            status, answer = ask(self.daemon, method, where, body)
+            status, answer = ask(self.daemon, method, where, body, timeout_s)
         except Unreachable as error:
             fail(self.why_unreachable(error), EXIT_UNREACHABLE)
         except TimedOut as error:

@@ -16,13 +16,14 @@ from failoverd.cli.client import Remote, remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail, with_global_options
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
 from failoverd.cli.operator_commands import COMMANDS, yes_option
+from failoverd.cli.restart import restart
 from failoverd.cli.setup import setup, start_gate
 from failoverd.observability.headline import clock_time
 
 SECTIONS = {
     "Inspect": ("status", "list", "check", "history", "report", "explain"),
     "Change the primary, or suspend failovers": (
-        "maintenance", "switchover", "failover", "drill", "pause", "resume", "ack",
+        "maintenance", "restart", "switchover", "failover", "drill", "pause", "resume", "ack",
     ),
     "Repair": ("confirm-fenced", "rejoin", "fence", "unfence", "adopt", "accept"),
     "Set up": ("setup", "grants", "host-program", "start-gate", "schema", "reload", "run", "demo"),
@@ -42,7 +43,6 @@ ELSEWHERE = {
     "perform": "switchover",
     "enable": "maintenance",
     "disable": "maintenance",
-    "restart": "maintenance",
     "show-config": "schema",
 }
 """Our closest equivalent of commands from patronictl, repmgr and pg_autoctl."""
@@ -265,5 +265,5 @@ def demo(*, fault: str, keep: bool, postgres: Path | None) -> None:
     sys.exit(demonstrate(fault, keep=keep, directory=postgres))
 
 
-for command in (*COMMANDS, *OF_INCIDENTS, check, host_program, setup, start_gate):
+for command in (*COMMANDS, *OF_INCIDENTS, check, restart, host_program, setup, start_gate):
     cli.add_command(command)

@@ -389,7 +389,7 @@ def switchover(
         body["at"] = _seconds(at)
     target = to or "the best standby"
     when = "" if at is None else f", starting at {at}"
-    _warn_of_unreplicated_data(obj)
+    warn_of_unreplicated_data(obj)
     obj.confirm(f"About to stop {old} of {obj.cluster} and promote {target}{when}.")
     if at is not None:
         obj.act("switchover", body, "Scheduled. To cancel it: failoverd switchover --cancel")
@@ -406,7 +406,7 @@ def switchover(
 def drill(obj: Context, *, to: str | None) -> None:
     """Switch over and back, and report how long writes were unavailable."""
     before, home = obj.with_primary()
-    _warn_of_unreplicated_data(obj)
+    warn_of_unreplicated_data(obj)
     obj.confirm(f"About to switch {obj.cluster} over from {home}, and back again.")
     obj.act("switchover", {"to": to, "drill": True}, f"Accepted: {home} will be the primary again.")
     after = obj.follow(lambda now: now["scheduled"] is None)
@@ -494,7 +494,7 @@ def ack(obj: Context) -> None:
     click.echo(result(after))
 
 
-def _warn_of_unreplicated_data(obj: Context) -> bool:
+def warn_of_unreplicated_data(obj: Context) -> bool:
     """Print what a switchover would discard, and return whether there is anything."""
     _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", {"switchover": True})
     return _print_warnings(plan)
@@ -563,7 +563,7 @@ def maintenance(
         fail(f"--for: {error}", EXIT_USAGE)
     if node is not None and node == status["primary"]:
         if switchover:
-            _warn_of_unreplicated_data(obj)
+            warn_of_unreplicated_data(obj)
         if switchover or _wants_switchover(obj, status):
             switch_over(obj, node)
         else:
@@ -590,7 +590,7 @@ def _wants_switchover(obj: Context, status: Status) -> bool:
     if not sys.stdin.isatty():
         click.echo("To switch over to another node first, pass --switchover.")
         return False
-    if _warn_of_unreplicated_data(obj):
+    if warn_of_unreplicated_data(obj):
         return click.confirm("Switch over to another node first?", default=False)
     return click.confirm("Switch over to another node first, without data loss?", default=True)
 

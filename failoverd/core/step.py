@@ -21,6 +21,7 @@ from failoverd.core.reconcile.gates import update_gates
 from failoverd.core.reconcile.membership import forget_removed_nodes
 from failoverd.core.reconcile.nodes import update_node_jobs, update_rejoins
 from failoverd.core.reconcile.restarts import update_restarts
+from failoverd.core.reconcile.rolling_restart import update_rolling_restart
 from failoverd.core.reconcile.split_brain import update_split_brain
 from failoverd.core.reconcile.sync_standbys import update_sync_standbys
 from failoverd.core.state import events
@@ -74,7 +75,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         machine = update_rejoins(machine, now, policy)
         machine = update_schedule(machine, now, policy)
-    return machine
+    return update_rolling_restart(machine, event, now, policy)
 
 
 def decide(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Machine:

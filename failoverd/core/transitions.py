@@ -60,6 +60,7 @@ from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import fired_without_successor
 from failoverd.core.reconcile.nodes import leads_standbys, pending_thaws
 from failoverd.core.reconcile.restarts import is_restarting_primary
+from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reconcile.split_brain import split_brain_text
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Event, Replied, Trigger
@@ -149,7 +150,7 @@ def watching(
 ) -> Watching | Suspect | Fencing | Starting | Paused | Blocked:
     """Diagnose the primary, and leave this state if something is wrong or a switchover is due."""
     report = machine.primary_report
-    if report.began_at <= machine.memory.primary_since:
+    if report.began_at <= machine.memory.primary_since or is_primary_down_on_purpose(machine):
         return state
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if machine.paused_by is not None and not (diagnosis in FINE and leads_standbys(machine)):

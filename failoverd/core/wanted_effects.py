@@ -21,6 +21,11 @@ from failoverd.core.reconcile.nodes import (
     thaw_effects,
 )
 from failoverd.core.reconcile.restarts import restart_effects
+from failoverd.core.reconcile.rolling_restart import (
+    awaits_program,
+    keeps_clients_paused,
+    rolling_restart_effects,
+)
 from failoverd.core.reconcile.split_brain import measure_divergence_effects
 from failoverd.core.state import effects, states
 from failoverd.core.state.machine import Machine, mode_of
@@ -36,13 +41,16 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
     wanted = (
         *(disarm_effects(machine) if observing else effects_of_state(machine)),
         *(() if observing else restart_effects(machine)),
+        *(() if observing else rolling_restart_effects(machine)),
         *(effect for effect in gate_effects(machine) if not (observing and effect.closed)),
         *measure_divergence_effects(machine),
     )
     return tuple(
         effect
         for effect in wanted
-        if is_allowed(effect, policy) and not awaits_power_off(effect, machine)
+        if is_allowed(effect, policy)
+        and not awaits_power_off(effect, machine)
+        and not awaits_program(effect, machine)
     )
 
 
@@ -99,6 +107,7 @@ def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
         case states.Reverting() as state if state.retry_at is None:
             return tuple(reverting_effects(state, machine, disarm, redirect))
         case states.Watching():
+            redirect = () if keeps_clients_paused(machine) else redirect
             return (*upkeep_effects(machine), *redirect, *(arm_effects(machine) or disarm))
         case states.Suspect() | states.Blocked(returns_to=None):
             return (*upkeep_effects(machine), *disarm)

@@ -32,6 +32,9 @@ ACTS: Mapping[type[Command], str] = {
     events.OperatorRejoins: "rejoins",
     events.OperatorSwitchover: "switchover",
     events.OperatorCancels: "cancels",
+    events.OperatorRestarts: "restart",
+    events.OperatorCancelsRestart: "restart-cancel",
+    events.OperatorReportsProgram: "restart-program",
 }
 """The audit verb of each command, which is the `act` field in the log and in the audit log."""
 

@@ -39,7 +39,7 @@ from failoverd.core.readiness.survey import Check, DaemonHostReadiness, Verdict
 from failoverd.core.reconcile.nodes import pending_thaws
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.reporting.sentences import state_sentence
-from failoverd.core.state.events import Command, Order
+from failoverd.core.state.events import Command, OperatorRestarts, Order
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.restart import restore_machine
@@ -61,11 +61,12 @@ from failoverd.effects.redirect.application import application_of
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import log
-from failoverd.observability.documents import Readiness, RecentSeries, Status
+from failoverd.observability.documents import Readiness, RecentSeries, RestartPlan, Status
 from failoverd.observability.headline import job_state
 from failoverd.observability.incidents import Incidents
 from failoverd.observability.metrics import Metrics, exposition
 from failoverd.observability.recent import RecentHours
+from failoverd.observability.rolling_restart import restart_plan_document
 from failoverd.observability.status_document import changes as changed_checks
 from failoverd.observability.status_document import readiness_document, status_document
 from failoverd.probe.readiness import daemon_host_readiness
@@ -284,6 +285,8 @@ class Clusters:
             names = ", ".join(sorted(self.supervisors))
             return f"unknown cluster {cluster!r}; configured clusters: {names}"
         self._tasks.hurry(cluster)
+        if isinstance(command, OperatorRestarts):
+            command = replace(command, next_starts=await supervisor.next_starts())
         refused = await supervisor.submit(command)
         self._audit.command(cluster, command, refused, clock.wall())
         return refused
@@ -404,6 +407,12 @@ class Clusters:
         return dry_run_document(
             supervisor.machine, clock.now(), supervisor.policy, supervisor.nodes, order, inventory
         )
+
+    async def restart_plan(self, cluster: str, command: OperatorRestarts) -> RestartPlan:
+        """Return what `failoverd restart` would do now, without running it."""
+        supervisor = self.supervisors[cluster]
+        command = replace(command, next_starts=await supervisor.next_starts())
+        return restart_plan_document(supervisor.machine, command, supervisor.policy)
 
     def ready(self, cluster: str) -> bool:
         """Return whether the cluster is under normal monitoring and the daemon can observe it."""

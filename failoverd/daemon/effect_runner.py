@@ -11,12 +11,13 @@ from dataclasses import replace
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Evidence, Instant
-from failoverd.core.state.effects import Effect, Restart, Salvage, Unfence, node_of
+from failoverd.core.state.effects import Effect, Restart, Salvage, StopAndStart, Unfence, node_of
 from failoverd.core.state.events import Progressed, Replied
 from failoverd.core.state.results import EffectFailed, Result
 from failoverd.daemon.journaled_machine import EffectsToStart, effect_queue
 from failoverd.effects.context import JUST_NOW_S, EffectContext
 from failoverd.effects.perform import perform
+from failoverd.effects.planned_restart import longest_restart_s
 from failoverd.effects.salvage import immediate_result
 
 EFFECT_GRACE_S = 15.0
@@ -132,6 +133,8 @@ class EffectRunner:
 
 
 def _longest_s(effect: Effect, context: EffectContext) -> float:
+    if isinstance(effect, StopAndStart):
+        return longest_restart_s(effect.node, context) + 2 * EFFECT_GRACE_S
     limits = context.limits
     rungs_s = sum(rung.limit_s for rung in context.nodes[node_of(effect)].rungs)
     starts_s = limits.start_s if isinstance(effect, (Unfence, Restart)) else 0.0

@@ -28,6 +28,7 @@ from failoverd.core.state.effects import (
     Restart,
     SetGate,
     SetSynchronous,
+    StopAndStart,
     Thaw,
 )
 from failoverd.core.state.events import ClockSet, DeadlinePassed, Event, Observed, Replied
@@ -60,7 +61,7 @@ def effect_queue(effect: Effect) -> str | None:
             return f"synchronous standbys of {node}"
         case SetGate(node=node):
             return f"start gate of {node}"
-        case Restart(node=node):
+        case Restart(node=node) | StopAndStart(node=node):
             return f"server of {node}"
         case Redirect(target=target) | CloseTarget(target=target):
             return f"target {target}"

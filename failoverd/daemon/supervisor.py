@@ -38,6 +38,7 @@ from failoverd.core.state.events import (
 )
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.restart import follower_machine, take_over_machine
+from failoverd.core.state.rolling_restart import NextStart
 from failoverd.core.state.states import Salvaging, Starting, Watching
 from failoverd.core.wanted_effects import effects_ahead
 from failoverd.daemon.dead_man_renewal import DeadManRenewal, RenewalResult
@@ -61,6 +62,7 @@ from failoverd.daemon.poll_schedule import SharedResources
 from failoverd.daemon.polling import Polling, TargetLooks
 from failoverd.daemon.read_routing import Readers, ReadRouting
 from failoverd.effects.context import EffectContext, Node, RedirectTarget, WalOnDisk
+from failoverd.effects.planned_restart import read_next_starts
 from failoverd.effects.redirect.application import Application
 from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
@@ -164,6 +166,10 @@ class Supervisor:
         answer: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
         self._queue.put_nowait(_SubmittedCommand(command, answer))
         return await answer
+
+    async def next_starts(self) -> Mapping[NodeName, NextStart]:
+        """Ask every host what a restart of its server would change."""
+        return await read_next_starts(self._effect_context())
 
     def reload(self, setup: ClusterSetup) -> None:
         """Apply a new configuration, after any failover in progress has finished."""

@@ -22,6 +22,7 @@ from failoverd.effects.fence import fence
 from failoverd.effects.freeze import freeze, read_settings, thaw
 from failoverd.effects.guard import keep_down, quarantine, retire, unfence, unguard
 from failoverd.effects.measure_loss import measure, measure_divergence
+from failoverd.effects.planned_restart import stop_and_start
 from failoverd.effects.prepare_primary import prepare_primary, set_synchronous
 from failoverd.effects.promote import promote
 from failoverd.effects.redirect.redirect import close_target, redirect
@@ -75,4 +76,5 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.SetSynchronous: set_synchronous,
     effects.SetGate: set_gate,
     effects.Restart: restart,
+    effects.StopAndStart: stop_and_start,
 }

@@ -65,7 +65,9 @@ ADDED: Mapping[str, frozenset[str]] = {
         }
     ),
     "Look": frozenset({"code"}),
-    "Machine": frozenset({"gates", "powering_off", "restarts", "unproved_since"}),
+    "Machine": frozenset(
+        {"gates", "powering_off", "restarts", "rolling_restart", "unproved_since"}
+    ),
     "Memory": frozenset({"forked", "installations", "inventory", "maintenance", "moved"}),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at"}),

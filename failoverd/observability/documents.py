@@ -123,6 +123,39 @@ class ScheduledSwitchover(TypedDict):
     in_s: float
 
 
+class RollingRestartStatus(TypedDict):
+    """A rolling restart that is in progress, has stopped, or has recently finished."""
+
+    id: int
+    by: str
+    request: Mapping[str, object]
+    """The arguments that started it: `node`, `if_pending` and `program_digest`."""
+    step: str
+    remaining: list[str]
+    """The nodes that are still to be restarted, in order. The first is the current node."""
+    done: list[str]
+    sentence: str
+    detail: str
+    """What the current step is waiting for. Often empty."""
+    awaits_program: bool
+    """Whether the daemon is waiting for the result of `--run` on the current node."""
+    command: str
+    """The command that resumes it if it has stopped."""
+
+
+class RestartPlan(TypedDict):
+    """What `failoverd restart` would do now."""
+
+    refused: str | None
+    nodes: list[str]
+    steps: list[str]
+    resumes: bool
+    done: list[str]
+    """The nodes that are skipped because the rolling restart that is resumed has restarted them."""
+    primary_by: str | None
+    """`switchover`, `in_place`, or None if the primary is not restarted."""
+
+
 class Outlook(TypedDict):
     """What would happen if the primary failed now."""
 
@@ -340,6 +373,7 @@ class Status(TypedDict):
     split_brain: int | None
     scheduled: ScheduledSwitchover | None
     plan_ended: str
+    rolling_restart: RollingRestartStatus | None
     switchover_obstacles: list[str]
     outlook: Outlook
     coverage: dict[str, FaultCoverage]

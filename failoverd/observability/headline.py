@@ -21,7 +21,8 @@ RECENT_S = 7 * 86400.0
 def headline(status: Status, now: WallTime) -> tuple[str, str]:
     """Return two lines: the current situation, and what would happen if the primary failed now."""
     last = "" if status["split_brain"] else _last_failover(status.get("last_incident"), now)
-    parts = (_situation(status, now), _outage(status), *_node_problems(status), last)
+    rolling = _rolling_restart(status)
+    parts = (_situation(status, now), _outage(status), *_node_problems(status), rolling, last)
     return " ".join(filter(None, parts)), _forecast(status)
 
 
@@ -31,6 +32,12 @@ def _outage(status: Status) -> str:
         return ""
     lasted = span(float(int(down_s)))
     return f"Writes have been down for {lasted}."
+
+
+def _rolling_restart(status: Status) -> str:
+    """Describe a rolling restart that is in progress or has stopped, or return ""."""
+    rolling = status.get("rolling_restart")
+    return "" if rolling is None or rolling["step"] == "finished" else rolling["sentence"]
 
 
 def _node_problems(status: Status) -> Iterator[str]:
@@ -74,6 +81,12 @@ def node_notes(status: Status) -> Iterator[str]:
         if window and window["reason"]:
             notes.append(f"{window['by']} put {name} into maintenance: {window['reason']}")
         yield from filter(None, notes)
+    rolling = status.get("rolling_restart")
+    if rolling is not None and rolling["step"] == "stopped":
+        yield f"To resume the rolling restart: {rolling['command']}"
+        yield "To abandon it: failoverd restart --cancel"
+    elif rolling is not None and rolling["detail"]:
+        yield f"The rolling restart is waiting, because {as_sentence(rolling['detail'])}"
 
 
 _RESTART_NOTES = {
@@ -100,7 +113,7 @@ def _situation(status: Status, now: WallTime) -> str:
         return as_sentence(str(status["sentence"]))
     if status["commits_hang"]:
         return f"Commits hang: {primary} is the primary, but has too few synchronous standbys."
-    if is_well(status):
+    if is_well(status) and not _rolling_restart(status):
         return f"All is well: {primary} is the primary."
     if status["diagnosis"] == WELL:
         only_check = _fails(status) and not status["outlook"]["obstacles"]

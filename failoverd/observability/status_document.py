@@ -19,6 +19,7 @@ from failoverd.core.facts.dead_man import Phase
 from failoverd.core.failover.preconditions import cooldown_remaining_s, preview_failover
 from failoverd.core.failover.restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.resuming import resume_warning
+from failoverd.core.failover.stopping_standby import commits_would_hang, why_not_to_stop_yet
 from failoverd.core.failover.switchover import obstacles
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import failing
@@ -29,10 +30,8 @@ from failoverd.core.reconcile.dead_man import why_not_armed
 from failoverd.core.reporting.advice import (
     advice_to_unblock,
     command_to_unblock,
-    commits_would_hang,
     effect_of_unblocking,
     expectation,
-    why_not_to_stop_yet,
 )
 from failoverd.core.reporting.health import is_synchronous
 from failoverd.core.reporting.outage import CANNOT_WRITE, lacks_synchronous_standbys, outage_start
@@ -58,6 +57,7 @@ from failoverd.observability.documents import (
 )
 from failoverd.observability.headline import headline
 from failoverd.observability.ongoing import Ongoing
+from failoverd.observability.rolling_restart import rolling_restart_status
 
 STALE_AFTER_POLLS = 3
 """A probe is stale once this many polls, each with its full timeout, should have followed it."""
@@ -160,6 +160,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "split_brain": machine.split_brain or None,
         "scheduled": _scheduled(machine, now),
         "plan_ended": machine.plan_ended,
+        "rolling_restart": rolling_restart_status(machine, policy),
         "switchover_obstacles": list(obstacles(machine, None, policy)),
         "outlook": {
             "would": preview.would,

@@ -15,7 +15,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -70,12 +70,7 @@ class Shell:
 
         The script runs as root if `become_root` has switched to root.
         """
-        if self.password is not None:
-            script = f"{self.password}\n{script}"
-        # Read the whole script first, so that a command that reads stdin cannot consume the rest.
-        command = [*self.become, "sh", "-c", f'echo {_OUTPUT_BEGINS}; eval "$(cat)"']
-        if self.words:
-            command = [*self.words, shlex.join(command)]
+        command, script = self._invocation(script)
         try:
             done = subprocess.run(
                 command, input=script, capture_output=True, text=True, errors="surrogateescape",
@@ -87,6 +82,35 @@ class Shell:
             ) from None
         output = done.stdout.split(f"{_OUTPUT_BEGINS}\n", 1)[-1]
         return Answer(done.returncode, output, done.stderr)
+
+    def stream(self, script: str, show: Callable[[str], None]) -> int:
+        """Run a script without a timeout, and return its exit status.
+
+        Each line of its output is passed to the function `show` as it arrives.
+        """
+        command, script = self._invocation(script)
+        with subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            text=True, errors="surrogateescape",
+        ) as process:  # fmt: skip
+            assert process.stdin is not None
+            assert process.stdout is not None
+            with contextlib.suppress(BrokenPipeError), process.stdin:
+                process.stdin.write(script)
+            for line in process.stdout:
+                if line != f"{_OUTPUT_BEGINS}\n":
+                    show(line.rstrip("\n"))
+        return process.returncode
+
+    def _invocation(self, script: str) -> tuple[list[str], str]:
+        """Return the command that runs a script, and the text for its standard input."""
+        if self.password is not None:
+            script = f"{self.password}\n{script}"
+        # Read the whole script first, so that a command that reads stdin cannot consume the rest.
+        command = [*self.become, "sh", "-c", f'echo {_OUTPUT_BEGINS}; eval "$(cat)"']
+        if self.words:
+            command = [*self.words, shlex.join(command)]
+        return command, script
 
     def become_root(self) -> None:
         """Switch to root with sudo if necessary, asking for its password once.

@@ -172,5 +172,5 @@ TIMED_ON_HOSTS: dict[type, Callable[[World, Any, Instant], Done]] = {
 }
 SPECIAL_CASES = (effects.Promote, effects.ReadSettings)
 """The effects that `performed` handles itself, because they do not take an epoch."""
-NOT_MODELLED = (effects.SetSynchronous,)
-"""The effects that never occur, because replication is asynchronous here."""
+NOT_MODELLED = (effects.SetSynchronous, effects.StopAndStart)
+"""The effects that only synchronous replication and rolling restarts use."""

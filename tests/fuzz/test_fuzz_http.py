@@ -28,7 +28,7 @@ KEYS = ("to", "at", "for_s", "node", "reason", "drill", "accept_loss_bytes", "sw
 NUMBERS = st.sampled_from([float("nan"), float("inf"), 1e300, 10**400, -1, 0, 1, True, 0.5, 2**63])
 VALUES = NUMBERS | st.none() | st.text(max_size=8) | st.lists(st.integers(), max_size=2)
 BODIES = st.dictionaries(st.sampled_from(KEYS), VALUES, max_size=4)
-VERBS = [*COMMANDS, "rehearsal"]
+VERBS = [*COMMANDS, "rehearsal", "restart-plan"]
 PATHS = st.lists(
     st.sampled_from(["api", "v1", "clusters", "main", "incidents", "nodes", "pg1", "primary", "..",
                      "explanation", "%00", "%ff", "9" * 30, "²", "-1", "?format=text", ""]),
@@ -53,6 +53,9 @@ class Journaling:
 
     async def rehearsal(self, cluster, order):
         return {"order": dumps(order)}
+
+    async def restart_plan(self, cluster, command):
+        return {"command": dumps(command)}
 
     def clusters(self):
         return ["main"]

@@ -31,6 +31,7 @@ from failoverd.core.facts.cluster import (
     WalLoss,
     WallTime,
 )
+from failoverd.core.failover import restart_plan
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.election import Election, writes_until_loss
 from failoverd.core.failover.fence_proof import after_proof, fence_again, give_up_fence
@@ -732,6 +733,12 @@ COMMANDS: Mapping[
     events.OperatorFailover: (_refuse_failover, _fail_over),
     events.OperatorSwitchover: (refuse_switchover, _switch_over),
     events.OperatorCancels: (_refuse_cancel, _cancel),
+    events.OperatorRestarts: (restart_plan.refuse_restart, restart_plan.start_restart),
+    events.OperatorCancelsRestart: (restart_plan.refuse_cancelling, restart_plan.cancel_restart),
+    events.OperatorReportsProgram: (
+        restart_plan.refuse_program_report,
+        restart_plan.record_program_report,
+    ),
     events.OperatorPause: (_refuse_pause, _pause),
     events.OperatorResume: (_refuse_resume, _resume),
     events.OperatorAcknowledges: (lambda *_: None, _acknowledge),

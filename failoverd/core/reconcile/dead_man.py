@@ -28,6 +28,7 @@ from failoverd.core.facts.dead_man import FIRED, FIRES_WITHIN_S, TTL_S, Arming, 
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import blocking_rules, stops_within_s, trial_election
 from failoverd.core.policy import DeadManPolicy, Mode, Policy
+from failoverd.core.reconcile.rolling_restart import needs_dead_man_disarmed
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, StopMode
 from failoverd.core.state.events import DaemonStops, DeadManLost, Event, Observed
 from failoverd.core.state.machine import Machine, mode_of
@@ -280,7 +281,8 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
     if machine.dead_man is not None and machine.dead_man.node != primary:
         return f"{machine.dead_man.node} is no longer the primary"
     restart = None if primary is None else machine.restarts.get(primary)
-    if restart is not None and restart.phase is RestartPhase.REQUESTED:
+    is_starting = restart is not None and restart.phase is RestartPhase.REQUESTED
+    if is_starting or needs_dead_man_disarmed(machine):
         return f"{primary} is being restarted"
     match machine.state:
         case Paused(by=by):

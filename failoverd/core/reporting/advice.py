@@ -3,8 +3,7 @@
 While the primary is unhealthy, the advice says which standby will be promoted and when. While a
 failover is blocked, it gives the first command that would be accepted now, including any loss to
 accept. If no failoverd command helps, it gives a command to run on a server. If there is no command
-at all, failoverd continues by itself once a missing node is back. Before a standby is stopped for
-maintenance, the advice says what would go wrong.
+at all, failoverd continues by itself once a missing node is back.
 """
 
 from __future__ import annotations
@@ -15,7 +14,6 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
 from failoverd.core.facts.cluster import NodeName
-from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.operator_commands import (
     as_command,
@@ -29,7 +27,7 @@ from failoverd.core.failover.preconditions import FailoverPreview, trial_electio
 from failoverd.core.policy import Choice, Mode, Policy
 from failoverd.core.reconcile.split_brain import split_brain_text, stale_writers
 from failoverd.core.state import events
-from failoverd.core.state.jobs import RECORDED, Job
+from failoverd.core.state.jobs import RECORDED
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Suspect
 from failoverd.text import as_sentence, span
@@ -123,60 +121,6 @@ def _why_not_automatic(condition: FailsOver, machine: Machine, policy: Policy) -
     }
     key, choice = keys.get(condition, ("", Choice.FAILOVER))
     return f"failover.{key} is wait" if choice is Choice.WAIT else ""
-
-
-def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str:
-    """Return why a node in maintenance must not be stopped yet, or "" if it may be.
-
-    If there are several reasons, one that needs an operator is preferred to a temporary one.
-    """
-    job, primary = machine.jobs.get(node), machine.memory.primary
-    server = machine.view.server(primary)
-    if server is not None and commits_would_hang(machine, node, policy):
-        setting = f"synchronous_standby_names = '{server.synchronous_standby_names}'"
-        return (
-            f"commits on {primary} wait for {node} ({setting}) and would hang. Change that setting"
-            " first, or set synchronous: managed"
-        )
-    if job is not None and job.job is Job.REJOINING:
-        return f"{node} is rejoining as a standby"
-    if server is None:
-        return ""
-    dead_man = machine.dead_man
-    if dead_man is not None and node in dead_man.standbys:
-        return f"the dead-man switch on {primary} still depends on replies from {node}"
-    if policy.synchronous_managed and _is_synchronous_candidate(machine, node):
-        return f"{node} is being taken out of synchronous_standby_names"
-    return ""
-
-
-def _is_synchronous_candidate(machine: Machine, node: NodeName) -> bool:
-    """Return whether the primary's `synchronous_standby_names` covers the node."""
-    server = machine.view.server(machine.memory.primary)
-    required = None if server is None else parse_setting(server.synchronous_standby_names)
-    return required is not None and required.covers(machine.memory.name_on_primary(node))
-
-
-def commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> bool:
-    """Return whether stopping a node in maintenance would leave too few synchronous standbys.
-
-    With `synchronous: managed` it would not, because failoverd changes the setting itself.
-    """
-    server = machine.view.server(machine.memory.primary)
-    if server is None or policy.synchronous_managed:
-        return False
-    required = parse_setting(server.synchronous_standby_names)
-    if required is None or not _is_synchronous_candidate(machine, node):
-        return False
-    in_maintenance = {machine.memory.name_on_primary(name) for name in machine.memory.maintenance}
-    staying = [
-        sender
-        for sender in server.senders
-        if sender.streams
-        and sender.sync_state in {*SYNCHRONOUS, "potential"}
-        and sender.application_name not in in_maintenance
-    ]
-    return len(staying) < required.count
 
 
 def _accepted_command(machine: Machine, policy: Policy) -> events.Command | None:

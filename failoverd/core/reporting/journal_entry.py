@@ -34,6 +34,7 @@ from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.outage import lacks_synchronous_standbys, outage_start
 from failoverd.core.reporting.recovery import Hold, RestartResult, hold_of, restart_results
+from failoverd.core.reporting.rolling_restart import rolling_restart_change_text
 from failoverd.core.reporting.sentences import (
     ADVICE_SEPARATOR,
     diagnosis_text,
@@ -232,7 +233,7 @@ def journal_entry(
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         parts.append(_maintenance_over(before, after))
     parts.append(integrity_text(before, after))
-    parts.append(restart_change_text(before, after))
+    parts += [restart_change_text(before, after), rolling_restart_change_text(before, after)]
     parts.append(dead_man_change_text(before, after))
     parts.append(_synchronous_text(before, after))
     if not any(parts):
@@ -394,6 +395,8 @@ def _kind(before: Machine, event: events.Event, after: Machine) -> EntryKind:
             return EntryKind.DIAGNOSIS
         case events.Observed() if misdirected_text(before, after):
             return EntryKind.TARGET
+        case events.Observed() if rolling_restart_change_text(before, after):
+            return EntryKind.COMMAND
         case events.Observed() | events.DeadlinePassed() if _maintenance_over(before, after):
             return EntryKind.COMMAND
         case events.Observed() | events.DeadlinePassed() if dead_man_change_text(before, after):

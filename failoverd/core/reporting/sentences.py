@@ -25,6 +25,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover.election import Election
+from failoverd.core.reporting.rolling_restart import restart_command_text
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.jobs import Job, start_by_hand_advice
 from failoverd.core.state.machine import Machine
@@ -62,6 +63,12 @@ def event_text(event: events.Event) -> str:
             return f"Copying the missing WAL: {size(done)} of {size(of)}."
         case events.Observed() | events.DeadlinePassed() | events.DeadManLost():
             return ""
+        case (
+            events.OperatorRestarts()
+            | events.OperatorCancelsRestart()
+            | events.OperatorReportsProgram()
+        ):
+            return restart_command_text(event)
         case _:
             return _command_text(event)
 
@@ -69,7 +76,7 @@ def event_text(event: events.Event) -> str:
 _OVERRULED = "The synchronous guarantee is overruled"
 
 
-def _command_text(command: events.Command) -> str:
+def _command_text(command: events.ClusterCommand) -> str:
     match command:
         case events.OperatorFailover(trigger=trigger, by=by, to=to, accept_loss_bytes=accepted):
             loss = f", accepting the loss of up to {size(accepted)} of WAL" if accepted else ""

@@ -308,6 +308,16 @@ class Restart(OnNode):
     attempt: int = 0
 
 
+@dataclass(frozen=True, slots=True)
+class StopAndStart(OnNode):
+    """Stop a server cleanly and start it again in the same role, for a rolling restart."""
+
+    as_primary: bool
+    restart_id: int
+    """The ID of the rolling restart. A host restarts its server only once for each ID."""
+    attempt: int = 0
+
+
 Effect = (
     Fence
     | ReadSettings
@@ -334,6 +344,7 @@ Effect = (
     | Checkpoint
     | SetGate
     | Restart
+    | StopAndStart
 )
 
 WANTED: Mapping[type[Effect], str] = {
@@ -362,6 +373,7 @@ WANTED: Mapping[type[Effect], str] = {
     Checkpoint: "run a checkpoint on {node}",
     SetGate: "change the start gate of {node}",
     Restart: "start {node}",
+    StopAndStart: "restart {node}",
 }
 """A description of each effect, worded to follow "could not" in an error message."""
 

@@ -11,6 +11,7 @@ from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import Result
+from failoverd.core.state.rolling_restart import NextStart, ProgramOutcome, RestartRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +189,30 @@ class OperatorAccepts(OnNode):
     """`failoverd accept NODE`: accept the new location of the node's data directory."""
 
 
-Command = (
+@dataclass(frozen=True, slots=True)
+class OperatorRestarts(ByOperator):
+    """`failoverd restart`: start a rolling restart, or resume one that has stopped."""
+
+    request: RestartRequest
+    next_starts: Mapping[NodeName, NextStart] = field(default_factory=dict[NodeName, NextStart])
+    """What a restart would change on each node. The daemon asks the hosts before it decides."""
+
+
+class OperatorCancelsRestart(ByOperator):
+    """`failoverd restart --cancel`: stop a rolling restart, or forget one that has stopped."""
+
+
+@dataclass(frozen=True, slots=True)
+class OperatorReportsProgram(OnNode):
+    """The terminal of `failoverd restart --run` reports on the program that it runs on a node."""
+
+    id: int
+    """The ID of the rolling restart."""
+    outcome: ProgramOutcome
+    detail: str = ""
+
+
+ClusterCommand = (
     OperatorFailover
     | OperatorPause
     | OperatorResume
@@ -203,6 +227,8 @@ Command = (
     | OperatorSwitchover
     | OperatorCancels
 )
+RestartCommand = OperatorRestarts | OperatorCancelsRestart | OperatorReportsProgram
+Command = ClusterCommand | RestartCommand
 
 Event = (
     Observed

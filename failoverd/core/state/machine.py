@@ -57,6 +57,7 @@ from failoverd.core.state.jobs import (
     restart_job,
 )
 from failoverd.core.state.recovery import Gate, PendingPowerOff, ServerRestart
+from failoverd.core.state.rolling_restart import RollingRestart
 from failoverd.core.state.states import (
     Blocked,
     Confirming,
@@ -150,6 +151,7 @@ class Machine:
         default_factory=dict[NodeName, PendingPowerOff]
     )
     """Nodes that must not be restarted or rejoined yet, because they may still lose power."""
+    rolling_restart: RollingRestart | None = None
 
     def with_view(self, event: Event, policy: Policy) -> Machine:
         """Return the cluster state updated with the latest probe results."""
@@ -396,8 +398,10 @@ def after_clock_was_set(machine: Machine, by_s: float) -> Machine:
         node: replace(entry, until=shifted(entry.until))
         for node, entry in machine.memory.maintenance.items()
     }
+    rolling = machine.rolling_restart
     return replace(
         machine,
+        rolling_restart=rolling and replace(rolling, until=shifted(rolling.until)),
         paused_until=None if until is None else shifted(until),
         last_confirmed=None if confirmed is None else shifted(confirmed),
         failovers=tuple(shifted(at) for at in machine.failovers),

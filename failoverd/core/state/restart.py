@@ -16,6 +16,7 @@ from failoverd.core.state.machine import (
     seen_since,
     without_known_loss,
 )
+from failoverd.core.state.rolling_restart import RollingRestart, RollingStep
 from failoverd.core.state.states import Blocked, Settling, Starting, State, Suspect
 
 
@@ -81,6 +82,7 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
             node: replace(pending, until=Instant(now + pending.timeout_s))
             for node, pending in machine.powering_off.items()
         },
+        rolling_restart=_restored_rolling_restart(machine, now),
         stopping_since=None,
         unproved_since=None,
     )
@@ -171,6 +173,14 @@ def _last_diagnosis(machine: Machine) -> Diagnosis | None:
             return diagnosis
         case _:
             return None if machine.incident is None else machine.incident.diagnosis
+
+
+def _restored_rolling_restart(machine: Machine, now: Instant) -> RollingRestart | None:
+    """Return the rolling restart with its timers reset. A call in progress has to be repeated."""
+    plan = machine.rolling_restart
+    if plan is None:
+        return None
+    return replace(plan, since=now, retry_at=now if plan.step is RollingStep.RESTARTING else None)
 
 
 def _restored_dead_man(machine: Machine, now: Instant) -> Arming | None:

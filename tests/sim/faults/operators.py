@@ -15,17 +15,21 @@ from failoverd.core.state.events import (
     OperatorFences,
     OperatorMaintains,
     OperatorPause,
+    OperatorRestarts,
     OperatorResume,
     OperatorSwitchover,
     OperatorUnfences,
     OperatorVouches,
     Trigger,
 )
+from failoverd.core.state.rolling_restart import NextStart, RestartRequest
 from failoverd.core.state.states import Blocked
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.faults.hosts import started
 from tests.sim.model.connections import connect_outcome
 from tests.sim.model.postgres import Host, SyncNames
+
+_LOWERED = NextStart(("max_connections",), limits=(("max_connections", 50),))
 
 
 def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
@@ -51,6 +55,8 @@ def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
         "switchover": OperatorSwitchover(by),
         "switchover later": OperatorSwitchover(by, at=WallTime(d.now().wall + 2.0)),
         "cancel": OperatorCancels(by),
+        "restart": OperatorRestarts(by, RestartRequest()),
+        "restart in place": OperatorRestarts(by, RestartRequest(), {primary: _LOWERED}),
     }[f.whom]
     if f.whom == "vouch" and s.world.server(primary).may_commit():
         outcome, full = (

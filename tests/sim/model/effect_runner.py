@@ -65,6 +65,7 @@ HANDLERS: dict[type, Callable[[Daemon, Any], Steps]] = {
     effects.MeasureDivergence: standbys.measure,
     effects.SetGate: restart.set_gate,
     effects.Restart: restart.restart,
+    effects.StopAndStart: restart.stop_and_start,
     effects.Unfence: old_primary.unfence,
     effects.Quarantine: old_primary.quarantine,
 }

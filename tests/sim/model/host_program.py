@@ -25,6 +25,7 @@ from tests.sim.model import restart_verbs
 from tests.sim.model.dead_man_verbs import DEAD_MAN, armed
 from tests.sim.model.host_request import (
     ALIVE,
+    BUSY,
     DONE,
     EXPIRED,
     FOREIGN_GUARD,
@@ -136,7 +137,7 @@ def _act(world: World, host: Host, act: Act) -> Steps:
         yield 0.1
         waited += 0.1
         if waited > 2.0:
-            return Answer(NOT_DONE, "another act is under way")
+            return Answer(NOT_DONE, BUSY)
     refused = _may_act(world, host, act)
     if refused is not None:
         return refused
@@ -358,4 +359,5 @@ def _start(world: World, host: Host, act: Act) -> Steps:
 _VERBS = {"stop": _stop, "unguard": _unguard, "freeze": _freeze, "thaw": _thaw, "start": _start,
           "carry": _carry, "repoint": _repoint,
     "keep_down": _keep_down, "gate": restart_verbs.set_gate, "restart": restart_verbs.restart,
+    "stop_and_start": restart_verbs.stop_and_start,
     "retire": _retire, "dead_man_arm": armed}  # fmt: skip

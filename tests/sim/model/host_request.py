@@ -14,6 +14,7 @@ ALIVE = 13
 STALE_EPOCH = 14
 EXPIRED = 15
 FOREIGN_GUARD = 17
+BUSY = "another act is under way"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,7 @@ class Act:
     """The time that a renewal claims to have been sent at, by the host's clock."""
     closed: bool = False
     as_primary: bool = False
+    restart_id: int = 0
     timeline: int = 0
     until: Lsn | None = None
     """The position that the WAL of a restarted primary must reach."""

@@ -201,6 +201,8 @@ class Host:
     gate_excused: bool = False
     """Whether the node was fenced without failoverd being able to close its gate first."""
     permit_until: float | None = None
+    last_restart_id: int = 0
+    """The rolling restart that last stopped the server."""
     start_requested: bool = False
     start_waits_until: float = 0.0
     """When the start that the gate is holding gives up."""

@@ -10,7 +10,7 @@ from tests.sim.model.postgres import Host, lsn
 from tests.sim.model.world import World
 
 PERMIT_S = 10.0
-NEW_VERBS = frozenset({"gate", "restart", "standby_status", "dead_man_marker"})
+NEW_VERBS = frozenset({"gate", "restart", "stop_and_start", "standby_status", "dead_man_marker"})
 """The verbs that a host program from before the start gate refuses."""
 
 
@@ -37,6 +37,27 @@ def restart(world: World, host: Host, act: Act) -> Steps:
     world.happened("restarting", (host, act))
     was_waiting = act.as_primary and grant_permit(world, host)
     host.locked = None  # A fence must not wait for the recovery.
+    return (yield from start_and_finish(world, host, act, was_waiting=was_waiting))
+
+
+def stop_and_start(world: World, host: Host, act: Act) -> Steps:
+    """Restart a server in its current role, once for each rolling restart."""
+    server, boot = host.server, host.boot
+    if host.last_restart_id == act.restart_id and server.postmaster:
+        return Answer(DONE)
+    if act.as_primary and not server.postmaster:
+        return Answer(NOT_DONE, "it is not running")
+    if server.guard is not (Guard.NONE if act.as_primary else Guard.FOREIGN) or host.kept_down:
+        return Answer(NOT_DONE, "it would not start in its old role")
+    enabled, host.enabled = host.enabled, False  # a unit that is stopped is not restarted
+    world.shut_down(server, fast=not server.stopped)
+    host.enabled, host.last_restart_id = enabled, act.restart_id
+    world.log(host.name, f"is stopped for a restart by {act.owner}")
+    yield world.random.uniform(0.1, 6.0)  # This may be longer than the failure threshold.
+    if host.boot != boot or not host.up:
+        return None
+    was_waiting = act.as_primary and grant_permit(world, host)
+    host.locked = None
     return (yield from start_and_finish(world, host, act, was_waiting=was_waiting))
 
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from failoverd.core.facts.cluster import Evidence, Guard, Lsn, NodeName, Outcome
-from failoverd.core.state.effects import Restart, SetGate
+from failoverd.core.state.effects import Restart, SetGate, StopAndStart
 from failoverd.core.state.results import NOT_STARTED, GateSet, Restarted
 from failoverd.effects.guard import START_GRACE_S
 from failoverd.effects.restart import HOST_CHECK_S, WAL_CHECK_S
 from tests.sim.model.connections import CallResult, call, session_outcome
 from tests.sim.model.effects.on_host import LAST_LOOK_S, act_now, failed, serves
-from tests.sim.model.host_request import Act
+from tests.sim.model.host_request import BUSY, EXPIRED, Act
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import lsn
 
@@ -47,6 +47,23 @@ def restart(d: Daemon, effect: Restart) -> Steps:
     if result.done:
         return Restarted(Evidence("started"))
     return failed(NOT_STARTED if result.why == NOT_STARTED else "unsafe", result.why)
+
+
+def stop_and_start(d: Daemon, effect: StopAndStart) -> Steps:
+    result: CallResult = yield from act_now(
+        d,
+        effect.node,
+        "stop_and_start",
+        effect.epoch,
+        timeout_s=d.policy.limits.start_s,
+        as_primary=effect.as_primary,
+        restart_id=effect.restart_id,
+    )
+    if result.done:
+        return Restarted(Evidence("restarted"))
+    answer = result.answer
+    is_final = answer is not None and answer.status != EXPIRED and answer.reason != BUSY
+    return failed(NOT_STARTED if is_final else "unknown", result.why)
 
 
 def _check_not_promoted(d: Daemon, effect: Restart, name: NodeName) -> Steps:

@@ -8,9 +8,10 @@ import pytest
 
 from failoverd.core.facts.cluster import Outcome, WallTime
 from failoverd.core.failover.operator_commands import command_refusal
+from failoverd.core.failover.stopping_standby import why_not_to_stop_yet
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.survey import Verdict
-from failoverd.core.reporting.advice import command_to_unblock, why_not_to_stop_yet
+from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.reporting.journal_entry import journal_entry
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, SetSynchronous
 from failoverd.core.state.events import DeadlinePassed, OperatorMaintains, OperatorPause

@@ -1,0 +1,241 @@
+"""`failoverd restart`: a rolling restart or minor upgrade.
+
+The daemon carries it out. This command shows the plan and the progress, and runs the program of
+`--run` on each host when the daemon asks for it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import sys
+import time
+from typing import TYPE_CHECKING, Any, NoReturn, cast
+
+import click
+
+from failoverd.cli.client import TimedOut, Unreachable, ask
+from failoverd.cli.context import (
+    EXIT_TIMED_OUT,
+    EXIT_UNREACHABLE,
+    EXIT_USAGE,
+    POLL_S,
+    Context,
+    fail,
+)
+from failoverd.cli.operator_commands import follows, warn_of_unreplicated_data, yes_option
+from failoverd.observability.documents import RestartPlan, RollingRestartStatus, Status
+from failoverd.text import as_sentence, listed, shell_word
+
+if TYPE_CHECKING:
+    from failoverd.cli.restart_program import Program
+
+HTTP_OK, HTTP_REFUSED = 200, 409
+
+INSPECTION_S = 40.0
+"""How long the daemon may take to ask every host what a restart would change."""
+
+DAEMON_RETURNS_WITHIN_S = 60.0
+"""How long to keep following a rolling restart while the daemon does not answer."""
+
+
+@click.command()
+@click.argument("node", required=False)
+@click.option("--if-pending", is_flag=True,
+              help="Skip nodes with no changed setting or new version to apply.")  # fmt: skip
+@click.option("--run", "program", metavar="PROGRAM",
+              help="Shell command to run on each host before its restart, over your own SSH"
+              " login.")  # fmt: skip
+@click.option("--ssh-user", help="With --run: the user to log in as [the one that setup used].")
+@click.option("--dry-run", is_flag=True, help="Show the order and any obstacle; change nothing.")
+@click.option("--cancel", is_flag=True, help="Stop a rolling restart, or forget one that stopped.")
+@follows(0.0)
+@yes_option
+@click.pass_obj
+def restart(
+    obj: Context,
+    node: str | None,
+    *,
+    if_pending: bool,
+    program: str | None,
+    ssh_user: str | None,
+    dry_run: bool,
+    cancel: bool,
+) -> None:
+    """Restart every server or only NODE, one at a time, with a single short gap in writes.
+
+    Standbys are restarted first, and the primary last, after a switchover. If a step fails, the
+    same command resumes from there.
+    """
+    if program is not None and not program.strip():
+        fail("--run: expected a command, such as 'apt-get install -y postgresql-17'", EXIT_USAGE)
+    if program is None and ssh_user is not None:
+        fail("--ssh-user requires --run", EXIT_USAGE)
+    if program is not None and not (obj.wait and not obj.timeout_s):
+        fail("--run needs this terminal to the end: omit --no-wait and --timeout", EXIT_USAGE)
+    if cancel:
+        if node is not None or if_pending or program is not None or dry_run:
+            fail("--cancel cannot be combined with NODE or with other options", EXIT_USAGE)
+        _cancel(obj)
+        return
+    digest = "" if program is None else _digest(program)
+    request = {"node": node, "if_pending": if_pending, "program_digest": digest}
+    current = obj.status().get("rolling_restart")
+    if current is not None and _is_active(current) and not (dry_run or digest):
+        _follow_if_same(obj, current, request)
+    plan = _print_plan(obj, request)
+    if dry_run:
+        click.echo("Nothing was done.")
+        return
+    if not plan["nodes"]:
+        return
+    with contextlib.ExitStack() as stack:
+        runner = None
+        if program is not None:
+            from failoverd.cli.restart_program import logged_in_to
+
+            runner = stack.enter_context(logged_in_to(obj, plan["nodes"], program, ssh_user))
+        obj.confirm(_consequence(obj, plan))
+        started = _post(obj, "restart", request)
+        if not started["ok"]:
+            fail(f"refused: {started['message']}")
+        _follow(obj, runner)
+
+
+def _digest(program: str) -> str:
+    return hashlib.sha256(program.encode(errors="surrogateescape")).hexdigest()[:16]
+
+
+def _is_active(rolling: RollingRestartStatus) -> bool:
+    return rolling["step"] not in ("finished", "stopped")
+
+
+def _post(obj: Context, route: str, body: dict[str, Any]) -> Any:
+    where = f"/api/v1/clusters/{obj.cluster}/{route}"
+    http_status, answer = obj.ask("POST", where, body, timeout_s=INSPECTION_S)
+    if not isinstance(answer, dict):
+        fail("refused: the running daemon is too old for this command: systemctl restart failoverd")
+    if http_status not in (HTTP_OK, HTTP_REFUSED):
+        fail(f"refused: {answer.get('message') or answer}")
+    return answer
+
+
+def _follow_if_same(obj: Context, current: RollingRestartStatus, request: dict[str, Any]) -> None:
+    """If the same command is already in progress, follow that to its end and exit."""
+    if current["request"] == request:
+        click.echo(f"This rolling restart is already in progress. {current['by']} started it.")
+        _follow(obj, None)
+        sys.exit(0)
+
+
+def _print_plan(obj: Context, request: dict[str, Any]) -> RestartPlan:
+    """Print the steps of the rolling restart. Exit with status 1 if it would be refused."""
+    plan: RestartPlan = _post(obj, "restart-plan", request)
+    if plan["refused"] is not None:
+        fail(f"refused: {plan['refused']}")
+    if plan["resumes"]:
+        done = f" Already restarted: {listed(plan['done'])}." if plan["done"] else ""
+        click.echo(f"Resuming the rolling restart that stopped.{done}")
+        click.echo("To start from the beginning instead, first run: failoverd restart --cancel")
+    for number, step in enumerate(plan["steps"], 1):
+        click.echo(f"{number}. {step}")
+    if not plan["nodes"]:
+        subject = "No node has a" if request["node"] is None else f"{request['node']} has no"
+        click.echo(f"{subject} changed setting or new version that is waiting for a restart.")
+    if plan["primary_by"] == "switchover":
+        warn_of_unreplicated_data(obj)
+    return plan
+
+
+def _consequence(obj: Context, plan: RestartPlan) -> str:
+    writes = {
+        None: "Writes continue throughout.",
+        "switchover": "Writes will pause once, for the switchover.",
+        "in_place": "Writes will pause once, while the primary restarts.",
+    }
+    return (
+        f"About to restart {listed(plan['nodes'])} of {obj.cluster}. {writes[plan['primary_by']]}"
+    )
+
+
+def _cancel(obj: Context) -> None:
+    rolling = obj.status().get("rolling_restart")
+    obj.act("restart-cancel", {})
+    if rolling is None or not _is_active(rolling):
+        click.echo(
+            "The stopped rolling restart is forgotten. The next one starts from the beginning."
+        )
+        return
+    click.echo("Cancelled. A restart, program or switchover that has begun still finishes.")
+
+
+def _follow(obj: Context, program: Program | None) -> None:
+    """Print the progress until the rolling restart has finished. Exit with 1 if it stops."""
+    if not obj.wait:
+        click.echo("Accepted. To follow it: failoverd status --watch")
+        return
+    try:
+        status, rolling = _wait_for_the_end(obj, program)
+    except KeyboardInterrupt:
+        _interrupted(obj, program)
+    if rolling["step"] == "stopped":
+        command = rolling["command"]
+        if program is not None:
+            command = command.removesuffix("PROGRAM") + shell_word(program.text)
+        lines = (rolling["sentence"], status["headline"][1], f"To resume it: {command}")
+        fail("\n".join(lines))
+    click.echo(f"{rolling['sentence']} {status['primary']} is the primary.")
+
+
+def _wait_for_the_end(obj: Context, program: Program | None) -> tuple[Status, RollingRestartStatus]:
+    deadline = time.monotonic() + (obj.timeout_s or float("inf"))  # noqa: TID251 - CLI timing
+    restart_id, printed_step, printed_detail = None, "", ""
+    while True:
+        status = _patient_status(obj)
+        rolling = status.get("rolling_restart")
+        if rolling is None or restart_id not in (None, rolling["id"]):
+            fail("The rolling restart was cancelled or replaced. For details: failoverd status")
+        if not _is_active(rolling):
+            return status, rolling
+        restart_id = rolling["id"]
+        if rolling["sentence"] != printed_step:
+            printed_step, printed_detail = rolling["sentence"], ""
+            click.echo(printed_step)
+        if rolling["detail"] not in ("", printed_detail):
+            printed_detail = rolling["detail"]
+            click.echo(f"  {as_sentence(printed_detail)}")
+        if program is not None and rolling["awaits_program"]:
+            program.run_on(rolling["remaining"][0], restart_id)
+        if time.monotonic() >= deadline:  # noqa: TID251
+            fail("Still in progress. To follow it: failoverd status --watch", EXIT_TIMED_OUT)
+        time.sleep(POLL_S)
+
+
+def _patient_status(obj: Context) -> Status:
+    """Return the cluster's status, waiting for a daemon that is being restarted."""
+    deadline = time.monotonic() + DAEMON_RETURNS_WITHIN_S  # noqa: TID251 - CLI timing
+    has_warned = False
+    while True:
+        with contextlib.suppress(Unreachable, TimedOut):
+            http_status, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{obj.cluster}")
+            if http_status == HTTP_OK:
+                return cast("Status", status)
+        if time.monotonic() >= deadline:  # noqa: TID251
+            fail(
+                "The daemon is not answering, so there is no automatic failover. Start it, then"
+                " repeat this command: systemctl start failoverd",
+                EXIT_UNREACHABLE,
+            )
+        if not has_warned:
+            click.echo("The daemon is not answering. Waiting for it to return.")
+        has_warned = True
+        time.sleep(POLL_S)
+
+
+def _interrupted(obj: Context, program: Program | None) -> NoReturn:
+    """Handle Ctrl-C. Only a rolling restart without `--run` can continue without this terminal."""
+    if program is None:
+        fail("\nThe daemon continues the rolling restart. To stop it: failoverd restart --cancel")
+    with contextlib.suppress(Unreachable, TimedOut):
+        ask(obj.daemon, "POST", f"/api/v1/clusters/{obj.cluster}/restart-cancel", {})
+    fail("\nInterrupted. The rolling restart stops here. To resume it, repeat the command.")

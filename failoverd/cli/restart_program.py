@@ -1,0 +1,154 @@
+"""Runs the program of `failoverd restart --run` on the database hosts.
+
+It uses the operator's own SSH login, as `failoverd setup` does. The daemon never sees the program,
+so its restricted SSH key stays unable to run arbitrary commands.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+
+from failoverd.cli.client import TimedOut, Unreachable, ask
+from failoverd.cli.context import POLL_S, Context, fail
+from failoverd.config.document import ConfigurationErrors
+from failoverd.config.load import load
+from failoverd.config.policy import node_settings
+from failoverd.core.state.rolling_restart import PROGRAM_LEASE_S, ProgramOutcome
+from failoverd.setup.carry_out import Record
+from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in
+from failoverd.text import visible
+
+REPORT_EVERY_S = PROGRAM_LEASE_S / 3
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """The operator's shell command, and a login on each host that will run it."""
+
+    obj: Context
+    text: str
+    shells: Mapping[str, Shell]
+
+    def run_on(self, node: str, restart_id: int) -> None:
+        """Run the program on a node's host, print its output, and report its result."""
+        failure = "it was interrupted"
+        try:
+            with self._reporting_progress(node, restart_id):
+                failure = self._run(node)
+        except KeyboardInterrupt:
+            self._report(node, restart_id, ProgramOutcome.FAILED, failure)
+            raise
+        outcome = ProgramOutcome.FAILED if failure else ProgramOutcome.SUCCEEDED
+        deadline = time.monotonic() + PROGRAM_LEASE_S  # noqa: TID251 - CLI timing
+        while not self._report(node, restart_id, outcome, failure):
+            if time.monotonic() >= deadline:  # noqa: TID251
+                return
+            time.sleep(POLL_S)
+
+    def _run(self, node: str) -> str:
+        """Run the program, and return why it failed or "" if it succeeded."""
+        if node not in self.shells:
+            return "its restart became pending after the plan was shown"
+        variables = {"FAILOVERD_CLUSTER": self.obj.cluster, "FAILOVERD_NODE": node}
+        words = ["env", *(f"{name}={value}" for name, value in variables.items()), "sh", "-c"]
+        status = self.shells[node].stream(
+            f"exec {shlex.join([*words, self.text])} </dev/null",
+            lambda line: click.echo(f"  {node}: {visible(line)}"),
+        )
+        return f"exit status {status}" if status else ""
+
+    @contextlib.contextmanager
+    def _reporting_progress(self, node: str, restart_id: int) -> Iterator[None]:
+        """Keep telling the daemon that the program is running, so that it keeps waiting."""
+        has_ended = threading.Event()
+
+        def report() -> None:
+            delay_s = REPORT_EVERY_S
+            while not has_ended.wait(delay_s):
+                is_delivered = self._report(node, restart_id, ProgramOutcome.RUNNING)
+                delay_s = REPORT_EVERY_S if is_delivered else 1.0
+
+        thread = threading.Thread(target=report, daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            has_ended.set()
+            thread.join()
+
+    def _report(
+        self, node: str, restart_id: int, outcome: ProgramOutcome, detail: str = ""
+    ) -> bool:
+        """Send a report to the daemon. Return False if it has to be sent again."""
+        body = {"id": restart_id, "node": node, "outcome": outcome, "detail": detail}
+        cluster = f"/api/v1/clusters/{self.obj.cluster}"
+        try:
+            _, answer = ask(self.obj.daemon, "POST", f"{cluster}/restart-program", body)
+            if isinstance(answer, dict) and answer.get("ok"):
+                return True
+            _, status = ask(self.obj.daemon, "GET", cluster)
+        except (Unreachable, TimedOut):
+            return False
+        if not isinstance(status, dict) or "rolling_restart" not in status:
+            return False
+        rolling = status["rolling_restart"]
+        return rolling is None or rolling["id"] != restart_id or not rolling["awaits_program"]
+
+
+@contextlib.contextmanager
+def logged_in_to(
+    obj: Context, nodes: Sequence[str], text: str, user: str | None
+) -> Iterator[Program]:
+    """Log in to the host of every node, and exit with status 1 if one of the logins fails."""
+    with contextlib.ExitStack() as stack:
+        try:
+            logins = stack.enter_context(logged_in())
+            targets = _ssh_targets(obj, user)
+            shells = {node: _shell(logins, targets[node]) for node in nodes}
+        except SetupError as error:
+            fail(f"refused: {error}\nTo log in as another user, add: --ssh-user USER")
+        for node, shell in shells.items():
+            click.echo(f"The program runs as {shell.user} on {node}.")
+        yield Program(obj, text, shells)
+
+
+def _shell(logins: Logins, target: str) -> Shell:
+    if target:
+        return logins.to(target, directly=False)
+    shell = Shell("")
+    shell.become_root()
+    return shell
+
+
+def _ssh_targets(obj: Context, user: str | None) -> dict[str, str]:
+    """Return the SSH destination of each node, or "" for a node on this machine.
+
+    It is the one that `failoverd setup` has recorded, or else the node's address.
+    """
+    nodes = obj.status()["nodes"]
+    targets = {name: node["address"].rpartition(":")[0] for name, node in nodes.items()}
+    with contextlib.suppress(SetupError):
+        made = Record(Shell(""), str(Path(obj.config).parent)).made
+        targets |= {entry["node"]: entry["target"] for entry in made if entry["target"]}
+    if user is not None:
+        targets = {name: f"{user}@{target.rpartition('@')[2]}" for name, target in targets.items()}
+    return targets | dict.fromkeys(_local_nodes(obj), "")
+
+
+def _local_nodes(obj: Context) -> list[str]:
+    """Return the nodes that are configured with `transport: local`, if this is their machine."""
+    try:
+        cluster = load(Path(obj.config), check_files=False).clusters.get(obj.cluster)
+    except ConfigurationErrors:
+        return []
+    if cluster is None or not isinstance(obj.daemon, str):
+        return []
+    return [name for name in cluster.nodes if node_settings(cluster, name).transport == "local"]

@@ -1,0 +1,313 @@
+"""Choose the order of a rolling restart (`failoverd restart`), or refuse it.
+
+A standby cannot replay WAL while its `max_connections`, or one of four similar settings, is lower
+than the primary's. Standbys are therefore restarted first and the primary last, after a switchover.
+If the primary lowers such a setting, the order is reversed and the primary is restarted in place.
+Source: PostgreSQL documentation, "Hot Standby", "Administrator's Overview".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from failoverd.core.diagnosis.diagnosis import FINE, describe
+from failoverd.core.facts.cluster import Maintenance, NodeName, Now, WallTime
+from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.failover.stopping_standby import commits_would_hang, why_not_to_stop_yet
+from failoverd.core.failover.switchover import no_such_node, obstacles
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.state.events import (
+    OperatorCancelsRestart,
+    OperatorReportsProgram,
+    OperatorRestarts,
+)
+from failoverd.core.state.jobs import Job
+from failoverd.core.state.machine import Machine, mode_of, with_epoch
+from failoverd.core.state.rolling_restart import (
+    PROGRAM_LEASE_S,
+    NextStart,
+    ProgramOutcome,
+    RestartMethod,
+    RestartRequest,
+    RollingRestart,
+    RollingStep,
+)
+from failoverd.core.state.states import State, Watching
+from failoverd.text import shell_word, span
+
+STEP_LIMIT_S = 120.0
+"""How long a step of a rolling restart may go without progress."""
+
+Limits = Mapping[str, int]
+
+
+def plan_restart(
+    machine: Machine, command: OperatorRestarts, policy: Policy
+) -> RollingRestart | str:
+    """Return the rolling restart that the command would start or resume, or why it is refused."""
+    if refusal := _why_not_now(machine, command.request, policy):
+        return refusal
+    primary, resumed = machine.primary_report.name, restart_to_resume(machine, command.request)
+    nodes = _nodes_to_restart(machine, command, policy)
+    done = () if resumed is None else tuple(node for node in resumed.done if node not in nodes)
+    # A standby that is down goes first, so that the others can be spared.
+    standbys = sorted(nodes - {primary}, key=lambda n: (machine.view.report(n).heard, n))
+    plan = RollingRestart(0, command.by, command.request, primary, tuple(standbys), done)
+    lowered = _lowered_setting(machine, command) if primary in nodes else ""
+    if primary in nodes:
+        candidates = () if lowered else _possible_successors(machine, policy)
+        order = (*standbys, primary) if not lowered else (primary, *standbys)
+        plan = replace(plan, remaining=order, successors=candidates)
+    if lowered and command.request.program_digest:
+        return (
+            f"{primary} lowers {lowered}, so it must be restarted in place and before its standbys."
+            " Do that first, without --run: failoverd restart --if-pending"
+        )
+    refusals = (_why_not_node(machine, command, node, policy) for node in plan.remaining)
+    if refusal := next(filter(None, refusals), ""):
+        return refusal
+    return _with_safe_successors(machine, plan, command.next_starts, policy)
+
+
+def restart_to_resume(machine: Machine, request: RestartRequest) -> RollingRestart | None:
+    """Return the stopped rolling restart that this request continues, if there is one."""
+    earlier = machine.rolling_restart
+    if earlier is None or earlier.step is not RollingStep.STOPPED:
+        return None
+    return earlier if earlier.request == request else None
+
+
+def _why_not_now(machine: Machine, request: RestartRequest, policy: Policy) -> str:
+    current, primary = machine.rolling_restart, machine.memory.primary
+    if request.node is not None and request.node not in policy.nodes:
+        return no_such_node(request.node, policy)
+    if current is not None and current.is_active:
+        lease = f" If its terminal is gone, it stops within {span(PROGRAM_LEASE_S)}."
+        return (
+            f"a rolling restart by {current.by} is in progress."
+            f"{lease if current.step is RollingStep.PROGRAM else ''}"
+            " To stop it: failoverd restart --cancel"
+        )
+    if machine.paused_by is not None:
+        return f"failoverd is paused by {machine.paused_by}. To resume: failoverd resume"
+    if mode_of(machine, policy) is Mode.OBSERVE:
+        cause = machine.other_managers_text or "failover.mode is observe"
+        return f"{cause}, so failoverd only monitors"
+    if machine.scheduled is not None:
+        return "a switchover or drill is pending. To cancel it: failoverd switchover --cancel"
+    if primary is None or machine.diagnosis is None:
+        return "the primary is not known yet"
+    if machine.diagnosis not in FINE:
+        return describe(primary, machine.diagnosis)
+    if not isinstance(machine.state, Watching):
+        return "a failover is in progress. Try again when it has finished"
+    return ""
+
+
+def _nodes_to_restart(
+    machine: Machine, command: OperatorRestarts, policy: Policy
+) -> frozenset[NodeName]:
+    """Return the nodes that the command covers. A node that could not be asked may be pending."""
+    request, resumed = command.request, restart_to_resume(machine, command.request)
+    named = frozenset(policy.nodes if request.node is None else {request.node})
+    starts = {node: command.next_starts.get(node, NextStart()) for node in named}
+    pending = frozenset(n for n, start in starts.items() if start.needs_restart or start.problem)
+    if resumed is not None:
+        return pending | (named & frozenset(resumed.remaining))
+    return pending if request.if_pending else named
+
+
+def _why_not_node(
+    machine: Machine, command: OperatorRestarts, node: NodeName, policy: Policy
+) -> str:
+    """Return why this node cannot be restarted, or "" if it can."""
+    report, job, word = machine.view.report(node), machine.jobs.get(node), shell_word(node)
+    resumed = restart_to_resume(machine, command.request)
+    is_chosen = command.request.node == node or (resumed is not None and resumed.node == node)
+    if job is not None and not (is_chosen and job.job is Job.REJOINING):
+        return f"{node} is not a working standby yet. For details: failoverd status"
+    if node in machine.memory.maintenance and command.request.node != node:
+        return f"{node} is in maintenance. To end it: failoverd maintenance off {word}"
+    if job is None and (problem := command.next_starts.get(node, NextStart()).problem):
+        return f"{node} cannot be restarted: {problem}"
+    if node == machine.memory.primary:
+        return ""
+    if not report.heard and not is_chosen:
+        return f"{node} is not running. To start it: failoverd restart {word}"
+    # While a standby is down, the check has to wait until that standby is back.
+    all_run = resumed is None or machine.view.report(resumed.node).heard
+    return why_commits_would_hang(machine, node, policy) if all_run else ""
+
+
+def why_commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> str:
+    """Return why commits would hang if this standby were stopped now, or "" if they would not."""
+    maintenance = {**machine.memory.maintenance, node: Maintenance("", WallTime(0.0))}
+    without = replace(machine, memory=replace(machine.memory, maintenance=maintenance))
+    if not machine.view.report(node).heard or not commits_would_hang(without, node, policy):
+        return ""
+    return why_not_to_stop_yet(without, node, policy)
+
+
+def _running_limits(machine: Machine, node: NodeName) -> Limits:
+    server = machine.view.server(node)
+    return {} if server is None else dict(server.limits)
+
+
+def _lowered_setting(machine: Machine, command: OperatorRestarts) -> str:
+    """Return a setting that the primary's restart lowers and that limits its standbys, or ""."""
+    primary = machine.primary_report.name
+    running, start = _running_limits(machine, primary), command.next_starts.get(primary)
+    changed = () if start is None else start.limits
+    return next((name for name, value in changed if value < running.get(name, value)), "")
+
+
+def _possible_successors(machine: Machine, policy: Policy) -> tuple[NodeName, ...]:
+    """Return the standbys that the configuration allows to be promoted, the preferred one first."""
+    standbys = (
+        name
+        for name, node in policy.nodes.items()
+        if name != machine.memory.primary and not node.never
+    )
+    return tuple(sorted(standbys, key=lambda name: (-policy.nodes[name].priority, name)))
+
+
+def _with_safe_successors(
+    machine: Machine, plan: RollingRestart, starts: Mapping[NodeName, NextStart], policy: Policy
+) -> RollingRestart | str:
+    """Return the plan with only those successors that work, or why the plan cannot work."""
+    if not plan.successors:
+        return next(_limit_conflicts(machine, plan, plan.primary, starts, policy), "") or plan
+    reasons = {
+        node: next(_limit_conflicts(machine, plan, node, starts, policy), "")
+        or _why_not_successor(machine, plan, node, policy)
+        for node in plan.successors
+    }
+    successors = tuple(node for node, reason in reasons.items() if not reason)
+    return replace(plan, successors=successors) if successors else reasons[plan.successors[0]]
+
+
+def _limit_conflicts(
+    machine: Machine,
+    plan: RollingRestart,
+    final_primary: NodeName,
+    starts: Mapping[NodeName, NextStart],
+    policy: Policy,
+) -> Iterator[str]:
+    """Yield each moment of the plan at which a standby's setting would be below its primary's."""
+    limits = {node: _running_limits(machine, node) for node in policy.nodes}
+    for node in plan.remaining:
+        limits[node] = {**limits[node], **dict(starts.get(node, NextStart()).limits)}
+        primary = final_primary if node == plan.primary else plan.primary
+        standbys: Sequence[NodeName] = sorted(limits) if node == plan.primary else [node]
+        for standby in standbys:
+            for name, value in sorted(limits[standby].items()):
+                if value < (needed := limits[primary].get(name, value)):
+                    yield (
+                        f"{name} would be {value} on {standby} but {needed} on its primary"
+                        f" {primary}, so {standby} would stop replaying WAL."
+                        f" {_conflict_advice(plan, node)}"
+                    )
+
+
+def _conflict_advice(plan: RollingRestart, restarted: NodeName) -> str:
+    if plan.method_for(restarted) is RestartMethod.IN_PLACE:
+        return "Raise settings in one rolling restart of all nodes, and lower others in a second"
+    return "Set the same value on every node, and restart all nodes with one command"
+
+
+def _why_not_successor(
+    machine: Machine, plan: RollingRestart, node: NodeName, policy: Policy
+) -> str:
+    """Return why the primary cannot be switched over to this standby, or "" if it can."""
+    server = machine.view.server(node)
+    if server is None and node in plan.remaining and policy.can_rejoin:
+        return ""  # It is started first, and is checked again before the switchover.
+    return why_no_switchover_to(machine, node, policy)
+
+
+def why_no_switchover_to(machine: Machine, node: NodeName, policy: Policy) -> str:
+    """Return why the primary cannot be switched over to this standby now, or "" if it can."""
+    if reasons := obstacles(machine, node, policy):
+        return f"no switchover is possible: {reasons[0]}"
+    server, primary = machine.view.server(node), machine.memory.primary
+    setting = "" if server is None else server.synchronous_standby_names
+    required = None if policy.synchronous_managed else parse_setting(setting)
+    if required is None:
+        return ""
+    staying = [
+        other
+        for other in policy.nodes.keys() - {node, primary, *machine.memory.upstreams}
+        if machine.view.report(other).is_standby
+        and required.covers(machine.memory.name_on_primary(other))
+    ]
+    if len(staying) >= required.count:
+        return ""
+    return (
+        f"after a switchover, commits on {node} would hang while {primary} is down"
+        f" (synchronous_standby_names = '{setting}' on {node}). Change that setting first, or set"
+        " synchronous: managed"
+    )
+
+
+# The operator commands.
+
+
+def refuse_restart(machine: Machine, command: OperatorRestarts, policy: Policy) -> str | None:
+    plan = plan_restart(machine, command, policy)
+    return plan if isinstance(plan, str) else None
+
+
+def start_restart(
+    machine: Machine, command: OperatorRestarts, now: Now, policy: Policy
+) -> tuple[Machine, State]:
+    plan = plan_restart(machine, command, policy)
+    assert not isinstance(plan, str)
+    until = WallTime(now.wall + STEP_LIMIT_S)
+    plan = replace(plan, id=int(now.wall * 1000), since=now.monotonic, until=until)
+    plan = plan if plan.remaining else replace(plan, step=RollingStep.FINISHED)
+    return replace(with_epoch(machine), rolling_restart=plan), machine.state
+
+
+def refuse_cancelling(machine: Machine, *_: object) -> str | None:
+    plan = machine.rolling_restart
+    is_over = plan is None or plan.step is RollingStep.FINISHED
+    return "no rolling restart is in progress or stopped" if is_over else None
+
+
+def cancel_restart(
+    machine: Machine, command: OperatorCancelsRestart, *_: object
+) -> tuple[Machine, State]:
+    """Have a rolling restart stop as soon as that is safe, or forget one that has stopped."""
+    plan = machine.rolling_restart
+    assert plan is not None
+    if plan.is_active:
+        return replace(
+            machine, rolling_restart=replace(plan, cancelled_by=command.by)
+        ), machine.state
+    # The record is needed until the redirect targets that it paused have been resumed.
+    forgotten = replace(plan, step=RollingStep.FINISHED, remaining=()) if plan.paused else None
+    return replace(machine, rolling_restart=forgotten), machine.state
+
+
+def refuse_program_report(
+    machine: Machine, command: OperatorReportsProgram, _: Policy
+) -> str | None:
+    plan = machine.rolling_restart
+    if plan is None or (plan.id, plan.step) != (command.id, RollingStep.PROGRAM):
+        return f"no rolling restart is waiting for a program on {command.node}"
+    return None if plan.node == command.node else f"the program is due on {plan.node}"
+
+
+def record_program_report(
+    machine: Machine, command: OperatorReportsProgram, now: Now, _: Policy
+) -> tuple[Machine, State]:
+    """Record the result of the program of `--run`, or that it is still running."""
+    plan = machine.rolling_restart
+    assert plan is not None
+    plan = replace(plan, until=WallTime(now.wall + PROGRAM_LEASE_S))
+    if command.outcome is ProgramOutcome.FAILED:
+        plan = replace(plan, failure=f"the program failed on {command.node}: {command.detail}")
+    elif command.outcome is ProgramOutcome.SUCCEEDED:
+        plan = replace(plan, program_succeeded=True)
+    return replace(machine, rolling_restart=plan), machine.state

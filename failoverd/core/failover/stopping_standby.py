@@ -1,0 +1,63 @@
+"""Decide whether a standby in maintenance may be stopped without harming the primary."""
+
+from __future__ import annotations
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
+from failoverd.core.policy import Policy
+from failoverd.core.state.jobs import Job
+from failoverd.core.state.machine import Machine
+
+
+def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str:
+    """Return why a node in maintenance must not be stopped yet, or "" if it may be.
+
+    If there are several reasons, one that needs an operator is preferred to a temporary one.
+    """
+    job, primary = machine.jobs.get(node), machine.memory.primary
+    server = machine.view.server(primary)
+    if server is not None and commits_would_hang(machine, node, policy):
+        setting = f"synchronous_standby_names = '{server.synchronous_standby_names}'"
+        return (
+            f"commits on {primary} wait for {node} ({setting}) and would hang. Change that setting"
+            " first, or set synchronous: managed"
+        )
+    if job is not None and job.job is Job.REJOINING:
+        return f"{node} is rejoining as a standby"
+    if server is None:
+        return ""
+    dead_man = machine.dead_man
+    if dead_man is not None and node in dead_man.standbys:
+        return f"the dead-man switch on {primary} still depends on replies from {node}"
+    if policy.synchronous_managed and _is_synchronous_candidate(machine, node):
+        return f"{node} is being taken out of synchronous_standby_names"
+    return ""
+
+
+def _is_synchronous_candidate(machine: Machine, node: NodeName) -> bool:
+    """Return whether the primary's `synchronous_standby_names` covers the node."""
+    server = machine.view.server(machine.memory.primary)
+    required = None if server is None else parse_setting(server.synchronous_standby_names)
+    return required is not None and required.covers(machine.memory.name_on_primary(node))
+
+
+def commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether stopping a node in maintenance would leave too few synchronous standbys.
+
+    With `synchronous: managed` it would not, because failoverd changes the setting itself.
+    """
+    server = machine.view.server(machine.memory.primary)
+    if server is None or policy.synchronous_managed:
+        return False
+    required = parse_setting(server.synchronous_standby_names)
+    if required is None or not _is_synchronous_candidate(machine, node):
+        return False
+    in_maintenance = {machine.memory.name_on_primary(name) for name in machine.memory.maintenance}
+    staying = [
+        sender
+        for sender in server.senders
+        if sender.streams
+        and sender.sync_state in {*SYNCHRONOUS, "potential"}
+        and sender.application_name not in in_maintenance
+    ]
+    return len(staying) < required.count

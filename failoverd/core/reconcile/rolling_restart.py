@@ -1,0 +1,482 @@
+"""Carry out a rolling restart, one node at a time (rule 24).
+
+failover/restart_plan.py chooses the order. Each node then goes through these steps, of which
+`program` applies only to `--run`:
+
+    a standby                 waiting, draining, program, restarting, verifying
+    the primary               waiting, switching, program, verifying
+    the primary, in place     waiting, program, checkpoint, draining, pausing, restarting, verifying
+
+Automatic failover stays on, with two exceptions. A standby is in maintenance from `draining` until
+it has been started again. A primary that is restarted in place is not replaced until its host has
+answered, or has become unreachable. Every step has a timeout, and the first failure ends both
+exceptions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe
+from failoverd.core.diagnosis.memory import backlog_bytes
+from failoverd.core.facts.cluster import (
+    Lsn,
+    Maintenance,
+    NodeName,
+    Now,
+    WallTime,
+    in_seconds,
+    is_due,
+)
+from failoverd.core.facts.dead_man import Phase
+from failoverd.core.failover.restart_plan import (
+    STEP_LIMIT_S,
+    why_commits_would_hang,
+    why_no_switchover_to,
+)
+from failoverd.core.failover.restart_safety import down_facts
+from failoverd.core.failover.stopping_standby import why_not_to_stop_yet
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.nodes import LEFT_OUT, streams_on
+from failoverd.core.state import effects, results
+from failoverd.core.state.events import Event, Observed, Replied, Trigger
+from failoverd.core.state.jobs import Job, Scheduled, restart_job
+from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.rolling_restart import (
+    PROGRAM_LEASE_S,
+    RestartMethod,
+    RollingRestart,
+    RollingStep,
+)
+from failoverd.core.state.states import Blocked, Paused, Starting, Watching
+from failoverd.text import listed, size, span
+
+MAINTENANCE_REASON = "failoverd restart is working on it"
+RETRY_S = 1.0
+
+RESUMABLE_S = 86400.0
+"""How long a rolling restart that has stopped can be resumed."""
+
+FINISHED_S = 600.0
+"""How long the result of a finished rolling restart is kept for the terminal that follows it."""
+
+DRAIN_S = 1.0
+"""Minimum time in maintenance before a standby is stopped, so that reads can be routed away."""
+
+
+def update_rolling_restart(machine: Machine, event: Event, now: Now, policy: Policy) -> Machine:
+    """Advance the rolling restart after a poll, or after the result of one of its actions."""
+    plan = machine.rolling_restart
+    if plan is None:
+        return machine
+    if plan.is_active and isinstance(event, Replied):
+        machine = _after_reply(machine, plan, event, now, policy)
+    elif plan.is_active and isinstance(event, Observed) and not isinstance(machine.state, Starting):
+        machine = _after_poll(machine, plan, now, policy)
+    return _with_maintenance(_without_finished_work(machine, now, policy), now)
+
+
+def rolling_restart_effects(machine: Machine) -> Iterator[effects.Effect]:
+    """Yield the actions of the rolling restart's current step."""
+    plan, primary = machine.rolling_restart, machine.memory.primary
+    if plan is None or primary is None or not isinstance(machine.state, (Watching, Paused)):
+        return
+    if not keeps_clients_paused(machine):
+        # Resume clients without waiting for the next poll, and even if failoverd is paused now.
+        for name in sorted(plan.paused & machine.targets.keys()):
+            if machine.targets[name].retry_at is None:
+                yield effects.Redirect(primary, name, machine.epoch, machine.targets[name].attempt)
+    if isinstance(machine.state, Paused) or primary != plan.primary or machine.other_writers:
+        return
+    if plan.step is RollingStep.CHECKPOINT:
+        yield effects.Checkpoint(plan.node, machine.epoch)
+    elif plan.step is RollingStep.PAUSING:
+        yield from (effects.CloseTarget(primary, t, machine.epoch) for t in sorted(plan.pausing))
+    elif plan.step is RollingStep.RESTARTING and plan.retry_at is None:
+        as_primary = plan.method is RestartMethod.IN_PLACE
+        yield effects.StopAndStart(plan.node, machine.epoch, as_primary, plan.id, plan.attempt)
+
+
+def keeps_clients_paused(machine: Machine) -> bool:
+    """Return whether redirect targets must stay paused for an in-place restart of the primary."""
+    plan = machine.rolling_restart
+    steps = (RollingStep.PAUSING, RollingStep.RESTARTING)
+    return plan is not None and plan.is_at(RestartMethod.IN_PLACE, *steps)
+
+
+def is_primary_down_on_purpose(machine: Machine) -> bool:
+    """Return whether the primary is being restarted in place, so that it must not be replaced."""
+    plan = machine.rolling_restart
+    if plan is None or plan.primary != machine.memory.primary:
+        return False
+    if machine.diagnosis is Diagnosis.UNREACHABLE or machine.other_writers:
+        return False
+    if plan.is_at(RestartMethod.IN_PLACE, RollingStep.VERIFYING):
+        return machine.view.report(plan.node).began_at <= plan.since
+    return plan.is_at(RestartMethod.IN_PLACE, RollingStep.RESTARTING)
+
+
+def needs_dead_man_disarmed(machine: Machine) -> bool:
+    """Return whether the primary is about to be restarted in place, or is being restarted."""
+    plan = machine.rolling_restart
+    is_draining = plan is not None and plan.is_at(RestartMethod.IN_PLACE, RollingStep.DRAINING)
+    return is_draining or keeps_clients_paused(machine) or is_primary_down_on_purpose(machine)
+
+
+def awaits_program(effect: effects.Effect, machine: Machine) -> bool:
+    """Return whether the action would start the old primary before `--run` has finished on it."""
+    plan = machine.rolling_restart
+    if plan is None or not plan.request.program_digest or not isinstance(effect, effects.Rejoin):
+        return False
+    steps = (RollingStep.SWITCHING, RollingStep.PROGRAM)
+    return plan.is_at(RestartMethod.SWITCHOVER, *steps) and effect.node == plan.node
+
+
+# The results of actions.
+
+
+def _after_reply(
+    machine: Machine, plan: RollingRestart, reply: Replied, now: Now, policy: Policy
+) -> Machine:
+    match plan.step, reply.effect, reply.result:
+        case RollingStep.CHECKPOINT, effects.Checkpoint(), results.EffectFailed(evidence=evidence):
+            return _stop(machine, plan, f"the checkpoint failed: {evidence.sentence}", now)
+        case RollingStep.CHECKPOINT, effects.Checkpoint(), _:
+            return _enter(machine, plan, RollingStep.DRAINING, now, policy)
+        case RollingStep.PAUSING, effects.CloseTarget(target=target), _:
+            # As in a switchover, a target that fails to pause its clients stops nothing.
+            plan = replace(plan, pausing=plan.pausing - {target})
+            if plan.pausing or _why_stop(machine, plan, policy):
+                return replace(machine, rolling_restart=plan)
+            return _enter(machine, plan, RollingStep.RESTARTING, now, policy)
+        case RollingStep.RESTARTING, effects.StopAndStart() as effect, result if (
+            effect.node,
+            effect.restart_id,
+        ) == (plan.node, plan.id):
+            if not isinstance(result, results.EffectFailed):
+                return _enter(machine, plan, RollingStep.VERIFYING, now, policy)
+            why = f"{plan.node} could not be restarted: {result.evidence.sentence}"
+            if result.reason == results.NOT_STARTED:
+                return _stop(machine, plan, why, now)
+            retry_at = in_seconds(now, RETRY_S)
+            retry = replace(plan, attempt=plan.attempt + 1, retry_at=retry_at, failure=why)
+            return replace(machine, rolling_restart=retry)
+        case _:
+            return machine
+
+
+# Polls.
+
+
+def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy) -> Machine:
+    if failure := _why_stop(machine, plan, policy):
+        return _stop(machine, plan, failure, now)
+    if plan.step is RollingStep.VERIFYING:
+        plan = _with_goal(machine, plan)
+    elif is_due(plan.retry_at, now) and isinstance(machine.state, Watching):
+        plan = replace(plan, retry_at=None)
+    machine = replace(machine, rolling_restart=plan)
+    waiting_for = why_waiting(machine, plan, policy)
+    if not waiting_for:
+        return _advance(machine, plan, now, policy)
+    if now.wall < plan.until:
+        return machine
+    progress = _progress(machine, plan)
+    if progress is None or progress != plan.progress:
+        extended = replace(plan, until=WallTime(now.wall + STEP_LIMIT_S), progress=progress or "")
+        return replace(machine, rolling_restart=extended)
+    if plan.step is RollingStep.PROGRAM and not plan.program_succeeded:
+        silent = f"the terminal that runs the program was silent for {span(PROGRAM_LEASE_S)}"
+        return _stop(machine, plan, silent, now)
+    return _stop(machine, plan, plan.failure or f"it timed out while {waiting_for}", now)
+
+
+def _why_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
+    """Return why the rolling restart must stop now, or "" if it may continue."""
+    node = plan.node
+    if node not in policy.nodes:
+        return f"{node} was removed from the configuration"
+    if plan.step is RollingStep.PROGRAM and plan.failure:
+        return plan.failure
+    is_drained = plan.is_at(RestartMethod.STANDBY, RollingStep.DRAINING, RollingStep.PROGRAM)
+    if is_drained and node not in machine.memory.maintenance:
+        return f"the maintenance of {node} has ended"
+    # The server may stop at any moment while a program or a call runs on its host. Its maintenance
+    # must therefore last until that has ended.
+    program_runs = plan.step is RollingStep.PROGRAM and not plan.program_succeeded
+    call_runs = plan.step is RollingStep.RESTARTING and plan.retry_at is None
+    if program_runs or (call_runs and machine.memory.primary == plan.primary):
+        return ""
+    if plan.cancelled_by:
+        return f"{plan.cancelled_by} cancelled it"
+    return _cluster_problem(machine, plan, policy) or _node_problem(machine, plan)
+
+
+def _cluster_problem(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
+    incident, primary = machine.incident, machine.memory.primary
+    has_switched = plan.method is RestartMethod.SWITCHOVER and plan.step is not RollingStep.WAITING
+    if incident is not None:
+        is_ours = has_switched and incident.trigger is Trigger.SWITCHOVER
+        return "" if is_ours else "a failover or another switchover began"
+    if machine.paused_by is not None:
+        return f"failoverd was paused by {machine.paused_by}"
+    if mode_of(machine, policy) is Mode.OBSERVE:
+        return machine.other_managers_text or "failover.mode is observe"
+    if primary is None or (primary != plan.primary and not has_switched):
+        return f"{plan.primary} is no longer the primary"
+    # These steps restrict nothing, so they can wait to see whether the primary recovers.
+    can_wait = plan.step in (RollingStep.WAITING, RollingStep.SWITCHING, RollingStep.VERIFYING)
+    if isinstance(machine.state, Watching) or (can_wait and not isinstance(machine.state, Blocked)):
+        return ""
+    return describe(primary, machine.diagnosis or Diagnosis.UNCLEAR)
+
+
+def _node_problem(machine: Machine, plan: RollingRestart) -> str:
+    node, job = plan.node, machine.jobs.get(plan.node)
+    if plan.step is RollingStep.SWITCHING:
+        has_ended = machine.scheduled is None and machine.incident is None
+        failed = has_ended and machine.memory.primary == node
+        return f"the switchover from {node} did not take place" if failed else ""
+    if plan.step is not RollingStep.VERIFYING:
+        return ""
+    if job is not None:
+        failed = job.job in LEFT_OUT
+        return (job.said or f"{node} has not rejoined as a standby") if failed else ""
+    facts = down_facts(machine, node) if _is_probed(machine, plan, node) else None
+    return "" if facts is None else f"{node} stopped again after its restart{facts.log_quote}"
+
+
+def _is_probed(machine: Machine, plan: RollingRestart, node: NodeName) -> bool:
+    """Return whether the node has been probed since the current step began."""
+    return machine.view.report(node).began_at > plan.since
+
+
+def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
+    """Return what the current step is waiting for, as a clause, or "" if the step is complete."""
+    node = plan.node
+    match plan.step:
+        case RollingStep.PROGRAM if not plan.program_succeeded:
+            return f"the program is running on {node}"
+        case RollingStep.CHECKPOINT:
+            return f"{node} is running a checkpoint"
+        case RollingStep.PAUSING if plan.pausing:
+            return f"the clients of {listed(sorted(plan.pausing))} are being paused"
+        case RollingStep.RESTARTING:
+            return f"{node} is being stopped and started"
+        case RollingStep.SWITCHING if machine.memory.primary == node or machine.incident:
+            return "the switchover is in progress"
+        case _:
+            pass
+    primary = machine.memory.primary
+    is_fine = isinstance(machine.state, Watching) and machine.diagnosis in FINE
+    if primary is None or not is_fine or not _is_probed(machine, plan, primary):
+        return "the primary is being checked"
+    if plan.step is RollingStep.WAITING:
+        return _why_not_spared(machine, plan, policy)
+    if plan.step is RollingStep.VERIFYING:
+        return _why_not_verified(machine, plan)
+    if plan.is_at(RestartMethod.IN_PLACE, RollingStep.DRAINING) and machine.dead_man is not None:
+        return f"the dead-man switch on {node} is being disarmed"
+    return _why_not_drained(machine, plan, policy) if plan.method is RestartMethod.STANDBY else ""
+
+
+def _why_not_spared(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
+    """Return why the cluster cannot do without the current node yet, or "" if it can."""
+    node = plan.node
+    if node in machine.jobs:
+        return f"{node} is not a working standby yet"
+    if node in machine.memory.maintenance and plan.request.node != node:
+        return f"{node} is in maintenance"
+    if machine.synchronous is not None:
+        return "synchronous_standby_names is being changed"
+    if plan.method is RestartMethod.STANDBY:
+        return why_commits_would_hang(machine, node, policy)
+    if plan.method is RestartMethod.IN_PLACE:
+        return ""
+    if machine.scheduled is not None:
+        return "another switchover is scheduled"
+    reasons = [why_no_switchover_to(machine, standby, policy) for standby in plan.successors]
+    return reasons[0] if all(reasons) else ""
+
+
+def _why_not_drained(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
+    node, arming = plan.node, machine.dead_man
+    if not machine.view.report(node).heard:
+        return ""
+    if plan.step is RollingStep.DRAINING and machine.primary_report.began_at < plan.since + DRAIN_S:
+        return f"{node} is being taken out of service"
+    if arming is not None and arming.phase is Phase.ASKED and not arming.failed:
+        return f"the dead-man switch is being armed without {node}"
+    return why_not_to_stop_yet(machine, node, policy)
+
+
+def _standbys_to_verify(machine: Machine, plan: RollingRestart) -> tuple[NodeName, ...]:
+    """Return the standbys that must catch up before the current node counts as restarted.
+
+    After the primary has lowered a setting, a standby can follow suit only once it has replayed
+    the WAL record of that change.
+    """
+    if plan.method is not RestartMethod.IN_PLACE:
+        return (plan.node,)
+    return tuple(node for node in plan.remaining[1:] if machine.view.report(node).heard)
+
+
+def _with_goal(machine: Machine, plan: RollingRestart) -> RollingRestart:
+    """Note the primary's WAL position, as soon as the restarted node answers again."""
+    primary = machine.view.server(machine.memory.primary)
+    is_back = _is_probed(machine, plan, plan.node) and machine.view.server(plan.node) is not None
+    if plan.goal is not None or primary is None or not is_back:
+        return plan
+    return replace(plan, goal=primary.written_lsn, progress=_progress(machine, plan) or "")
+
+
+def _why_not_verified(machine: Machine, plan: RollingRestart) -> str:
+    if plan.node in machine.jobs:
+        return f"{plan.node} is rejoining as a standby"
+    if plan.goal is None:
+        return f"{plan.node} does not accept connections yet"
+    for node in _standbys_to_verify(machine, plan):
+        if reason := _why_not_caught_up(machine, node, plan.goal):
+            return reason
+    # Only a restart of the primary changes where the redirect targets point.
+    pending = [] if plan.method is RestartMethod.STANDBY else machine.targets_to_redirect
+    return f"applications are not yet redirected by {listed(pending)}" if pending else ""
+
+
+def _why_not_caught_up(machine: Machine, node: NodeName, goal: Lsn) -> str:
+    server = machine.view.server(node)
+    if server is None:
+        return f"{node} does not accept connections"
+    if server.apply_delay_ms:
+        return ""  # A delayed standby streams only after it has replayed the WAL on its disk.
+    if not streams_on(server, machine.memory):
+        return f"{node} is not streaming yet"
+    if server.replayed_lsn is not None and server.replayed_lsn >= goal:
+        return ""
+    if server.replay_paused:
+        return f"WAL replay on {node} is paused"
+    backlog = backlog_bytes(server)
+    return f"{node} is catching up{f' ({size(backlog)} of WAL to replay)' if backlog else ''}"
+
+
+def _progress(machine: Machine, plan: RollingRestart) -> str | None:
+    """Return a value that changes while the step makes progress.
+
+    Return None for a switchover or a rejoin in progress, because these have their own timeouts.
+    """
+    job = machine.jobs.get(plan.node)
+    if plan.step is RollingStep.SWITCHING:
+        return None
+    if plan.step not in (RollingStep.WAITING, RollingStep.VERIFYING):
+        return plan.progress
+    if job is not None and job.job is Job.REJOINING:
+        return None
+    if plan.step is RollingStep.WAITING:
+        return plan.progress
+    positions: list[str] = []
+    for node in _standbys_to_verify(machine, plan):
+        server, facts = machine.view.server(node), machine.view.report(node).host.facts
+        if server is None:
+            positions.append("" if facts is None else facts.recovering)
+        elif plan.goal is None or _why_not_caught_up(machine, node, plan.goal):
+            positions.append(str(server.replayed_lsn))
+    return " ".join(positions)
+
+
+# Moving on.
+
+_STEPS = {
+    RestartMethod.STANDBY: (RollingStep.DRAINING, RollingStep.PROGRAM, RollingStep.RESTARTING),
+    RestartMethod.SWITCHOVER: (RollingStep.SWITCHING, RollingStep.PROGRAM),
+    RestartMethod.IN_PLACE: (
+        RollingStep.PROGRAM,
+        RollingStep.CHECKPOINT,
+        RollingStep.DRAINING,
+        RollingStep.PAUSING,
+        RollingStep.RESTARTING,
+    ),
+}
+"""The steps between WAITING and VERIFYING."""
+
+
+def _advance(machine: Machine, plan: RollingRestart, now: Now, policy: Policy) -> Machine:
+    """Enter the step after the current one, which is complete."""
+    if plan.step is RollingStep.VERIFYING:
+        plan = replace(plan, remaining=plan.remaining[1:], done=(*plan.done, plan.node))
+        step = RollingStep.WAITING if plan.remaining else RollingStep.FINISHED
+        return _enter(machine, plan, step, now, policy)
+    is_skipped = {
+        RollingStep.PROGRAM: not plan.request.program_digest,
+        RollingStep.PAUSING: not any(job.pauses for job in machine.targets.values()),
+    }
+    steps = (RollingStep.WAITING, *_STEPS[plan.method], RollingStep.VERIFYING)
+    later = steps[steps.index(plan.step) + 1 :]
+    return _enter(machine, plan, next(s for s in later if not is_skipped.get(s)), now, policy)
+
+
+def _enter(
+    machine: Machine, plan: RollingRestart, step: RollingStep, now: Now, policy: Policy
+) -> Machine:
+    limits_s = {
+        RollingStep.PROGRAM: PROGRAM_LEASE_S,
+        RollingStep.CHECKPOINT: STEP_LIMIT_S + policy.limits.checkpoint_s,
+        RollingStep.RESTARTING: STEP_LIMIT_S + policy.limits.start_s,
+        RollingStep.FINISHED: FINISHED_S,
+    }
+    until = WallTime(now.wall + limits_s.get(step, STEP_LIMIT_S))
+    plan = replace(plan, step=step, since=now.monotonic, until=until, attempt=0, retry_at=None)
+    plan = replace(plan, program_succeeded=False, goal=None, progress="", failure="")
+    if step is RollingStep.PAUSING:
+        pausing = frozenset(name for name, job in machine.targets.items() if job.pauses)
+        plan = replace(plan, pausing=pausing, paused=pausing)
+        for name in sorted(pausing):
+            machine = machine.with_target(name, restart_job(machine.targets[name]))
+    elif step is RollingStep.SWITCHING:
+        switchover = Scheduled(plan.by, _successor(machine, plan, policy), now.wall)
+        machine = replace(machine, scheduled=switchover, plan_ended="")
+    return replace(machine, rolling_restart=plan)
+
+
+def _successor(machine: Machine, plan: RollingRestart, policy: Policy) -> NodeName | None:
+    """Return the standby to switch over to, or None if the election may choose any."""
+    ready = [node for node in plan.successors if not why_no_switchover_to(machine, node, policy)]
+    allowed = [name for name, node in policy.nodes.items() if not node.never and name != plan.node]
+    return None if len(ready) == len(allowed) else ready[0]
+
+
+def _stop(machine: Machine, plan: RollingRestart, why: str, now: Now) -> Machine:
+    if plan.step is RollingStep.SWITCHING:
+        machine = replace(machine, scheduled=None)
+    until = WallTime(now.wall + RESUMABLE_S)
+    stopped = replace(plan, step=RollingStep.STOPPED, failure=why, until=until, retry_at=None)
+    return replace(machine, rolling_restart=stopped)
+
+
+def _without_finished_work(machine: Machine, now: Now, policy: Policy) -> Machine:
+    """Forget the redirect targets that have been resumed, and a record that has expired."""
+    plan = machine.rolling_restart
+    assert plan is not None
+    if plan.paused and not keeps_clients_paused(machine):
+        plan = replace(plan, paused=plan.paused.intersection(machine.targets_to_redirect))
+    is_removed = plan.step is RollingStep.STOPPED and plan.node not in policy.nodes
+    has_expired = not (plan.is_active or plan.paused) and (now.wall >= plan.until or is_removed)
+    return replace(machine, rolling_restart=None if has_expired else plan)
+
+
+def _with_maintenance(machine: Machine, now: Now) -> Machine:
+    """Keep a standby in maintenance exactly while the rolling restart may stop it.
+
+    A maintenance window that an operator has opened is left alone.
+    """
+    plan, windows = machine.rolling_restart, machine.memory.maintenance
+    wanted = {node: w for node, w in windows.items() if w.reason != MAINTENANCE_REASON}
+    if plan is not None and plan.is_at(RestartMethod.STANDBY, *_STEPS[RestartMethod.STANDBY]):
+        has_begun_now = plan.since == now.monotonic
+        if plan.node not in wanted and (has_begun_now or plan.node in windows):
+            # It outlasts the step, so that the step's own timeout gives the reason for a failure.
+            until = WallTime(plan.until + PROGRAM_LEASE_S)
+            wanted[plan.node] = Maintenance(plan.by, until, MAINTENANCE_REASON)
+    if wanted == windows:
+        return machine
+    return replace(machine, memory=replace(machine.memory, maintenance=wanted))

@@ -1,0 +1,99 @@
+"""Describe a rolling restart for the log, `failoverd status` and `failoverd restart`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.policy import Policy
+from failoverd.core.reconcile.rolling_restart import why_waiting
+from failoverd.core.state import events
+from failoverd.core.state.machine import Machine
+from failoverd.core.state.rolling_restart import (
+    NextStart,
+    ProgramOutcome,
+    RestartMethod,
+    RestartRequest,
+    RollingRestart,
+    RollingStep,
+)
+from failoverd.text import as_sentence, listed, shell_word
+
+_STEP_TEXTS = {
+    RollingStep.WAITING: "Next is {node}",
+    RollingStep.DRAINING: "Preparing to stop {node}",
+    RollingStep.PROGRAM: "Running the program on {node}",
+    RollingStep.CHECKPOINT: "Running a checkpoint on {node}",
+    RollingStep.PAUSING: "Pausing the clients of {node}",
+    RollingStep.RESTARTING: "Restarting {node}",
+    RollingStep.SWITCHING: "Switching over from {node}",
+    RollingStep.VERIFYING: "Checking {node}",
+}
+
+_STEPS_THAT_WAIT = (RollingStep.WAITING, RollingStep.DRAINING, RollingStep.VERIFYING)
+
+
+def step_text(plan: RollingRestart) -> str:
+    """Describe the current step of a rolling restart, or how it ended."""
+    if plan.step is RollingStep.FINISHED:
+        restarted = f"Restarted {listed(plan.done)}" if plan.done else "No node needed a restart"
+        return f"The rolling restart is complete. {restarted}."
+    if plan.step is RollingStep.STOPPED:
+        return f"The rolling restart stopped at {plan.node}, because {as_sentence(plan.failure)}"
+    position = f"{len(plan.done) + 1} of {len(plan.done) + len(plan.remaining)}"
+    return f"Rolling restart, node {position}: {_STEP_TEXTS[plan.step].format(node=plan.node)}."
+
+
+def step_detail(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
+    """Return what the current step is waiting for, as a clause, if its name does not say so."""
+    if plan.step is RollingStep.RESTARTING:
+        return plan.failure
+    return why_waiting(machine, plan, policy) if plan.step in _STEPS_THAT_WAIT else ""
+
+
+def resume_command(request: RestartRequest) -> str:
+    """Return the command that resumes a rolling restart. The daemon does not know the program."""
+    words = (
+        "failoverd restart",
+        "" if request.node is None else shell_word(request.node),
+        "--if-pending" if request.if_pending else "",
+        "--run PROGRAM" if request.program_digest else "",
+    )
+    return " ".join(filter(None, words))
+
+
+def plan_lines(plan: RollingRestart, starts: Mapping[NodeName, NextStart]) -> Iterator[str]:
+    """Yield a sentence for each node that the rolling restart will restart, in order."""
+    program = "run the program on {node} and " if plan.request.program_digest else ""
+    successor = " or ".join(plan.successors)
+    texts = {
+        RestartMethod.STANDBY: f"{program}restart the standby {{node}}",
+        RestartMethod.SWITCHOVER: f"switch over to {{successor}}, then {program}start {{node}} as a"
+        " standby",
+        RestartMethod.IN_PLACE: f"{program}restart the primary {{node}} in place",
+    }
+    for node in plan.remaining:
+        start = starts.get(node, NextStart())
+        changes = [*([f"PostgreSQL {start.version}"] if start.version else []), *start.pending]
+        text = texts[plan.method_for(node)].format(node=node, successor=successor)
+        yield f"{text[0].upper()}{text[1:]}{f' (for {listed(changes)})' if changes else ''}."
+
+
+def rolling_restart_change_text(before: Machine, after: Machine) -> str:
+    """Describe the step of the rolling restart that was just entered, or return ""."""
+    old, new = before.rolling_restart, after.rolling_restart
+    if new is None or (old is not None and (old.id, old.step) == (new.id, new.step)):
+        return ""
+    was_forgotten = old is not None and old.id == new.id and not old.is_active
+    return "" if was_forgotten else step_text(new)
+
+
+def restart_command_text(command: events.RestartCommand) -> str:
+    match command:
+        case events.OperatorRestarts(by=by, request=request):
+            return f"{by} requested a restart of {request.node or 'the cluster'}."
+        case events.OperatorCancelsRestart(by=by):
+            return f"{by} cancelled the rolling restart."
+        case events.OperatorReportsProgram(by=by, node=node, outcome=outcome):
+            verb = "is still running" if outcome is ProgramOutcome.RUNNING else outcome
+            return f"The program that {by} started on {node} {verb}."

@@ -1,0 +1,99 @@
+"""Restart a running server for `failoverd restart`, and find out what a restart would change."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+
+from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.state.effects import StopAndStart
+from failoverd.core.state.results import NOT_STARTED, Restarted
+from failoverd.core.state.rolling_restart import NextStart
+from failoverd.effects.context import ROLE, Attempt, EffectContext, failure_text
+from failoverd.transport.host import HostAnswer, HostExit
+
+INSPECT_S = 20.0
+
+CLEAN_STOP_S = 30
+"""The least time allowed for a clean shutdown. A crash would empty the unlogged tables."""
+
+CHECKS_S = 30.0
+"""Time allowed for the host's checks, and for an immediate shutdown if the clean one hangs."""
+
+ACCEPTS_WITHIN_S = 5.0
+"""How long to wait for a restarted primary to accept connections before monitoring resumes."""
+
+POLL_S = 0.02
+REFUSED_BY_HOST_PROGRAM = 126
+
+
+async def read_next_starts(context: EffectContext) -> dict[NodeName, NextStart]:
+    """Ask every host how its server would differ if it started now. This changes nothing."""
+    attempts = [Attempt(context, node, "not_read") for node in sorted(context.nodes)]
+    answers = await asyncio.gather(*(attempt.ask("next_start", INSPECT_S) for attempt in attempts))
+    return {a.name: parse_next_start(answer) for a, answer in zip(attempts, answers, strict=True)}
+
+
+def parse_next_start(answer: HostAnswer) -> NextStart:
+    if answer.exit_status == REFUSED_BY_HOST_PROGRAM:
+        return NextStart(problem="its host program is out of date. To update it: failoverd setup")
+    if not answer.done:
+        return NextStart(problem=failure_text(answer))
+    pairs = (word.partition(":") for word in answer.field("limits").split())
+    return NextStart(
+        pending=tuple(answer.field("pending").split()),
+        version=answer.field("version").partition(" ")[0],
+        limits=tuple(
+            (name, int(value)) for name, _, value in pairs if value.isascii() and value.isdigit()
+        ),
+        problem=answer.field("problem"),
+    )
+
+
+def _clean_stop_s(node: NodeName, context: EffectContext) -> int:
+    configured = context.nodes[node].arguments.get("fast_seconds", "0")
+    return max(CLEAN_STOP_S, int(configured))
+
+
+def longest_restart_s(node: NodeName, context: EffectContext) -> float:
+    """Return the time that the host gets to stop and start its server."""
+    commands_s = 2 * int(context.nodes[node].arguments.get("command_seconds", "0"))
+    return _clean_stop_s(node, context) + commands_s + math.ceil(context.limits.start_s) + CHECKS_S
+
+
+async def stop_and_start(effect: StopAndStart, context: EffectContext) -> Restarted:
+    """Restart the server in its current role, unless an earlier attempt has done that.
+
+    The failure reason is NOT_STARTED if the host refused or the start failed. With any other reason
+    the outcome is unknown, and the restart may still be in progress.
+    """
+    attempt = Attempt(context, effect.node, "unknown", effect.epoch)
+    answer = await attempt.act_now(
+        "stop_and_start",
+        longest_restart_s(effect.node, context),
+        mode="primary" if effect.as_primary else "standby",
+        since=str(effect.restart_id),
+        fast_seconds=str(_clean_stop_s(effect.node, context)),
+    )
+    if not answer.done:
+        has_answered = answer.outcome is Outcome.OK and answer.exit_status != HostExit.EXPIRED
+        is_final = has_answered and answer.field("verdict") != "busy"
+        raise attempt.not_done(failure_text(answer), NOT_STARTED if is_final else "")
+    if effect.as_primary:
+        await _wait_for_connections(attempt)
+        await attempt.of_others(_reconnect)
+    return Restarted(attempt.evidence(f"Restarted {effect.node}"))
+
+
+async def _wait_for_connections(attempt: Attempt) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(ACCEPTS_WITHIN_S):
+            while not (await attempt.select(ROLE)).ok:  # noqa: ASYNC110 - polls another host
+                await asyncio.sleep(POLL_S)
+
+
+async def _reconnect(standby: Attempt) -> None:
+    """Make a standby reconnect now, because synchronous commits would wait for its next retry."""
+    if standby.context.view.report(standby.name).is_standby:
+        await standby.act_now("reconnect", standby.context.limits.freeze_s)

@@ -1,0 +1,110 @@
+# Restart a running server at an operator's request, and report beforehand what a restart changes.
+
+# The settings that must not be lower on a standby than on its primary, each with its label in the
+# output of pg_controldata. Source: src/backend/access/transam/xlog.c, CheckRequiredParameterValues.
+STANDBY_LIMITS='max_connections:max_connections max_worker_processes:max_worker_processes
+	max_wal_senders:max_wal_senders max_prepared_transactions:max_prepared_xacts
+	max_locks_per_transaction:max_locks_per_xact'
+
+# Reading pg_file_settings marks the changed settings as pending in this session, so they are found
+# even if the configuration was not reloaded. Source: src/backend/utils/misc/guc.c,
+# ProcessConfigFileInternal. The command line overrides the files, so its settings do not count.
+FIND_PENDING="select count(*) as entries from pg_file_settings \\gset
+select 'pending=' || coalesce(string_agg(name, ' ' order by name), '') from pg_settings
+ where pending_restart and source <> 'command line';
+select 'running=' || current_setting('server_version');
+select 'hba_error=line ' || line_number || ': ' || error from pg_hba_file_rules where error is not null limit 1;"
+
+# Find out how the server would differ if it started now. Set START_PROBLEM to the reason why it
+# would not start, PENDING to the settings that would change, NEXT_VERSION to the installed version
+# if another one is running, and NEXT_LIMITS to NAME:VALUE for each of STANDBY_LIMITS that may change.
+inspect_next_start() {
+	START_PROBLEM='' PENDING='' NEXT_VERSION='' NEXT_LIMITS=''
+	find_configuration
+	# shellcheck disable=SC2086 # split the command prefix into words
+	if ! said=$(timeout -k 1 5 $FD_become "$FD_bin_dir/postgres" -C port -D "$CONFIG_DIR" -c config_file="$CONFIG_FILE" \
+		-c data_directory="$DATA" 2>&1 </dev/null 9<&-); then
+		said=$(first_line "$said")
+		START_PROBLEM="its configuration has an error: ${said#*:  }"
+		return 0
+	fi
+	may_change=$STANDBY_LIMITS
+	if find_postmaster && said=$(printf '%s\n' "$FIND_PENDING" | sql); then
+		PENDING=$(printf '%s\n' "$said" | sed -n 's/^pending=//p')
+		START_PROBLEM=$(printf '%s\n' "$said" | sed -n 's/^hba_error=/pg_hba.conf has an error in /p')
+		running=$(printf '%s\n' "$said" | sed -n 's/^running=//p')
+		installed=$(timeout -k 1 5 "$FD_bin_dir/postgres" -V 2>/dev/null </dev/null 9<&-)
+		installed=${installed#*) }
+		[ "$installed" = "$running" ] || NEXT_VERSION=$installed
+		may_change=$PENDING
+	fi
+	for limit_entry in $STANDBY_LIMITS; do
+		case $may_change in *"${limit_entry%:*}"*) ;; *) continue ;; esac
+		NEXT_LIMITS="$NEXT_LIMITS ${limit_entry%:*}:$(configured "${limit_entry%:*}")"
+	done
+}
+
+# Report what a restart would change. Changes nothing.
+verb_next_start() {
+	check_identity
+	scan
+	inspect_next_start
+	say problem "$START_PROBLEM" pending "$PENDING" version "$NEXT_VERSION" limits "$NEXT_LIMITS"
+	finish 0 seen ""
+}
+
+# Refuse to restart a standby that would not start, because a setting would be below the value that
+# it has last seen in its primary's WAL.
+check_standby_limits() {
+	for next_limit in $NEXT_LIMITS; do
+		limit_label=${STANDBY_LIMITS#*"${next_limit%:*}":}
+		needed=$(control_value "${limit_label%%[!a-z_]*} setting")
+		if is_number "$needed" && is_number "${next_limit#*:}" && [ "${next_limit#*:}" -lt "$needed" ]; then
+			refuse_restart "${next_limit%:*} would be ${next_limit#*:}, but it needs at least $needed to replay its primary's WAL"
+		fi
+	done
+}
+
+# Stop the server cleanly and start it again in the role FD_mode: primary or standby. A standby that
+# is down is only started. FD_since identifies the restart, so that a repeated call does not stop
+# the server again. Nothing is printed between the stop and the start, because that would end this
+# program if the daemon has died in the meantime.
+verb_stop_and_start() {
+	need setsid ln
+	is_number "$FD_since" || cannot "no restart was identified"
+	may_act scan
+	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
+	last_restart=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.restart
+	if [ "$(readlink "$last_restart")" = "$FD_since" ] && wait_for 500 0.1 has_postmaster; then
+		finish 0 started ""
+	fi
+	read_guard
+	case $FD_mode in
+	primary)
+		# Only the verb `restart` checks whether it is safe to start a primary that is down.
+		find_postmaster || refuse_restart "it is not running"
+		[ "$GUARD" = none ] || refuse_restart "$DATA contains standby.signal"
+		;;
+	standby) check_standby_restart ;;
+	*) cannot "unknown role: $FD_mode" ;;
+	esac
+	check_not_held_down
+	inspect_next_start
+	[ -z "$START_PROBLEM" ] || refuse_restart "$START_PROBLEM"
+	[ "$FD_mode" = primary ] || check_standby_limits
+	[ -z "$PROCESSES" ] || stop_fast || stop_immediately || not_done not_stopped "the server did not stop"
+	{ mkdir -p "$HOST_STATE" && link "$FD_since" "$last_restart"; } 2>/dev/null || :
+	note_log
+	[ "$FD_mode" = standby ] || permit_or_finish
+	exec 9<&- # a fence must not wait for the start
+	start_and_finish
+}
+
+# Make a standby retry its replication connection now instead of after wal_retrieve_retry_interval.
+# A reload wakes its startup process. Source: src/backend/access/transam/xlogrecovery.c,
+# WaitForWALToBecomeAvailable.
+verb_reconnect() {
+	may_act
+	query not_told 'select pg_reload_conf() where pg_is_in_recovery() and not exists (select from pg_stat_wal_receiver)'
+	finish 0 told ""
+}
