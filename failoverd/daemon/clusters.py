@@ -142,7 +142,7 @@ class Clusters:
 
     def _readiness_monitor(self, watched: Supervisor) -> ReadinessMonitor:
         name = watched.name
-        return ReadinessMonitor(
+        monitor = ReadinessMonitor(
             watched,
             lambda: failover_timing(self._section_of(name)),
             functools.partial(self._daemon_host_readiness, name),
@@ -152,6 +152,8 @@ class Clusters:
             ),
             self._shared.pace,
         )
+        monitor.block_of = lambda machine: self._metrics.clusters[name].ongoing.block_of(machine)
+        return monitor
 
     async def _daemon_host_readiness(self, name: str) -> DaemonHostReadiness:
         settings = self._configuration.daemon

@@ -356,6 +356,8 @@ class ReadinessMonitor:
         self._outdated = asyncio.Event()
         self.end_to_end: Callable[[], EndToEndFindings] = EndToEndFindings
         """Returns the latest results of connecting as an application does."""
+        self.block_of: Callable[[Machine], Blocked | None] = lambda _: None
+        """Returns what blocks the failover, even while the blocked step is being retried."""
 
     @property
     def is_of_now(self) -> bool:
@@ -542,7 +544,10 @@ class ReadinessMonitor:
         if self._watched.nodes is not self._nodes:
             return
         watched, timing = self._watched, self._timing()
-        survey = survey_of(self._findings, watched.machine, clock.now(), watched.policy, timing)
+        machine = replace(
+            watched.machine, state=self.block_of(watched.machine) or watched.machine.state
+        )
+        survey = survey_of(self._findings, machine, clock.now(), watched.policy, timing)
         survey = replace(survey, end_to_end=self.end_to_end())
         standing = watched.leadership.standing
         survey = replace(survey, shared=None if standing.kind == "none" else standing)

@@ -66,7 +66,7 @@ def test_reported_outage_includes_commits_that_hang_after_the_promotion(lab):
     w.pg2.reload()
     w.wait_until_failed_over()
     w.assert_outage_was_reported()
-    assert w.status()["last_incident"]["outage_min_s"] > 3
+    assert w.status()["last_incident"]["outage_s"] > 4
 
 
 def test_every_command_names_the_way_out_of_a_blocked_failover(lab):
