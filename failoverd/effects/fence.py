@@ -57,6 +57,7 @@ from failoverd.effects.context import (
     failure_text,
     wal_on_disk,
 )
+from failoverd.effects.wal_consumers import consumer_arguments, disconnected_text, find_consumers
 from failoverd.text import listed, span, they
 from failoverd.transport.fence_agent import PowerState, act, power
 from failoverd.transport.host import HostAnswer, HostExit, host_facts
@@ -275,6 +276,8 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
     Raises Alive or NoProof. Safe to repeat.
     """
     context, node = attempt.context, attempt.node
+    is_clean_stop = effect.mode is StopMode.FAST and context.view.report(node.name).writable
+    consumers = await find_consumers(attempt) if is_clean_stop else ()
     before, asked_at = context.just_seen(node.name), context.monotonic()
     if before is not None:
         recovered = await _has_recovered(effect, attempt)
@@ -292,12 +295,15 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
         raise Alive(f"{node.name} is responding again")
     _check_same_server(before, attempt)
     arguments = {"mode": str(effect.mode), **_wal_arguments(effect, context)}
+    arguments |= consumer_arguments(consumers)
     answer = await attempt.act("stop", before, context.limits.fence_s, **arguments)
     if answer.exit_status == HostExit.ALIVE:
         raise Alive(failure_text(answer))
     if not answer.done:
         raise NoProof(failure_text(answer), _after_failure(answer))
-    return await _stopped(answer, attempt)
+    proof = await _stopped(answer, attempt)
+    sentence = proof.evidence.sentence + disconnected_text(consumers, answer)
+    return replace(proof, evidence=Evidence(sentence))
 
 
 async def _has_recovered(effect: Fence, attempt: Attempt) -> bool:

@@ -14,6 +14,7 @@ from failoverd.core.facts.cluster import SLOT_NAME, NodeName, Outcome, slot_name
 from failoverd.core.state.effects import PreparePrimary, SetSynchronous
 from failoverd.core.state.results import PrimaryPrepared, SynchronousSet
 from failoverd.effects.context import NOT_LEADING, Attempt, EffectContext, failure_text
+from failoverd.effects.unused_slots import drop_unused_slots
 from failoverd.text import size, sql_literal
 from failoverd.transport.postgres import SqlSession, connect
 
@@ -61,6 +62,7 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     notes = [
         f"replication slots created: {', '.join(missing)}" if missing else "",
         f"inactive slots not created: {', '.join(unused)}" if unused else "",
+        await drop_unused_slots(attempt, existing.row["own"], None),
         f"failover slots kept: {', '.join(kept)}" if kept else "",
         f"their subscribers wait until standbys use {awaited} (synchronized_standby_slots)"
         if kept and awaited

@@ -1,6 +1,7 @@
 """Point a standby at a new upstream, after creating its replication slot there.
 
 Only the host and port change. The user, password file, application_name and other options are kept.
+If the new upstream refuses those credentials, the standby gets the `replication` role's instead.
 Later polls show whether the standby is streaming.
 
 The checkpoint after a promotion removes WAL that no slot retains, and a standby that needs that WAL
@@ -18,7 +19,9 @@ from failoverd.core.state.effects import Repoint
 from failoverd.core.state.results import WAL_GONE, Repointed
 from failoverd.effects.conninfo import NotUnderstood, conninfo_to
 from failoverd.effects.context import Attempt, EffectContext, Node, failure_text
+from failoverd.effects.credentials import try_credentials
 from failoverd.effects.freeze import settings_to_restore
+from failoverd.effects.unused_slots import drop_unused_slots
 from failoverd.transport.host import HostAnswer
 
 STALL_CHECK_S = 1.0
@@ -96,18 +99,38 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
         raise attempt.not_done(str(error), advice=_manual_advice(node, upstream)) from None
     if slot and not SLOT_NAME.fullmatch(slot):
         raise attempt.not_done("its primary_slot_name is not a valid slot name")
-    # Create no slot for a standby that used none, because retained WAL could fill the disk.
-    if slot:
-        created = await attempt.at(effect.upstream).act_now("slots", limit_s, slots=slot)
-        if not created.done:
-            why = f"its slot could not be created on {upstream.name} ({failure_text(created)})"
-            raise attempt.not_done(why, "no_slot")
-    delays = [pair for pair in effect.saved.values if pair[0] in DELAYS] if effect.saved else []
-    settings = settings_to_restore([(CONNINFO, conninfo), (SLOT, slot), *delays])
-    attempt.done(await attempt.act_now("follow", limit_s, **settings))
+    # The login is tried meanwhile, so that it does not delay a standby whose credentials work.
+    login = asyncio.create_task(try_credentials(attempt, conninfo, upstream))
+    try:
+        await _create_slot(attempt, slot, upstream)
+        await _follow(attempt, conninfo, slot, effect.saved)
+        credentials = await login
+    finally:
+        login.cancel()
+    if credentials.fallback:
+        await _follow(attempt, credentials.fallback, slot, effect.saved)
     with_slot = f" with its slot {slot}" if slot else ""
     sentence = f"{node.name} is now configured to follow {upstream.name}{with_slot}"
+    dropped = await drop_unused_slots(attempt, slot, upstream.name)
+    sentence += (credentials.note and f", {credentials.note}") + (dropped and f"; {dropped}")
     return Repointed(attempt.evidence(sentence))
+
+
+async def _create_slot(attempt: Attempt, slot: str, upstream: Node) -> None:
+    # Create no slot for a standby that used none, because retained WAL could fill the disk.
+    if not slot:
+        return
+    limit_s = attempt.context.limits.freeze_s
+    created = await attempt.at(upstream.name).act_now("slots", limit_s, slots=slot)
+    if not created.done:
+        why = f"its slot could not be created on {upstream.name} ({failure_text(created)})"
+        raise attempt.not_done(why, "no_slot")
+
+
+async def _follow(attempt: Attempt, conninfo: str, slot: str, saved: SavedSettings | None) -> None:
+    delays = [pair for pair in saved.values if pair[0] in DELAYS] if saved else []
+    settings = settings_to_restore([(CONNINFO, conninfo), (SLOT, slot), *delays])
+    attempt.done(await attempt.act_now("follow", attempt.context.limits.freeze_s, **settings))
 
 
 def _conninfo(own: str, upstream: Node) -> str:

@@ -40,6 +40,15 @@ verb_slots() {
 	finish 0 made ""
 }
 
+# Drop the physical slots in FD_slots that are not in use.
+verb_drop_slots() {
+	may_act
+	query not_dropped "select 'dropped=' || slot_name || pg_drop_replication_slot(slot_name) from pg_replication_slots
+			 where slot_type = 'physical' and not active and slot_name = any(string_to_array('$FD_slots', ' '));"
+	printf '%s\n' "$said" | grep '^dropped='
+	finish 0 dropped ""
+}
+
 # Point the standby at a new upstream. The settings may contain a password and arrive as restore_*
 # arguments, as for `thaw`. Delay settings that are not given stay unchanged.
 verb_follow() {

@@ -32,6 +32,10 @@ hold_at_target() {
 	[ "$(configured recovery_target_action "$1")" != pause ] || return 0
 	[ -e "$1/postgresql.auto.conf" ] || : >"$1/postgresql.auto.conf" || return 1
 	[ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$1/postgresql.auto.conf" || return 1
+	[ -w "$1/postgresql.auto.conf" ] || {
+		(write_settings "recovery_target_action = 'pause'" "$1")
+		return
+	}
 	printf "\nrecovery_target_action = 'pause' # by failoverd: a standby is not to promote itself\n" \
 		>>"$1/postgresql.auto.conf" && sync "$1/postgresql.auto.conf"
 }

@@ -39,7 +39,8 @@ set_to() {
 }
 
 # write_settings LINES [DIRECTORY]: atomically replace the settings of the same names. A line with
-# only a name removes that setting. Retry if another process changes the file in the meantime.
+# only a name removes that setting. Retry if another process changes the file in the meantime. A
+# write-protected file is replaced too, and stays protected.
 write_settings() {
 	file=${2:-$DATA}/postgresql.auto.conf
 	written='' values=''
@@ -53,9 +54,10 @@ write_settings() {
 	for _ in 1 2 3; do
 		was=$(stat -c '%i %s %Y' "$file")
 		{
-			cp -p "$file" "$file.failoverd" && {
+			protected=no
+			cp -p -f "$file" "$file.failoverd" && { [ -w "$file.failoverd" ] || { protected=yes && chmod u+w "$file.failoverd"; }; } && {
 				sed -E "/^[[:space:]]*(${written#|})[[:space:]=]/d; /^[[:space:]]*\$/d" "$file" && printf '\n%s' "$values"
-			} >"$file.failoverd" && sync "$file.failoverd"
+			} >"$file.failoverd" && { [ "$protected" = no ] || chmod u-w "$file.failoverd"; } && sync "$file.failoverd"
 		} || break
 		[ "$(stat -c '%i %s %Y' "$file")" = "$was" ] || continue
 		mv -f "$file.failoverd" "$file" && sync "${file%/*}"

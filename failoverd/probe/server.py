@@ -17,6 +17,7 @@ from typing import Any
 
 from failoverd.core.facts.cluster import (
     NOT_TRIED,
+    TRIAL_LOGIN_NAME,
     Instant,
     Look,
     Lsn,
@@ -186,7 +187,9 @@ def _upstream(text: str | None) -> tuple[str, int]:
 
 
 def _senders(text: str) -> tuple[Sender, ...]:
-    return () if text == "[]" else tuple(_sender(sender) for sender in json.loads(text))
+    """Parse the WAL senders, except those of trial logins, which never stream."""
+    senders = () if text == "[]" else map(_sender, json.loads(text))
+    return tuple(s for s in senders if s.streams or s.application_name != TRIAL_LOGIN_NAME)
 
 
 def _slots(text: str) -> tuple[Slot, ...]:

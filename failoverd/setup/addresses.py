@@ -6,14 +6,12 @@ server's refusal contains the client's address. Nothing is changed.
 
 from __future__ import annotations
 
-import contextlib
-import ipaddress
-import re
 import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 
 from failoverd.setup.findings import Member
+from failoverd.transport.login_errors import refused_address
 
 PROBE_ROLE = "failoverd_address_probe"
 CONNECT_S = 3
@@ -47,16 +45,3 @@ def _measure(client: Member, server: Member) -> str:
         for mode in ("true", "false")
     )
     return refused_address(client.host.machine.run(script).output)
-
-
-def refused_address(output: str) -> str:
-    """Return the client address in a pg_hba.conf refusal, or "" if there is none.
-
-    The server may use another language, so only the file name and the quotes are relied on.
-    """
-    for line in output.splitlines():
-        refusal = line.partition("pg_hba.conf")[2]
-        for quoted in re.findall(r'["«»“]\s*([0-9a-fA-F:.]+)\s*["«»”]', refusal):
-            with contextlib.suppress(ValueError):
-                return str(ipaddress.ip_address(quoted))
-    return ""

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from failoverd import setup
-from failoverd.setup.addresses import refused_address
 from failoverd.setup.findings import choose_servers, not_named, repmgr_witnesses
 from failoverd.setup.hosts import Shell
 from failoverd.setup.steps import SUDOERS, new_file
+from failoverd.transport.login_errors import refused_address
 from tests.support.inspected_hosts import host, lines, pair, query_result, steps_for
 
 PREFIX = 'psql: error: connection to server at "198.51.100.11", port 5432 failed: '

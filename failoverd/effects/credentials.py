@@ -1,0 +1,66 @@
+"""Fall back to the `replication` role if a standby cannot log in to its new upstream."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from failoverd.config.files import SecretMissing
+from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginTrial
+from failoverd.effects.conninfo import parse_conninfo, write_conninfo
+from failoverd.effects.context import Attempt, Node
+from failoverd.effects.logins import (
+    LOGINS_S,
+    TrialLogin,
+    follow_login,
+    login_arguments,
+    login_trials,
+    role_logins,
+)
+
+KEPT_OPTIONS = (
+    "application_name", "connect_timeout", "keepalives", "keepalives_count", "keepalives_idle",
+    "keepalives_interval", "tcp_user_timeout",
+)  # fmt: skip
+"""The standby's own options that still apply with another role. Commits wait for its name."""
+
+CREDENTIALS_FAILED = frozenset({LoginOutcome.REFUSED, LoginOutcome.NO_RULE})
+
+
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    """The result of trying a standby's credentials on its new upstream."""
+
+    note: str = ""
+    """A clause for the operator. Empty if they work, or if the host could not try them."""
+    fallback: str = field(default="", repr=False)
+    """The primary_conninfo to use instead, if one was verified to work."""
+
+
+async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Credentials:
+    """Log in from the standby with `conninfo`. If that is refused, try the `replication` role."""
+    own = parse_conninfo(conninfo)
+    trial = await _try(attempt, follow_login(own, upstream))
+    if trial is None or not trial.failed:
+        return Credentials()
+    cannot = Credentials(f"but it cannot log in there ({trial.error})")
+    role = attempt.node.replication
+    if role is None or trial.outcome not in CREDENTIALS_FAILED:
+        return cannot
+    try:
+        as_role, _ = role_logins(role, upstream)
+    except SecretMissing:
+        return cannot
+    second = await _try(attempt, as_role)
+    if second is None or second.outcome is not LoginOutcome.OK:
+        return cannot
+    kept = {name: own[name] for name in KEPT_OPTIONS if name in own}
+    return Credentials(
+        f"as the role {role.user}, because its own credentials failed there ({trial.error})",
+        write_conninfo({**as_role.options, **kept}),
+    )
+
+
+async def _try(attempt: Attempt, login: TrialLogin) -> LoginTrial | None:
+    answer = await attempt.ask("login", LOGINS_S, **login_arguments([login]))
+    trials = login_trials([login], answer)
+    return None if trials is None else trials[0]

@@ -1,0 +1,127 @@
+"""Build the replication logins that a node would make, and have its host try them.
+
+A trial login differs from the real one only in its application_name and its timeout. It asks the
+server for its system identifier and disconnects, so it uses no slot and never streams.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from failoverd.config.models import Replication
+from failoverd.config.policy import password
+from failoverd.core.facts.cluster import TRIAL_LOGIN_NAME, NodeName
+from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose, LoginTrial
+from failoverd.effects.conninfo import replication_options, write_conninfo
+from failoverd.effects.context import Node
+from failoverd.transport.host import HostAnswer
+from failoverd.transport.login_errors import login_error, login_outcome, refused_address
+
+CONNECT_S = 3
+LOGINS_S = 6.0
+"""Timeout for the host to try its logins. It tries all servers concurrently."""
+
+OTHER_SECRETS = ("sslpassword", "oauth_client_secret", "scram_client_key", "scram_server_key")
+"""Options that must not appear on a command line, and for which libpq has no variable."""
+
+
+@dataclass(frozen=True, slots=True)
+class TrialLogin:
+    """A login to try, with libpq's connection options."""
+
+    purpose: LoginPurpose
+    server: NodeName | None
+    options: Mapping[str, str] = field(repr=False)
+
+
+def follow_login(own: Mapping[str, str], upstream: Node) -> TrialLogin:
+    """Return the login of a standby whose primary_conninfo is pointed at another node.
+
+    That node may still be a standby, so a demand for a writable server is left out.
+    """
+    host, port = upstream.upstream_host, str(upstream.address.port)
+    hosts = own.get("host", "").split(",")
+    options = {**own, "host": host, "port": port, "target_session_attrs": "any"}
+    options.pop("hostaddr", None)
+    if len(hosts) > 1 and host in hosts:  # Such a list is kept, with its own ports and addresses.
+        for name in ("port", "hostaddr"):
+            values = own.get(name, "").split(",")
+            options[name] = values[hosts.index(host)] if len(values) == len(hosts) else values[0]
+    return TrialLogin(LoginPurpose.FOLLOW, upstream.name, options)
+
+
+def role_logins(role: Replication, upstream: Node) -> tuple[TrialLogin, TrialLogin]:
+    """Return the logins as the `replication` role, for streaming and for pg_rewind.
+
+    Raises SecretMissing if its password cannot be read.
+    """
+    options = replication_options(role, upstream.upstream_host, upstream.address.port)
+    options["dbname"] = role.database
+    if (secret := password(role)) is not None:
+        options["password"] = secret
+    # A rejoin gives pg_rewind a password file of its own, so ~/.pgpass does not apply.
+    rewind = {**options, "passfile": "/nonexistent"}
+    return (
+        TrialLogin(LoginPurpose.STREAM_AS_ROLE, upstream.name, options),
+        TrialLogin(LoginPurpose.REWIND, upstream.name, rewind),
+    )
+
+
+def login_arguments(logins: Sequence[TrialLogin]) -> dict[str, str]:
+    """Encode logins as the argument of the host program's `login` operation."""
+    by_server: dict[NodeName | None, list[str]] = {}
+    for number, login in enumerate(logins):
+        by_server.setdefault(login.server, []).append(f"{number}:{_encoded(login)}")
+    return {"secret_logins": " ".join(",".join(group) for group in by_server.values())}
+
+
+def _encoded(login: TrialLogin) -> str:
+    options = {
+        **login.options,
+        "application_name": TRIAL_LOGIN_NAME,
+        "connect_timeout": str(CONNECT_S),
+    }
+    kind = "rewind" if login.purpose is LoginPurpose.REWIND else "stream"
+    if kind == "stream":  # Source: src/backend/replication/libpqwalreceiver, libpqrcv_connect.
+        options |= {"replication": "true", "dbname": "replication"}
+    secret = options.pop("password", "")
+    others = "".join(f"{name}={options.pop(name)}\n" for name in OTHER_SECRETS if name in options)
+    texts = write_conninfo(options), secret, others and f"[failoverd]\n{others}"
+    fields = (base64.b64encode(text.encode(errors="surrogateescape")).decode() for text in texts)
+    return ":".join((kind, *fields))
+
+
+_RESULT = re.compile(r"(\d{1,6}) (\d{1,3}) ?(.*)", re.DOTALL)
+_ROW = re.compile(r"^(\d+)\|(\w+)", re.MULTILINE)
+_KILLED = frozenset({"124", "137", "143"})
+
+
+def login_trials(logins: Sequence[TrialLogin], answer: HostAnswer) -> tuple[LoginTrial, ...] | None:
+    """Parse the host's reply into one result for each login, or return None if any is missing."""
+    matches = map(_RESULT.fullmatch, answer.fields.get("login", ()))
+    results = {int(match[1]): (match[2], match[3]) for match in matches if match}
+    if not answer.done or results.keys() != set(range(len(logins))):
+        return None
+    cluster = answer.field("system_identifier")
+    return tuple(_trial(login, *results[number], cluster) for number, login in enumerate(logins))
+
+
+def _trial(login: TrialLogin, status: str, output: str, cluster: str) -> LoginTrial:
+    output = output.replace("\t", "\n")
+    user, database = login.options.get("user", ""), login.options.get("dbname", "")
+    trial = LoginTrial(login.purpose, login.server, LoginOutcome.OK, user, database)
+    row = _ROW.search(output) if status == "0" else None
+    if row is None:
+        output = "timeout expired" if status in _KILLED else output
+        outcome, error = login_outcome(output), login_error(output) or f"exit status {status}"
+        return replace(trial, outcome=outcome, error=error, seen_from=refused_address(output))
+    if row[1] != cluster:
+        error = f"a server of another cluster ({row[1]}) answers at that address"
+        return replace(trial, outcome=LoginOutcome.OTHER_CLUSTER, error=error)
+    if login.purpose is LoginPurpose.REWIND and row[2] != "t":
+        error = "the role may not call the functions that pg_rewind needs"
+        return replace(trial, outcome=LoginOutcome.NO_PRIVILEGE, error=error)
+    return trial

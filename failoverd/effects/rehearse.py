@@ -1,0 +1,98 @@
+"""Have a node's host try the steps of a failover harmlessly, for the readiness checks."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from failoverd.config.files import SecretMissing
+from failoverd.core.facts.cluster import Instant, NodeName
+from failoverd.core.readiness.rehearsal_results import (
+    LoginOutcome,
+    LoginPurpose,
+    LoginTrial,
+    NodeRehearsal,
+    WriteObstacle,
+)
+from failoverd.effects.conninfo import parse_conninfo
+from failoverd.effects.context import Node
+from failoverd.effects.logins import (
+    LOGINS_S,
+    TrialLogin,
+    follow_login,
+    login_arguments,
+    login_trials,
+    role_logins,
+)
+from failoverd.transport.host import HostAnswer
+from failoverd.transport.postgres import Monotonic
+
+REHEARSE_S = 10.0
+
+
+async def rehearse(
+    node: Node, nodes: Mapping[NodeName, Node], monotonic: Monotonic, until: Instant
+) -> NodeRehearsal | None:
+    """Try a change of settings, a start, and the logins to the other nodes, from the node's host.
+
+    Return None if the host reports nothing before the deadline `until`.
+    """
+    if monotonic() >= until:
+        return None
+    timeout_s = min(REHEARSE_S, until - monotonic())
+    answer = await node.host.call("rehearse", node.arguments, timeout_s=timeout_s)
+    if not answer.done:
+        return None
+    rehearsal = _parse(answer)
+    others = [other for name, other in sorted(nodes.items()) if name != node.name]
+    logins = list(_own_logins(answer, others)) if rehearsal.in_recovery else []
+    untried: tuple[LoginTrial, ...] = ()
+    if (role := node.replication) is not None:
+        try:
+            logins += [login for other in others for login in role_logins(role, other)]
+        except SecretMissing as error:
+            why = f"failoverd cannot read the password: {error}"
+            untried = tuple(
+                LoginTrial(purpose, other.name, LoginOutcome.REFUSED, role.user, error=why)
+                for other in others
+                for purpose in (LoginPurpose.STREAM_AS_ROLE, LoginPurpose.REWIND)
+            )
+    if not logins:
+        return replace(rehearsal, logins=untried)
+    if monotonic() >= until:
+        return rehearsal
+    arguments = {**node.arguments, **login_arguments(logins)}
+    answer = await node.host.call("login", arguments, timeout_s=min(LOGINS_S, until - monotonic()))
+    trials = login_trials(logins, answer)
+    return replace(rehearsal, logins=None if trials is None else (*trials, *untried))
+
+
+def _parse(answer: HostAnswer) -> NodeRehearsal:
+    code, _, error = answer.field("unwritable").partition(" ")
+    obstacles = {obstacle.value: obstacle for obstacle in WriteObstacle}
+    return NodeRehearsal(
+        data_dir=answer.field("data_dir"),
+        in_recovery=answer.field("in_recovery") == "true",
+        write_obstacle=obstacles.get(code, WriteObstacle.FAILED) if code else None,
+        write_error=error,
+        start_tried=answer.field("start_tried") == "yes",
+        start_problems=answer.fields.get("start_problem", ()),
+        start_timeout=answer.field("start_timeout"),
+    )
+
+
+def _own_logins(answer: HostAnswer, others: list[Node]) -> Iterator[TrialLogin]:
+    """Yield a standby's logins with its own primary_conninfo: to its upstream, and to the rest."""
+    own: dict[str, str] = {}
+    with contextlib.suppress(ValueError):  # The check `streaming` reports an unusable setting.
+        text = base64.b64decode(answer.field("saved_conninfo_b64"))
+        own = parse_conninfo(text.decode(errors="surrogateescape"))
+    if not own:
+        return
+    port = own.get("port") or "5432"
+    address = own.get("host") or own.get("hostaddr"), int(port) if port.isdecimal() else None
+    upstream = next((other.name for other in others if other.is_at(*address)), None)
+    yield TrialLogin(LoginPurpose.RECONNECT, upstream, own)
+    yield from (follow_login(own, other) for other in others if other.name != upstream)

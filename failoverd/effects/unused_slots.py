@@ -1,0 +1,82 @@
+"""Keep a change of roles from leaving replication slots that no node uses.
+
+An unused slot retains WAL until the disk is full. Only a physical slot that served a node of this
+cluster is dropped, only while it is inactive, and only if no other node may need it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from failoverd.core.facts.cluster import FROZEN_SLOT, SLOT_NAME, NodeName, ServerFacts, slot_name
+from failoverd.effects.context import Attempt, EffectContext
+
+
+def slot_for_rejoin(context: EffectContext, node: NodeName, primary: NodeName) -> str:
+    """Return the slot for a rejoining node: the one that it has there, or else a new one."""
+    server, upstream = _last_seen(context, node), context.view.server(primary)
+    own = server.primary_slot_name if server is not None and server.in_recovery else ""
+    exists = upstream is not None and any(
+        slot.name == own and not slot.logical and slot.wal_status != "lost"
+        for slot in upstream.slots
+    )
+    is_usable = exists and SLOT_NAME.fullmatch(own) and own not in _used_on(context, primary, node)
+    return own if is_usable else slot_name(node)
+
+
+async def drop_unused_slots(attempt: Attempt, slot: str, upstream: NodeName | None) -> str:
+    """Drop the slots that the attempt's node no longer uses, and return a note on what was done.
+
+    The node now uses `slot` on `upstream`, which is None if the node has become the primary. A
+    failure is only noted, because replication works regardless.
+    """
+    context, node = attempt.context, attempt.name
+    notes: list[str] = []
+    for holder in sorted(context.nodes.keys() - {node}):
+        names = {slot, slot_name(node)} - ({slot} if holder == upstream else set())
+        unused = _unused_on(context, holder, node, names)
+        if not unused:
+            continue
+        limit_s = context.limits.freeze_s
+        answer = await attempt.at(holder).act_now("drop_slots", limit_s, slots=" ".join(unused))
+        if not answer.done:
+            notes.append(f"its unused slot {', '.join(unused)} on {holder} could not be dropped")
+        elif dropped := answer.fields.get("dropped"):
+            notes.append(f"its unused slot {', '.join(dropped)} on {holder} was dropped")
+    return "; ".join(notes)
+
+
+def _unused_on(
+    context: EffectContext, holder: NodeName, node: NodeName, names: Collection[str]
+) -> list[str]:
+    server, used = context.view.server(holder), _used_on(context, holder, node)
+    if server is None or context.memory.is_of_another_cluster(server):
+        return []
+    # If another node's slot is unknown, only the slot that is named after this node is safe.
+    return [
+        slot.name
+        for slot in server.slots
+        if slot.name in names
+        and not (slot.logical or slot.active or slot.name in used)
+        and (None not in used or slot.name == slot_name(node))
+    ]
+
+
+def _used_on(context: EffectContext, holder: NodeName, but: NodeName) -> set[str | None]:
+    """Return the slots of the other standbys that follow `holder`, with None for an unknown one."""
+    memory = context.memory
+    used: set[str | None] = set()
+    for name in context.nodes.keys() - {holder, but, memory.primary}:
+        server = _last_seen(context, name)
+        if holder not in (memory.upstreams.get(name), memory.primary):
+            continue
+        if server is None or server.primary_slot_name.startswith(FROZEN_SLOT):
+            used.add(None)
+        elif server.in_recovery:
+            used.add(server.primary_slot_name)
+    return used
+
+
+def _last_seen(context: EffectContext, node: NodeName) -> ServerFacts | None:
+    report = context.view.report(node)
+    return report.server or report.last_server
