@@ -118,6 +118,11 @@ class Simulation:
         if self.invariants.failovers < (self.plan.failovers or 0):
             self.invariants.fail(f"no failover by {self.plan.by} s, and one must be")
 
+    @property
+    def _is_restarting_nodes(self) -> bool:
+        restarts = (d.machine.rolling_restart for d in self.daemons if d.alive)
+        return any(restart is not None and restart.is_active for restart in restarts)
+
     def run(self) -> Outcome:
         rest = Liveness(
             self.world,
@@ -131,7 +136,7 @@ class Simulation:
             self.kernel.run_until(self.over + 3.0)
             while self.kernel.now < self.over + BOUND_S:
                 self.kernel.run_until(self.kernel.now + 1.0)
-                if rest.settled:
+                if rest.settled and not self._is_restarting_nodes:
                     break
             else:
                 rest.check_outcome()
