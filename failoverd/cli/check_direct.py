@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from dataclasses import replace
 
 from failoverd import clock
@@ -11,6 +12,7 @@ from failoverd.config.policy import (
     certificate_files,
     failover_timing,
     is_left_out,
+    node_settings,
     to_policy,
     with_installations,
 )
@@ -79,9 +81,15 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
     return readiness_document(run_checks(survey), survey.objectives, 0.0)
 
 
-def with_found_servers(name: str, cluster: Cluster) -> Cluster:
-    """Return the cluster's configuration, with omitted directories detected on the hosts."""
-    return with_installations(cluster, asyncio.run(find_installations(name, cluster)))
+def with_found_server(name: str, cluster: Cluster, node: NodeName) -> Cluster | str:
+    """Return the cluster's configuration, with the node's omitted directories detected on its host.
+
+    Returns the reason instead if they are needed and could not be detected.
+    """
+    result = asyncio.run(_ask_hosts(name, cluster, [node])).get(node)
+    if isinstance(result, Installation):
+        return with_installations(cluster, Memory(installations={node: result}))
+    return result if result and node_settings(cluster, node).postgres.data_dir is None else cluster
 
 
 async def find_installations(name: str, cluster: Cluster) -> Memory:
@@ -89,15 +97,26 @@ async def find_installations(name: str, cluster: Cluster) -> Memory:
 
     They are returned in a `Memory`, which is where a running daemon would record them.
     """
-    nodes = {n: node for n, node in nodes_of(name, cluster).items() if is_left_out(cluster, n)}
+    results = await _ask_hosts(name, cluster, cluster.nodes)
+    return Memory(installations={n: r for n, r in results.items() if isinstance(r, Installation)})
+
+
+async def _ask_hosts(
+    name: str, cluster: Cluster, wanted: Collection[str]
+) -> dict[NodeName, Installation | str]:
+    """Return the installation of each wanted node that omits directories, or why it is unknown."""
+    nodes = {
+        n: node
+        for n, node in nodes_of(name, cluster).items()
+        if n in wanted and is_left_out(cluster, n)
+    }
     try:
         results = await asyncio.gather(
             *(find_server(node.host, node.arguments, NODES_S) for node in nodes.values())
         )
     finally:
         await asyncio.gather(*(node.host.close() for node in nodes.values()))
-    by_node = zip(nodes, results, strict=True)
-    return Memory(installations={n: r for n, r in by_node if isinstance(r, Installation)})
+    return dict(zip(nodes, results, strict=True))
 
 
 def _machine_after_looks(

@@ -80,9 +80,10 @@ class CommandGroup(click.Group):
 @click.pass_obj
 def host_program(obj: Context, node: str) -> None:
     """Print the program to install on NODE's host as the forced command of the daemon's SSH key."""
-    from failoverd.cli.check_direct import with_found_servers
-    from failoverd.config.policy import node_settings
+    from failoverd.cli.check_direct import with_found_server
+    from failoverd.core.facts.cluster import NodeName
     from failoverd.daemon.connections import installed_program
+    from failoverd.text import visible
 
     configuration = obj.configuration()
     clusters = [
@@ -93,11 +94,12 @@ def host_program(obj: Context, node: str) -> None:
     if len(clusters) != 1:
         choices = " or ".join(clusters)
         fail(f"choose a cluster with --cluster: {choices}" if clusters else f"unknown node {node}")
-    detected = with_found_servers(clusters[0], configuration.clusters[clusters[0]])
-    if node_settings(detected, node).postgres.data_dir is None:
+    detected = with_found_server(clusters[0], configuration.clusters[clusters[0]], NodeName(node))
+    if isinstance(detected, str):
         fail(
-            f"No PostgreSQL server was found on the host of {node}. Check that the SSH login works"
-            " and the server is running, or set its postgres: {bin_dir: ..., data_dir: ...}"
+            f"Cannot detect the PostgreSQL directories of {node}: {visible(detected)}\n"
+            "That needs a working SSH login and a running server; `failoverd check` tests both. Or"
+            " set its postgres: {bin_dir: ..., data_dir: ...}"
         )
     click.echo(installed_program(detected, node), nl=False)
 
@@ -237,7 +239,9 @@ def grants(
     try:
         password = None if password_file is None else first_line(password_file)
         option = "--user"
-        scripts = [statements(major, user, managed=managed, password=password)]
+        # The replication role is often added later, when the monitoring role already exists.
+        exists = False if replication is None else None
+        scripts = [statements(major, user, managed=managed, password=password, exists=exists)]
         option = "--replication"
         if replication is not None:
             scripts.append(replication_grants(replication))

@@ -71,7 +71,7 @@ def grants(
     *,
     managed: bool = False,
     password: str | None = None,
-    exists: bool = False,
+    exists: bool | None = False,
 ) -> str:
     """Return the SQL transaction that sets up the monitoring role.
 
@@ -80,7 +80,7 @@ def grants(
     If `managed` is true, it also grants the privileges for `synchronous: managed`. Where a
     PostgreSQL version cannot grant them, failoverd makes the change on the host instead.
     `password`, if given, is included as a SCRAM verifier. If `exists` is true, the role is altered
-    instead of created.
+    instead of created. If it is None, the SQL works in both cases.
 
     Raises ValueError for an unsupported version or an invalid role name.
     """
@@ -88,13 +88,15 @@ def grants(
         raise ValueError(
             f"PostgreSQL {major} is not supported; use {OLDEST_MAJOR} to {NEWEST_MAJOR}"
         )
-    name, verb = quoted(user), "ALTER" if exists else "CREATE"
+    name = quoted(user)
     lines = [
         f"-- For PostgreSQL {major}. Run this on the primary, in the database of sql.database.",
         *([_PASSWORD_HINT.format(name)] if password is None else []),
         "-- pg_hba.conf on every node must allow this role from failoverd's host.",
         "BEGIN;",
-        f"{verb} ROLE {name} LOGIN CONNECTION LIMIT 20{_password_clause(password)};",
+        *_define_role(
+            user, f"LOGIN CONNECTION LIMIT 20{_password_clause(password)}", exists=exists
+        ),
         "-- Prevents other users' objects from shadowing the system catalog:",
         f"ALTER ROLE {name} SET search_path = pg_catalog;",
     ]
@@ -107,6 +109,17 @@ def grants(
             f"GRANT pg_use_reserved_connections TO {name};",
         ]
     return "\n".join([*lines, "COMMIT;"])
+
+
+def _define_role(user: str, options: str, *, exists: bool | None) -> list[str]:
+    """Return the statements that create or alter a role. `exists` is None if that is unknown."""
+    if exists is not None:
+        return [f"{'ALTER' if exists else 'CREATE'} ROLE {quoted(user)} {options};"]
+    body = f"BEGIN CREATE ROLE {quoted(user)}; EXCEPTION WHEN duplicate_object THEN NULL; END"
+    quote = "$$"
+    while quote in body:
+        quote = f"${quote[1:-1]}x$"
+    return [f"DO {quote}{body}{quote};", f"ALTER ROLE {quoted(user)} {options};"]
 
 
 def _password_clause(password: str | None) -> str:

@@ -152,6 +152,7 @@ verb_dead_man_arm() {
 	done
 	case $FD_nonce in '' | *[!0-9A-Za-z]*) cannot "the nonce is not a valid file name" ;; esac
 	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "the standby names or the program are missing"
+	! is_killed_at_logout || not_done not_armed "logind would kill its watcher when failoverd logs out (KillUserProcesses)"
 	may_act
 	scan
 	find_postmaster || not_done not_armed "no postmaster is running"

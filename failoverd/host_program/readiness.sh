@@ -39,7 +39,11 @@ say_unit() {
 	done
 	unset IFS
 	[ "$ME" != 0 ] && command -v sudo >/dev/null 2>&1 || return 0
-	if timeout -k 1 3 sudo -n -l systemctl stop "$UNIT" >/dev/null 2>&1; then say sudo yes; else say sudo no; fi
+	if said=$(timeout -k 1 3 sudo -n -l systemctl stop "$UNIT" 2>&1 >/dev/null); then
+		say sudo yes
+	else
+		say sudo no sudo_error "${said##*"$LINE_END"}"
+	fi
 }
 
 # Report whether systemd removes the server's shared memory when its owner logs out. Lingering users
@@ -49,12 +53,14 @@ say_shared_memory() {
 	case $(timeout -k 1 2 loginctl show-user -p RemoveIPC 2>/dev/null) in *=yes) say loses_memory_of "$OWNER_NAME" ;; esac
 }
 
-# Report whether logind kills this session's processes at logout, which include the dead-man switch's
-# watcher. Lingering does not exempt them. Source: logind.conf(5), KillUserProcesses.
-say_killed_at_logout() {
+say_killed_at_logout() { ! is_killed_at_logout || say kills_processes_of "$session_user"; }
+
+# Succeed if logind kills this session's processes at logout, which would include the dead-man
+# switch's watcher. Lingering does not exempt them. Source: logind.conf(5), KillUserProcesses.
+is_killed_at_logout() {
 	session_uid=$(sed -n 's,.*/user-\([0-9]*\)\.slice/session-.*,\1,p' /proc/self/cgroup 2>/dev/null | head -n 1)
-	[ -n "$session_uid" ] && session_user=$(id -un "$session_uid") || return 0
-	! timeout -k 1 2 loginctl show-user 2>/dev/null | logind_kills "$session_user" || say kills_processes_of "$session_user"
+	[ -n "$session_uid" ] && session_user=$(id -un "$session_uid") || return 1
+	timeout -k 1 2 loginctl show-user 2>/dev/null | logind_kills "$session_user"
 }
 
 # logind_kills USER: read logind's properties from standard input, and succeed if it kills the user.

@@ -107,6 +107,7 @@ def host_readiness(
         broken_utilities=answer.fields.get("broken_utility", ()),
         syncs_everything=answer.field("syncs_everything") == "yes",
         sudo={"yes": True, "no": False}.get(answer.field("sudo")),
+        sudo_error=answer.field("sudo_error"),
         address_secondary=answer.field("address") == "secondary",
         program_outdated=answer.field("program") != digest(),
         login_s=max(0.0, round_trip_s - int(answer.field("took")) / CENTISECONDS),

@@ -180,7 +180,7 @@ async def write_stream(
     try:
         output = ""
         while len(output) <= LINES_LIMIT and (line := await stdout.readline()):
-            if line.startswith(b"begin="):
+            if b"begin=" in line:  # a login shell may have printed part of a line before it
                 begun.set()
             output += line.decode(errors="replace")
             hear(line.decode(errors="replace").rstrip("\n"))

@@ -85,6 +85,14 @@ If a host allows fewer than this, more connections are opened.
 
 CLOSE_GRACE_S = 1.0
 
+PAUSE_AFTER_S = {asyncssh.PermissionDenied: 10.0, asyncssh.HostKeyNotVerifiable: 2.0}
+"""How long to wait before the next login, once two in a row have failed with this error.
+
+OpenSSH 9.8 and later reject every connection from an address, including the operator's, once its
+penalties add up to 15 s. A refused key costs 5 s, and leaving before the login 1 s. Source:
+sshd_config(5), PerSourcePenalties.
+"""
+
 KEEPALIVE_S, KEEPALIVES = 5, 2
 """The keepalive interval, and how many missed keepalives end a connection.
 
@@ -191,6 +199,9 @@ class SshHost(Host):
         self._max_calls = SESSIONS_AT_ONCE
         """The number of concurrent calls per connection that this host's sshd appears to allow."""
         self._attempt: asyncio.Task[_Line] | None = None
+        self._refusal: asyncssh.Error | None = None
+        """The error of the last refused login, until one succeeds."""
+        self._paused_until: float | None = None
         self._sessions = asyncio.Semaphore(SESSIONS_AT_ONCE)
         self._ahead: dict[tuple[str, ...], _ShellAhead] = {}
 
@@ -321,11 +332,25 @@ class SshHost(Host):
         event loop.
         """
         try:
-            line = await self._connect()
+            line = await self._connect_unless_paused()
             self._open.append(line)
             return line
         finally:
             self._attempt = None
+
+    async def _connect_unless_paused(self) -> _Line:
+        """Log in, or raise the last refusal again while another attempt would be penalized."""
+        if self._refusal and self._paused_until and self._monotonic() < self._paused_until:
+            raise self._refusal.with_traceback(None)
+        try:
+            line = await self._connect()
+        except (asyncssh.PermissionDenied, asyncssh.HostKeyNotVerifiable) as error:
+            if self._refusal is not None:
+                self._paused_until = self._monotonic() + PAUSE_AFTER_S[type(error)]
+            self._refusal = error
+            raise
+        self._refusal = self._paused_until = None
+        return line
 
     async def _connect(self) -> _Line:
         ssh = self._address.ssh

@@ -209,6 +209,16 @@ def test_script_with_both_roles_creates_both(installation, work_dir, running):
     assert "--replication: a role name must be one non-empty line of text" in refused.output
 
 
+@pytest.mark.parametrize("user", ["failoverd", "a$$'b$x$"])
+def test_replication_role_can_be_added_after_the_monitoring_role(primary, installation, user):
+    arguments = ["grants", "--version", str(installation.binaries.major), "--user", user]
+    postgres.sql(primary, CliRunner().invoke(cli, arguments).output)
+    postgres.sql(primary, f'alter role "{user}" password $p$secret$p$')
+    postgres.sql(primary, CliRunner().invoke(cli, [*arguments, "--replication", "later"]).output)
+    roles = "select rolname, rolreplication, rolpassword > '' from pg_authid where oid > 16000"
+    assert set(postgres.sql(primary, roles).split()) == {f"{user}|f|t", "later|t|"}
+
+
 async def test_user_functions_cannot_shadow_builtin_functions(installation, work_dir, running):
     primary = running(servers.start_primary(installation, work_dir))
     postgres.sql(primary, grants(installation.binaries.major, ROLE))

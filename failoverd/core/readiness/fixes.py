@@ -61,6 +61,30 @@ def start_server(node: str, arguments: Mapping[str, str], unit: str, note: str =
     return as_root(node, "systemctl start postgresql", note)
 
 
+def reload_server(arguments: Mapping[str, str]) -> str:
+    """Return a command that reloads the server's configuration without a connection.
+
+    `arguments` are the host program's arguments for the server. Debian has no pg_ctl in PATH.
+    """
+    if not (arguments.get("bin_dir") and arguments.get("data_dir")):
+        return "pg_ctl reload"
+    return shlex.join([f"{arguments['bin_dir']}/pg_ctl", "-D", arguments["data_dir"], "reload"])
+
+
+def allow_local_superuser(node: str, arguments: Mapping[str, str]) -> Fix:
+    """Return a fix that lets the data directory's owner connect over the Unix socket."""
+    folder = '"$PGDATA"'
+    if arguments.get("debian_cluster"):
+        folder = shell_word(f"/etc/postgresql/{arguments['debian_cluster']}")
+    elif arguments.get("data_dir"):
+        folder = shell_word(arguments["data_dir"])
+    return as_postgres(
+        node,
+        f"sed -i '1i local all postgres peer' {folder}/pg_hba.conf && {reload_server(arguments)}",
+        "also check postgres.socket_dir and postgres.superuser",
+    )
+
+
 _PROGRAM_PATHS = "/usr/local/libexec/failoverd-host /opt/failoverd/failoverd-host ~/failoverd-host"
 """The paths where `failoverd setup` may have installed the host program."""
 
@@ -101,6 +125,12 @@ def allow_become(node: str, user: str) -> Fix:
     """Return a fix that lets the SSH user run commands as postgres."""
     rule = shell_word(f"{_sudoers_user(user)} ALL=(postgres) NOPASSWD: ALL")
     return _write_sudoers(node, f"printf '%s\\n' {rule}", f"become_{user}")
+
+
+def allow_sudo_without_terminal(node: str, user: str) -> Fix:
+    """Return a fix that exempts a user from sudo's `requiretty`."""
+    rule = shell_word(f"Defaults:{_sudoers_user(user)} !requiretty")
+    return _write_sudoers(node, f"printf '%s\\n' {rule}", f"tty_{user}")
 
 
 def _sudoers_user(user: str) -> str:

@@ -19,12 +19,15 @@ from failoverd.core.readiness.fixes import (
     RELOAD,
     Fix,
     allow_become,
+    allow_local_superuser,
+    allow_sudo_without_terminal,
     allow_systemctl,
     as_postgres,
     as_root,
     authorize_key,
     here,
     psql,
+    reload_server,
     start_server,
 )
 from failoverd.core.readiness.survey import (
@@ -140,11 +143,7 @@ def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | No
     return fails(
         "the owner of its data directory cannot connect over the Unix socket, which a failover"
         f" needs: {host.local_sql}",
-        as_postgres(
-            node,
-            "sed -i '1i local all postgres peer' \"$PGDATA/pg_hba.conf\" && pg_ctl reload",
-            "also check postgres.socket_dir and postgres.superuser",
-        ),
+        allow_local_superuser(node, survey.found.run_by.get(node, {})),
     )
 
 
@@ -173,10 +172,14 @@ def configuration(survey: Survey, node: NodeName, host: HostReadiness) -> Check 
         f" {host.mistake} ({host.mistake_at})",
         as_postgres(
             node,
-            f"sed -i '{line}s/^/# /' {shell_word(file)} && pg_ctl reload",
+            f"sed -i '{line}s/^/# /' {shell_word(file)}"
+            f" && {reload_server(survey.found.run_by.get(node, {}))}",
             "or correct the line",
         ),
     )
+
+
+LIST_PACKAGES = "{ dpkg --get-selections || rpm -qa || apk info; } 2>&1 | grep -E 'postg|^pg'"
 
 
 def extensions(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
@@ -187,7 +190,7 @@ def extensions(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     return fails(
         f"extensions in use are not installed on it ({missing}): anything that uses them would"
         " fail after its promotion",
-        as_root(node, "dpkg --get-selections 'postgresql*'", "then install the primary's packages"),
+        as_root(node, LIST_PACKAGES, "then install the primary's packages"),
     )
 
 
@@ -507,10 +510,17 @@ def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     if look.outcome is Outcome.REJECTED:
         return here(f"set postgres.data_dir and postgres.bin_dir of {node} to the actual paths")
     if look.outcome is not Outcome.MISCONFIGURED:
-        return as_root(node, "systemctl start ssh", f"failoverd must be able to reach it on {host}")
+        note = f"failoverd must be able to reach it on {host}"
+        if look.outcome is Outcome.LOST:
+            note = "if it runs, it may be rejecting this address after failed logins: see its log"
+        return as_root(node, "systemctl start ssh || systemctl start sshd", note)
     if login is None or not login.public_key:
         return here("failoverd setup", "creates the key in ssh.key_file and authorizes it")
     return authorize_key(node, login.user, login.public_key)
+
+
+_NEEDS_TERMINAL = "must have a tty"
+"""Part of sudo's message under `Defaults requiretty`, which no rule for a command overrides."""
 
 
 def sudo(survey: Survey, node: NodeName) -> Check | None:
@@ -520,7 +530,9 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
         user = survey.found.logins[node].user if node in survey.found.logins else "SSH_USER"
         return fails(
             f"the postgres.become command was refused: {look.detail}",
-            allow_become(node, user),
+            allow_sudo_without_terminal(node, user)
+            if _NEEDS_TERMINAL in look.detail
+            else allow_become(node, user),
         )
     if host is None:
         return _NO_LOGIN
@@ -529,6 +541,12 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
             f"failoverd logs in as {host.user}, who does not own the data directory: it could not"
             " stop PostgreSQL in a failover",
             here("postgres: {become: [sudo, -n, -u, postgres]}", "or set ssh.user to the owner"),
+        )
+    if _NEEDS_TERMINAL in host.sudo_error:
+        return warns(
+            f"sudo requires a terminal (requiretty), so {host.user} cannot stop {host.unit} with"
+            " systemctl and failoverd would have to kill its processes",
+            allow_sudo_without_terminal(node, host.user),
         )
     if host.sudo is False:
         return warns(

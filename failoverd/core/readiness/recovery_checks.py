@@ -57,7 +57,7 @@ def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     setting = shell_word(f"KillExcludeUsers=root {user}")
     return warns(
         f"logind kills the processes of {user} at logout (KillUserProcesses), so the dead-man"
-        " switch may not stop an isolated primary",
+        " switch cannot be armed on this node",
         as_root(
             node,
             f"mkdir -p {folder} && printf '%s\\n' '[Login]' {setting} > {folder}/failoverd.conf"

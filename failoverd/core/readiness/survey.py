@@ -172,6 +172,8 @@ class HostReadiness:
     """The configured unit, if it also runs other servers."""
     own_unit: str = ""
     """The unit that runs only this server, if `shared_unit` is set."""
+    sudo_error: str = ""
+    """What sudo printed when it refused to stop the unit."""
     loses_memory_of: str = ""
     """The server's owner, if systemd removes that user's shared memory at logout."""
     kills_processes_of: str = ""

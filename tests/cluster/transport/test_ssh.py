@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import getpass
+import json
 import os
 import pwd
 import shutil
@@ -15,7 +16,9 @@ from pathlib import Path
 
 import asyncssh
 import pytest
+from click.testing import CliRunner
 
+from failoverd.cli.main import cli
 from failoverd.config.models import Ssh
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.demo import postgres
@@ -269,6 +272,38 @@ async def test_refused_login_is_reported_as_misconfiguration(sshd, keys, connect
     answer = await connect(keys.address(sshd.port)).call("reach", REACH, timeout_s=10)
     assert answer.outcome is Outcome.MISCONFIGURED
     assert "SSH login failed" in answer.run.output
+
+
+@needs_sshd
+async def test_refused_login_is_not_retried_faster_than_sshd_tolerates(sshd, keys):
+    authorized = keys.authorized.read_text()
+    keys.authorized.write_text("")
+    now = [100.0]
+    host = ssh.SshHost("pg1", keys.address(sshd.port), lambda: now[0])
+    for _ in range(6):
+        assert "SSH login failed" in (await host.call("reach", REACH, timeout_s=10)).run.output
+    keys.authorized.write_text(authorized)
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.MISCONFIGURED
+    now[0] += 10
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+    await host.close()
+    assert (keys.directory / "sshd.log").read_text().count("authenticating user") == 2
+
+
+@needs_sshd
+def test_host_program_command_reports_a_refused_login(sshd, keys):
+    keys.authorized.write_text("")
+    login = keys.address(sshd.port).ssh.model_dump(mode="json", exclude_defaults=True)
+    nodes = {"pg1": {"host": "127.0.0.1"}, "pg2": {"host": "127.0.0.2"}}
+    password = keys.directory / "password"
+    password.write_text("unused")
+    password.chmod(0o600)
+    cluster = {"nodes": nodes, "ssh": login, "sql": {"password_file": str(password)}}
+    file = keys.directory / "config.yaml"
+    file.write_text(json.dumps({"clusters": {"main": cluster}}))
+    result = CliRunner().invoke(cli, ["-c", str(file), "host-program", "pg1"])
+    assert "directories of pg1: SSH login failed" in result.output
+    assert result.exit_code == 1
 
 
 @needs_sshd
