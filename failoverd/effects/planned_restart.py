@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 
 from failoverd.core.facts.cluster import NodeName, Outcome
@@ -24,7 +23,7 @@ CHECKS_S = 30.0
 ACCEPTS_WITHIN_S = 5.0
 """How long to wait for a restarted primary to accept connections before monitoring resumes."""
 
-POLL_S = 0.02
+POLL_S = 0.05
 REFUSED_BY_HOST_PROGRAM = 126
 
 
@@ -69,31 +68,52 @@ async def stop_and_start(effect: StopAndStart, context: EffectContext) -> Restar
     the outcome is unknown, and the restart may still be in progress.
     """
     attempt = Attempt(context, effect.node, "unknown", effect.epoch)
+    if not effect.as_primary:
+        return await _restart(attempt, effect)
+    has_returned = asyncio.Event()
+    reconnecting = asyncio.create_task(_reconnect_standbys(attempt, has_returned))
+    try:
+        restarted = await _restart(attempt, effect)
+        has_returned.set()
+        await asyncio.wait({reconnecting}, timeout=ACCEPTS_WITHIN_S)
+        return restarted
+    finally:
+        reconnecting.cancel()
+        await asyncio.gather(reconnecting, return_exceptions=True)
+
+
+async def _restart(attempt: Attempt, effect: StopAndStart) -> Restarted:
     answer = await attempt.act_now(
         "stop_and_start",
-        longest_restart_s(effect.node, context),
+        longest_restart_s(effect.node, attempt.context),
         mode="primary" if effect.as_primary else "standby",
         since=str(effect.restart_id),
-        fast_seconds=str(_clean_stop_s(effect.node, context)),
+        fast_seconds=str(_clean_stop_s(effect.node, attempt.context)),
     )
     if not answer.done:
         has_answered = answer.outcome is Outcome.OK and answer.exit_status != HostExit.EXPIRED
         is_final = has_answered and answer.field("verdict") != "busy"
         raise attempt.not_done(failure_text(answer), NOT_STARTED if is_final else "")
-    if effect.as_primary:
-        await _wait_for_connections(attempt)
-        await attempt.of_others(_reconnect)
     return Restarted(attempt.evidence(f"Restarted {effect.node}"))
 
 
-async def _wait_for_connections(attempt: Attempt) -> None:
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(ACCEPTS_WITHIN_S):
-            while not (await attempt.select(ROLE)).ok:  # noqa: ASYNC110 - polls another host
-                await asyncio.sleep(POLL_S)
+async def _reconnect_standbys(primary: Attempt, has_returned: asyncio.Event) -> None:
+    """Make the standbys reconnect as soon as the restarted primary accepts connections.
+
+    Synchronous commits would otherwise wait for a standby's next retry, which takes seconds. The
+    event `has_returned` is set once the primary's host has reported the start.
+    """
+    was_down = False
+    while True:
+        has_restarted = was_down or has_returned.is_set()
+        is_up = (await primary.select(ROLE)).ok
+        if is_up and has_restarted:
+            break
+        was_down = was_down or not is_up
+        await asyncio.sleep(POLL_S)
+    await primary.of_others(_reconnect)
 
 
 async def _reconnect(standby: Attempt) -> None:
-    """Make a standby reconnect now, because synchronous commits would wait for its next retry."""
     if standby.context.view.report(standby.name).is_standby:
-        await standby.act_now("reconnect", standby.context.limits.freeze_s)
+        await standby.ask("reconnect", standby.context.limits.freeze_s)

@@ -92,8 +92,10 @@ verb_stop_and_start() {
 	inspect_next_start
 	[ -z "$START_PROBLEM" ] || refuse_restart "$START_PROBLEM"
 	[ "$FD_mode" = primary ] || check_standby_limits
+	mkdir -p "$HOST_STATE" 2>/dev/null
+	rm -f "$last_restart"
 	[ -z "$PROCESSES" ] || stop_fast || stop_immediately || not_done not_stopped "the server did not stop"
-	{ mkdir -p "$HOST_STATE" && link "$FD_since" "$last_restart"; } 2>/dev/null || :
+	ln -s "$FD_since" "$last_restart" 2>/dev/null # without it, a repeated call restarts the server again
 	note_log
 	[ "$FD_mode" = standby ] || permit_or_finish
 	exec 9<&- # a fence must not wait for the start
@@ -101,10 +103,13 @@ verb_stop_and_start() {
 }
 
 # Make a standby retry its replication connection now instead of after wal_retrieve_retry_interval.
-# A reload wakes its startup process. Source: src/backend/access/transam/xlogrecovery.c,
-# WaitForWALToBecomeAvailable.
+# A reload wakes its startup process. That is harmless at any time, so it needs no epoch. Source:
+# src/backend/access/transam/xlogrecovery.c, WaitForWALToBecomeAvailable.
 verb_reconnect() {
-	may_act
-	query not_told 'select pg_reload_conf() where pg_is_in_recovery() and not exists (select from pg_stat_wal_receiver)'
+	check_identity
+	scan
+	read_guard
+	{ [ "$GUARD" = foreign ] && find_postmaster; } || not_done not_told "no standby is running"
+	kill_one HUP "$POSTMASTER"
 	finish 0 told ""
 }

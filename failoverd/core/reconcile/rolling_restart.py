@@ -339,6 +339,8 @@ def _why_not_verified(machine: Machine, plan: RollingRestart) -> str:
     for node in _standbys_to_verify(machine, plan):
         if reason := _why_not_caught_up(machine, node, plan.goal):
             return reason
+    if machine.synchronous is not None:
+        return "synchronous_standby_names is being changed"
     # Only a restart of the primary changes where the redirect targets point.
     pending = [] if plan.method is RestartMethod.STANDBY else machine.targets_to_redirect
     return f"applications are not yet redirected by {listed(pending)}" if pending else ""
