@@ -22,12 +22,16 @@ SILENT_S = 12.0
 STANDBY_SILENT_S = 2.0
 """A standby reports its position whenever it has written WAL."""
 
+BACKLOG_BYTES = 256 * 1024
+"""With more unsent WAL than this, a physical sender may be blocked by a full socket."""
+
 SENDERS = """
 select coalesce(json_agg(s order by pid), '[]')::text as senders
   from (select r.pid, r.application_name as name, coalesce(host(r.client_addr), '') as address,
                a.datname is not null and l.slot_type is distinct from 'physical' as is_logical,
                (pg_current_wal_flush_lsn() - coalesce(r.write_lsn, r.sent_lsn))::int8
                  as behind_bytes,
+               (pg_current_wal_flush_lsn() - r.sent_lsn)::int8 as unsent_bytes,
                extract(epoch from now() - coalesce(r.reply_time, r.backend_start))::float8
                  as silent_s
           from pg_stat_replication r join pg_stat_activity a using (pid)
@@ -45,6 +49,8 @@ class Consumer:
     address: str
     is_logical: bool
     behind_bytes: int
+    """How much WAL the client has not confirmed."""
+    unsent_bytes: int
     silent_s: float
     is_stalled: bool = False
 
@@ -95,11 +101,15 @@ def consumers_among(
 
 def consumer_arguments(consumers: Sequence[Consumer]) -> dict[str, str]:
     """Return the argument that lets the host program's `stop` disconnect these consumers."""
-    words = [
-        f"{c.pid}:{'stalled' if c.is_stalled else 'logical' if c.is_logical else 'physical'}"
-        for c in consumers
-    ]
+    words = [f"{consumer.pid}:{_kind(consumer)}" for consumer in consumers]
     return {"consumers": " ".join(words)} if words else {}
+
+
+def _kind(consumer: Consumer) -> str:
+    if consumer.is_stalled:
+        return "stalled"
+    is_sending = consumer.is_logical or consumer.unsent_bytes > BACKLOG_BYTES
+    return "sending" if is_sending else "confirming"
 
 
 def stall_warnings(consumers: Sequence[Consumer]) -> list[str]:
