@@ -142,8 +142,9 @@ class Host:
         for entry in os.scandir("/proc"):
             if entry.name.isdecimal() and int(entry.name) != self.init_pid:
                 with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                    process = self._process(int(entry.name))
-                    if process is not None and name in (None, process.name):
+                    if name is not None and Path(entry.path, "comm").read_text() != f"{name}\n":
+                        continue  # This is much cheaper than reading the status.
+                    if (process := self._process(int(entry.name))) is not None:
                         processes.append(process)
         return sorted(processes, key=lambda process: process.pid)
 
