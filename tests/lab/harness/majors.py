@@ -41,22 +41,30 @@ apt-get -qq install --no-install-recommends "$3" "libpq5/$2"
 
 def tree_of(major: int) -> Path:
     """Return a root directory with that version, fetched once from this machine's apt mirror."""
-    tree = KEPT / f"postgresql-{major}"
+    package = f"postgresql-{major}"
+    return debian_tree(package, RELEASES[major], package, BEFORE_ITS_RELEASE.get(major))
+
+
+def debian_tree(name: str, release: str, package: str, later: str | None = None) -> Path:
+    """Return a cached root directory of a Debian release, with packages separated by commas.
+
+    If `later` names another suite, the one package is taken from there.
+    """
+    tree = KEPT / name
     with alone_in(KEPT):
         if not tree.is_dir():
-            make_tree(major, tree)
+            make_tree(tree, release, package, later)
     return tree
 
 
-def make_tree(major: int, tree: Path) -> None:
+def make_tree(tree: Path, release: str, package: str, later: str | None) -> None:
     assert shutil.which("debootstrap"), "debootstrap is missing: make system-packages"
     made = tree.with_name(f"{tree.name}.new")
     shutil.rmtree(made, ignore_errors=True)  # left by an interrupted run
-    package, later = f"postgresql-{major}", BEFORE_ITS_RELEASE.get(major)
     included = PACKAGES if later else f"{package},{PACKAGES}"
     alone = ["unshare", "--mount"]  # its mounts vanish however it exits
     command = [*alone, "debootstrap", "--variant=minbase", f"--include={included}"]
-    run([*command, RELEASES[major], made, mirror(), SCRIPT], timeout_s=FETCH_LIMIT_S)
+    run([*command, release, made, mirror(), SCRIPT], timeout_s=FETCH_LIMIT_S)
     if later:
         inside = [*alone, "chroot", made, "sh", "-ec", ADD, "sh", mirror(), later, package]
         as_here = run(["apt-config", "dump", "Acquire"]).stdout
@@ -66,18 +74,22 @@ def make_tree(major: int, tree: Path) -> None:
 
 
 def programs_of_conda(major: int) -> Path:
-    """Return the conda-forge installation, fetched once to its final path, which it embeds."""
-    place = cache_directory() / f"another-postgresql-{major}"
+    return from_conda(f"postgresql-{major}", f"postgresql {major}.*", f"PostgreSQL {major}")
+
+
+def from_conda(name: str, wanted: str, title: str = "") -> Path:
+    """Return a conda-forge installation, fetched once to its final path, which it embeds."""
+    place = cache_directory() / f"another-{name}"
     whole = place / "whole"
     with alone_in(place.parent):
         if whole.exists():
             return place
         shutil.rmtree(place, ignore_errors=True)
         try:
-            asyncio.run(fetch(place, f"postgresql {major}.*"))
+            asyncio.run(fetch(place, wanted))
         except Exception as error:  # py-rattler's errors have no common base class
             why = str(error) or type(error).__name__
-            message = f"PostgreSQL {major} can't be fetched from conda-forge: {why}"
+            message = f"{title or name} can't be fetched from conda-forge: {why}"
             raise AssertionError(message) from error
         whole.touch()
     return place

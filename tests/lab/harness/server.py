@@ -106,20 +106,24 @@ def template(bin_dir: str, tree: Path, read_only: tuple[Path, ...]) -> Path:
     inside = f"{HOME}/main"
     mounts = {"read_only": read_only, "writable": {HOME: home}, "tree": tree}
     with Host("template", "", directory, **mounts) as host:
-        initdb = [f"{bin_dir}/initdb", "--no-sync", "-k"]
-        host.run(
-            [*initdb, "--locale=C.UTF-8", "-E", "UTF8", "-U", "postgres", "-D", inside],
-            user="postgres",
-        )
-        single = [f"{bin_dir}/postgres", "--single", "-D", inside, "-c", "log_min_messages=error"]
-        # The default before version 14 is md5, which the lab's pg_hba.conf rejects.
-        single += ["-c", "password_encryption=scram-sha-256", DATABASE]
-        result = host.run(single, user="postgres", input=ROLES)
+        initialize(host, bin_dir, inside, home / "main")
+    return home / "main"
+
+
+def initialize(host: Host, bin_dir: str, inside: str, outside: Path) -> None:
+    """Create a data directory for the lab. Its path differs inside and outside the host."""
+    initdb = [f"{bin_dir}/initdb", "--no-sync", "-k"]
+    host.run(
+        [*initdb, "--locale=C.UTF-8", "-E", "UTF8", "-U", "postgres", "-D", inside],
+        user="postgres",
+    )
+    single = [f"{bin_dir}/postgres", "--single", "-D", inside, "-c", "log_min_messages=error"]
+    # The default before version 14 is md5, which the lab's pg_hba.conf rejects.
+    single += ["-c", "password_encryption=scram-sha-256", DATABASE]
+    result = host.run(single, user="postgres", input=ROLES)
     if "ERROR" in result.stdout + result.stderr:
         raise AssertionError(f"the lab's roles were refused:\n{result.stdout}{result.stderr}")
-    data = home / "main"
-    (data / "pg_hba.conf").write_text(HBA)
-    return data
+    (outside / "pg_hba.conf").write_text(HBA)
 
 
 def give_to_postgres(path: Path) -> None:
@@ -200,8 +204,7 @@ class DatabaseHost(Host):
         """Return the path of the data directory outside the host."""
         return self.home / Path(DATA_DIR).relative_to(HOME)
 
-    def initdb_primary(self, settings: Mapping[str, str] | None = None) -> None:
-        """Start a primary with the lab's roles. All such primaries share one system identifier."""
+    def create_data_directory(self) -> None:
         self.data.parent.mkdir(mode=0o700, exist_ok=True)
         give_to_postgres(self.data.parent)
         run(
@@ -213,6 +216,10 @@ class DatabaseHost(Host):
                 self.data,
             ]
         )
+
+    def initdb_primary(self, settings: Mapping[str, str] | None = None) -> None:
+        """Start a primary with the lab's roles. All such primaries share one system identifier."""
+        self.create_data_directory()
         self.configure({**SETTINGS, "cluster_name": self.name, **(settings or {})})
         self.start()
 
