@@ -49,7 +49,7 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
         async with asyncio.TaskGroup() as group:
             looks = [group.create_task(_look(key, node)) for key, node in nodes.items()]
             for node in nodes.values():
-                group.create_task(findings.look(node))
+                group.create_task(findings.look(node, cluster=nodes))
                 group.create_task(findings.try_rungs(node))
             own = configuration.daemon
             files = certificate_files(own, cluster)

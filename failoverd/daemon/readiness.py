@@ -24,6 +24,7 @@ from failoverd.core.failover.preconditions import (
     trial_election,
 )
 from failoverd.core.policy import Policy
+from failoverd.core.readiness import rehearsal_checks
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.host_checks import SLOW_LOGIN_S
@@ -36,6 +37,7 @@ from failoverd.core.readiness.survey import (
     RungTrial,
     ServerReadiness,
     Survey,
+    Verdict,
 )
 from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
@@ -47,6 +49,7 @@ from failoverd.daemon.cluster_tasks import is_out_of_memory
 from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import Node
+from failoverd.effects.rehearse import rehearse
 from failoverd.probe.readiness import look_at_host_readiness, look_at_server_readiness
 from failoverd.transport.addresses import resolve
 from failoverd.transport.fence_agent import PowerState, power
@@ -69,13 +72,29 @@ AnyReadiness = TypeVar("AnyReadiness", ServerReadiness, HostReadiness)
 class ReadinessFindings(Findings):
     """Probes servers, hosts and fencing methods, and stores the results for readiness checks."""
 
-    async def look(self, node: Node, within_s: float = ASKED_S) -> None:
-        """Probe the node's server and host concurrently."""
+    async def look(
+        self, node: Node, within_s: float = ASKED_S, cluster: Mapping[NodeName, Node] | None = None
+    ) -> None:
+        """Probe the node's server and host concurrently.
+
+        If the nodes of its `cluster` are given, the host then also rehearses a failover's steps.
+        """
         self.run_by[node.name] = node.arguments
         until = Instant(clock.monotonic() + within_s)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._server(node, until))
-            group.create_task(self._host(node, until))
+            await self._host(node, until)
+            if cluster is not None:
+                await self._rehearse(node, cluster, until)
+
+    async def _rehearse(self, node: Node, cluster: Mapping[NodeName, Node], until: Instant) -> None:
+        host, rehearsal = self.hosts.get(node.name), None
+        if host is not None and host.knows_rehearsal and host.owns_data and not host.local_sql:
+            rehearsal = await rehearse(node, cluster, clock.monotonic, until)
+        if rehearsal is None:
+            self.rehearsals.pop(node.name, None)
+        else:
+            self.rehearsals[node.name] = rehearsal
 
     async def _server(self, node: Node, until: Instant) -> None:
         look, result = await _probe_with_retries(
@@ -307,6 +326,8 @@ def situation_of(machine: Machine, now: Now, policy: Policy) -> Situation:
 
 AGAIN_AFTER_FAULT_S = 45.0
 RUNGS_EVERY_S = 300.0
+REHEARSE_EVERY_S = 3600.0
+"""How often a node rehearses while nothing changes and its last rehearsal found no problem."""
 JUDGE_EVERY_S = 60.0
 AGAIN_AFTER_CHANGE_S = 3.0
 """Minimum delay before probing after a change, so that a burst of changes causes one round."""
@@ -347,6 +368,7 @@ class ReadinessMonitor:
         self._findings = ReadinessFindings()
         self._nodes: Mapping[NodeName, Node] = {}
         self._rungs_at = Instant(-math.inf)
+        self._rehearsed_at: dict[NodeName, Instant] = {}
         self._requested_run: asyncio.Task[None] | None = None
         self.checks: tuple[Check, ...] = ()
         """The most recent results. Empty until the first probes have finished."""
@@ -467,6 +489,7 @@ class ReadinessMonitor:
         return self.checks
 
     async def _probe_everything(self) -> None:
+        self._rehearsed_at.clear()
         self._reset_if_reconfigured()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._probe(self._nodes.values(), ASKED_S))
@@ -477,6 +500,20 @@ class ReadinessMonitor:
         """Discard the results of the readiness probes if the configured nodes have changed."""
         if self._watched.nodes is not self._nodes:
             self._nodes, self._findings = self._watched.nodes, ReadinessFindings()
+            self._rehearsed_at.clear()
+
+    def _take_rehearsal_turn(self, node: NodeName) -> bool:
+        """Return whether the node's next probe should include a rehearsal, and count it if so."""
+        now, last = clock.monotonic(), self._rehearsed_at.get(node, -math.inf)
+        has_passed = all(
+            check.verdict is Verdict.PASS
+            for check in self.checks
+            if check.node == node and check.name in rehearsal_checks.NAMES
+        )
+        if has_passed and self.is_of_now and now - last < REHEARSE_EVERY_S:
+            return False
+        self._rehearsed_at[node] = now
+        return True
 
     async def _probe(
         self, nodes: Collection[Node], within_s: float, *, again_if_outdated: bool = False
@@ -491,7 +528,8 @@ class ReadinessMonitor:
             background.create_task(self._wait_until_stable(probed))
             async with asyncio.TaskGroup() as group:
                 for node in nodes:
-                    group.create_task(findings.look(node, within_s))
+                    cluster = self._nodes if self._take_rehearsal_turn(node.name) else None
+                    group.create_task(findings.look(node, within_s, cluster))
                 own = group.create_task(self._probe_own_host())
             findings.own = own.result()
             probed.set()

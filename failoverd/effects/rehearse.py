@@ -30,6 +30,7 @@ from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import Monotonic
 
 REHEARSE_S = 10.0
+TRANSIENT = frozenset({LoginOutcome.UNREACHABLE, LoginOutcome.BUSY})
 
 
 async def rehearse(
@@ -59,14 +60,23 @@ async def rehearse(
                 for other in others
                 for purpose in (LoginPurpose.STREAM_AS_ROLE, LoginPurpose.REWIND)
             )
-    if not logins:
-        return replace(rehearsal, logins=untried)
-    if monotonic() >= until:
-        return rehearsal
-    arguments = {**node.arguments, **login_arguments(logins)}
-    answer = await node.host.call("login", arguments, timeout_s=min(LOGINS_S, until - monotonic()))
-    trials = login_trials(logins, answer)
+    trials = await _try_logins(node, logins, until - monotonic())
+    is_inconclusive = trials is None or any(trial.outcome in TRANSIENT for trial in trials)
+    if is_inconclusive and until - monotonic() > LOGINS_S:  # One glitch must not fail a check.
+        trials = await _try_logins(node, logins, LOGINS_S) or trials
     return replace(rehearsal, logins=None if trials is None else (*trials, *untried))
+
+
+async def _try_logins(
+    node: Node, logins: list[TrialLogin], left_s: float
+) -> tuple[LoginTrial, ...] | None:
+    if not logins:
+        return ()
+    if left_s <= 0:
+        return None
+    arguments = {**node.arguments, **login_arguments(logins)}
+    answer = await node.host.call("login", arguments, timeout_s=min(LOGINS_S, left_s))
+    return login_trials(logins, answer)
 
 
 def _parse(answer: HostAnswer) -> NodeRehearsal:

@@ -96,11 +96,11 @@ say_local_sql() {
 # Report a configuration error that would block a reload. On a standby, also report the exit status
 # of restore_command for a file that no archive has: above 125, PostgreSQL shuts down once streaming
 # ends. The command runs in the data directory, as it would under the server. Source: PostgreSQL
-# documentation, "Archive Recovery".
+# documentation, "Archive Recovery". Fail if the server cannot be queried.
 say_settings() {
 	said=$(printf '%s\n' "$FIND_MISTAKE" \
 		"select current_setting('restore_command') where pg_is_in_recovery() and current_setting('restore_command') <> ''" |
-		sql) || return 0
+		sql) || return 1
 	case $said in mistake=*)
 		printf '%s\n' "$said" | sed 2q
 		said=$(printf '%s\n' "$said" | sed 1,2d)
@@ -158,7 +158,7 @@ verb_readiness() {
 		finish "$EXIT_NO_DATA_DIR" no_data_dir "no data directory at $FD_data_dir"
 	say user "$(id -un)"
 	say program "$DIGEST"
-	say knows_gate yes
+	say knows_gate yes knows_rehearsal yes
 	say_tools
 	if [ "$ME" = 0 ] || [ "$ME" = "$identity" ]; then
 		say owns_data yes
@@ -166,8 +166,7 @@ verb_readiness() {
 			finish "$EXIT_NO_DATA_DIR" no_data_dir "no data directory at $FD_data_dir"
 		say major "$major"
 		say_free
-		say_local_sql
-		say_settings
+		say_settings || say_local_sql
 		say_databases
 		say_unreadable
 		say unarchived "$(count_unarchived)"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import Calibration
@@ -19,6 +20,12 @@ from failoverd.core.policy import DeadManPolicy, TargetPolicy
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.end_to_end import EndToEndFindings, Reach, Verification
 from failoverd.core.readiness.recovery_time import Backlog, FailoverTiming, RungTiming, objectives
+from failoverd.core.readiness.rehearsal_results import (
+    LoginOutcome,
+    LoginPurpose,
+    LoginTrial,
+    NodeRehearsal,
+)
 from failoverd.core.readiness.server_checks import PRIVILEGES
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
@@ -95,6 +102,20 @@ def host() -> HostReadiness:
     )
 
 
+def rehearsal(node, *others) -> NodeRehearsal:
+    """Return a rehearsal in which every step worked. PG1 is the primary."""
+    own = [
+        (LoginPurpose.RECONNECT if other == PG1 else LoginPurpose.FOLLOW, other)
+        for other in (() if node == PG1 else others)
+    ]
+    of_role = itertools.product((LoginPurpose.STREAM_AS_ROLE, LoginPurpose.REWIND), others)
+    logins = tuple(
+        LoginTrial(purpose, other, LoginOutcome.OK, "replicator", "postgres")
+        for purpose, other in (*own, *of_role)
+    )
+    return NodeRehearsal("/data", node != PG1, logins=logins)
+
+
 def facts(report):
     host_facts = well(report.name, 9, report.began_at).host.facts
     assert host_facts is not None
@@ -147,6 +168,7 @@ def healthy() -> Survey:
             servers={PG1: server(PG1), PG2: server(PG2)},
             host_looks={PG1: fine, PG2: fine},
             hosts={PG1: host(), PG2: host()},
+            rehearsals={PG1: rehearsal(PG1, PG2), PG2: rehearsal(PG2, PG1)},
             rungs=dict.fromkeys((PG1, PG2), (RungTrial("agent", True, "it says on"),)),
             own=DaemonHostReadiness(
                 state_dir="/var/lib/failoverd",
@@ -185,6 +207,29 @@ def of_host(node, **changed):
     def change(s):
         hosts = s.found.hosts
         return finds(hosts={**hosts, node: replace(hosts[node], **changed)})(s)
+
+    return change
+
+
+def rehearsed(node, **changed):
+    def change(s):
+        rehearsals = s.found.rehearsals
+        return finds(rehearsals={**rehearsals, node: replace(rehearsals[node], **changed)})(s)
+
+    return change
+
+
+def login_fails(node, *purposes, outcome=LoginOutcome.REFUSED, **changed):
+    """Return a modifier that makes the node's trial logins with these purposes fail."""
+
+    def change(s):
+        logins = tuple(
+            replace(login, outcome=outcome, **{"error": "wrong password", **changed})
+            if login.purpose in purposes
+            else login
+            for login in s.found.rehearsals[node].logins
+        )
+        return rehearsed(node, logins=logins)(s)
 
     return change
 

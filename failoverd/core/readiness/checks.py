@@ -12,6 +12,7 @@ from failoverd.core.readiness import client_checks as client
 from failoverd.core.readiness import cluster_checks as cluster
 from failoverd.core.readiness import host_checks as host
 from failoverd.core.readiness import recovery_checks as recovery
+from failoverd.core.readiness import rehearsal_checks as rehearsal
 from failoverd.core.readiness import server_checks as server
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
@@ -19,7 +20,7 @@ from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdi
 
 ROWS: tuple[Row, ...] = (
     *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *unreplicated.ROWS,
-    *cluster.ROWS, *client.ROWS, *recovery.ROWS,
+    *rehearsal.ROWS, *cluster.ROWS, *client.ROWS, *recovery.ROWS,
 )  # fmt: skip
 
 NAMES = tuple(row.judge.__name__ for row in ROWS)
@@ -68,7 +69,7 @@ def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
             yield check
 
 
-ALONE = frozenset({"other_failoverd", "other_manager", "node_address"})
+ALONE = frozenset({"other_failoverd", "other_manager", "node_address", "replication_login"})
 """Checks whose failure affects the whole cluster, whichever node it is found on."""
 
 

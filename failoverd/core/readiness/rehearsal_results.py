@@ -78,14 +78,3 @@ class NodeRehearsal:
     """The systemd unit's time limit for a start, if it also applies to crash recovery."""
     logins: tuple[LoginTrial, ...] | None = None
     """None if the host did not report the logins in time."""
-
-    @property
-    def is_clean(self) -> bool:
-        """Return whether every step was tried and succeeded."""
-        return (
-            self.write_obstacle is None
-            and self.start_tried
-            and not (self.start_problems or self.start_timeout)
-            and self.logins is not None
-            and all(login.outcome is LoginOutcome.OK for login in self.logins)
-        )

@@ -125,16 +125,6 @@ def hot_standby(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     return warns("hot_standby is off: as a standby it refuses queries and is never promoted", fix)
 
 
-def allow_alter_system(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """Settings can be changed with ALTER SYSTEM."""
-    if server.settings.get("allow_alter_system", "on") == "on":
-        return passes("settings can be changed with ALTER SYSTEM")
-    return fails(
-        "allow_alter_system is off: failoverd cannot repoint it to a new primary",
-        as_postgres(node, psql(RELOAD), "after setting allow_alter_system = on in postgresql.conf"),
-    )
-
-
 def durability(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """Neither `fsync` nor `synchronous_commit` is off."""
     for setting, risk in (
@@ -302,7 +292,7 @@ def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
 
 
 ROWS: tuple[Row, ...] = (
-    *map(OfServer, (privileges, rewind, max_wal_senders, hot_standby, allow_alter_system,
+    *map(OfServer, (privileges, rewind, max_wal_senders, hot_standby,
                     durability, restore_command, archiver, long_readers, other_failoverd,
                     settings)),
 )  # fmt: skip

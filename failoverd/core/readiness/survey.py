@@ -25,6 +25,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.fixes import Fix
 from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
+from failoverd.core.readiness.rehearsal_results import NodeRehearsal
 from failoverd.core.state.jobs import TargetReport
 
 
@@ -192,6 +193,8 @@ class HostReadiness:
     """Whether we have permission to stop the unit. None if no permission is needed."""
     address_secondary: bool = False
     """Whether the node's address is a secondary address of its interface, like a virtual IP."""
+    knows_rehearsal: bool = True
+    """False if the installed host program is too old to rehearse the steps of a failover."""
     program_outdated: bool = False
     """Whether the installed host program is from another release."""
     login_s: float = 0.0
@@ -262,6 +265,7 @@ class Findings:
     rungs: dict[NodeName, tuple[RungTrial, ...]] = field(
         default_factory=dict[NodeName, tuple[RungTrial, ...]]
     )
+    rehearsals: dict[NodeName, NodeRehearsal] = field(default_factory=dict[NodeName, NodeRehearsal])
     logins: dict[NodeName, Login] = field(default_factory=dict[NodeName, Login])
     """The login for each node that is reached over SSH."""
     run_by: dict[NodeName, Mapping[str, str]] = field(

@@ -56,6 +56,12 @@ def outcomes(rehearsal):
     return {(login.purpose, login.server): login.outcome for login in rehearsal.logins}
 
 
+def assert_clean(rehearsal):
+    assert (rehearsal.write_obstacle, rehearsal.start_problems) == (None, ())
+    assert rehearsal.start_tried
+    assert set(outcomes(rehearsal).values()) == {OK}, rehearsal
+
+
 @contextlib.contextmanager
 def appended(file: Path, text: str):
     before = file.read_text()
@@ -100,7 +106,7 @@ async def test_healthy_standby_rehearses_cleanly_without_a_trace(cluster, tmp_pa
     postgres.sql(pg3, "alter system set log_replication_commands = on; select pg_reload_conf();")
     before = traces()
     rehearsal = await rehearsal_of(cluster, "pg2", role_of(tmp_path))
-    assert rehearsal.is_clean, rehearsal
+    assert_clean(rehearsal)
     assert len(rehearsal.logins) == 6
     assert traces() == before
     log = pg3.log.read_text()
@@ -209,7 +215,7 @@ async def test_valid_changes_and_preloaded_libraries_are_no_start_problem(cluste
         appended(pg2.data_dir / "postgresql.conf", changes),
         appended(pg2.data_dir / "pg_hba.conf", "hostssl all all 127.0.0.1/32 trust"),
     ):
-        assert (await rehearsal_of(cluster, "pg2")).is_clean
+        assert_clean(await rehearsal_of(cluster, "pg2"))
 
 
 @pytest.mark.long

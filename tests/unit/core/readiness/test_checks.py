@@ -21,6 +21,7 @@ from failoverd.core.readiness.recovery_time import (
     RungTiming,
     objectives,
 )
+from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose, WriteObstacle
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
     Findings,
@@ -41,12 +42,14 @@ from tests.support.readiness import (
     healthy,
     host,
     known_as,
+    login_fails,
     no_host,
     no_server,
     of_host,
     of_server,
     other_directory,
     policy,
+    rehearsed,
     remembers,
     restoring_in_vain,
     same_server,
@@ -118,6 +121,8 @@ def on_another_network(survey):
     follows = sees(PG2, upstream_host="10.9.0.1")(survey)
     return sees(PG1, senders=(Sender("pg2", "10.9.0.2", "streaming", "async", None),))(follows)
 
+
+IMMUTABLE = rehearsed(PG2, write_obstacle=WriteObstacle.IMMUTABLE)
 
 BROKEN = [
     ("end_to_end", as_client(targets={"dns": REFUSED}), FAIL, "dns: it reaches no", "endpoint"),
@@ -215,8 +220,25 @@ BROKEN = [
     ("max_wal_senders", setting(PG2, "max_wal_senders", "1"), WARN, "too few", "= 3"),
     ("max_wal_senders", setting(PG2, "max_replication_slots", "0"), WARN, "slots is 0", "= 3"),
     ("hot_standby", setting(PG1, "hot_standby", "off"), WARN, "never promoted", "hot_standby = on"),
-    ("allow_alter_system", setting(PG2, "allow_alter_system", "off"), FAIL, "cannot repoint",
-     "= on"),
+    ("allow_alter_system", lambda s: IMMUTABLE(setting(PG2, "allow_alter_system", "off")(s)), FAIL,
+     "cannot repoint", "chattr -i"),
+    ("settings_writable", IMMUTABLE, FAIL, "is immutable", "chattr -i -a /data/postgresql.auto"),
+    ("settings_writable", rehearsed(PG1, write_obstacle=WriteObstacle.FAILED, write_error="full"),
+     WARN, "(full): after a failover it could not rejoin", "df /data"),
+    ("settings_writable", of_host(PG2, knows_rehearsal=False), UNKNOWN, "too old", ""),
+    ("server_start", rehearsed(PG1, start_problems=("no key",)), WARN, "would fail: no key", "pg1"),
+    ("server_start", rehearsed(PG1, start_timeout="8s"), WARN, "TimeoutStartSec=8s", "Sec=0"),
+    ("server_start", rehearsed(PG1, start_tried=False), UNKNOWN, "no result", ""),
+    ("replication_login", login_fails(PG2, LoginPurpose.RECONNECT), WARN, "cannot reconnect",
+     "show primary_conninfo"),
+    ("replication_login", rehearsed(PG2, logins=None), UNKNOWN, "in time", ""),
+    ("rejoin_login",
+     login_fails(PG1, LoginPurpose.STREAM_AS_ROLE, outcome=LoginOutcome.NO_RULE, seen_from="::9"),
+     WARN, "could not rejoin", 'host replication,"postgres" "replicator" ::9/128'),
+    ("rejoin_login", login_fails(PG1, LoginPurpose.REWIND, outcome=LoginOutcome.NO_PRIVILEGE), WARN,
+     "would need a new base backup", "failoverd grants --replication replicator"),
+    ("rejoin_login", login_fails(PG1, LoginPurpose.REWIND, outcome=LoginOutcome.BUSY), UNKNOWN,
+     "no free connection", ""),
     ("durability", setting(PG1, "fsync", "off"), WARN, "fsync is off", "fsync = on"),
     ("durability", setting(PG1, "synchronous_commit", "off"), WARN, "before they are", "= on"),
     ("restore_command", of_server(PG2, restore_command="scp postgres@192.0.2.11:/a/%f %p"), WARN,

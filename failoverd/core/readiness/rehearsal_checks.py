@@ -1,0 +1,304 @@
+"""Checks of what each host found when it tried the steps of a failover harmlessly."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, as_root, here, psql
+from failoverd.core.readiness.rehearsal_results import (
+    LoginOutcome,
+    LoginPurpose,
+    LoginTrial,
+    NodeRehearsal,
+    WriteObstacle,
+)
+from failoverd.core.readiness.survey import (
+    Check,
+    OfNode,
+    OfServer,
+    Row,
+    ServerReadiness,
+    Survey,
+    fails,
+    not_known,
+    passes,
+    warns,
+)
+from failoverd.text import hba_rule, listed, shell_word
+
+
+def _rehearsal(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
+    """Return the node's rehearsal, or a result that explains why there is none."""
+    host, rehearsal = survey.found.hosts.get(node), survey.found.rehearsals.get(node)
+    if host is None:
+        return not_known("its host did not respond over SSH")
+    if not host.knows_rehearsal:
+        return not_known("its host program is too old for rehearsals; failoverd setup updates it")
+    if host.local_sql or not host.owns_data:
+        return not_known("failoverd cannot query the server on its host")
+    return rehearsal or not_known("its host did not finish the rehearsal in time")
+
+
+def settings_writable(survey: Survey, node: NodeName) -> Check | None:
+    """The host can replace `postgresql.auto.conf`, as tried on a copy of that file."""
+    rehearsal = _rehearsal(survey, node)
+    if isinstance(rehearsal, Check):
+        return rehearsal
+    if rehearsal.write_obstacle is None:
+        return passes("failoverd can change its postgresql.auto.conf")
+    message, fix = _write_problem(node, rehearsal, rehearsal.write_obstacle)
+    if node == survey.primary:
+        return warns(f"{message}: after a failover it could not rejoin as a standby", fix)
+    return fails(f"{message}: it could be neither promoted nor pointed at a new primary", fix)
+
+
+def _write_problem(
+    node: NodeName, rehearsal: NodeRehearsal, obstacle: WriteObstacle
+) -> tuple[str, Fix]:
+    """Return why postgresql.auto.conf cannot be replaced, and the fix."""
+    directory = shell_word(rehearsal.data_dir)
+    file = shell_word(f"{rehearsal.data_dir}/postgresql.auto.conf")
+    cause, command, note = {
+        WriteObstacle.UNREADABLE: (
+            "is not readable", f"chown --reference={directory} {file} && chmod 600 {file}", ""
+        ),
+        WriteObstacle.IMMUTABLE: ("is immutable or append-only", f"chattr -i -a {file}", ""),
+        WriteObstacle.MOUNTED: ("is a mount point", f"umount {file}", "copy its contents first"),
+        WriteObstacle.FAILED: (
+            f"cannot be replaced ({rehearsal.write_error or 'no reason was given'})",
+            f"df {directory}; ls -ld {directory}",
+            "the directory must be writable and have free space",
+        ),
+    }[obstacle]  # fmt: skip
+    return f"its postgresql.auto.conf {cause}", as_root(node, command, note)
+
+
+def allow_alter_system(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
+    """Settings can be changed with ALTER SYSTEM, or else by replacing `postgresql.auto.conf`."""
+    if server.settings.get("allow_alter_system", "on") == "on":
+        return passes("settings can be changed with ALTER SYSTEM")
+    rehearsal = _rehearsal(survey, node)
+    if isinstance(rehearsal, Check):
+        return rehearsal
+    if rehearsal.write_obstacle is None:
+        return passes("allow_alter_system is off, but failoverd can replace postgresql.auto.conf")
+    return fails(
+        "allow_alter_system is off, and postgresql.auto.conf cannot be replaced: failoverd cannot"
+        " repoint it to a new primary",
+        _write_problem(node, rehearsal, rehearsal.write_obstacle)[1],
+    )
+
+
+def server_start(survey: Survey, node: NodeName) -> Check | None:
+    """The server would start again with its files as they are now.
+
+    Its systemd unit must not limit the time for crash recovery.
+    """
+    rehearsal = _rehearsal(survey, node)
+    if isinstance(rehearsal, Check):
+        return rehearsal
+    host = survey.found.hosts[node]
+    if host.mistake:
+        return not_known("its configuration has an error")  # `configuration` reports it.
+    problems: list[str] = []
+    fixes: list[Fix] = []
+    if rehearsal.start_problems:
+        problems.append(f"a restart would fail: {'; '.join(rehearsal.start_problems)}")
+        fixes.append(here("failoverd check", f"after you have corrected that on {node}"))
+    if rehearsal.start_timeout and host.unit:
+        problems.append(
+            f"{host.unit} has TimeoutStartSec={rehearsal.start_timeout}: if crash recovery takes"
+            " longer, systemd kills the server at every start"
+        )
+        folder = shell_word(f"/etc/systemd/system/{host.unit.removesuffix('.service')}.service.d")
+        write = f"printf '[Service]\\nTimeoutStartSec=0\\n' > {folder}/failoverd-timeout.conf"
+        fixes.append(as_root(node, f"mkdir -p {folder}; {write}; systemctl daemon-reload"))
+    if problems:
+        return warns("; ".join(problems), *fixes)
+    if not rehearsal.start_tried:
+        return not_known("the trial run of its postmaster gave no result")
+    return passes("a trial start with its current files found no problem")
+
+
+def replication_login(survey: Survey, node: NodeName) -> Check | None:
+    """The standby can log in for streaming with its own credentials, now and after a failover.
+
+    It fails if commits on a new primary would hang as a result.
+    """
+    if node == survey.primary:
+        return None
+    trials = _trials(survey, node, LoginPurpose.RECONNECT, LoginPurpose.FOLLOW)
+    if isinstance(trials, Check):
+        return trials
+    failed = [trial for trial in trials if trial.failed]
+    if not failed:
+        return _passed(survey, node, trials, "for streaming with its own credentials")
+    hanging = [
+        trial.server
+        for trial in failed
+        if trial.server is not None and _would_hang(survey, trial.server)
+    ]
+    groups: dict[tuple[str, str], list[LoginTrial]] = {}
+    for trial in failed:
+        groups.setdefault((trial.error, _consequence(survey, node, trial)), []).append(trial)
+    message = "; ".join(
+        f"it cannot log in to {listed(_name(survey, node, trial) for trial in group)} with its"
+        f" primary_conninfo ({error}): {consequence}"
+        for (error, consequence), group in groups.items()
+    )
+    fixes = _fixes(survey, node, failed)
+    if node in survey.memory.maintenance:
+        return passes(f"{message} (in maintenance)")
+    if hanging:
+        return fails(f"{message}; commits on {listed(hanging)} would then hang", *fixes)
+    return warns(message, *fixes)
+
+
+def _consequence(survey: Survey, node: NodeName, trial: LoginTrial) -> str:
+    if trial.purpose is LoginPurpose.RECONNECT:
+        return "it cannot reconnect if its replication connection ends"
+    if _can_follow(survey, node, trial.server):
+        return "after a failover, failoverd would switch it to the `replication` role"
+    return "it could not follow that node after a failover"
+
+
+def _can_follow(survey: Survey, node: NodeName, upstream: NodeName | None) -> bool:
+    """Return false only if each login that the node could stream with was seen to fail."""
+    rehearsal = survey.found.rehearsals.get(node)
+    streaming = (LoginPurpose.FOLLOW, LoginPurpose.STREAM_AS_ROLE)
+    trials = [
+        trial
+        for trial in (() if rehearsal is None else rehearsal.logins or ())
+        if trial.server == upstream and trial.purpose in streaming
+    ]
+    return not trials or not all(trial.failed for trial in trials)
+
+
+def _would_hang(survey: Survey, candidate: NodeName) -> bool:
+    """Return whether failed logins would leave the candidate too few synchronous standbys."""
+    server = survey.found.servers.get(candidate)
+    if server is None or candidate == survey.primary or survey.policy.synchronous_managed:
+        return False
+    required = parse_setting(server.settings.get("synchronous_standby_names", ""))
+    if required is None:
+        return False
+    covered = [name for name in survey.standbys if name != candidate and required.covers(name)]
+    following = [name for name in covered if _can_follow(survey, name, candidate)]
+    return len(following) < required.count <= len(covered)
+
+
+def rejoin_login(survey: Survey, node: NodeName) -> Check | None:
+    """The node can log in to every other one as the `replication` role, to stream and to rewind."""
+    if not survey.policy.can_rejoin:
+        return None
+    trials = _trials(survey, node, LoginPurpose.STREAM_AS_ROLE, LoginPurpose.REWIND)
+    if isinstance(trials, Check):
+        return trials
+    failed = [trial for trial in trials if trial.failed]
+    if not failed:
+        return _passed(survey, node, trials, "as the replication role, to stream and to rewind")
+    # If streaming fails, that is reported instead of pg_rewind's login to the same server.
+    first: dict[NodeName | None, LoginTrial] = {}
+    for trial in failed:
+        first.setdefault(trial.server, trial)
+    groups: dict[tuple[LoginPurpose, str, str], list[str]] = {}
+    for trial in first.values():
+        key = trial.purpose, trial.user, trial.error
+        groups.setdefault(key, []).append(_name(survey, node, trial))
+    problems = (
+        f"it cannot use {listed(names)} as {user} for pg_rewind ({error}): a rejoin after a crash"
+        " would need a new base backup"
+        if purpose is LoginPurpose.REWIND
+        else f"it cannot log in to {listed(names)} as {user} for streaming ({error}): it could not"
+        " rejoin as a standby after a change of roles"
+        for (purpose, user, error), names in groups.items()
+    )
+    return warns("; ".join(problems), *_fixes(survey, node, failed))
+
+
+def _trials(survey: Survey, node: NodeName, *purposes: LoginPurpose) -> list[LoginTrial] | Check:
+    """Return the node's logins that matter, or a result that explains why there are none."""
+    rehearsal = _rehearsal(survey, node)
+    if isinstance(rehearsal, Check):
+        return rehearsal
+    if rehearsal.logins is None:
+        return not_known("its host did not finish the trial logins in time")
+    return [
+        trial
+        for trial in rehearsal.logins
+        if trial.purpose in purposes and _is_needed(survey, node, trial)
+    ]
+
+
+def _is_needed(survey: Survey, node: NodeName, trial: LoginTrial) -> bool:
+    """Return whether the node may have to make this login, and the server was able to answer."""
+    server = _server_of(survey, node, trial)
+    if server is None or server not in survey.found.servers or server in survey.fenced:
+        return False
+    if trial.purpose is LoginPurpose.RECONNECT:
+        return True
+    if server == survey.primary:
+        # A standby is pointed at the current primary only if it loses a cascading upstream.
+        return trial.purpose is not LoginPurpose.FOLLOW or node in survey.memory.upstreams
+    return not survey.policy.nodes[server].never
+
+
+def _server_of(survey: Survey, node: NodeName, trial: LoginTrial) -> NodeName | None:
+    return trial.server or survey.memory.upstreams.get(node) or survey.primary
+
+
+def _name(survey: Survey, node: NodeName, trial: LoginTrial) -> str:
+    return _server_of(survey, node, trial) or "its upstream"
+
+
+def _passed(survey: Survey, node: NodeName, trials: Sequence[LoginTrial], how: str) -> Check:
+    if not trials:
+        return not_known("no login to another server could be tried")
+    for trial in trials:
+        if trial.outcome is LoginOutcome.BUSY:
+            return not_known(f"{_name(survey, node, trial)} had no free connection for the trial")
+    names = sorted({_name(survey, node, trial) for trial in trials})
+    return passes(f"it logged in to {listed(names)} {how}")
+
+
+def _fixes(survey: Survey, node: NodeName, failed: Iterable[LoginTrial]) -> Iterator[Fix]:
+    yield from dict.fromkeys(_fix(survey, node, trial) for trial in failed)
+
+
+def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
+    server, primary = _name(survey, node, trial), survey.primary or "the primary"
+    is_own = trial.purpose in (LoginPurpose.RECONNECT, LoginPurpose.FOLLOW)
+    if trial.outcome is LoginOutcome.NO_RULE and trial.seen_from:
+        database = "postgres" if is_own else trial.database
+        rule = hba_rule(database, trial.user or "postgres", trial.seen_from, replication=True)
+        if is_own:
+            rule = rule.replace(',"postgres"', "", 1)
+        file = "\"$(psql -Atc 'show hba_file')\""
+        return as_postgres(server, f"echo {shell_word(rule)} >> {file} && {psql(RELOAD)}")
+    if trial.outcome in (LoginOutcome.UNREACHABLE, LoginOutcome.OTHER_CLUSTER):
+        return here(
+            f"let {node} reach PostgreSQL on {server}",
+            f"check the firewall, listen_addresses, and replication_host of {server}",
+        )
+    if is_own:
+        return as_postgres(
+            node,
+            psql("show primary_conninfo"),
+            "correct its password or certificates; a line in .pgpass must match every node",
+        )
+    return here(
+        f"failoverd grants --replication {shell_word(trial.user)}",
+        f"run its GRANT statements on {primary}, in the database {trial.database}"
+        if trial.outcome is LoginOutcome.NO_PRIVILEGE
+        else "shows the role; its password and certificates must match the `replication` section",
+    )
+
+
+ROWS: tuple[Row, ...] = (
+    OfServer(allow_alter_system),
+    *map(OfNode, (settings_writable, server_start, replication_login, rejoin_login)),
+)
+
+NAMES = frozenset(row.judge.__name__ for row in ROWS)
