@@ -94,7 +94,8 @@ clusters:
       stop_immediate: 2s                # within fence: time between SIGQUIT and SIGKILL
       start: 60s                        # for restarting the old primary when a failover is reverted
       redirect: 10s
-      rejoin: 12h                       # for each of pg_rewind, pg_basebackup and the replay before them
+      # rejoin: 12h                     # for each step of a rejoin or rebuild; by default there is no limit
+      stall: 10min                      # how long a replay, rewind or copy may make no progress
     synchronous: unmanaged
     synchronous_count: 1
     replication:                        # how standbys connect; switchover and rejoin require a user
@@ -107,6 +108,10 @@ clusters:
       sslkey: ""                        # both paths are on the database hosts
     rejoin: auto                        # auto | manual (failoverd rejoin NODE)
     rejoin_delay: 60s                   # how long an old primary stays stopped before it rejoins
+    rebuild:                            # how a full copy of a node is made (docs/rebuild.md)
+      max_rate: 0                       # limit per second for pg_basebackup, such as 50MB
+      # pgbackrest: {stanza: main}      # restore a backup first, and use pg_basebackup only if that fails
+      command: []                       # or your own command, which restores into {data_dir}
     switchover:
       max_lag: 16MB                     # a standby with more lag is refused as a switchover target
       checkpoint: 60s                   # the switchover is aborted if the checkpoint takes longer

@@ -263,6 +263,26 @@ def _switchover(by: str, body: dict[str, Any]) -> events.OperatorSwitchover:
     return events.OperatorSwitchover(by, to, when, drill)
 
 
+def _rebuild(by: str, body: dict[str, Any]) -> Command:
+    source, flags = body.get("from"), {key: body.get(key, False) for key in ("in_place", "cancel")}
+    if source is not None and not isinstance(source, str):
+        raise ValueError("from: expected a node name")
+    for key, flag in flags.items():
+        if not isinstance(flag, bool):
+            raise ValueError(f"{key}: expected true or false")  # noqa: TRY004
+    expected = "0 for no limit, or 32768 to 1073741824"
+    rate = _number(body, "max_rate_bytes", -1, 1 << 30, expected)
+    if rate and rate < 32 << 10:
+        raise ValueError(f"max_rate_bytes: expected {expected}")
+    return events.OperatorRebuilds(
+        by,
+        _node(body),
+        NodeName(source) if source else None,
+        max_rate_bytes=None if rate is None else int(rate),
+        **flags,
+    )
+
+
 def _node(body: dict[str, Any]) -> NodeName:
     node = body.get("node")
     if not isinstance(node, str):
@@ -281,6 +301,7 @@ COMMANDS: dict[str, CommandParser] = {
     "adopt": lambda by, body: events.OperatorAdopts(by, _node(body)),
     "accept": lambda by, body: events.OperatorAccepts(by, _node(body)),
     "rejoin": lambda by, body: events.OperatorRejoins(by, _node(body)),
+    "rebuild": _rebuild,
     "switchover": _switchover,
     "cancel": lambda by, _: events.OperatorCancels(by),
     "restart": parse_restart,

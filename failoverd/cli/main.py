@@ -16,6 +16,7 @@ from failoverd.cli.client import Remote, remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail, with_global_options
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
 from failoverd.cli.operator_commands import COMMANDS, yes_option
+from failoverd.cli.rebuild import rebuild
 from failoverd.cli.restart import restart
 from failoverd.cli.setup import setup, start_gate
 from failoverd.observability.headline import clock_time
@@ -25,7 +26,7 @@ SECTIONS = {
     "Change the primary, or suspend failovers": (
         "maintenance", "restart", "switchover", "failover", "drill", "pause", "resume", "ack",
     ),
-    "Repair": ("confirm-fenced", "rejoin", "fence", "unfence", "adopt", "accept"),
+    "Repair": ("confirm-fenced", "rejoin", "rebuild", "fence", "unfence", "adopt", "accept"),
     "Set up": ("setup", "grants", "host-program", "start-gate", "schema", "reload", "run", "demo"),
 }  # fmt: skip
 
@@ -36,7 +37,7 @@ ELSEWHERE = {
     "cluster": "list",
     "topology": "list",
     "show": "list",
-    "reinit": "rejoin",
+    "reinit": "rebuild",
     "node": "rejoin",
     "standby": "switchover",
     "promote": "switchover",
@@ -269,5 +270,5 @@ def demo(*, fault: str, keep: bool, postgres: Path | None) -> None:
     sys.exit(demonstrate(fault, keep=keep, directory=postgres))
 
 
-for command in (*COMMANDS, *OF_INCIDENTS, check, restart, host_program, setup, start_gate):
+for command in (*COMMANDS, rebuild, *OF_INCIDENTS, check, restart, host_program, setup, start_gate):
     cli.add_command(command)

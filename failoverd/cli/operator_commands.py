@@ -25,6 +25,7 @@ from failoverd.cli.context import (
     Context,
     fail,
 )
+from failoverd.cli.copy_progress import follow_copy
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time, node_state
 from failoverd.text import as_sentence, capital, listed, shell_word
@@ -431,7 +432,7 @@ def rejoin(obj: Context, node: str) -> None:
     obj.act("rejoin", {"node": node}, f"Accepted: rejoining {node}.")
     if not obj.timeout_s:  # The first release used --timeout 0 for --no-wait.
         return
-    after = obj.follow(lambda now: now["nodes"][node]["job"] != "rejoining")
+    after = follow_copy(obj, node)
     if after["nodes"][node]["job"] != "ok":
         fail(after["nodes"][node]["job_detail"])
     click.echo(f"{node} is a standby of {after['primary']} again.")

@@ -93,6 +93,14 @@ def size(value: Any) -> int:
     return round(float(match[1]) * _BYTES[unit])
 
 
+def copy_rate(value: Any) -> int:
+    """Parse a size per second into bytes. It must be 0 or in the range of pg_basebackup."""
+    rate = size(value)
+    if rate and not 32 * _BYTES["kB"] <= rate <= _BYTES["GB"]:
+        raise WrongValueError("is out of range", "32kB to 1GB, or 0 for no limit")
+    return rate
+
+
 def show_duration(seconds: float) -> str:
     """Format seconds in the syntax that `duration` parses, rounded to the millisecond."""
     if seconds < 1:
@@ -1308,8 +1316,13 @@ class Limits(Section):
     """Timeout for copying missing WAL. WAL that is not copied in time counts as lost."""
     redirect: Span = duration("10s")
     """Timeout for redirecting applications. Late targets are retried in the background."""
-    rejoin: Span = duration("12h")
-    """Timeout for each of pg_rewind, pg_basebackup and the WAL replay before them."""
+    rejoin: Span | None = None
+    """Timeout for each step of a rejoin or a rebuild: WAL replay, pg_rewind or the copy.
+
+    By default, a step may take any time while it makes progress.
+    """
+    stall: Annotated[Duration, _at_least(2.0, "is too short", "2s")] = duration("10min")
+    """How long a WAL replay, pg_rewind or a copy may make no progress before it fails."""
 
 
 class NodeAgent(Section):
@@ -1366,6 +1379,44 @@ class Replication(Section):
     """Path of the role's client certificate on the database hosts, if one is required."""
     sslkey: MaybePath = ""
     """Path of the client certificate's private key on the database hosts."""
+
+
+class PgBackRest(Section):
+    """Restores the latest backup from a pgBackRest repository."""
+
+    stanza: Annotated[str, _matches(r"[\w.-]+", "is not a stanza name", "a name such as main")]
+    """The stanza that holds this cluster's backups."""
+    options: Words = ()
+    """Further options of `pgbackrest restore`, such as `--process-max=4`."""
+
+
+class Rebuild(Section):
+    """How `add`, `rebuild` and `rejoin` make a full copy of the cluster (docs/rebuild.md)."""
+
+    max_rate: Annotated[Size, AfterValidator(lambda rate: copy_rate(f"{rate}B"))] = 0
+    """Limit per second for pg_basebackup, such as 50MB, or 0 for no limit."""
+    pgbackrest: PgBackRest | None = None
+    """Restore from pgBackRest, and use pg_basebackup only if that fails."""
+    command: Words = ()
+    """Command that restores a backup into the empty directory `{data_dir}`.
+
+    It runs on the node's host. If it fails, pg_basebackup is used.
+    """
+
+    @model_validator(mode="after")
+    def _has_one_restore(self) -> Self:
+        if self.pgbackrest is not None and self.command:
+            raise WrongValueError("has both pgbackrest and command", "only one of them")
+        return self
+
+    @property
+    def restore_argv(self) -> tuple[str, ...]:
+        """The command that restores a backup, with placeholders. Empty if none is configured."""
+        if self.pgbackrest is None:
+            return self.command
+        stanza, options = f"--stanza={self.pgbackrest.stanza}", self.pgbackrest.options
+        into = ("--pg1-path={data_dir}", "{tablespace_map}")
+        return ("pgbackrest", stanza, *options, "--type=standby", *into, "restore")
 
 
 class Switchover(Section):
@@ -1457,6 +1508,7 @@ class Cluster(Section):
 
     The delay doubles after each failed attempt.
     """
+    rebuild: Rebuild = Rebuild()
     switchover: Switchover = Switchover()
     redirect: list[Target] = []
     """Targets that route applications to the primary (docs/redirect.md).

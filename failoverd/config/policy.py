@@ -24,7 +24,14 @@ from failoverd.config.models import (
 )
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import NodeName, TargetName
-from failoverd.core.policy import DeadManPolicy, NodePolicy, Policy, StepLimits, TargetPolicy
+from failoverd.core.policy import (
+    NO_LIMIT_S,
+    DeadManPolicy,
+    NodePolicy,
+    Policy,
+    StepLimits,
+    TargetPolicy,
+)
 from failoverd.core.readiness.recovery_time import FailoverTiming, RungTiming
 
 
@@ -152,7 +159,8 @@ def to_policy(cluster: Cluster) -> Policy:
         can_rejoin=bool(cluster.replication.user),
         switchover_max_lag_bytes=cluster.switchover.max_lag,
         limits=StepLimits(
-            **_with_units(cluster.limits, but=("stop_fast", "stop_immediate")),
+            **_with_units(cluster.limits, but=("stop_fast", "stop_immediate", "rejoin")),
+            rejoin_s=cluster.limits.rejoin or NO_LIMIT_S,
             checkpoint_s=cluster.switchover.checkpoint,
             salvage_bytes_s=failover.salvage_rate,
         ),

@@ -12,7 +12,6 @@ from typing import Any, TypeVar
 
 from failoverd.core.diagnosis.diagnosis import stopped_long_enough_at
 from failoverd.core.facts.cluster import (
-    Epoch,
     Instant,
     Lsn,
     NodeName,
@@ -32,6 +31,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import lose_dead_man, request_anew
 from failoverd.core.reconcile.gates import record_gate
 from failoverd.core.reconcile.nodes import diverged
+from failoverd.core.reconcile.rebuilds import record_rejoin
 from failoverd.core.reconcile.restarts import record_restart
 from failoverd.core.state import effects, results, states
 from failoverd.core.state.effects import Effect
@@ -51,9 +51,6 @@ synchronous standbys are set.
 
 FOLLOWS_WITHIN_S = 12.0
 """Time a repointed standby gets to stream: twice the default wal_retrieve_retry_interval + 2 s."""
-
-LOOK_EVERY_S = 1.0
-"""Polling interval for a rejoin in progress."""
 
 LONGEST_LOSS_RETRY_S = 600.0
 LONGEST_DIVERGENCE_RETRY_S = 300.0
@@ -275,16 +272,12 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
     """Update a node's background job, such as a rejoin, with the result of an action."""
     node = effects.node_of(effect)
     job = machine.jobs.get(node)
-    remaining = None if job is None else _job_after(reply, job, machine.epoch, now)
+    remaining = None if job is None else _job_after(reply, job, now)
     if remaining is job:
         return machine
     match reply.result:
         case results.Repointed():
             machine = _mark_attached(machine, node, now)
-        case results.Rejoined():
-            forked = {name: why for name, why in machine.memory.forked.items() if name != node}
-            machine = replace(machine, memory=replace(machine.memory, forked=forked))
-            machine = machine.without_freeze(node)
         case results.PrimaryPrepared():
             machine = replace(machine, memory=replace(machine.memory, slots_owed=()))
         case _:
@@ -292,7 +285,7 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
     return machine.without_job(node) if remaining is None else machine.with_job(node, remaining)
 
 
-def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob | None:
+def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
     """Return a node's background job updated with an action's result, or None if the job is done.
 
     If the action belongs to a different job, the job is returned unchanged.
@@ -322,8 +315,6 @@ def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob 
             Job.REPOINTING | Job.DETACHED
         ), results.EffectFailed() as failed if failed.reason == results.WAL_GONE:
             return NodeJob(Job.DIVERGED, job.epoch, said=failed.evidence.sentence)
-        case effects.Rejoin(), Job.REJOINING, result:
-            return _rejoining_after(job, result, epoch, now)
         case (
             ((effects.Unguard() | effects.Unfence()), _, results.EffectFailed())
             # If the server was started again, its service must be kept down again too.
@@ -334,23 +325,6 @@ def _job_after(reply: Replied, job: NodeJob, epoch: Epoch, now: Now) -> NodeJob 
             return _with_retry(job, now)
         case _:
             return job
-
-
-def _rejoining_after(
-    job: NodeJob, result: results.Result, epoch: Epoch, now: Now
-) -> NodeJob | None:
-    next_attempt = replace(job, attempt=job.attempt + 1, said=result.evidence.sentence)
-    match result:
-        case results.Rejoining(begun=begun):
-            return replace(next_attempt, begun=begun, retry_at=in_seconds(now, LOOK_EVERY_S))
-        case results.Rejoined():
-            return None
-        case results.EffectFailed(reason=reason) if reason == results.REJOIN_FAILED:
-            return NodeJob(
-                Job.QUARANTINED, epoch, failures=job.failures + 1, said=next_attempt.said
-            )
-        case _:
-            return replace(next_attempt, retry_at=in_seconds(now, RETRY_S))
 
 
 def _with_retry(job: NodeJob, now: Now, seconds: float = RETRY_S) -> NodeJob:
@@ -402,6 +376,7 @@ JOB_BEHIND: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now], Machine
     effects.DisarmDeadMan: _record_dead_man,
     effects.SetGate: record_gate,
     effects.Restart: record_restart,
+    effects.Rejoin: record_rejoin,
 }
 """The function that records the result of each type of effect in the job that requested it."""
 

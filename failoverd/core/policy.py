@@ -84,6 +84,10 @@ class DeadManPolicy:
     """The standbys that the switch may rely on, or None for all failover candidates."""
 
 
+NO_LIMIT_S = 366 * 86400.0
+"""The value of a timeout that the user has not set."""
+
+
 @dataclass(frozen=True, slots=True)
 class StepLimits:
     """The timeouts of the steps of a failover, in seconds. A step that times out is retried."""
@@ -95,10 +99,12 @@ class StepLimits:
     confirm_s: float = 10.0
     redirect_s: float = 10.0
     checkpoint_s: float = 60.0
-    rejoin_s: float = 43200.0
+    rejoin_s: float = NO_LIMIT_S
     salvage_s: float = 60.0
     salvage_bytes_s: int = 0
     """Bandwidth limit for copying WAL in bytes per second, or 0 for no limit."""
+    stall_s: float = 600.0
+    """How long a WAL replay, a rewind or a copy may make no progress."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from failoverd.core.reconcile.dead_man import update_dead_man
 from failoverd.core.reconcile.gates import update_gates
 from failoverd.core.reconcile.membership import forget_removed_nodes
 from failoverd.core.reconcile.nodes import update_node_jobs, update_rejoins
+from failoverd.core.reconcile.rebuilds import forget_old_results
 from failoverd.core.reconcile.restarts import update_restarts
 from failoverd.core.reconcile.rolling_restart import update_rolling_restart
 from failoverd.core.reconcile.split_brain import update_split_brain
@@ -73,7 +74,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
             machine = update_sync_standbys(machine, policy)
         machine = update_restarts(machine, now, policy)
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
-        machine = update_rejoins(machine, now, policy)
+        machine = update_rejoins(forget_old_results(machine, policy), now, policy)
         machine = update_schedule(machine, now, policy)
     return update_rolling_restart(machine, event, now, policy)
 

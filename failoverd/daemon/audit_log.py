@@ -30,6 +30,7 @@ ACTS: Mapping[type[Command], str] = {
     events.OperatorAdopts: "adopts",
     events.OperatorAccepts: "accepts",
     events.OperatorRejoins: "rejoins",
+    events.OperatorRebuilds: "rebuild",
     events.OperatorSwitchover: "switchover",
     events.OperatorCancels: "cancels",
     events.OperatorRestarts: "restart",

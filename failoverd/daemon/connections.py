@@ -91,6 +91,7 @@ def _node(
         login=_login(settings),
         replication_host=settings.replication_host or "",
         addresses=addresses,
+        copy=cluster.rebuild,
     )
 
 
@@ -128,6 +129,7 @@ def installed_program(cluster: Cluster, node: str) -> str:
     settings = node_settings(cluster, node)
     vips = [target.virtual_ip for target in cluster.redirect if target.virtual_ip is not None]
     pinned = _arguments(settings, cluster.limits)
+    pinned["copy_command"] = "\n".join(cluster.rebuild.restore_argv)
     pinned["root"] = " ".join(vips[0].become) if vips else ""
     return installed(
         pinned,

@@ -29,6 +29,7 @@ from failoverd.config.models import Notify, Webhook
 from failoverd.core.facts.cluster import Epoch, WallTime
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.rebuilds import finds_new_damage
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.journal_entry import JournalEntry, integrity_text
 from failoverd.core.state.machine import Machine
@@ -109,6 +110,8 @@ class NoticeKind(enum.StrEnum):
     """A server does not start, and failoverd has stopped trying."""
     COMMITS_AT_RISK = "commits_at_risk"
     """The primary was restored to an earlier state, or a synchronous standby has an impostor."""
+    DAMAGED_PAGE = "damaged_page"
+    """A copy failed because its source has a page with a wrong checksum."""
     END_TO_END_FAILED = "end_to_end_failed"
     """A connection through a redirect target, or the application's login or query, fails."""
 
@@ -191,6 +194,8 @@ def _kind(before: Machine, after: Machine, entry: JournalEntry) -> NoticeKind | 
         return NoticeKind.BLOCKED
     if integrity_text(before, after):
         return NoticeKind.COMMITS_AT_RISK
+    if finds_new_damage(before, after):
+        return NoticeKind.DAMAGED_PAGE
     begun = before.incident is None and after.incident is not None
     return NoticeKind.BEGUN if begun and not isinstance(after.state, Blocked) else None
 

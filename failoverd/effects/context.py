@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from failoverd.config.models import AnyRung, AnyTarget, Replication, Stop
+from failoverd.config.models import AnyRung, AnyTarget, Rebuild, Replication, Stop
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import (
     ClusterView,
@@ -128,6 +128,8 @@ class Node:
     """The addresses of all nodes in the cluster."""
     is_left_out: bool = False
     """True if the configuration omits the server's directories, so they are auto-detected."""
+    copy: Rebuild = field(default_factory=Rebuild)
+    """How a full copy of the cluster is made on this node."""
 
     @property
     def upstream_host(self) -> str:

@@ -1,34 +1,60 @@
-"""Bring a fenced node back as a standby. It is done when both servers report streaming.
+"""Make a fenced, rebuilt or new node a standby. It is done when both servers report streaming.
 
 Each call takes one step and returns promptly. Long-running work is done on the host
-(host_program/rewind_or_copy.sh), and later calls poll its progress.
+(host_program/rewind_or_copy.sh), so it continues while the daemon restarts. Later calls poll its
+progress. If the primary changes, a finished copy is pointed at the new one, and a copy that has
+lost its source starts again.
 """
 
 from __future__ import annotations
 
+import asyncio
+from dataclasses import replace
+
 from failoverd.config.files import SecretMissing
-from failoverd.config.models import Replication
 from failoverd.config.policy import password
 from failoverd.core.facts.cluster import Instant, NodeName, Outcome, slot_name
 from failoverd.core.state.effects import Checkpoint, Rejoin
-from failoverd.core.state.results import REJOIN_FAILED, Checkpointed, Rejoined, Rejoining
-from failoverd.effects.conninfo import passfile_line, replication_options, setting, write_conninfo
-from failoverd.effects.context import Attempt, EffectContext, Node, failure_text
+from failoverd.core.state.rebuild import CopyProgress, DamagedFile
+from failoverd.core.state.results import (
+    REBUILD_REFUSED,
+    REJOIN_FAILED,
+    Checkpointed,
+    EffectFailed,
+    Rejoined,
+    Rejoining,
+)
+from failoverd.effects.context import (
+    Attempt,
+    EffectContext,
+    NotDone,
+    failure_text,
+    host_clock_reading,
+)
 from failoverd.effects.drain import drain_logical_slots
+from failoverd.effects.rejoin_arguments import copy_arguments, following_arguments, limit_arguments
 from failoverd.effects.repoint import missing_wal
-from failoverd.text import size
+from failoverd.text import shell_word, size
 from failoverd.transport.host import HostAnswer, HostExit
 from failoverd.transport.inventory import parse_inventory
 
 STATUS_LIMIT_S = 10.0
 SOURCE_LIMIT_S = 40.0
 STREAMS_WITHIN_S = 60
-"""How long a started standby may take to begin streaming before a full copy is made instead.
+"""How long a started standby may wait for WAL before a full copy is made instead.
 
-This is several times wal_retrieve_retry_interval.
+This is several times wal_retrieve_retry_interval. The time counts from the last progress of its WAL
+replay.
 """
 
 STARTS_WITHIN_S = 10
+INTERRUPTIONS = 3
+"""How often a copy is started again after it has lost its connection to the same primary."""
+
+LAST_STEPS_S, LAST_STEPS_POLL_S = 2.0, 0.1
+"""How long one call waits for the short steps that follow a copy, and how often it polls them."""
+
+HAS_REPLAYED = "select pg_last_wal_replay_lsn() >= $1::text::pg_lsn as has_replayed"
 
 RECEIVES = """
 select pg_is_in_recovery() as in_recovery,
@@ -47,36 +73,110 @@ DOING = {
     "begun": "inspecting its data directory",
     "recovering": "running crash recovery",
     "rewinding": "running pg_rewind",
+    "deleting": "deleting its old data",
+    "restoring": "restoring a backup",
     "copying": "taking a new base backup",
     "swapping": "moving the base backup into place",
+    "replacing": "moving the copy into place",
     "starting": "starting it as a standby",
     "started": "started, waiting for streaming to begin",
     "failed": "failed",
 }
 
+REFUSALS = frozenset(
+    {HostExit.ALIVE, HostExit.WRONG_CLUSTER, HostExit.NO_DATA_DIR, HostExit.CANNOT}
+)
+"""The exit statuses with which a host refuses a rebuild for a reason that an operator must fix."""
+
 
 async def rejoin(effect: Rejoin, context: EffectContext) -> Rejoining | Rejoined:
     """Take the next step of the rejoin, or report the progress of the current one."""
-    attempt = Attempt(context, effect.node, REJOIN_FAILED, effect.epoch)
-    status = attempt.done(await attempt.ask("rejoin_status", STATUS_LIMIT_S), "no_answer")
-    phase, running = status.field("phase"), status.field("running") == "yes"
-    same_source = status.field("source") == effect.primary
-    if running or (same_source and phase == "begun" and _seconds(status) < STARTS_WITHIN_S):
-        return Rejoining(True, attempt.evidence(_progress(effect.node, status)))
-    if effect.begun and phase == "failed":
-        why = f"{effect.node} could not rejoin and remains stopped: {status.field('failure')}"
-        raise attempt.not_done(why)
-    if phase == "started" and same_source:
-        return await _wait_for_streaming(attempt, effect.primary, status)
+    until = context.monotonic() + LAST_STEPS_S
+    while True:
+        attempt = Attempt(context, effect.node, REJOIN_FAILED, effect.epoch)
+        status = await _status(attempt, effect)
+        result = await _next_step(attempt, effect, status)
+        phase = status.field("phase")
+        is_nearly_done = phase in ("replacing", "starting", "started") and _seconds(status) < 3
+        is_waiting = effect.begun and isinstance(result, Rejoining) and result.begun
+        if not (is_nearly_done and is_waiting) or context.monotonic() > until:
+            return result
+        await asyncio.sleep(LAST_STEPS_POLL_S)
+
+
+async def _status(attempt: Attempt, effect: Rejoin) -> HostAnswer:
+    status = await attempt.ask("rejoin_status", STATUS_LIMIT_S)
+    if effect.rebuild is not None:
+        if effect.rebuild.cancelled and not status.done:
+            why = f"it was cancelled, but may still be running, because {failure_text(status)}"
+            raise _failed(attempt, effect, why)
+        if not effect.begun and not status.done:
+            raise _failed(attempt, effect, failure_text(status), REBUILD_REFUSED)
+        if status.done and "request" not in status.fields:
+            why = "the program installed on its host is too old. To update it: failoverd setup"
+            raise _failed(attempt, effect, why, REBUILD_REFUSED)
+    return attempt.done(status, "no_answer")
+
+
+async def _next_step(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> Rejoining | Rejoined:
+    phase, request = status.field("phase"), effect.rebuild
+    cancelled = request is not None and request.cancelled
+    is_ours = status.field("request") == ("" if request is None else str(request.number))
+    same_primary = status.field("source") == effect.primary
+    is_about_to_run = is_ours and phase == "begun" and _seconds(status) < STARTS_WITHIN_S
+    if status.field("running") == "yes" or (is_about_to_run and same_primary):
+        # A copy from a primary that has been replaced may hang, and could not be used.
+        lost_source = not same_primary and status.field("copied_from") == status.field("source")
+        if cancelled or (phase == "copying" and lost_source) or (request and not is_ours):
+            await _act(attempt, "rejoin_cancel")
+        return _in_progress(attempt, effect, status, begun=is_ours or request is None)
+    if phase == "started" and is_ours and same_primary:
+        if request is not None and not effect.begun:
+            # Journal that it has begun, because finishing removes the host's record of that.
+            return _in_progress(attempt, effect, status)
+        return await _wait_for_streaming(attempt, effect, status)
     if phase == "none" and (effect.begun or not effect.copied):
         # The rejoin may have finished without our seeing the reply, or been done by hand.
         streams = await _both_ends_stream(attempt, effect.primary)
         if streams:
-            return await _finish(attempt, effect.primary)
+            return await _finish(attempt, effect)
         if streams is None:
             sentence = f"{effect.node} or {effect.primary} timed out reporting replication status"
             return Rejoining(effect.begun, attempt.evidence(sentence))
-    return await _start(attempt, effect.primary, "copy" if effect.copied else "auto")
+    if cancelled:
+        is_untouched = not is_ours or bool(status.field("untouched"))
+        raise _failed(attempt, effect, "it was cancelled", REBUILD_REFUSED if is_untouched else "")
+    if phase == "failed" and is_ours and (effect.begun or request is not None):
+        was_interrupted = status.field("cause") in ("interrupted", "cancel")
+        tries = status.number("tries") or 0
+        may_retry = not same_primary or (was_interrupted and tries < INTERRUPTIONS)
+        if status.field("damaged") or not may_retry:
+            raise _host_failure(attempt, effect, status)
+    return await _start(attempt, effect)
+
+
+def _failed(attempt: Attempt, effect: Rejoin, why: str, reason: str = "") -> NotDone:
+    if effect.rebuild is None:
+        stopped = "" if reason == REBUILD_REFUSED else " and remains stopped"
+        return attempt.not_done(f"{effect.node} could not rejoin{stopped}: {why}")
+    return attempt.not_done(f"{effect.node} was not rebuilt: {why}", reason)
+
+
+def _host_failure(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> NotDone:
+    """Return the exception for a failure that the process on the host has recorded."""
+    why, rebuild = status.field("failure"), f"failoverd rebuild {shell_word(effect.node)}"
+    if status.field("cause") == "no_room":
+        why += f". To delete its old data first: {rebuild} --in-place"
+    damaged = None
+    if path := status.field("damaged"):
+        damaged = DamagedFile(NodeName(status.field("copied_from") or effect.primary), path)
+        why = (
+            f"{damaged.node} has a damaged page in the file {path}. Repair it (docs/rebuild.md), or"
+            f" copy another node: {rebuild} --from NODE"
+        )
+    failed = _failed(attempt, effect, why, REBUILD_REFUSED if status.field("untouched") else "")
+    assert isinstance(failed.result, EffectFailed)
+    return NotDone(replace(failed.result, damaged=damaged))
 
 
 def _seconds(answer: HostAnswer) -> int:
@@ -88,88 +188,125 @@ def _seconds(answer: HostAnswer) -> int:
     return STREAMS_WITHIN_S + 1 if seconds is None else seconds
 
 
-def _progress(node: NodeName, status: HostAnswer) -> str:
-    activity = DOING.get(status.field("phase"), status.field("phase"))
+def _in_progress(
+    attempt: Attempt, effect: Rejoin, status: HostAnswer, *, begun: bool = True
+) -> Rejoining:
+    phase = status.field("phase")
+    activity, progress = DOING.get(phase, phase), None
+    if phase == "copying" and status.field("copied_from"):
+        activity += f" from {status.field('copied_from')}"
+    if position := status.field("replay_position"):
+        activity = f"replaying WAL, now at {position}"
     copied, total = status.number("copied_kb"), status.number("total_kb")
-    share = ""
     if copied is not None and total:  # the total is an earlier estimate; databases can grow
-        share = f" ({size(min(copied, total) << 10)} of {size(total << 10)})"
-    return f"{node} is rejoining: {activity}{share}"
+        rate = status.number("rate_kb") or 0
+        progress = CopyProgress(phase, min(copied, total) << 10, total << 10, rate << 10)
+        activity += f" ({size(progress.done_bytes)} of {size(progress.total_bytes)})"
+    doing = "rejoining" if effect.rebuild is None else "being rebuilt"
+    return Rejoining(begun, attempt.evidence(f"{effect.node} is {doing}: {activity}"), progress)
 
 
-async def _start(attempt: Attempt, primary: NodeName, method: str) -> Rejoining:
-    context, node = attempt.context, attempt.node
+async def _start(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Rejoining:
+    """Prepare the primary, and start the process on the node's host.
+
+    `again` forces a new base backup, because the previous method did not lead to streaming.
+    """
+    context, node, request = attempt.context, attempt.node, effect.rebuild
     if node.replication is None:
-        raise attempt.not_done("no replication role is configured")
-    source = attempt.at(primary)
-    ready = await source.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot_name(node.name))
+        raise _failed(attempt, effect, "no replication role is configured")
+    primary = attempt.at(effect.primary)
+    ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot_name(node.name))
     if not ready.done:
-        sentence = f"{node.name} is waiting for {primary}: {failure_text(ready)}"
+        sentence = f"{node.name} is waiting for {effect.primary}: {failure_text(ready)}"
         return Rejoining(False, attempt.evidence(sentence))
-    # Read the host's clock with a verb that works even while the data directory is being replaced.
-    await attempt.ask("rejoin_status", STATUS_LIMIT_S)
+    source = primary if request is None or request.source is None else attempt.at(request.source)
+    if source.name not in context.nodes:
+        raise _failed(attempt, effect, f"{source.name} is no longer in the configuration")
+    if source.name != effect.primary and (why := await _why_source_is_not_ready(source, ready)):
+        return Rejoining(
+            False, attempt.evidence(f"{node.name} is waiting for {source.name}: {why}")
+        )
     try:
         secret = password(node.replication)
     except SecretMissing as error:
         why = f"cannot read the replication password: {error}"
-        raise attempt.not_done(why, "no_password") from None
-    arguments = _arguments(node, node.replication, source.node, ready, secret)
-    limits = context.limits
-    started = await attempt.act_now(
-        "rejoin_start", limits.freeze_s + 10, method=method, limit=str(int(limits.rejoin_s)),
-        **arguments,
-    )  # fmt: skip
-    is_alive = started.exit_status == HostExit.ALIVE and started.outcome is Outcome.OK
-    attempt.done(started, REJOIN_FAILED if is_alive else "not_started")
-    return Rejoining(True, attempt.evidence(_progress(node.name, started)))
-
-
-def _arguments(
-    node: Node, replication: Replication, source: Node, ready: HostAnswer, secret: str | None
-) -> dict[str, str]:
-    options = replication_options(replication, source.upstream_host, source.address.port)
-    # PostgreSQL 17 and later need dbname to synchronize failover slots.
-    standby_options = {**options, "dbname": replication.database, "application_name": node.name}
-    if secret is not None:
-        standby_options["password"] = secret
-    source_options = {**options, "dbname": replication.database, "connect_timeout": "10"}
-    lines = (
-        setting("primary_conninfo", write_conninfo(standby_options)),
-        setting("primary_slot_name", slot_name(node.name)),
+        raise attempt.not_done(why, "no_password" if request is None else REJOIN_FAILED) from None
+    started = await _act(
+        attempt,
+        "rejoin_start",
+        method="copy" if again or effect.copied else "auto",
+        **limit_arguments(context.limits),
+        **following_arguments(node, node.replication, primary.node, ready, secret),
+        **copy_arguments(node, node.replication, source.node, request, again=again),
     )
-    return {
-        "source": source.name,
-        "history": " ".join(ready.fields.get("history", ())),
-        "timeline": ready.field("timeline"),
-        "total": ready.field("size_kb"),
-        "tablespaces": ready.field("tablespaces"),
-        "source_conninfo": write_conninfo({**source_options, "application_name": "failoverd"}),
-        "secret_passfile": "" if secret is None else passfile_line(secret),
-        "secret_settings": "\n".join(lines),
-        "forward": " ".join(node.arguments),
-    }
+    refusals = {HostExit.ALIVE} if request is None else REFUSALS
+    if started.outcome is Outcome.OK and started.exit_status in refusals:
+        raise _failed(attempt, effect, failure_text(started), REBUILD_REFUSED)
+    return _in_progress(attempt, effect, attempt.done(started, "not_started"))
+
+
+async def _why_source_is_not_ready(source: Attempt, ready: HostAnswer) -> str:
+    """Return why a standby cannot be copied yet, or "" if it can.
+
+    The copy will stream from the primary, whose slot retains WAL only from a certain position on.
+    The standby must have replayed that far, or the WAL in between could be gone.
+    """
+    retained_from = ready.field("retained_from") or "0/0"
+    answer = await source.select(HAS_REPLAYED, retained_from)
+    if not answer.ok:
+        return f"it does not respond ({answer.look.outcome.words})"
+    return (
+        "" if answer.row["has_replayed"] else f"it has not replayed WAL up to {retained_from} yet"
+    )
+
+
+async def _act(attempt: Attempt, verb: str, **arguments: str) -> HostAnswer:
+    """Run an operation that changes the host, even if the node has no data directory."""
+    context = attempt.context
+    clock = context.clock_of(attempt.name)
+    if clock is None:
+        asked_at = context.monotonic()
+        status = attempt.done(await attempt.ask("rejoin_status", STATUS_LIMIT_S), "no_answer")
+        clock = host_clock_reading(status, asked_at, context.monotonic())
+    if clock is None:
+        raise attempt.not_done("its host did not report its clock", "no_answer")
+    answer = await attempt.act(verb, clock, context.limits.freeze_s + 10, **arguments)
+    if answer.exit_status != HostExit.EXPIRED:
+        return answer
+    return await attempt.act_now(verb, context.limits.freeze_s + 10, **arguments)
 
 
 async def _wait_for_streaming(
-    attempt: Attempt, primary: NodeName, status: HostAnswer
+    attempt: Attempt, effect: Rejoin, status: HostAnswer
 ) -> Rejoining | Rejoined:
     """Finish the rejoin if the standby is streaming.
 
-    If it does not start streaming in time, fall back to a full copy of the data directory.
+    If its WAL replay has stalled instead, fall back to a new base backup.
     """
-    if await _both_ends_stream(attempt, primary):
-        return await _finish(attempt, primary)
-    method = status.field("method")
-    hopeless = method != "copy" and await missing_wal(attempt, primary) is not None
-    if _seconds(status) <= STREAMS_WITHIN_S and not hopeless:
-        return Rejoining(True, attempt.evidence(_progress(attempt.name, status)))
-    if method == "copy":
+    if await _both_ends_stream(attempt, effect.primary):
+        return await _finish(attempt, effect)
+    idle_s = status.number("replay_idle_seconds")
+    idle_s = _seconds(status) if idle_s is None else idle_s
+    limits = attempt.context.limits
+    is_busy = status.field("replay_busy") == "yes"
+    has_stalled = idle_s > (limits.stall_s if is_busy else min(limits.stall_s, STREAMS_WITHIN_S))
+    if status.number("seconds") is not None and _seconds(status) > limits.rejoin_s:
+        why = f"its WAL replay did not finish within {limits.rejoin_s:.0f} s (limits.rejoin)"
+        raise attempt.not_done(f"{effect.node} is not streaming yet: {why}")
+    lacks_wal = None if _seconds(status) < 1 else await missing_wal(attempt, effect.primary)
+    if not has_stalled and lacks_wal is None:
+        return _in_progress(attempt, effect, status)
+    is_cancelled = effect.rebuild is not None and effect.rebuild.cancelled
+    if is_cancelled or (status.field("method") == "copy" and not status.field("resumed")):
         _, facts = await attempt.status()
+        why = "" if facts is None else facts.log_quote
+        if lacks_wal is not None:
+            why = f". {effect.primary} has removed WAL that it needs; check max_slot_wal_keep_size"
         raise attempt.not_done(
-            f"{attempt.name} was rebuilt from a base backup but is not streaming from {primary}"
-            f"{'' if facts is None else facts.log_quote}"
+            f"{effect.node} was rebuilt from a base backup but is not streaming from"
+            f" {effect.primary}{why}"
         )
-    return await _start(attempt, primary, "copy")
+    return await _start(attempt, effect, again=True)
 
 
 async def _both_ends_stream(attempt: Attempt, primary: NodeName) -> bool | None:
@@ -193,16 +330,21 @@ async def _both_ends_stream(attempt: Attempt, primary: NodeName) -> bool | None:
     )
 
 
-async def _finish(attempt: Attempt, primary: NodeName) -> Rejoined:
+async def _finish(attempt: Attempt, effect: Rejoin) -> Rejoined:
     limit_s = attempt.context.limits.freeze_s
     done = attempt.done(await attempt.act_now("rejoin_finish", limit_s), "not_finished")
-    how = rejoin_text(done.field("method"), done.field("kept"))
-    return Rejoined(attempt.evidence(f"{attempt.name} is a standby of {primary} again: {how}"))
+    how = rejoin_text(done.field("method"), done.field("kept"), done.field("note"))
+    again = " again" if effect.rebuild is None else ""
+    sentence = f"{effect.node} is a standby of {effect.primary}{again}: {how}"
+    return Rejoined(attempt.evidence(sentence))
 
 
-def rejoin_text(method: str, kept: str) -> str:
-    """Describe how a node was rejoined, and what was saved in the directory `kept`, if any."""
-    how = HOW.get(method, "it was started as a standby")
+def rejoin_text(method: str, kept: str, note: str = "") -> str:
+    """Describe how a node was rejoined, and what was saved in the directory `kept`, if any.
+
+    `note` explains why the restore command was not used.
+    """
+    how = HOW.get(method, "it was started as a standby") + (note and f" ({note})")
     if not kept:
         return how
     is_wal = kept.rpartition("/")[2].startswith("wal-")
@@ -214,6 +356,7 @@ HOW = {
     "follow": "no rewind was needed",
     "rewind": "it was rewound",
     "copy": "it was rebuilt from a base backup",
+    "restore": "it was restored from a backup",
 }
 
 

@@ -14,6 +14,7 @@ made_of() {
 
 made_of '0-9' count epoch expires fast_seconds hold immediate_seconds inline limit sent since start_seconds \
 	command_seconds system_identifier tablespaces timeline total ttl
+made_of '0-9' rate request stall
 made_of '0-9 ' pids
 made_of '0-9.' seconds
 made_of '0-9./' address
@@ -25,7 +26,7 @@ made_of 'a-z0-9_ ' forward slots
 made_of 'a-z_ -' unrelated_managers
 made_of 'A-Za-z0-9_.-' arming boot_id nonce
 made_of 'A-Za-z0-9_. -' incident owner
-made_of 'A-Za-z0-9_.@:-' interface source
+made_of 'A-Za-z0-9_.@:-' copy_from interface source
 made_of 'A-Za-z0-9+/=' names_b64 restore_primary_conninfo_b64 restore_primary_slot_name_b64 \
 	restore_max_standby_archive_delay_b64 restore_max_standby_streaming_delay_b64
 made_of 'A-Za-z0-9+/=:, ' secret_logins

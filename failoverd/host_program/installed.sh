@@ -149,6 +149,8 @@ for name in $PINNED; do
 	# shellcheck disable=SC2154 # assigned by eval
 	# The daemon detects these two again each time, so ignore its values instead of refusing.
 	case $name in debian_cluster | service) told= ;; esac
+	# A changed restore command must not keep the node from being copied by other means.
+	[ "$name" != copy_command ] || told=
 	[ "$told" = "$pinned" ] || [ -z "$told" ] || refuse "$name differs from the value installed on this host"
 	eval "FD_$name=\$pinned"
 done

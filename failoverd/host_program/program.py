@@ -37,7 +37,25 @@ LEAVING_A_PROCESS = {"dead_man_arm": "dead_man_watch", "rejoin_start": "rejoin_r
 _NAME = re.compile(r"[a-z][a-z0-9_]*")
 
 
-NEWER_ARGUMENTS = frozenset({"consumers", "secret_logins", "packer", "unrelated_managers"})
+NEWER_ARGUMENTS = frozenset(
+    {
+        "again",
+        "consumers",
+        "copy_command",
+        "copy_conninfo",
+        "copy_from",
+        "in_place",
+        "locations",
+        "packer",
+        "rate",
+        "request",
+        "restore",
+        "secret_logins",
+        "stall",
+        "unrelated_managers",
+        "wal_location",
+    }
+)
 """Arguments that the installed program of release 0.1.0 does not know, and would refuse.
 
 They are sent after an empty FD_program, where that release stops reading arguments. Later releases
@@ -134,7 +152,7 @@ def program(arguments: Mapping[str, str]) -> bytes:
 PINNED = (
     "become", "bin_dir", "data_dir", "debian_cluster", "port", "root", "server_log", "service",
     "socket_dir", "start_command", "state_dir", "stop_command", "superuser",
-    "unrelated_managers",
+    "unrelated_managers", "copy_command",
 )  # fmt: skip
 """Arguments that are fixed at installation, because they decide what is run and where."""
 

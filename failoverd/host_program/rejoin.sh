@@ -1,20 +1,20 @@
-# Rejoin an old primary or a diverged standby. These verbs start, inspect and finish the background
-# process that does the work (rewind_or_copy.sh), and prepare the new primary as its source.
+# Make a node a standby: an old primary, a diverged standby, or a node that is rebuilt or new. These
+# verbs start, inspect and finish the background process that does the work (rewind_or_copy.sh), and
+# prepare the primary for it.
 #
-# All state is in one work directory next to the data directory, on the same file system:
+# All state is in one work directory, normally next to the data directory:
 #   lock       held for as long as the background process or one of its children is running
 #   state      key=value lines (phase, method, source, reason ...); replaced atomically
 #   spoiled    a rewind started but did not finish, so only a full copy can repair the data
 #   rewound    a rewind finished; it must not run again before the server has streamed
 #   saved/     the node's own configuration, certificates and logs, kept here during a rewind
-#   new/       the copy in progress
-#   old-EPOCH  the data directory that the copy replaced
-#   wal-EPOCH  the WAL after the fork that only this node had, saved before a rewind
-#   log        the output of pg_rewind and pg_basebackup
+#   wal-EPOCH  the WAL after the fork that only this node had, saved before it was overwritten
+#   copy, volumes, emptied, new/, old-EPOCH   the state of a full copy (copy.sh, copy_volumes.sh)
+#   progress, replay, stopped, cancel         the progress of the current step (progress.sh)
+#   log        the output of pg_rewind, pg_basebackup or the restore command
 
 # Set PLACE to the resolved path of the data directory and WORK to the work directory. If the parent
-# directory is not writable, WORK is in the state directory, which allows a rewind but not a copy.
-# Neither has to exist: the data directory is briefly missing while it is replaced.
+# directory is not writable, WORK is in the state directory. Neither has to exist yet.
 find_work() {
 	{ PLACE=$(readlink -f "$FD_data_dir") && [ -d "${PLACE%/*}/" ]; } ||
 		finish "$EXIT_NO_DATA_DIR" no_data_dir "no data directory at $FD_data_dir"
@@ -25,12 +25,17 @@ find_work() {
 	fi
 }
 
-# Load the state file. PHASE is empty if no rejoin was started.
+# Load the state file. PHASE is empty if no rejoin was started. REJOIN_SOURCE is the primary to
+# follow. REJOIN_CAUSE is a code for the reason of a failure. REJOIN_UNTOUCHED is set until the
+# server is stopped or its files are changed.
 read_rejoin() {
 	PHASE='' METHOD='' REJOIN_SOURCE='' REJOIN_REASON='' REJOIN_SINCE=0 REJOIN_BOOT='' REJOIN_TOTAL='' KEPT=''
+	REJOIN_REQUEST='' REJOIN_CAUSE='' REJOIN_DAMAGED='' REJOIN_NOTE='' REJOIN_TRIES=0 REJOIN_UNTOUCHED='' REJOIN_RESUMED=''
+	COPY_FROM=''
 	[ -r "$WORK/state" ] || return 0
 	read_keys phase:PHASE method:METHOD source:REJOIN_SOURCE reason:REJOIN_REASON since:REJOIN_SINCE boot_id:REJOIN_BOOT \
-		total:REJOIN_TOTAL kept:KEPT <"$WORK/state"
+		total:REJOIN_TOTAL kept:KEPT request:REJOIN_REQUEST cause:REJOIN_CAUSE damaged:REJOIN_DAMAGED note:REJOIN_NOTE \
+		tries:REJOIN_TRIES untouched:REJOIN_UNTOUCHED resumed:REJOIN_RESUMED from:COPY_FROM <"$WORK/state"
 }
 
 # enter PHASE: write the state file and sync it to disk.
@@ -38,8 +43,11 @@ enter() {
 	PHASE=$1
 	read_boot
 	read_now
-	printf 'phase=%s\nmethod=%s\nsource=%s\nreason=%s\nsince=%s\nboot_id=%s\ntotal=%s\nkept=%s\n' "$PHASE" "$METHOD" \
-		"$REJOIN_SOURCE" "$REJOIN_REASON" "$NOW" "$BOOT_ID" "$REJOIN_TOTAL" "$KEPT" >"$WORK/state.new" &&
+	rm -f "$WORK/progress" "$WORK/replay"
+	say phase "$PHASE" method "$METHOD" source "$REJOIN_SOURCE" reason "$REJOIN_REASON" since "$NOW" boot_id "$BOOT_ID" \
+		total "$REJOIN_TOTAL" kept "$KEPT" request "$REJOIN_REQUEST" cause "$REJOIN_CAUSE" damaged "$REJOIN_DAMAGED" \
+		note "$REJOIN_NOTE" tries "$REJOIN_TRIES" untouched "$REJOIN_UNTOUCHED" resumed "$REJOIN_RESUMED" \
+		from "$COPY_FROM" >"$WORK/state.new" &&
 		sync "$WORK/state.new" && mv -f "$WORK/state.new" "$WORK/state" && sync "$WORK"
 }
 
@@ -49,79 +57,119 @@ rejoin_runs() {
 	(exec 8<"$WORK/lock" && ! flock -n 8)
 }
 
-# Report progress in kB. For a rewind, parse pg_rewind's "a/b kB" lines. For a copy, measure the
-# databases copied so far, because the total also counts only databases.
 say_progress() {
 	case $PHASE in
-	copying) say copied_kb "$(timeout -k 1 2 du -sk "$WORK/new/base" 2>/dev/null | sed 's/[^0-9].*//')" ;;
-	rewinding)
-		done_kb=$(tr '\r' '\n' <"$WORK/log" 2>/dev/null | grep -E '^ *[0-9]+/[0-9]+ kB' | tail -n 1)
-		done_kb=${done_kb%% kB*}
-		say copied_kb "$(printf '%s' "${done_kb%%/*}" | tr -d ' ')"
-		[ -z "$done_kb" ] || REJOIN_TOTAL=${done_kb##*/}
+	copying | restoring | rewinding)
+		{ read -r done_kb total_kb rate_kb <"$WORK/progress"; } 2>/dev/null || done_kb=0 total_kb=$REJOIN_TOTAL rate_kb=0
+		say copied_kb "$done_kb" total_kb "$total_kb" rate_kb "$rate_kb"
+		;;
+	started)
+		# Most servers stream at once, so the replay is measured only if that has not happened.
+		{ [ "$1" -ge 3 ] && cd -P "$FD_data_dir" && DATA=$PWD && cd / && OWNER=$(stat -c %u "$DATA"); } 2>/dev/null || return 0
+		scan
+		measure_replay
+		say replay_idle_seconds "$REPLAY_IDLE_S" replay_busy "$REPLAY_BUSY" replay_position "$REPLAY_POSITION"
 		;;
 	esac
-	say total_kb "$REJOIN_TOTAL"
 }
 
+# say_rejoin yes|no: report the state, and whether the process was running before it was read.
 say_rejoin() {
 	read_boot
 	read_now
 	say_boot
-	say phase "${PHASE:-none}"
-	say method "$METHOD"
-	say source "$REJOIN_SOURCE"
-	say failure "$REJOIN_REASON"
-	say kept "$KEPT"
-	if [ "$REJOIN_BOOT" = "$BOOT_ID" ] && is_number "$REJOIN_SINCE"; then say seconds "$(((NOW - REJOIN_SINCE) / 100))"; fi
-	say_progress
-	if rejoin_runs; then say running yes; else say running no; fi
+	say running "$1" phase "${PHASE:-none}" method "$METHOD" source "$REJOIN_SOURCE" failure "$REJOIN_REASON" kept "$KEPT" \
+		request "$REJOIN_REQUEST" cause "$REJOIN_CAUSE" damaged "$REJOIN_DAMAGED" tries "$REJOIN_TRIES" \
+		untouched "$REJOIN_UNTOUCHED" resumed "$REJOIN_RESUMED" copied_from "$COPY_FROM" note "$REJOIN_NOTE"
+	phase_seconds=0
+	if [ "$REJOIN_BOOT" = "$BOOT_ID" ] && is_number "$REJOIN_SINCE"; then
+		phase_seconds=$(((NOW - REJOIN_SINCE) / 100))
+		say seconds "$phase_seconds"
+	fi
+	say_progress "$phase_seconds"
 }
 
-# Report the state of the rejoin. This needs no epoch and changes nothing.
+# Report the state of the rejoin. This needs no epoch, and changes nothing outside the work directory.
 verb_rejoin_status() {
-	need flock du tail tr
+	need flock tail tr
 	find_work
+	if rejoin_runs; then is_running=yes; else is_running=no; fi
 	read_rejoin
-	say_rejoin
+	say_rejoin "$is_running"
 	finish 0 seen ""
 }
 
 # Start the background process. FD_method is auto (the first method that works) or copy. FD_source
-# is the node to follow. FD_forward names the arguments that describe this node and are passed on to
-# the process.
+# is the node to follow. FD_request identifies an operator's `failoverd rebuild`. FD_forward names
+# the arguments that describe this node and are passed on to the process.
 verb_rejoin_start() {
-	need setsid flock mkdir du df tail tr cp mv
+	need setsid flock mkdir du df tail tr cp mv ln find sync rm chown date kill
 	[ -n "$FD_program" ] || cannot "no program was given"
 	case $FD_method in auto | copy) ;; *) cannot "unknown rejoin method: $FD_method" ;; esac
+	[ -z "$FD_in_place" ] || [ -n "$FD_request" ] || cannot "only an operator's request may delete data"
 	find_work
-	read_rejoin
 	! rejoin_runs || already_running
+	read_rejoin
 	finish_swap
-	may_act
+	find_destination
+	take_lock
+	check_expiry
+	take_epoch
 	make_work || cannot "cannot create the directory $WORK as $(id -un)"
 	scan
 	[ -z "$OTHER_MANAGER" ] ||
 		finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server and would conflict with failoverd"
-	if [ -n "$PROCESSES" ] && [ "$(echo 'select pg_is_in_recovery()' | sql)" = f ]; then
-		finish "$EXIT_ALIVE" alive "the server accepts writes and must be stopped first (failoverd fence)"
+	may_be_stopped || finish "$EXIT_ALIVE" alive "$PROBLEM"
+	read_rejoin
+	if [ "$REJOIN_CAUSE/$REJOIN_REQUEST/$REJOIN_SOURCE" = "interrupted/$FD_request/$FD_source" ]; then
+		REJOIN_TRIES=$((REJOIN_TRIES + 1))
+	else
+		REJOIN_TRIES=0
 	fi
-	METHOD='' REJOIN_SOURCE=$FD_source REJOIN_REASON='' REJOIN_TOTAL=''
+	[ "$REJOIN_REQUEST" = "$FD_request" ] || REJOIN_NOTE=''
+	[ -z "$FD_again" ] || [ "$METHOD" != restore ] || REJOIN_NOTE="the restored backup was not used, because it did not catch up"
+	METHOD='' REJOIN_SOURCE=$FD_source REJOIN_REASON='' REJOIN_TOTAL='' REJOIN_REQUEST=$FD_request REJOIN_CAUSE=''
+	REJOIN_DAMAGED='' REJOIN_UNTOUCHED=yes REJOIN_RESUMED='' COPY_FROM=''
+	rm -f "$WORK/cancel"
 	enter begun || cannot "cannot write to $WORK"
 	exec 9<&-
 	start_rejoining
 	read_rejoin
-	say_rejoin
+	say_rejoin yes
 	finish 0 started ""
 }
 
+# Succeed if no server runs here that could be a primary. Otherwise set PROBLEM. Call `scan` first.
+may_be_stopped() {
+	[ -n "$PROCESSES" ] || return 0
+	PROBLEM="the server accepts writes and must be stopped first (failoverd fence)"
+	case $(echo 'select pg_is_in_recovery()' | sql) in t) return 0 ;; f) return 1 ;; esac
+	PROBLEM="a server is running on $DATA, and is not known to be a standby. Stop it first"
+	[ -z "$FD_request" ] || [ -e "$DATA/standby.signal" ]
+}
+
+# Ask the background process to stop copying. It does so within seconds, and keeps the old data.
+verb_rejoin_cancel() {
+	need sync mkdir mv
+	[ -n "$FD_system_identifier" ] || cannot "no system identifier was given"
+	find_work
+	SYSTEM_IDENTIFIER=$FD_system_identifier
+	check_expiry
+	read_epoch
+	{ is_number "$FD_epoch" && [ "$FD_epoch" -ge "$SEEN_EPOCH" ]; } ||
+		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has since acted on this host"
+	! rejoin_runs || true >"$WORK/cancel" || cannot "cannot write to $WORK"
+	finish 0 cancelled ""
+}
+
 already_running() {
-	say_rejoin
+	read_rejoin
+	say_rejoin yes
 	finish 0 running ""
 }
 
-# Complete a swap that was interrupted between its two renames: the old data directory has been
-# moved away and the copy is complete.
+# Earlier releases replaced the data directory with two renames. Complete that if it was interrupted
+# between them: the old data directory has been moved away and the copy is complete.
 finish_swap() {
 	{ [ "$PHASE" = swapping ] && [ ! -e "$PLACE" ] && [ -f "$WORK/new/PG_VERSION" ]; } || return 0
 	{ mv "$WORK/new" "$PLACE" && sync "$WORK" "${WORK%/*}"; } || cannot "the copy in $WORK/new cannot be moved into place"
@@ -138,7 +186,8 @@ make_work() {
 start_rejoining() {
 	{
 		for name in $FD_forward system_identifier owner epoch incident source method history timeline total \
-			tablespaces limit source_conninfo secret_passfile secret_settings; do
+			tablespaces limit source_conninfo secret_passfile secret_settings slot start request stall rate in_place again \
+			restore copy_command copy_from copy_conninfo locations wal_location; do
 			eval "value=\${FD_$name-}"
 			printf 'FD_%s=%s\n' "$name" "$(in_quotes "$value")"
 		done
@@ -160,10 +209,16 @@ verb_rejoin_finish() {
 	[ -e "$DATA/standby.signal" ] || not_done not_finished "there is no standby.signal in $DATA"
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
 	{ rm -f "$DATA/failoverd.guard" && sync "$DATA"; } || not_done not_finished "failoverd.guard could not be removed"
-	say method "$METHOD"
-	say kept "$KEPT"
-	rm -rf "$WORK/new" "$WORK/rewound" "$WORK/spoiled" "$WORK/passfile" "$WORK/state"
-	! { rmdir "$WORK/saved" || [ ! -e "$WORK/saved" ]; } 2>/dev/null || [ -n "$KEPT" ] || rm -rf "$WORK"
+	restore_own_wal_command || not_done not_finished "the node's own restore_command could not be put back"
+	say method "$METHOD" kept "$KEPT" copied_from "$COPY_FROM" note "$REJOIN_NOTE"
+	! load_volumes || remove_staging
+	# Remove files by name, because the directory may also hold data that an earlier rejoin has kept.
+	for name in copy volumes emptied wal_command own_wal_command rewound spoiled passfile progress progress.new replay \
+		stopped cancel log recovery.log state lock; do
+		rm -f "$WORK/$name"
+	done
+	rm -rf "$WORK/new"
+	rmdir "$WORK/saved" "$WORK" 2>/dev/null
 	finish 0 finished ""
 }
 
@@ -175,11 +230,10 @@ verb_rejoin_source() {
 	exec 9<&-
 	query not_ready "select not pg_is_in_recovery(),
 		('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int,
-		(select count(*) from pg_tablespace where spcname !~ '^pg_') where not pg_is_in_recovery()"
-	IFS='|' read -r writable timeline tablespaces <<END
-$said
-END
-	[ "$writable" = t ] || not_done not_ready "the server is not a primary yet"
+		(select count(*) from pg_tablespace where pg_tablespace_location(oid) like '/%') where not pg_is_in_recovery()"
+	tablespaces=${said##*|} timeline=${said%|*}
+	timeline=${timeline#*|}
+	[ "${said%%|*}" = t ] || not_done not_ready "the server is not a primary yet"
 	make_slot
 	if [ "$CONTROL_TIMELINE" != "$timeline" ]; then
 		echo checkpoint | sql 20 >/dev/null
@@ -189,17 +243,30 @@ END
 	# pg_database_size stats every file. If that takes too long, use the file system's used space.
 	size=$(echo 'select sum(pg_database_size(oid))::bigint / 1024 from pg_database' | sql 5) ||
 		size=$(df -Pk "$DATA" | sed -n '2s/  */ /gp' | cut -d ' ' -f 3)
-	say timeline "$timeline"
-	say size_kb "$size"
-	say tablespaces "$tablespaces"
+	say timeline "$timeline" size_kb "$size" tablespaces "$tablespaces"
+	[ "$tablespaces" = 0 ] || say_tablespaces 'pg_tablespace_size(oid) / 1024' || say_tablespaces 0
+	[ ! -L "$DATA/pg_wal" ] || say wal_location "$(readlink "$DATA/pg_wal")"
 	say_history "$(printf '%08X' "$timeline")"
 	finish 0 ready ""
 }
 
+# say_tablespaces SIZE: report OID:KILOBYTES:PATH for each tablespace. SIZE is an SQL expression.
+say_tablespaces() {
+	said=$(printf '%s\n' "select 'location=' || oid || ':' || $1 || ':' || pg_tablespace_location(oid) from pg_tablespace
+		where pg_tablespace_location(oid) like '/%' and strpos(pg_tablespace_location(oid), chr(10)) = 0" | sql 5) &&
+		printf '%s\n' "$said"
+}
+
+# Make sure that FD_slot exists and retains WAL, and report from where. A slot that has lost its WAL,
+# or has never reserved any, retains nothing and is therefore replaced.
 make_slot() {
 	[ -n "$FD_slot" ] || return 0
-	query not_ready "select pg_create_physical_replication_slot('$FD_slot', true)
-		where not exists (select from pg_replication_slots where slot_name = '$FD_slot')"
+	query not_ready "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = '$FD_slot'
+			and slot_type = 'physical' and not active and (restart_lsn is null or wal_status in ('lost', 'unreserved'));
+		select pg_create_physical_replication_slot('$FD_slot', true)
+			where not exists (select from pg_replication_slots where slot_name = '$FD_slot');
+		select restart_lsn from pg_replication_slots where slot_name = '$FD_slot'"
+	say retained_from "${said##*"$LINE_END"}"
 }
 
 # Report where each earlier timeline ended, as TIMELINE:LSN. Source:

@@ -4,7 +4,7 @@
 # that mode. Source: src/backend/utils/init/miscinit.c, checkDataDir.
 #
 # The first method that applies is used: follow (nothing was written after the fork, so streaming is
-# enough), rewind, or copy.
+# enough), rewind, or a full copy (copy.sh).
 
 verb_rejoin_run() {
 	trap '' HUP PIPE
@@ -17,25 +17,40 @@ verb_rejoin_run() {
 	finish() { rejoin_failed "$3"; }
 	# shellcheck disable=SC2317
 	cannot() { rejoin_failed "$1"; }
-	find_data_dir
+	find_destination
 	read_boot
-	lock_and_check
-	keep_guard
-	stop_what_runs
-	exec 9<&-
+	PREPARED=no DISCARDS=no
 	keep_passfile || rejoin_failed "cannot write to $WORK"
 	find_configuration
+	if [ "$CONTENT" = replacing ]; then
+		REJOIN_UNTOUCHED=
+		load_volumes || rejoin_failed "$WORK/volumes is missing, so the interrupted copy cannot be completed"
+		replace_data
+	fi
+	if has_installed_copy; then
+		METHOD=$COPY_METHOD REJOIN_RESUMED=yes
+	elif [ "$FD_method" = copy ]; then
+		prepare_full_copy
+	fi
+	lock_and_check
+	[ ! -e "$WORK/cancel" ] || rejoin_failed "it was cancelled" cancel
+	REJOIN_UNTOUCHED=
+	[ ! -f "$DATA/PG_VERSION" ] || keep_guard
+	stop_what_runs
+	exec 9<&-
 	# Restore the node's own files if an earlier run stopped before its rewind began.
 	[ -e "$WORK/spoiled" ] || [ -e "$WORK/rewound" ] || put_back "$DATA"
-	if [ -e "$WORK/rewound" ] && [ "$FD_method" = auto ]; then
+	if [ -n "$REJOIN_RESUMED" ]; then
+		:
+	elif [ -e "$WORK/rewound" ] && [ "$FD_method" = auto ]; then
 		METHOD=rewind
 	elif [ -e "$WORK/spoiled" ] || [ "$FD_method" = copy ]; then
-		copy
+		make_full_copy
 	else
 		find_end
 		if is_followed; then METHOD=follow; else rewind_or_copy; fi
 	fi
-	[ "$METHOD" != rewind ] || put_back "$DATA"
+	case $METHOD in rewind) put_back "$DATA" ;; copy | restore) configure_copy ;; esac
 	configure_standby "$DATA"
 	lock_and_check
 	enter starting
@@ -45,9 +60,12 @@ verb_rejoin_run() {
 	exit 0
 }
 
+# rejoin_failed REASON [CAUSE]: record the failure and exit. An incomplete copy is removed, because it
+# may have filled the disk.
 rejoin_failed() {
-	REJOIN_REASON=$(first_line "$1")
+	REJOIN_REASON=$(first_line "$1") REJOIN_CAUSE=${2-}
 	rm -f "$WORK/passfile"
+	case ${COPY_STAGE-} in staged | moving_*) ;; *) ! load_volumes || remove_staging ;; esac
 	enter failed
 	exit 1
 }
@@ -61,7 +79,7 @@ lock_and_check() {
 	read_epoch
 	# No owner is recorded before the first incident.
 	{ [ "$SEEN_EPOCH" = "$FD_epoch" ] && { [ -z "$SEEN_OWNER" ] || [ "$SEEN_OWNER" = "$FD_owner" ]; }; } ||
-		rejoin_failed "a later failover (incident $SEEN_EPOCH) has acted on this host"
+		rejoin_failed "a later failover (incident $SEEN_EPOCH) has acted on this host" interrupted
 }
 
 # Create our guard, unless a standby.signal already prevents a read-write start.
@@ -73,13 +91,13 @@ keep_guard() {
 stop_what_runs() {
 	scan
 	[ -n "$PROCESSES" ] || return 0
-	[ "$(echo 'select pg_is_in_recovery()' | sql)" != f ] || rejoin_failed "the server accepts writes and must be stopped first (failoverd fence)"
+	may_be_stopped || rejoin_failed "$PROBLEM"
 	FD_fast_seconds=30
 	some_are_stopped || stop_fast || :
 	[ -z "$PROCESSES" ] || stop_immediately || kill_all
 	scan
 	[ -z "$PROCESSES" ] || rejoin_failed "the server did not stop"
-	read_control
+	{ [ "$CONTENT" != cluster ] || [ ! -f "$DATA/PG_VERSION" ]; } || read_control
 }
 
 keep_passfile() {
@@ -92,7 +110,7 @@ keep_passfile() {
 is_of_this_node() {
 	case $1 in
 	pg_hba.conf | pg_ident.conf | pg_log) ;;
-	'*' | '.[!.]*' | lost+found | PG_VERSION | base | global | pg_* | backup_label* | tablespace_map* | backup_manifest* | \
+	'*' | '.[!.]*' | lost+found | pgsql_tmp.* | PG_VERSION | base | global | pg_* | backup_label* | tablespace_map* | backup_manifest* | \
 		postmaster.* | *.signal | failoverd.* | current_logfiles* | promote | fallback_promote | logrotate) return 1 ;;
 	esac
 }
@@ -123,13 +141,6 @@ each_own_file() {
 move_into() {
 	rm -rf "${1:?}/${2##*/}"
 	mv "$2" "$1/" 2>/dev/null
-}
-
-# copy_into DIRECTORY FILE: copy FILE. Logs and unreadable files stay in the old directory.
-copy_into() {
-	case ${2##*/} in log | pg_log) return 0 ;; esac
-	rm -rf "${1:?}/${2##*/}"
-	cp -Rp "$2" "$1/" 2>/dev/null || :
 }
 
 # Move the node's own files to saved/. If one cannot be moved, such as another user's directory,
@@ -176,9 +187,12 @@ find_end() {
 	rm -f "$WORK/recovery.log"
 	start_postgres "$WORK/recovery.log" "$@" 8<&-
 	exec 9<&-
-	comes_up "$FD_limit" waits_for_wal "$room" || {
+	STOPPED_FOR='' measured_at=$NOW recovery_began=$NOW
+	{ comes_up "$FD_limit" has_replay_ended "$room" && [ -z "$STOPPED_FOR" ]; } || {
+		[ "$((NOW - recovery_began))" -lt "$((FD_limit * 100))" ] || STOPPED_FOR=limit
 		stop_recovery
 		rm -rf "$room"
+		fail_if_stopped "its crash recovery"
 		rejoin_failed "recovery as a standby failed: $(last_words <"$WORK/recovery.log")"
 	}
 	END=$(echo 'select pg_last_wal_replay_lsn()' | FD_socket_dir=$room sql) END_IS=end
@@ -190,8 +204,25 @@ find_end() {
 }
 
 stop_recovery() {
-	as_owner "$FD_bin_dir/pg_ctl" -D "$DATA" -m fast -w -t 300 stop >/dev/null 2>&1 8<&- ||
-		as_owner "$FD_bin_dir/pg_ctl" -D "$DATA" -m immediate -w -t 60 stop >/dev/null 2>&1 8<&- || :
+	{ [ -z "$STOPPED_FOR" ] && as_owner "$FD_bin_dir/pg_ctl" -D "$DATA" -m fast -w -t "$FD_stall" stop >/dev/null 2>&1 8<&-; } && return
+	scan
+	[ -z "$PROCESSES" ] || stop_immediately || kill_all_processes
+}
+
+kill_all_processes() {
+	each_process kill_one KILL
+	wait_for 300 0.05 is_empty || :
+}
+
+# has_replay_ended SOCKET_DIRECTORY: succeed if the server has replayed all its WAL, or if the replay
+# has stalled. In that case, set STOPPED_FOR.
+has_replay_ended() {
+	! waits_for_wal "$1" || return 0
+	[ "$((NOW - measured_at))" -ge 100 ] || return 1
+	own_socket_dir=$FD_socket_dir FD_socket_dir=$1
+	measure_replay
+	FD_socket_dir=$own_socket_dir measured_at=$NOW
+	[ "$REPLAY_IDLE_S" -ge "$FD_stall" ] && STOPPED_FOR=stall
 }
 
 # Succeed once the startup process is waiting for more WAL, which means that it has replayed
@@ -207,39 +238,36 @@ waits_for_wal() {
 is_followed() {
 	FORK=
 	[ "$CONTROL_TIMELINE" != "$FD_timeline" ] || return 0
-	for one in $FD_history; do
-		[ "${one%%:*}" != "$CONTROL_TIMELINE" ] || FORK=${one#*:}
-	done
+	find_fork
 	[ -n "$FORK" ] || return 1
-	read_position "$FORK"
-	fork=$BYTES
 	read_position "$END"
 	# If END is the start of the checkpoint record, the WAL extends beyond END.
 	if [ "$END_IS" = start ]; then [ "$BYTES" -lt "$fork" ]; else [ "$BYTES" -le "$fork" ]; fi
 }
 
 can_rewind() {
-	[ -n "$FORK" ] || return 1
+	{ [ -n "$FORK" ] && ! keeps_old_data_inside; } || return 1
 	read_control
 	printf '%s\n' "$said" | grep -q -E '^(wal_log_hints setting: *on|Data page checksum version: *[1-9])'
 }
 
 rewind_or_copy() {
 	if ! can_rewind; then
-		copy
+		make_full_copy
 	elif lock_and_check && exec 9<&- && run_rewind --dry-run && put_aside; then
 		rewind
 	else
-		copy
+		make_full_copy
 	fi
 }
 
 # Run pg_rewind. Exit status 0 is not enough: it must also report that the servers diverged.
 run_rewind() {
-	: >"$WORK/log"
-	owned "$WORK/log"
-	as_owner "$FD_bin_dir/pg_rewind" --no-ensure-shutdown "$@" -D "$DATA" \
-		--source-server="$(source_conninfo)" >>"$WORK/log" 2>&1 || return 1
+	run_watched measure_rewind "$FD_bin_dir/pg_rewind" --no-ensure-shutdown --progress "$@" -D "$DATA" \
+		--source-server="$(source_conninfo)" || {
+		fail_if_stopped pg_rewind
+		return 1
+	}
 	grep -q 'servers diverged at WAL location' "$WORK/log"
 }
 
@@ -247,30 +275,37 @@ run_rewind() {
 # documentation.
 source_conninfo() { printf "%s passfile='%s'" "$FD_source_conninfo" "$(printf '%s' "$WORK/passfile" | sed "s/['\\\\]/\\\\&/g")"; }
 
-# Save the WAL from the fork onward. Only this node has it, and a rewind discards it.
+# keep_its_wal COMMAND...: save the WAL from the fork onward, which only this node has. COMMAND is
+# called with a file and the directory to save it in. Call find_fork first.
 keep_its_wal() {
 	is_number "$WAL_SEGMENT" || return 1
 	KEPT=$WORK/wal-$FD_epoch
 	mkdir -p "$KEPT" || return 1
 	segment_name "$CONTROL_TIMELINE" "$((fork / WAL_SEGMENT))"
-	set +f
-	for file in "$DATA/pg_wal/$(printf '%08X' "$CONTROL_TIMELINE")"????????????????; do
-		if [ ! -f "$file" ] || is_before "${file##*/}" "$SEGMENT"; then continue; fi
-		cp -p "$file" "$KEPT/" || return 1
-	done
-	set -f
+	each_entry "$DATA/pg_wal" keep_segment "$@" && sync "$KEPT" "$WORK"
 }
+
+# A server that crashed soon after its promotion has WAL of a later timeline than its control file.
+keep_segment() {
+	eval "file=\${$#}"
+	name=${file##*/}
+	case $name in *[!0-9A-F]*) return 0 ;; ????????????????????????) ;; *) return 0 ;; esac
+	! { is_before "$name" "$SEGMENT" || is_before "${name#????????}" "${SEGMENT#????????}"; } || return 0
+	"$@" "$KEPT/" && sync "$KEPT/$name"
+}
+
+link_or_duplicate() { ln -f "$@" 2>/dev/null || cp -p "$@"; }
 
 rewind() {
 	METHOD=rewind
 	read_control
-	keep_its_wal || rejoin_failed "the WAL that only this node has could not be saved in $WORK"
+	keep_its_wal cp -p || rejoin_failed "the WAL that only this node has could not be saved in $WORK"
 	lock_and_check
 	enter rewinding
 	{ : >"$WORK/spoiled" && sync "$WORK/spoiled" "$WORK" && chmod o+x "$DATA" && sync "$DATA"; } ||
 		rejoin_failed "cannot write to $WORK"
 	exec 9<&-
-	run_rewind --progress || rejoin_failed "pg_rewind failed partway through: $(complaint_of_log)"
+	run_rewind || rejoin_failed "pg_rewind failed partway through: $(complaint_of_log)"
 	{ : >"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
 		rejoin_failed "standby.signal could not be written in $DATA"
 	each_own_file "$DATA" rm -rf # these came from the source
@@ -278,49 +313,8 @@ rewind() {
 }
 
 complaint_of_log() {
-	tr '\r' '\n' <"$WORK/log" | grep -m 1 -E 'error|fatal|ERROR|FATAL' || tail -n 1 "$WORK/log"
-}
-
-# Take a base backup into a new directory. The old one stays intact and guarded until a single
-# rename moves it away.
-copy() {
-	METHOD=copy
-	[ "$WORK" = "$PLACE.failoverd" ] ||
-		rejoin_failed "a full copy is needed, but ${PLACE%/*} is not writable for $(id -un); see docs/recovery.md"
-	[ "$FD_tablespaces" = 0 ] || rejoin_failed "a full copy is needed, but failoverd does not copy clusters with tablespaces; see docs/recovery.md"
-	[ "$(stat -c %d "$WORK")" = "$(stat -c %d "$DATA")" ] ||
-		rejoin_failed "a full copy is needed, but $DATA is a separate file system; see docs/recovery.md"
-	rm -rf "$WORK/new"
-	free=$(df -Pk "$WORK" | sed -n '2s/  */ /gp' | cut -d ' ' -f 4)
-	{ is_number "$free" && is_number "$FD_total" && [ "$free" -gt "$((FD_total + FD_total / 10 + 65536))" ]; } ||
-		rejoin_failed "a full copy needs $FD_total kB plus 10% and 64 MB, but only $free kB are free next to $DATA"
-	REJOIN_TOTAL=$FD_total
-	lock_and_check
-	enter copying
-	exec 9<&-
-	{ mkdir -m 701 "$WORK/new" && chmod 701 "$WORK/new" && owned "$WORK/new"; } || rejoin_failed "cannot write to $WORK"
-	: >"$WORK/log"
-	owned "$WORK/log"
-	as_owner "$FD_bin_dir/pg_basebackup" -D "$WORK/new" -X stream -c fast --no-password -d \
-		"$(source_conninfo)" >>"$WORK/log" 2>&1 || rejoin_failed "pg_basebackup failed: $(complaint_of_log)"
-	: >"$WORK/new/standby.signal" && owned "$WORK/new/standby.signal" && sync "$WORK/new/standby.signal" "$WORK/new"
-	each_own_file "$WORK/new" rm -rf # these came from the source
-	if [ -e "$WORK/spoiled" ]; then put_back "$WORK/new"; else each_own_file "$DATA" copy_into "$WORK/new"; fi
-	configure_standby "$WORK/new"
-	lock_and_check
-	swap
-}
-
-swap() {
-	KEPT=$WORK/old-$FD_epoch
-	while [ -e "$KEPT" ]; do KEPT=${KEPT}a; done
-	enter swapping
-	mv "$DATA" "$KEPT" || rejoin_failed "$DATA cannot be renamed"
-	mv "$WORK/new" "$DATA" || rejoin_failed "the copy cannot be moved into place"
-	sync "$WORK" "${WORK%/*}"
-	rm -f "$WORK/spoiled" "$WORK/rewound"
-	exec 9<&-
-	find_data_dir
+	tr '\r' '\n' <"$WORK/log" | grep -m 1 -E 'error|fatal|ERROR|FATAL' || tail -n 1 "$WORK/log" | grep . ||
+		echo "it printed no message"
 }
 
 # configure_standby DIRECTORY: configure the directory as a standby of the source, and only then restore the

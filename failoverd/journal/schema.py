@@ -44,8 +44,8 @@ DAMAGED = "journal-damaged-*.sqlite3"
 OLDEST_SQLITE = (3, 26)
 """The version in RHEL 8. Every statement must work on it: an upsert must name its key columns."""
 
-SCHEMA_VERSION = 4
-"""Schema 4 has the tables of schema 3. Its records have fields that earlier releases refuse."""
+SCHEMA_VERSION = 5
+"""Schemas 4 and 5 have the tables of schema 3. Earlier releases refuse their records."""
 
 _FIRST_WITH_MACHINES = 3
 """The first schema that has the table `machines`."""

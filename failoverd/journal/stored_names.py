@@ -42,6 +42,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Checkpointed": frozenset({"inventory"}),
     "DeadManArmed": frozenset({"marked"}),
     "Doubt": frozenset({"stopped_at"}),
+    "EffectFailed": frozenset({"damaged"}),
     "Fence": frozenset({"keep_power_on"}),
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
     "Fencing": frozenset({"confirmed"}),
@@ -66,9 +67,10 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Look": frozenset({"code"}),
     "Machine": frozenset(
-        {"gates", "powering_off", "restarts", "rolling_restart", "unproved_since"}
+        {"gates", "powering_off", "rebuilds", "restarts", "rolling_restart", "unproved_since"}
     ),
     "Memory": frozenset({"forked", "installations", "inventory", "maintenance", "moved"}),
+    "NodeJob": frozenset({"rebuild", "progress"}),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at"}),
     "Observed": frozenset({"inventory"}),
@@ -86,8 +88,11 @@ ADDED: Mapping[str, frozenset[str]] = {
             "restart_without_standbys",
         }
     ),
+    "Rejoin": frozenset({"rebuild"}),
+    "Rejoining": frozenset({"progress"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
     "ServerFacts": frozenset({"collations", "pending_restart", "settings_loaded"}),
+    "StepLimits": frozenset({"stall_s"}),
     "SyncGuarantee": frozenset({"impostor"}),
     "Suspect": frozenset({"counted"}),
     "WalLoss": frozenset({"synchronous_only"}),

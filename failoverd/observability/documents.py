@@ -223,6 +223,22 @@ class MaintenanceStatus(TypedDict):
     commits_would_hang: NotRequired[bool]
 
 
+class ProgressStatus(TypedDict):
+    phase: str
+    """`copying`, `restoring` or `rewinding`."""
+    done_bytes: int
+    total_bytes: int
+    rate_bytes_s: int
+    remaining_s: float | None
+
+
+class RebuildStatus(TypedDict):
+    succeeded: bool
+    sentence: str
+    damaged_file: str | None
+    """The file of the source in which a damaged page made the copy fail."""
+
+
 class NodeStatus(TypedDict):
     address: str
     up: bool
@@ -269,6 +285,9 @@ class NodeStatus(TypedDict):
     being_replaced: bool
     job_detail: str
     rejoin_in_s: float | None
+    progress: ProgressStatus | None
+    """The progress of the copy or rewind that is running on this node."""
+    last_rebuild: RebuildStatus | None
     divergence: DivergenceStatus | None
     maintenance: MaintenanceStatus | None
     restart: RestartStatus | None

@@ -11,6 +11,7 @@ from datetime import datetime
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.loss_statement import unproven_loss_text
 from failoverd.observability.documents import FaultCoverage, IncidentSummary, NodeStatus, Status
+from failoverd.observability.progress import progress_bar
 from failoverd.text import as_sentence, listed, size, span
 
 WELL = "healthy"
@@ -73,6 +74,8 @@ def node_notes(status: Status) -> Iterator[str]:
     for name, node in status["nodes"].items():
         restart, window = node.get("restart"), node.get("maintenance")
         notes = [node["job_detail"], node.get("boot_warning", "")]
+        if progress := node.get("progress"):
+            notes.insert(1, progress_bar(progress))
         if restart is not None:
             notes.append(_RESTART_NOTES[restart["phase"]].format(node=name, why=restart["why"]))
         error = node.get("last_error", "")

@@ -25,6 +25,7 @@ from prometheus_client import Counter
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.dead_man import Phase
+from failoverd.core.reconcile.rebuilds import finds_new_damage
 from failoverd.core.reporting.journal_entry import EntryKind, JournalEntry, integrity_text
 from failoverd.core.state.events import DaemonStops, Event, Replied
 from failoverd.core.state.machine import Machine
@@ -361,7 +362,14 @@ def step_logged(
     late = moved and isinstance(before.state, Settling) and after.targets_to_redirect
     failed = isinstance(event, Replied) and isinstance(event.result, EffectFailed)
     gave_up = any(result.gave_up for result in entry.restarts)
-    if late or gave_up or integrity_text(before, after) or _needs_operator(before, after):
+    damaged = finds_new_damage(before, after)
+    if (
+        late
+        or gave_up
+        or damaged
+        or integrity_text(before, after)
+        or _needs_operator(before, after)
+    ):
         level = logging.ERROR
     elif failed or (moved and entry.to_state in _ALERTING):
         level = logging.WARNING

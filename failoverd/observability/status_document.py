@@ -49,7 +49,9 @@ from failoverd.observability.documents import (
     IncidentSummary,
     MaintenanceStatus,
     NodeStatus,
+    ProgressStatus,
     Readiness,
+    RebuildStatus,
     RestartStatus,
     ScheduledSwitchover,
     Status,
@@ -347,6 +349,8 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "being_replaced": machine.incident is not None and name == machine.memory.primary,
         "job_detail": job.said if job is not None else "",
         "rejoin_in_s": _rejoin_in_s(job, machine, now),
+        "progress": _progress(job),
+        "last_rebuild": _last_rebuild(name, machine),
         "divergence": _divergence(machine, name),
         "maintenance": _maintenance(name, machine, policy),
         "restart": _restart(name, machine, policy),
@@ -397,6 +401,32 @@ def _start_gate(node: NodeName, machine: Machine) -> str | None:
     if gate is not None and gate.confirmed:
         return str(GateState.CLOSED if gate.closed else GateState.OPEN)
     return None if facts is None else str(facts.start_gate or GateState.NONE)
+
+
+def _progress(job: NodeJob | None) -> ProgressStatus | None:
+    if job is None or job.progress is None:
+        return None
+    progress = job.progress
+    return {
+        "phase": progress.phase,
+        "done_bytes": progress.done_bytes,
+        "total_bytes": progress.total_bytes,
+        "rate_bytes_s": progress.rate_bytes_s,
+        "remaining_s": None if progress.remaining_s is None else round(progress.remaining_s, 1),
+    }
+
+
+def _last_rebuild(node: NodeName, machine: Machine) -> RebuildStatus | None:
+    """Return how the node's last rebuild ended, unless another one is in progress."""
+    result, job = machine.rebuilds.get(node), machine.jobs.get(node)
+    if result is None or (job is not None and job.rebuild is not None):
+        return None
+    damaged_file = None if result.damaged is None else result.damaged.path
+    return {
+        "succeeded": result.succeeded,
+        "sentence": result.sentence,
+        "damaged_file": damaged_file,
+    }
 
 
 def _rejoin_in_s(job: NodeJob | None, machine: Machine, now: Now) -> float | None:

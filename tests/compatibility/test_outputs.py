@@ -189,6 +189,10 @@ def test_configuration_schema_is_compatible(still_there):
     # The first release required two nodes. Accepting one as well is compatible.
     nodes = current["$defs"]["Cluster"]["properties"]["nodes"]
     nodes["minProperties"] = max(2, nodes["minProperties"])
+    # `limits.rejoin` accepts the same values, but no longer applies unless it is written.
+    limits = current["$defs"]["Limits"]["properties"]
+    limits["rejoin"] = {**limits["rejoin"]["anyOf"][0], "default": "720min"}
+    current["$defs"]["Cluster"]["properties"]["limits"]["default"]["rejoin"] = "720min"
     still_there("configuration", current)
 
 

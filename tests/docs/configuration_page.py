@@ -26,7 +26,7 @@ ORDER = (
     "Rung", "Agent", "OwnCommand", "DeadMan", "NodeAgent", "Limits", "Target", "Haproxy",
     "AgentCheck", "HaproxyReaders", "PgBouncer", "PgBouncerReaders", "VirtualIp", "Dns", "DnsKey",
     "DnsReaders", "RedirectCommand", "Application", "Replication",
-    "Switchover", "HealthChecks",
+    "Rebuild", "PgBackRest", "Switchover", "HealthChecks",
     "Daemon", "Tls", "Log", "Leadership", "Notify", "Webhook", "NotifyCommand",
 )  # fmt: skip
 
@@ -66,6 +66,8 @@ _KEY = {
     "OwnCommand": "clusters.NAME.fencing.ladder[].command",
     "DeadMan": "clusters.NAME.fencing.ladder[].dead_man",
     "NodeAgent": "clusters.NAME.nodes.NODE.agent",
+    "Rebuild": "clusters.NAME.rebuild",
+    "PgBackRest": "clusters.NAME.rebuild.pgbackrest",
     "Target": "clusters.NAME.redirect[]",
     "Haproxy": "clusters.NAME.redirect[].haproxy",
     "AgentCheck": "clusters.NAME.redirect[].haproxy.agent",

@@ -42,6 +42,7 @@ from failoverd.core.failover.preconditions import (
     trial_election,
     why_nobody_is_promoted,
 )
+from failoverd.core.failover.rebuild_command import request_rebuild, why_not_to_rebuild
 from failoverd.core.failover.redirection import settling_until
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.switchover import no_such_node, refuse_switchover, start_switchover
@@ -394,6 +395,13 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
     return None
 
 
+def _refuse_rebuild(
+    machine: Machine, command: events.OperatorRebuilds, policy: Policy
+) -> str | None:
+    refusal = _refuse_on_node(machine, command.node, policy) or _refuse_action(machine, policy)
+    return refusal or why_not_to_rebuild(machine, command, policy)
+
+
 def _refuse_failover(
     machine: Machine, command: events.OperatorFailover, policy: Policy
 ) -> str | None:
@@ -647,6 +655,10 @@ def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Ap
     return machine.with_job(command.node, job), machine.state
 
 
+def _rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now, _: Policy) -> Applied:
+    return request_rebuild(machine, command, now), machine.state
+
+
 def _maintain(machine: Machine, command: events.OperatorMaintains, now: Now, _: Policy) -> Applied:
     node, until, state = command.node, command.until, machine.state
     maintenance = {n: window for n, window in machine.memory.maintenance.items() if n != node}
@@ -749,6 +761,7 @@ COMMANDS: Mapping[
     events.OperatorAdopts: (_refuse_adopt, _adopt),
     events.OperatorAccepts: (_refuse_accept, _accept),
     events.OperatorRejoins: (_refuse_rejoin, _rejoin),
+    events.OperatorRebuilds: (_refuse_rebuild, _rebuild),
 }
 """For each command, the function that returns a refusal and the function that applies it."""
 

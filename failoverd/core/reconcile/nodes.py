@@ -30,6 +30,8 @@ from failoverd.core.facts.cluster import (
     ServerFacts,
     in_seconds,
 )
+from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.failover.rebuild_command import needs_full_copy
 from failoverd.core.policy import Policy, RejoinChoice
 from failoverd.core.state import effects
 from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, Job, NodeJob
@@ -265,19 +267,21 @@ def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
     primary = machine.memory.primary
     for node, job in sorted(machine.jobs.items()):
         due = job.job is Job.REJOINING and job.retry_at is None and node != primary
-        if due and primary is not None and not machine.other_writers:
-            copied = _shares_timeline_number(machine, node) or node in machine.memory.forked
-            yield effects.Rejoin(node, primary, machine.epoch, job.begun, job.attempt, copied)
+        if due and primary is not None and not (machine.other_writers or _must_wait(machine, node)):
+            copied = job.rebuild is not None or needs_full_copy(machine, node)
+            yield effects.Rejoin(
+                node, primary, machine.epoch, job.begun, job.attempt, copied, job.rebuild
+            )
 
 
-def _shares_timeline_number(machine: Machine, node: NodeName) -> bool:
-    """Return whether the node was promoted to the same timeline number as the primary.
-
-    Its WAL then looks like the primary's own, and records of equal length might even line up.
-    """
-    measurement = machine.divergences.get(node)
-    divergence = None if measurement is None else measurement.divergence
-    return divergence is not None and divergence.timeline >= machine.memory.timeline
+def _must_wait(machine: Machine, node: NodeName) -> bool:
+    """Return whether a rebuild must not stop the node yet, because commits still wait for it."""
+    job, server = machine.jobs[node], machine.view.server(machine.memory.primary)
+    if job.rebuild is None or job.rebuild.cancelled or job.begun or server is None:
+        return False
+    required = parse_setting(server.synchronous_standby_names)
+    is_named = required is not None and required.covers(machine.memory.name_on_primary(node))
+    return is_named and machine.manages_sync_standbys
 
 
 def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:

@@ -77,7 +77,9 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
             result=results.Repointed() | results.PrimaryPrepared() | results.KeptDown(),
         ) if attempt <= TOLD_ATTEMPTS:
             return epoch or None
-        case events.Replied(effect=effects.Rejoin(epoch=epoch), result=results.Rejoined()):
+        case events.Replied(
+            effect=effects.Rejoin(epoch=epoch, rebuild=None), result=results.Rejoined()
+        ):
             return epoch or None
         case events.Replied(result=results.EffectFailed()):
             # Incident records are kept for good, and a failing job may be retried for weeks.

@@ -103,8 +103,8 @@ def _command_text(command: events.ClusterCommand) -> str:
             adopted = isinstance(command, events.OperatorAdopts)
             what = f"{node} as the primary" if adopted else f"the new data directory of {node}"
             return f"{by} accepted {what}."
-        case events.OperatorRejoins(by=by, node=node):
-            return f"{by} requested that {node} rejoin as a standby."
+        case events.OperatorRejoins() | events.OperatorRebuilds():
+            return _rejoin_command_text(command)
         case events.OperatorSwitchover(by=by, to=to, at=at, drill=drill):
             kind = "a drill (a switchover and back)" if drill else "a switchover"
             verb = "requested" if at is None else "scheduled"
@@ -113,6 +113,16 @@ def _command_text(command: events.ClusterCommand) -> str:
             return f"{by} cancelled the scheduled switchover or drill."
         case events.OperatorAcknowledges(by=by):
             return f"{by} acknowledged the last failover, so another one is allowed immediately."
+
+
+def _rejoin_command_text(command: events.OperatorRejoins | events.OperatorRebuilds) -> str:
+    by, node = command.by, command.node
+    if isinstance(command, events.OperatorRejoins):
+        return f"{by} requested that {node} rejoin as a standby."
+    if command.cancel:
+        return f"{by} cancelled the rebuild of {node}."
+    source = f" from {command.source}" if command.source else ""
+    return f"{by} requested a rebuild of {node}{source}{' in place' if command.in_place else ''}."
 
 
 def _result_text(reply: events.Replied) -> str:

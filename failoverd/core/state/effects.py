@@ -22,6 +22,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
     WalEnd,
 )
+from failoverd.core.state.rebuild import RebuildRequest
 
 
 class StopMode(enum.StrEnum):
@@ -225,7 +226,8 @@ class Rejoin:
     """Whether the rejoin has started, so that any progress on the host belongs to this attempt."""
     attempt: int = 0
     copied: bool = False
-    """Whether a full copy is needed because its timeline has the same number as the primary's."""
+    """Whether a full copy is needed: on request, or because pg_rewind cannot see the fork."""
+    rebuild: RebuildRequest | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,16 @@ class OperatorRejoins(OnNode):
 
 
 @dataclass(frozen=True, slots=True)
+class OperatorRebuilds(OnNode):
+    """`failoverd rebuild NODE`: replace a standby's data with a new copy, or cancel that."""
+
+    source: NodeName | None = None
+    in_place: bool = False
+    max_rate_bytes: int | None = None
+    cancel: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class OperatorSwitchover:
     """`failoverd switchover`: move the primary role without data loss.
 
@@ -224,6 +234,7 @@ ClusterCommand = (
     | OperatorAdopts
     | OperatorAccepts
     | OperatorRejoins
+    | OperatorRebuilds
     | OperatorSwitchover
     | OperatorCancels
 )

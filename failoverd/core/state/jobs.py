@@ -23,6 +23,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
     WallTime,
 )
+from failoverd.core.state.rebuild import CopyProgress, RebuildRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +158,9 @@ class NodeJob:
     """When the node rejoins automatically."""
     said: str = ""
     """A message with the job's progress or the reason for its failure."""
+    rebuild: RebuildRequest | None = None
+    """The operator's request, if this rejoin must replace the node's data with a full copy."""
+    progress: CopyProgress | None = None
 
 
 def start_by_hand_advice(primary: NodeName) -> str:

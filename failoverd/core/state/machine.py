@@ -56,6 +56,7 @@ from failoverd.core.state.jobs import (
     job_after_proof,
     restart_job,
 )
+from failoverd.core.state.rebuild import RebuildResult
 from failoverd.core.state.recovery import Gate, PendingPowerOff, ServerRestart
 from failoverd.core.state.rolling_restart import RollingRestart
 from failoverd.core.state.states import (
@@ -151,6 +152,10 @@ class Machine:
         default_factory=dict[NodeName, PendingPowerOff]
     )
     """Nodes that must not be restarted or rejoined yet, because they may still lose power."""
+    rebuilds: Mapping[NodeName, RebuildResult] = field(
+        default_factory=dict[NodeName, RebuildResult]
+    )
+    """How the last rebuild of each node ended."""
     rolling_restart: RollingRestart | None = None
 
     def with_view(self, event: Event, policy: Policy) -> Machine:

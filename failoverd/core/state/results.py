@@ -18,6 +18,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import HostClockReading, ServerRun
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.unreplicated import Inventory
+from failoverd.core.state.rebuild import CopyProgress, DamagedFile
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +34,7 @@ class Rejoining:
 
     begun: bool
     evidence: Evidence
+    progress: CopyProgress | None = None
 
 
 class Rejoined(Answer):
@@ -223,6 +225,9 @@ WAL_GONE = "wal_gone"
 REJOIN_FAILED = "rejoin_failed"
 """A rejoin was attempted and cannot succeed as things are. Any other failure is retried."""
 
+REBUILD_REFUSED = "rebuild_refused"
+"""A rebuild failed before it had stopped the node's server or changed its files."""
+
 FROZEN_ALREADY = "frozen_already"
 """The settings were not read because another daemon froze the standby and may be promoting it."""
 
@@ -235,6 +240,8 @@ class EffectFailed:
     evidence: Evidence
     advice: str = ""
     """The exact command that an operator can run."""
+    damaged: DamagedFile | None = None
+    """The damaged file of the source, if that is why a copy failed."""
 
 
 Result = (

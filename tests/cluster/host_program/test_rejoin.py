@@ -302,8 +302,7 @@ async def test_rejoin_preserves_node_specific_files(pair, method):
     assert (data / "of this node" / "name").read_text() == "pg1"
     assert not (data / "only on pg2").exists()
     assert (data / "only on pg1").exists()
-    unreadable = data if method == "auto" else Path(finished.field("kept"))
-    assert (unreadable / "backup").stat().st_mode & 0o777 == 0
+    assert (data / "backup").stat().st_mode & 0o777 == 0
     assert (data / "postgresql.conf").stat().st_mode & 0o777 == 0o444
 
 
@@ -333,7 +332,7 @@ async def test_copy_without_enough_disk_space_fails_and_the_node_stays_fenced(pa
     assert started.done, started.run.output
     state = await pair.wait_until_finished()
     assert state.field("phase") == "failed"
-    assert f"a full copy needs {1 << 50} kB" in state.field("failure")
+    assert "a full copy needs 1209462790617 MB" in state.field("failure")
     assert not (pair.old.directory / "data.failoverd" / "new").exists()
     assert (pair.old.data_dir / "standby.signal").exists()
     assert not postgres.processes(pair.old)

@@ -58,7 +58,7 @@ def test_help_lists_each_command_in_exactly_one_section():
     assert sorted(listed) == sorted(cli.commands)
 
 
-@pytest.mark.parametrize(("typed", "meant"), [("reinit", "rejoin"), ("cluster", "list")])
+@pytest.mark.parametrize(("typed", "meant"), [("reinit", "rebuild"), ("cluster", "list")])
 def test_command_name_from_another_tool_suggests_the_equivalent(typed, meant):
     result = CliRunner().invoke(cli, [typed, "pg1"])
     assert result.exit_code == 2

@@ -218,12 +218,11 @@ def test_rejoin_is_refused_without_primary():
 @pytest.mark.parametrize(
     ("total_kb", "expected"), [(8 << 10, "3 MB of 8 MB"), (2 << 10, "2 MB of 2 MB")]
 )
-async def test_copy_progress_excludes_wal_and_is_capped_at_total(tmp_path, total_kb, expected):
-    """WAL is copied alongside the databases, which may have grown since they were measured."""
+async def test_copy_progress_is_capped_at_total(tmp_path, total_kb, expected):
+    """The databases may have grown since they were measured."""
     work = tmp_path / "data.failoverd"
-    for name, megabytes in (("base", 3), ("pg_wal", 16)):
-        (work / "new" / name).mkdir(parents=True)
-        (work / "new" / name / "file").write_bytes(b"x" * (megabytes << 20))
+    work.mkdir()
+    (work / "progress").write_text(f"{3 << 10} {total_kb} 1024\n")
     (work / "state").write_text(f"phase=copying\nmethod=copy\nsource=pg1\ntotal={total_kb}\n")
     server = SqlAddress("127.0.0.1", 5432, "postgres", "postgres", lambda: None, "disable")
     arguments = {"data_dir": str(tmp_path / "data"), "port": "5432"}

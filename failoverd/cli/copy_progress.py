@@ -1,0 +1,104 @@
+"""Follow a node that is being copied or rewound, and show a progress bar."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import cast
+
+import click
+
+from failoverd.cli.client import TimedOut, Unreachable, ask
+from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, POLL_S, Context, fail
+from failoverd.observability.documents import NodeStatus, Status
+from failoverd.observability.progress import progress_bar
+from failoverd.text import as_sentence, visible
+
+DAEMON_RETURNS_WITHIN_S = 120.0
+"""How long to wait for a daemon that has stopped responding, as it does while it restarts."""
+
+LINE_EVERY_S = 10.0
+"""How often the progress is printed if the output is not a terminal."""
+
+
+def follow_copy(obj: Context, node: str) -> Status:
+    """Show a node's progress for as long as it is rejoining, and return the cluster's status.
+
+    Exit immediately with --no-wait, and with status 4 once --timeout has passed.
+    """
+    if not obj.wait:
+        sys.exit(0)
+    began, display = time.monotonic(), _Display()  # noqa: TID251 - CLI timing
+    try:
+        while True:
+            status = _status_despite_restart(obj, display)
+            if node not in status["nodes"]:
+                fail(f"{node} is no longer in the configuration.")
+            if status["nodes"][node]["job"] != "rejoining":
+                return status
+            display.show(status["nodes"][node])
+            if obj.timeout_s and time.monotonic() - began >= obj.timeout_s:  # noqa: TID251
+                display.end_line()
+                fail("Still in progress. To follow it: failoverd status --watch", EXIT_TIMED_OUT)
+            time.sleep(POLL_S / 2)
+    except KeyboardInterrupt:
+        display.say("The daemon continues with it. To follow it: failoverd status --watch")
+        raise
+    finally:
+        display.end_line()
+
+
+def _status_despite_restart(obj: Context, display: _Display) -> Status:
+    deadline = time.monotonic() + DAEMON_RETURNS_WITHIN_S  # noqa: TID251 - CLI timing
+    while True:
+        try:
+            http_status, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{obj.cluster}")
+            if http_status == 200:
+                return cast("Status", status)
+            why = f"the daemon answered with HTTP {http_status}"
+        except (Unreachable, TimedOut) as error:
+            why = str(error)
+        if time.monotonic() >= deadline:  # noqa: TID251
+            fail(why, EXIT_UNREACHABLE)
+        display.say(
+            "Waiting for the daemon, which does not respond. The copy continues without it."
+        )
+        time.sleep(POLL_S)
+
+
+class _Display:
+    """Prints each step once, and below it a progress bar that a terminal redraws in place."""
+
+    def __init__(self) -> None:
+        self._redraws = sys.stdout.isatty()
+        self._sentence = self._bar = ""
+        self._printed_at = 0.0
+
+    def say(self, sentence: str) -> None:
+        if sentence != self._sentence:
+            self.end_line()
+            click.echo(visible(sentence))
+        self._sentence = sentence
+
+    def show(self, node: NodeStatus) -> None:
+        progress, detail = node.get("progress"), node["job_detail"]
+        if progress is None:
+            if detail:
+                self.say(as_sentence(detail))
+            return
+        # The sentence ends with the amounts in parentheses, which the bar shows instead.
+        self.say(as_sentence(detail.rpartition(" (")[0] or detail))
+        bar, now = progress_bar(progress), time.monotonic()  # noqa: TID251 - CLI timing
+        if self._redraws and bar != self._bar:
+            click.echo(f"\r{bar.ljust(len(self._bar))}", nl=False)
+            self._bar = bar
+        elif (
+            not self._redraws and progress["done_bytes"] and now - self._printed_at >= LINE_EVERY_S
+        ):
+            click.echo(bar)
+            self._printed_at = now
+
+    def end_line(self) -> None:
+        if self._bar:
+            click.echo()
+        self._bar = ""

@@ -1,0 +1,98 @@
+"""`failoverd rebuild`, and the options and steps that `failoverd add` shares with it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import click
+
+from failoverd.cli.context import Context, fail
+from failoverd.cli.copy_progress import follow_copy
+from failoverd.cli.operator_commands import follows, yes_option
+from failoverd.text import as_sentence, shell_word, visible
+
+
+def _rate(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+    if text is None:
+        return None
+    from failoverd.config.models import copy_rate
+
+    try:
+        return copy_rate(text.removesuffix("/s"))
+    except ValueError as error:
+        raise click.BadParameter(f"{text!r} {error}") from None
+
+
+def copy_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add --from and --max-rate to a command, as its parameters `source` and `max_rate_bytes`."""
+    source = click.option("--from", "source", metavar="NODE", help="Take a base backup of this"
+                          " node, such as a standby to spare the primary.")  # fmt: skip
+    rate = click.option("--max-rate", "max_rate_bytes", metavar="SIZE", callback=_rate, help="Limit"
+                        " per second, such as 50MB [rebuild.max_rate].")  # fmt: skip
+    return source(rate(command))
+
+
+def start_rebuild(
+    obj: Context,
+    node: str,
+    source: str | None = None,
+    *,
+    in_place: bool = False,
+    max_rate_bytes: int | None = None,
+) -> None:
+    """Ask the daemon to fill the node's data directory. Exit with status 1 if it refuses."""
+    body = {"node": node, "from": source, "in_place": in_place, "max_rate_bytes": max_rate_bytes}
+    obj.act("rebuild", body)
+
+
+def follow_rebuild(obj: Context, node: str) -> str:
+    """Show the progress until the node streams, and return a sentence that describes the result.
+
+    Exit with status 1 if the rebuild fails.
+    """
+    result = follow_copy(obj, node)["nodes"][node]["last_rebuild"]
+    if result is None:
+        fail(f"The rebuild of {node} has ended without a result. See: failoverd status")
+    if not result["succeeded"]:
+        fail(visible(as_sentence(result["sentence"])))
+    return visible(as_sentence(result["sentence"]))
+
+
+@click.command()
+@click.argument("node")
+@copy_options
+@click.option("--in-place", is_flag=True, help="Delete the old data first, if there is no room"
+              " for two copies.")  # fmt: skip
+@click.option("--cancel", is_flag=True, help="Stop the rebuild that is in progress.")
+@follows(0.0)
+@yes_option
+@click.pass_obj
+def rebuild(
+    obj: Context,
+    node: str,
+    *,
+    source: str | None,
+    max_rate_bytes: int | None,
+    in_place: bool,
+    cancel: bool,
+) -> None:
+    """Replace the data of the standby NODE with a new copy of the cluster."""
+    if cancel:
+        obj.act("rebuild", {"node": node, "cancel": True}, f"Cancelling the rebuild of {node}.")
+        result = follow_copy(obj, node)["nodes"][node]["last_rebuild"]
+        click.echo(visible(as_sentence(result["sentence"])) if result else "It has ended.")
+        return
+    status, primary = obj.with_primary()
+    if node in status["nodes"] and node != primary:  # Otherwise the daemon's refusal comes first.
+        old_data = (
+            "Its data is DELETED before the copy begins, except for WAL that only it has."
+            if in_place
+            else "Its old data is kept until you remove it."
+        )
+        obj.confirm(
+            f"About to stop {node} of {obj.cluster} and replace its data with a new copy.\n"
+            f"{old_data} It cannot be promoted until it streams again."
+        )
+    start_rebuild(obj, node, source, in_place=in_place, max_rate_bytes=max_rate_bytes)
+    click.echo(f"Accepted. To cancel it: failoverd rebuild {shell_word(node)} --cancel")
+    click.echo(follow_rebuild(obj, node))

@@ -1,0 +1,137 @@
+"""Validate and apply `failoverd rebuild`.
+
+A rebuild is a rejoin that always makes a full copy, on an operator's request. The request is stored
+in the node's job and ends with it, so no automatic retry can inherit `--in-place`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.diagnosis.other_cluster import other_cluster_at
+from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
+from failoverd.core.policy import Policy
+from failoverd.core.state import events
+from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.machine import Machine, with_epoch
+from failoverd.core.state.rebuild import RebuildRequest, RebuildResult
+from failoverd.text import listed, shell_word
+
+
+def why_not_to_rebuild(
+    machine: Machine, command: events.OperatorRebuilds, policy: Policy
+) -> str | None:
+    """Return why a node must not be rebuilt now, or None if it may be."""
+    node, job = command.node, machine.jobs.get(command.node)
+    report = machine.view.report(node)
+    if command.cancel:
+        is_rebuilding = job is not None and job.rebuild is not None
+        return None if is_rebuilding else f"{node} is not being rebuilt"
+    if node == machine.memory.primary:
+        return f"{node} is the primary, which is never rebuilt. Switch over first"
+    if not policy.can_rejoin:
+        return (
+            "no replication role is configured. Add replication: {user: ...} to the configuration"
+        )
+    if machine.in_procedure:
+        return "a failover is in progress. Try again when it has finished"
+    if other_cluster_at(machine.memory, report):
+        return (
+            f"{node} holds another cluster, which failoverd never overwrites. Stop that server and"
+            " move its data directory away first"
+        )
+    if report.writable:
+        return f"{node} accepts writes. Stop it first: failoverd fence {shell_word(node)}"
+    if machine.writers != [machine.memory.primary]:
+        return "there is no single writable primary to copy. For details: failoverd status"
+    if job is not None and job.job is Job.REJOINING:
+        return f"{node} is already rejoining ({job.said or 'just started'})"
+    if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD) and report.host.look.ok:
+        return f"{node} is being stopped. Try again in a few seconds"
+    if command.in_place and needs_full_copy(machine, node):
+        return (
+            f"the data of {node} may be the only copy of some commits, so it is not deleted."
+            " Rebuild it without --in-place"
+        )
+    return _why_not_from(machine, command, policy) or _why_commits_would_hang(machine, node, policy)
+
+
+def _why_not_from(machine: Machine, command: events.OperatorRebuilds, policy: Policy) -> str | None:
+    source = command.source
+    if source is None or source == machine.memory.primary:
+        return None
+    if source not in policy.nodes:
+        return f"--from: unknown node {source!r}; the nodes are {listed(sorted(policy.nodes))}"
+    if source == command.node:
+        return f"--from: {source} cannot be copied from itself"
+    server = machine.view.server(source)
+    streams = server is not None and server.receiver is not None and server.receiver.streams
+    if not streams or machine.kept_out(source) or source in machine.memory.forked:
+        return f"--from: {source} is not a streaming standby"
+    return None
+
+
+def _why_commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> str | None:
+    """Return a refusal if commits succeed now, but would hang once the node is stopped."""
+    server = machine.view.server(machine.memory.primary)
+    required = None if server is None else parse_setting(server.synchronous_standby_names)
+    if server is None or required is None or policy.synchronous_managed:
+        return None
+    names = [
+        sender.application_name.lower()
+        for sender in server.senders
+        if sender.streams and sender.sync_state in {*SYNCHRONOUS, "potential"}
+    ]
+    if machine.memory.name_on_primary(node).lower() not in names or len(names) != required.count:
+        return None
+    return (
+        f"commits on {machine.memory.primary} wait for {node} (synchronous_standby_names ="
+        f" '{server.synchronous_standby_names}') and would hang during the copy. Change that"
+        " setting first, or set synchronous: managed"
+    )
+
+
+def request_rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now) -> Machine:
+    """Start the rebuild that an operator has requested, or mark it as cancelled."""
+    node = command.node
+    if command.cancel:
+        job = machine.jobs[node]
+        assert job.rebuild is not None
+        cancelled = replace(job.rebuild, cancelled=True)
+        return machine.with_job(node, replace(job, rebuild=cancelled, retry_at=None))
+    request = RebuildRequest(
+        number=round(now.wall * 1000),
+        source=None if command.source == machine.memory.primary else command.source,
+        may_restore=command.source is None,
+        in_place=command.in_place,
+        max_rate_bytes=command.max_rate_bytes,
+    )
+    # This result stands if another command, such as `fence`, replaces the job.
+    previous = machine.rebuilds.get(node)
+    sentence = f"The rebuild of {node} was interrupted by another command"
+    interrupted = RebuildResult(False, sentence, None if previous is None else previous.damaged)
+    machine = with_result(with_epoch(machine), node, interrupted)
+    job = NodeJob(Job.REJOINING, machine.epoch, said=f"requested by {command.by}", rebuild=request)
+    return machine.with_job(node, job)
+
+
+def with_result(machine: Machine, node: NodeName, result: RebuildResult | None) -> Machine:
+    """Store how a node's rebuild ended, or forget it if `result` is None."""
+    others = {name: other for name, other in machine.rebuilds.items() if name != node}
+    return replace(machine, rebuilds=others if result is None else {**others, node: result})
+
+
+def needs_full_copy(machine: Machine, node: NodeName) -> bool:
+    """Return whether the node's history differs from the primary's on the same timeline number."""
+    return _shares_timeline_number(machine, node) or node in machine.memory.forked
+
+
+def _shares_timeline_number(machine: Machine, node: NodeName) -> bool:
+    """Return whether the node was promoted to the same timeline number as the primary.
+
+    Its WAL then looks like the primary's own, and records of equal length might even line up.
+    """
+    measurement = machine.divergences.get(node)
+    divergence = None if measurement is None else measurement.divergence
+    return divergence is not None and divergence.timeline >= machine.memory.timeline

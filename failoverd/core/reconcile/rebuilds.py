@@ -1,0 +1,96 @@
+"""Record how a rejoin or a rebuild proceeds, and decide what follows when it fails."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import NodeName, Now, in_seconds
+from failoverd.core.failover.rebuild_command import with_result
+from failoverd.core.policy import Policy
+from failoverd.core.reconcile.nodes import TRIES
+from failoverd.core.state import effects, events, results
+from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.machine import Machine
+from failoverd.core.state.rebuild import CopyProgress, RebuildRequest, RebuildResult
+
+POLL_S = 1.0
+"""Polling interval for a rejoin in progress."""
+
+LAST_POLL_S = 0.2
+"""Polling interval for a copy that is about to end."""
+
+RETRY_S = 10.0
+
+
+def record_rejoin(
+    machine: Machine, reply: events.Replied, effect: effects.Rejoin, now: Now
+) -> Machine:
+    """Update a node's rejoin with the result of its latest step."""
+    node, result = effect.node, reply.result
+    job = machine.jobs.get(node)
+    if (
+        job is None
+        or job.job is not Job.REJOINING
+        or _number(job.rebuild) != _number(effect.rebuild)
+    ):
+        return machine
+    polled = replace(job, attempt=job.attempt + 1, said=result.evidence.sentence, progress=None)
+    match result:
+        case results.Rejoining(begun=begun, progress=progress):
+            retry_at = in_seconds(now, _poll_s(progress))
+            return machine.with_job(
+                node, replace(polled, begun=begun, progress=progress, retry_at=retry_at)
+            )
+        case results.Rejoined():
+            forked = {name: why for name, why in machine.memory.forked.items() if name != node}
+            machine = replace(machine, memory=replace(machine.memory, forked=forked))
+            ended = RebuildResult(True, polled.said) if job.rebuild else None
+            return with_result(machine.without_freeze(node).without_job(node), node, ended)
+        case results.EffectFailed(reason=results.REJOIN_FAILED | results.REBUILD_REFUSED):
+            return _after_failure(machine, node, polled, result)
+        case _:
+            return machine.with_job(node, replace(polled, retry_at=in_seconds(now, RETRY_S)))
+
+
+def _number(request: RebuildRequest | None) -> int | None:
+    return None if request is None else request.number
+
+
+def _poll_s(progress: CopyProgress | None) -> float:
+    remaining_s = None if progress is None else progress.remaining_s
+    return LAST_POLL_S if remaining_s is not None and remaining_s < 2 * POLL_S else POLL_S
+
+
+def _after_failure(
+    machine: Machine, node: NodeName, job: NodeJob, failure: results.EffectFailed
+) -> Machine:
+    """Keep the node out of the cluster, unless it is a standby that the rebuild never touched."""
+    if job.rebuild is not None or failure.damaged is not None:
+        machine = with_result(machine, node, RebuildResult(False, job.said, failure.damaged))
+    report = machine.view.report(node)
+    is_intact = failure.reason == results.REBUILD_REFUSED and not report.has_our_guard
+    if is_intact and report.is_standby:
+        return machine.without_job(node)
+    # Another automatic copy would only read the whole cluster again and fail on the same page.
+    failures = TRIES if failure.damaged and job.rebuild is None else job.failures + 1
+    # A node without data has no server to keep down.
+    has_no_data = job.rebuild is not None and not report.host.look.ok
+    fenced = NodeJob(
+        Job.QUARANTINED, machine.epoch, told=has_no_data, failures=failures, said=job.said
+    )
+    return machine.with_job(node, fenced)
+
+
+def forget_old_results(machine: Machine, policy: Policy) -> Machine:
+    """Drop the results of nodes that are no longer configured."""
+    for node in machine.rebuilds.keys() - policy.nodes.keys():
+        machine = with_result(machine, node, None)
+    return machine
+
+
+def finds_new_damage(before: Machine, after: Machine) -> bool:
+    """Return whether this step has found a damaged file that was not known before."""
+    if after.rebuilds is before.rebuilds:
+        return False
+    known = {None, *(result.damaged for result in before.rebuilds.values())}
+    return any(result.damaged not in known for result in after.rebuilds.values())

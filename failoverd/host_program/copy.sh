@@ -1,0 +1,281 @@
+# Replace a node's data with a full copy of the cluster. `add`, `rebuild` and `rejoin` all use this.
+#
+# The copy is made in staging directories (copy_volumes.sh), by the restore command if there is one
+# and otherwise by pg_basebackup. It is verified (copy_checks.sh) before it replaces anything. The
+# old data is moved aside and kept. It is deleted only if FD_in_place is set, which happens only on
+# an operator's command.
+#
+# The file `copy` in the work directory records the stage, so that a new process can continue:
+#   staged      the copy is complete and verified
+#   moving_out  the old data is being moved aside
+#   moving_in   the copy is being moved into place
+#   installed   the copy is in place, but has not been seen streaming yet
+
+# shellcheck disable=SC2153 # WORK is assigned in rejoin.sh
+read_copy() {
+	COPY_STAGE='' COPY_REQUEST='' COPY_METHOD='' COPY_FROM='' COPY_OLD='' COPY_ADOPTS=''
+	[ -r "$WORK/copy" ] || return 0
+	read_keys stage:COPY_STAGE request:COPY_REQUEST method:COPY_METHOD from:COPY_FROM old:COPY_OLD \
+		adopts:COPY_ADOPTS <"$WORK/copy"
+}
+
+# record_stage STAGE: write the stage of the copy to disk.
+record_stage() {
+	COPY_STAGE=$1
+	{
+		printf 'stage=%s\nrequest=%s\nmethod=%s\nfrom=%s\nold=%s\nadopts=%s\n' "$COPY_STAGE" "$COPY_REQUEST" \
+			"$COPY_METHOD" "$COPY_FROM" "$COPY_OLD" "$COPY_ADOPTS" >"$WORK/copy.new" &&
+			sync "$WORK/copy.new" && mv -f "$WORK/copy.new" "$WORK/copy" && sync "$WORK"
+	} || rejoin_failed "cannot write to $WORK"
+}
+
+# Succeed if the data directory still has the mode o+x, with which we keep a server from starting on
+# it. If it does not, an operator has repaired the directory, and the recorded stage is out of date.
+is_barred() {
+	case $(stat -c %a "$PLACE" 2>/dev/null) in *[1357]) ;; *) return 1 ;; esac
+}
+
+bar_data_directory() {
+	{ chmod o+x "$PLACE" && sync "$PLACE"; } || rejoin_failed "the mode of $PLACE cannot be changed"
+}
+
+is_half_replaced() {
+	case $COPY_STAGE in moving_out | moving_in) is_barred ;; *) return 1 ;; esac
+}
+
+# Succeed if an earlier process for the same request has left a copy in place that is still usable.
+# The primary may have changed since, so the copy is checked against the current timeline history.
+has_installed_copy() {
+	{ [ "$COPY_STAGE/$COPY_REQUEST" = "installed/$FD_request" ] && [ -z "$FD_again" ] && [ "$CONTENT" = cluster ]; } || return 1
+	[ -e "$DATA/standby.signal" ] || return 1
+	[ -e "$DATA/backup_label" ] || case $CONTROL_STATE in *recovery) ;; *) return 1 ;; esac
+	[ -z "$(find_history_problem "$DATA")" ]
+}
+
+# Succeed if an earlier process for the same request has left a complete copy that is still usable.
+has_staged_copy() {
+	{ [ "$COPY_STAGE/$COPY_REQUEST" = "staged/$FD_request" ] && [ -z "$FD_again" ]; } || return 1
+	load_volumes && [ -z "$(find_history_problem "$STAGED")" ]
+}
+
+# Check everything that can be checked before the node's server is stopped.
+prepare_full_copy() {
+	{ [ "$PREPARED" = no ] && ! has_staged_copy; } || return 0
+	if [ "$COPY_STAGE/$COPY_REQUEST/$COPY_METHOD" = "installed/$FD_request/restore" ] && [ -n "$FD_again" ]; then
+		# The directory holds only the backup that this request restored, so there is nothing to keep.
+		DISCARDS=yes
+	elif [ -n "$FD_in_place" ] && [ "$CONTENT" != empty ]; then
+		check_may_delete
+		DISCARDS=yes
+	fi
+	[ "$COPY_STAGE" != staged ] || record_stage none
+	! load_volumes || remove_staging
+	plan_volumes
+	check_room
+	check_source
+	PREPARED=yes
+}
+
+make_full_copy() {
+	prepare_full_copy
+	# A rewind that failed has left the node's own files in saved/.
+	put_back "$DATA"
+	if [ "$PREPARED" = yes ]; then
+		[ "$DISCARDS" = no ] || delete_old_data
+		fill_staging
+		finish_staging
+	fi
+	replace_data
+}
+
+delete_old_data() {
+	lock_and_check
+	stop_what_runs
+	if [ "$CONTENT" = cluster ]; then
+		find_fork
+		[ -z "$FORK" ] || keep_its_wal link_or_duplicate ||
+			rejoin_failed "the WAL that only this node has could not be saved in $WORK, so nothing was deleted"
+	fi
+	enter deleting
+	bar_data_directory
+	: >"$WORK/emptied"
+	record_stage none
+	exec 9<&-
+	each_volume empty_volume || rejoin_failed "the old data in $VOLUME_PATH could not be deleted"
+	rm -f "$WORK/spoiled" "$WORK/rewound"
+}
+
+fill_staging() {
+	COPY_REQUEST=$FD_request
+	rm -f "$WORK/wal_command"
+	if [ -n "$FD_restore" ] && [ -z "$FD_copy_command" ]; then
+		REJOIN_NOTE="the program installed on its host has no restore command; to update it, run failoverd setup"
+	elif [ -n "$FD_restore" ]; then
+		restore_backup && return 0
+		REJOIN_NOTE="the restore was not used: $(first_line "$PROBLEM")"
+		rm -f "$WORK/wal_command"
+	fi
+	take_base_backup
+}
+
+# Run the restore command, which is given as one word per line. On failure, set PROBLEM.
+restore_backup() {
+	METHOD=restore COPY_METHOD=restore COPY_FROM='' REJOIN_TOTAL=$FD_total
+	make_staging
+	enter restoring
+	TABLESPACE_MAP=
+	each_volume add_to_tablespace_map
+	set -- env "FAILOVERD_DATA_DIR=$STAGED" "FAILOVERD_TABLESPACES=$TABLESPACE_MAP"
+	IFS=$LINE_END
+	for word in $FD_copy_command; do
+		case $word in
+		'{tablespace_map}') for mapping in $TABLESPACE_MAP; do set -- "$@" "--tablespace-map=$mapping"; done ;;
+		*) set -- "$@" "$(replace_text "$word" '{data_dir}' "$STAGED")" ;;
+		esac
+	done
+	unset IFS
+	if run_watched measure_restore "$@"; then
+		PROBLEM=$(find_copy_problem && find_wal_problem && move_restored_wal)
+	else
+		[ "$STOPPED_FOR" != cancel ] || fail_if_stopped "the restore"
+		PROBLEM="the restore command failed: $(complaint_of_log)"
+		[ -z "$STOPPED_FOR" ] || PROBLEM=$(why_stopped "the restore command")
+	fi
+	[ -z "$PROBLEM" ]
+}
+
+add_to_tablespace_map() {
+	! is_number "$VOLUME" || TABLESPACE_MAP=$TABLESPACE_MAP${TABLESPACE_MAP:+$LINE_END}$VOLUME=$VOLUME_AREA/new
+}
+
+# replace_text TEXT OLD NEW: print TEXT with each OLD replaced by NEW.
+replace_text() {
+	rest=$1
+	while [ "$rest" != "${rest#*"$2"}" ]; do
+		printf '%s%s' "${rest%%"$2"*}" "$3"
+		rest=${rest#*"$2"}
+	done
+	printf '%s' "$rest"
+}
+
+# A restore leaves pg_wal inside the data directory. Move its contents to the WAL volume, if the node
+# has one. Print the reason if that fails.
+move_restored_wal() {
+	select_volume wal || return 0
+	{ each_entry "$STAGED/pg_wal" move_into "$VOLUME_AREA/new" && rmdir "$STAGED/pg_wal"; } 2>/dev/null ||
+		echo "its WAL could not be moved to $VOLUME_AREA/new"
+}
+
+take_base_backup() {
+	METHOD=copy COPY_METHOD=copy COPY_FROM=${FD_copy_from:-$FD_source} REJOIN_TOTAL=$FD_total
+	set -- -D "$STAGED" -X stream -c fast --progress --no-manifest --no-password -d "$(copy_conninfo)"
+	[ "${FD_rate:-0}" = 0 ] || set -- "$@" "--max-rate=${FD_rate}k"
+	! select_volume wal || set -- "$@" "--waldir=$VOLUME_AREA/new"
+	IFS=$LINE_END
+	for location in $FD_locations; do
+		unset IFS
+		select_volume "${location%%:*}"
+		set -- "$@" -T "$(replace_text "${location#*:*:}" = '\=')=$(replace_text "$VOLUME_AREA/new" = '\=')"
+	done
+	unset IFS
+	# Streaming through the node's own slot advances it, so that the primary does not accumulate WAL
+	# during a long copy. The slot may still be held by the WAL sender of a host that crashed.
+	slot=$FD_slot
+	[ "$COPY_FROM" = "$FD_source" ] || slot=
+	while :; do
+		make_staging
+		enter copying
+		run_watched measure_backup "$FD_bin_dir/pg_basebackup" "$@" ${slot:+"--slot=$slot"} && break
+		{ [ -n "$slot" ] && [ -z "$STOPPED_FOR" ] && grep -q 'START_REPLICATION.*ERROR' "$WORK/log"; } || base_backup_failed
+		slot=
+	done
+	PROBLEM=$(find_copy_problem) || rejoin_failed "the base backup from $COPY_FROM cannot be used: $PROBLEM"
+}
+
+base_backup_failed() {
+	if [ "$STOPPED_FOR" = damage ] || grep -q 'checksum error occurred' "$WORK/log"; then
+		# The server's messages may be translated, so look only for the path of a relation file.
+		REJOIN_DAMAGED=$(grep -o -E '(base|global|PG_[0-9_]+)/[0-9/]+(_[a-z]+)?(\.[0-9]+)?' "$WORK/log" | head -n 1)
+		rejoin_failed "pg_basebackup found a damaged page: $(grep -m 1 -F "$REJOIN_DAMAGED" "$WORK/log")" damaged
+	fi
+	fail_if_stopped pg_basebackup
+	rejoin_failed "pg_basebackup failed: $(complaint_of_log)" "$(connection_cause)"
+}
+
+# Print `interrupted` if the log shows that the source went away, in which case a retry may succeed.
+connection_cause() {
+	! grep -q -E 'server closed the connection|terminating connection|could not receive data|Connection refused|timeout expired|No route to host|promoted during|is shutting down|is starting up|SSL.*(EOF|closed)|unexpected termination' \
+		"$WORK/log" || echo interrupted
+}
+
+copy_conninfo() { FD_source_conninfo=${FD_copy_conninfo:-$FD_source_conninfo} source_conninfo; }
+
+# Prepare the verified copy for its move into the data directory. A node that has files of its own
+# keeps them. A node that never had a server adopts the source's configuration and certificates.
+finish_staging() {
+	COPY_ADOPTS=yes
+	[ ! -e "$PLACE/postgresql.auto.conf" ] || COPY_ADOPTS=
+	{
+		rm -rf "$STAGED/log" "$STAGED/pg_log" "$STAGED/recovery.signal" "$STAGED/failoverd.guard" "$STAGED/postmaster.pid" \
+			"$STAGED/postmaster.opts" "$STAGED/failoverd-start.log" "$STAGED/lost+found" "$STAGED/tablespace_map" &&
+			: >"$STAGED/standby.signal" && owned "$STAGED/standby.signal" &&
+			if [ -n "$COPY_ADOPTS" ]; then write_settings recovery_min_apply_delay "$STAGED"; else each_own_file "$STAGED" rm -rf; fi
+	} || rejoin_failed "cannot write to $STAGED"
+	# pg_basebackup has synced its files, but a restore command may not have.
+	[ "$COPY_METHOD" != restore ] || each_volume sync_staging ! -type l || rejoin_failed "$VOLUME_AREA/new cannot be written to disk"
+	record_stage staged
+}
+
+# Move the old data aside, and the copy into its place. Each step can be repeated after a crash.
+replace_data() {
+	METHOD=$COPY_METHOD
+	lock_and_check
+	stop_what_runs # the old server may have been started during the copy
+	enter replacing
+	if [ "$COPY_STAGE" = staged ]; then
+		COPY_OLD=old-$FD_epoch
+		until each_volume lacks_old_name; do COPY_OLD=${COPY_OLD}a; done
+		bar_data_directory
+		record_stage moving_out
+	fi
+	if [ "$COPY_STAGE" = moving_out ]; then
+		each_volume move_volume_out || rejoin_failed "the old data in $VOLUME_PATH cannot be moved to $VOLUME_AREA/$COPY_OLD"
+		record_stage moving_in
+	fi
+	each_volume move_volume_in || rejoin_failed "the copy in $VOLUME_AREA/new cannot be moved to $VOLUME_PATH"
+	each_volume link_volume || rejoin_failed "the link to $VOLUME_PATH cannot be created in $PLACE"
+	select_volume data
+	[ ! -d "$VOLUME_AREA/$COPY_OLD" ] || KEPT=$VOLUME_AREA/$COPY_OLD
+	enter replacing
+	rm -f "$WORK/spoiled" "$WORK/rewound" "$WORK/emptied"
+	record_stage installed
+	exec 9<&-
+	remove_staging
+	find_data_dir
+	CONTENT=cluster
+}
+
+# Adapt the settings of a copy that is in place.
+configure_copy() {
+	if [ -n "$COPY_ADOPTS" ]; then
+		find_configuration
+		{ chmod g-w,o-rw "$DATA" && { [ "$(configured port)" = "$FD_port" ] || write_settings "$(set_to port "$FD_port")"; }; } ||
+			rejoin_failed "postgresql.auto.conf cannot be written"
+	fi
+	[ -s "$WORK/wal_command" ] || return 0
+	# The restored backup needs its restore_command until it streams. `rejoin_finish` undoes this.
+	if [ ! -e "$WORK/own_wal_command" ]; then
+		if [ -z "$COPY_ADOPTS" ] && read_own_setting restore_command; then
+			set_to restore_command "$OWN_SETTING"
+		else
+			echo restore_command
+		fi >"$WORK/own_wal_command"
+	fi
+	{ sync "$WORK/own_wal_command" && write_settings "$(cat "$WORK/wal_command")"; } ||
+		rejoin_failed "postgresql.auto.conf cannot be written"
+}
+
+restore_own_wal_command() {
+	[ -s "$WORK/own_wal_command" ] || return 0
+	write_settings "$(cat "$WORK/own_wal_command")" && reload true >/dev/null
+}

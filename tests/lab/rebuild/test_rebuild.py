@@ -1,0 +1,228 @@
+"""`failoverd rebuild` fills or replaces a node's data, whatever its disks look like."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.lab.harness.held_back import fill, hold_back
+from tests.lab.harness.lab import make_synchronous
+from tests.lab.harness.planned import all_stream, planned, wait_until_all_stream
+from tests.lab.harness.rebuilding import (
+    WORK,
+    assert_has_all_rows,
+    base_backups,
+    disk_of,
+    empty_host,
+    mount_disk,
+    rebuild,
+    rebuild_in_terminal,
+    rebuilt,
+    reconfigure,
+    restrict_key,
+    shell,
+    wait_for_progress,
+    wait_for_result,
+)
+from tests.lab.harness.server import DATA_DIR, HOME
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
+
+SPACE = f"{HOME}/more = space"
+BAR = re.compile(r"\[#+-+\] +\d+% +[\d.]+ .B of [\d.]+ MB, [\d.]+ .B/s, \d+ s left")
+
+
+def test_new_node_on_mount_points_is_copied_from_a_standby_and_rebuilt_later(lab):
+    servers = pg1, pg2 = lab.pair(synchronous=False)
+    for host in servers:
+        shell(host, f"mkdir '{SPACE}'")
+    pg1.sql(f"create tablespace more location '{SPACE}'")
+    pg1.sql("create table orders tablespace more as select generate_series(1, 1000) n")
+    w = planned(lab, servers=servers, rate=20)
+    pg3 = empty_host(lab)
+    for path in (DATA_DIR, "/wal", SPACE):
+        mount_disk(pg3, path, 300)
+    shell(pg3, f"ln -s /wal {DATA_DIR}/pg_wal")
+    reconfigure(w)
+    restrict_key(lab, pg3)
+
+    command = rebuild_in_terminal(w, "pg3", "--from", "pg2", "--max-rate", "2MB")
+    progress = wait_for_progress(w, "pg3")
+    assert progress["rate_bytes_s"] < 3 << 20
+    assert w.status()["nodes"]["pg3"]["job"] == "rejoining"
+    backups = "select count(*) from pg_stat_progress_basebackup"
+    assert (pg1.sql(backups), pg2.sql(backups)) == ("0", "1")
+    assert (
+        pg1.sql("select wal_status from pg_replication_slots where slot_name = 'pg3'") == "reserved"
+    )
+    assert BAR.search(lab.monitor.failoverd("status").stdout)
+    w.daemon.kill()
+    w.restart()
+    output, _ = command.communicate(timeout=120)
+    assert command.returncode == 0, output
+    assert BAR.search(output), output
+    assert "pg3 is a standby of pg1: it was rebuilt from a base backup." in output
+    assert pg2.server_log_text.count("base backup") == 0, "the copy was interrupted"
+
+    def assert_layout():
+        assert_has_all_rows(pg3, pg1, "orders")
+        file = pg1.sql("select pg_relation_filepath('orders')")
+        assert disk_of(pg3, f"{DATA_DIR}/{file}") == SPACE
+        assert disk_of(pg3, f"{DATA_DIR}/pg_wal/") == "/wal"
+        assert disk_of(pg3, f"{DATA_DIR}/base") == DATA_DIR
+        return file
+
+    assert_layout()
+    assert (
+        shell(pg3, f"find {DATA_DIR} /wal '{SPACE}' {HOME}/15 -name '*.failoverd' -prune || :")
+        == ""
+    )
+
+    shell(pg3, f"echo \"work_mem = '7MB'\" >>{DATA_DIR}/postgresql.conf")
+    wait_until_all_stream(w)
+    old = re.search(r"is kept in (\S+);", rebuilt(w, "pg3"))[1]
+    file = assert_layout()
+    assert pg3.sql("show work_mem") == "7MB"
+    assert "/pgsql_tmp.failoverd/old-" in shell(pg3, f"readlink -e '{old}/{file}'")
+    assert shell(pg3, f"readlink {old}/pg_wal").startswith("/wal/pgsql_tmp.failoverd/old-")
+    shell(pg3, f"test -f {old}/standby.signal")
+
+    refused = rebuild(w, "pg1", "--in-place")
+    assert refused.returncode == 1
+    assert "pg1 is the primary, which is never rebuilt" in refused.stderr
+    make_synchronous(pg1, "pg2")
+    w.wait(lambda: w.status()["nodes"]["pg2"]["synchronous"], 20, "pg2 is synchronous")
+    assert "would hang during the copy" in rebuild(w, "pg2").stderr
+    assert w.ledger.check(pg1, enough=5).lost == ()
+
+
+@pytest.mark.campaign
+def test_old_primary_without_room_for_two_copies_is_rebuilt_in_place_only_on_command(lab):
+    servers = pg1, pg2 = lab.pair(synchronous=False)
+    pg1.sql(
+        "create table ballast as select repeat(md5(n::text), 30) from generate_series(1, 40000) n"
+    )
+    assert_has_all_rows(pg2, pg1, "ballast")
+    pg1.pg_ctl_stop()
+    shell(pg1, f"mv {DATA_DIR} {HOME}/moved")
+    mount_disk(pg1, DATA_DIR, 165)
+    mount_disk(pg1, "/wal", 300)
+    shell(pg1, f"cd {HOME}/moved; mv pg_wal/* /wal; rmdir pg_wal; mv * {DATA_DIR}")
+    shell(pg1, f"chmod 700 {DATA_DIR}; ln -s /wal {DATA_DIR}/pg_wal")
+    pg1.start()
+    pg2.wait_until_streaming()
+    w = planned(lab, servers=servers, rate=20, failover={"salvage": False, "max_data_loss": "1GB"})
+    pg1.run(["mount", "--bind", "/bin/false", f"{pg1.bin_dir}/pg_rewind"])
+    hold_back(pg1, pg2)
+    xid = pg1.sql("begin; create table never_seen (n int); select txid_current(); commit")
+    pg1.kill9_all()
+    w.wait_until_failed_over(60)
+
+    def has_given_up():
+        return "stopped trying" in lab.monitor.failoverd("check", check=False).stdout
+
+    w.wait(has_given_up, 120, "the automatic rejoin has given up")
+    assert "failoverd rebuild pg1 --in-place" in w.status()["nodes"]["pg1"]["job_detail"]
+    shell(pg1, f"test -d {DATA_DIR}/base")
+    kept = re.search(
+        r"The WAL that only it had is kept in (\S+);", rebuilt(w, "pg1", "--in-place")
+    )[1]
+    first = shell(pg1, f"ls {kept} | head -n 1")
+    commits = shell(pg1, f"{pg1.bin_dir}/pg_waldump -p {kept} -r Transaction -x {xid} {first} || :")
+    assert "COMMIT" in commits
+    assert_has_all_rows(pg1, pg2, "ballast")
+    assert disk_of(pg1, f"{DATA_DIR}/pg_wal/") == "/wal"
+    assert shell(pg1, f"find {DATA_DIR} /wal {WORK} -name 'old-*' || :") == ""
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("source", ["pg1", "pg3"], ids=["from_the_primary", "from_a_standby"])
+def test_copy_survives_the_loss_of_the_primary(lab, source):
+    pg1, pg2, pg3 = lab.trio()
+    w = planned(lab, servers=(pg1, pg2, pg3), rate=20)
+    pg4 = empty_host(lab, "pg4", "192.0.2.14")
+    reconfigure(w, nodes={"pg3": {"priority": "never"}}, rejoin="manual")
+    assert rebuild(w, "pg4", "--from", source, "--max-rate", "1500kB", "--no-wait").returncode == 0
+    wait_for_progress(w, "pg4")
+    first = base_backups(pg4)
+    pg1.kill9_all()
+    w.wait_until_failed_over(60)
+    seen = set()
+
+    def has_ended():
+        seen.update(base_backups(pg4))
+        return w.status()["nodes"]["pg4"]["last_rebuild"]
+
+    result = w.wait(has_ended, 180, "the rebuild has ended")
+    assert result["succeeded"], result
+    assert "pg4 is a standby of pg2" in result["sentence"]
+    assert (seen <= first) == (source == "pg3"), "only a copy that lost its source starts again"
+    w.ledger.stop()
+    assert_has_all_rows(pg4, pg2, "ledger")
+
+
+@pytest.mark.campaign
+def test_copy_survives_a_switchover_to_its_source(lab):
+    w = planned(lab, rate=20)
+    pg3 = empty_host(lab)
+    reconfigure(w)
+    assert rebuild(w, "pg3", "--from", "pg2", "--max-rate", "2MB", "--no-wait").returncode == 0
+    wait_for_progress(w, "pg3")
+    lab.monitor.failoverd("switchover", "--yes", timeout_s=120)
+    assert wait_for_result(w, "pg3")["succeeded"]
+    wait_until_all_stream(w)
+    w.ledger.stop()
+    assert_has_all_rows(pg3, w.pg2, "ledger")
+
+
+@pytest.mark.campaign
+def test_refused_or_cancelled_rebuild_keeps_the_old_data(lab):
+    w = planned(lab, rate=20, synchronous="managed")
+    pg1, pg2 = w.pg1, w.pg2
+    started = pg2.sql("select pg_postmaster_start_time()")
+    rules = (pg1.data / "pg_hba.conf").read_text()
+    (pg1.data / "pg_hba.conf").write_text(rules.replace("host replication", "# host replication"))
+    pg1.reload()
+    refused = rebuild(w, "pg2", "--in-place")
+    assert refused.returncode == 1
+    assert "no pg_hba.conf entry for replication connection" in refused.stderr
+    wait_until_all_stream(w)
+    assert pg2.sql("select pg_postmaster_start_time()") == started
+    (pg1.data / "pg_hba.conf").write_text(rules)
+    pg1.reload()
+
+    assert rebuild(w, "pg2", "--max-rate", "500kB", "--no-wait").returncode == 0
+    wait_for_progress(w, "pg2")
+    assert pg1.sql("show synchronous_standby_names") == ""
+    w.ledger.wait_for(20)
+    assert "pg2 was not rebuilt: it was cancelled" in rebuild(w, "pg2", "--cancel").stdout
+    assert not base_backups(pg2)
+    shell(pg2, f"test ! -e {WORK}/new")
+    w.wait(lambda: all_stream(w), 120, "pg2 has rejoined with its old data")
+
+    pg3 = empty_host(lab)
+    reconfigure(w, synchronous="managed")
+    shell(pg3, f"mkdir {DATA_DIR}; echo precious >{DATA_DIR}/notes")
+    assert "neither empty nor a data directory: it contains notes" in rebuild(w, "pg3").stderr
+    shell(pg3, f"rm {DATA_DIR}/notes; {pg3.bin_dir}/initdb -N -D {DATA_DIR}")
+    control = (pg3.data / "global/pg_control").read_bytes()
+    assert re.search("another cluster|system identifier", rebuild(w, "pg3", "--in-place").stderr)
+    assert (pg3.data / "global/pg_control").read_bytes() == control
+
+
+@pytest.mark.campaign
+def test_standby_with_destroyed_control_file_and_lost_slot_is_rebuilt(lab):
+    w = planned(lab, rate=20)
+    pg1, pg2 = w.pg1, w.pg2
+    pg2.pg_ctl_stop()
+    shell(pg2, f"echo garbage >{DATA_DIR}/global/pg_control")
+    pg1.sql("alter system set max_slot_wal_keep_size = 0; select pg_reload_conf()")
+    for _ in range(3):
+        fill(pg1, 1)
+        pg1.sql("select pg_switch_wal(); checkpoint")
+    pg1.wait_for_sql("select wal_status from pg_replication_slots", "lost")
+    pg1.sql("alter system reset max_slot_wal_keep_size; select pg_reload_conf()")
+    assert "no readable control file" in rebuild(w, "pg2", "--in-place").stderr
+    assert "Its old data directory is kept" in rebuilt(w, "pg2")
+    assert pg1.sql("select wal_status, active from pg_replication_slots") == "reserved|t"

@@ -1,0 +1,113 @@
+"""An old primary that cannot be rewound is copied without harm to its disks or to applications."""
+
+from __future__ import annotations
+
+import itertools
+import statistics
+
+import pytest
+
+from tests.lab.harness.held_back import fill, hold_back
+from tests.lab.harness.monitor import STATE_DIR
+from tests.lab.harness.network import NETWORK
+from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.rebuilding import base_backups, disk_of, mount_disk, rebuild, rebuilt, shell
+from tests.lab.harness.server import DATA_DIR
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
+
+LOSSY = {"salvage": False, "max_data_loss": "1GB"}
+NARROW = "tc qdisc add dev eth0 root tbf rate 100mbit burst 64k latency 400ms"
+AS_MOST_HOSTS = f"ip route replace {NETWORK} dev eth0 congctl cubic"
+
+
+def fail_over_so_that_a_copy_is_needed(w):
+    w.pg1.run(["mount", "--bind", "/bin/false", f"{w.pg1.bin_dir}/pg_rewind"])
+    hold_back(w.pg1, *w.lab.servers[1:])
+    w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
+    w.pg1.kill9_all()
+    w.wait_until_failed_over(60)
+    assert w.pg2.sql("select to_regclass('never_seen') is null") == "t"
+
+
+def test_wal_stays_on_its_own_disk(lab):
+    servers = pg1, pg2 = lab.pair(synchronous=False)
+    pg1.pg_ctl_stop()
+    mount_disk(pg1, "/wal", 300)
+    wal = f"{DATA_DIR}/pg_wal"
+    shell(pg1, f"mkdir /wal/15; mv {wal}/* /wal/15; rmdir {wal}; ln -s /wal/15 {wal}")
+    pg1.start()
+    pg2.wait_until_streaming()
+    w = planned(lab, servers=servers, rate=20, failover=LOSSY)
+    fail_over_so_that_a_copy_is_needed(w)
+    wait_until_all_stream(w, 180)
+    assert "it was rebuilt from a base backup" in w.daemon.log_text
+    assert disk_of(pg1, f"{wal}/") == "/wal"
+    assert pg1.data_from_inside("pg_wal") == "/wal/15"
+
+
+def test_damaged_page_of_the_source_is_named_in_one_alert(lab):
+    servers = pg1, pg2, _ = lab.trio()
+    pg1.sql("create table old_orders as select generate_series(1, 20000) n")
+    pg1.sql("vacuum freeze analyze old_orders")
+    file = pg1.sql("select pg_relation_filepath('old_orders')")
+    end = pg1.sql("checkpoint; select pg_current_wal_flush_lsn()")
+    pg2.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
+    pg2.sql("checkpoint")
+    pg2.pg_ctl_stop()
+    with (pg2.data / file).open("r+b") as table:
+        table.seek(10 * 8192 + 4000)
+        table.write(b"\xa5" * 16)
+    pg2.start()
+    pg2.wait_until_streaming()
+    record = f'echo "$FAILOVERD_KIND $FAILOVERD_SENTENCE" >>{STATE_DIR}/notices'
+    notify = [{"command": {"argv": ["/bin/sh", "-c", record]}}]
+    nodes = {"pg3": {"priority": "never"}}
+    w = planned(
+        lab, servers=servers, rate=20, failover=LOSSY, nodes=nodes, daemon={"notify": notify}
+    )
+    fail_over_so_that_a_copy_is_needed(w)
+    named = f"pg2 has a damaged page in the file {file}."
+    w.wait(lambda: named in w.status()["nodes"]["pg1"]["job_detail"], 90, "the file is named")
+    assert w.status()["nodes"]["pg1"]["last_rebuild"]["damaged_file"] == file
+    assert named in lab.monitor.failoverd("status").stdout
+    w.wait(
+        lambda: named in lab.monitor.failoverd("check", check=False).stdout, 30, "check names it"
+    )
+    assert named in rebuild(w, "pg1").stderr
+    rebuilt(w, "pg1", "--from", "pg3")
+    notices = (lab.monitor.state / "notices").read_text().splitlines()
+    (alert,) = (notice for notice in notices if notice.startswith("damaged_page "))
+    assert named in alert
+
+
+def test_stray_file_that_breaks_the_base_backup_is_named(lab):
+    w = planned(lab, rate=20)
+    oid = w.pg1.sql("select oid from pg_database where datname = 'postgres'")
+    shell(w.pg1, f"touch {DATA_DIR}/base/{oid}/words.list")
+    assert "words.list" in rebuild(w, "pg2").stderr
+
+
+def median_commit_ms(acknowledgements):
+    pairs = itertools.pairwise(acknowledgements)
+    return statistics.median((later.at_ns - earlier.at_ns) / 1e6 for earlier, later in pairs)
+
+
+def test_rate_limited_copy_does_not_slow_applications_down(lab):
+    servers = pg1, pg2 = lab.pair(synchronous=False)
+    fill(pg1, 50)
+    end = pg1.sql("checkpoint; select pg_current_wal_flush_lsn()")
+    pg2.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t", 60)
+    sections = {"failover": LOSSY, "rejoin_delay": "10s", "rebuild": {"max_rate": "4MB"}}
+    w = planned(lab, servers=servers, rate=500, **sections)
+    for command in (NARROW, AS_MOST_HOSTS):
+        pg2.run_in_network(command.split())
+    fail_over_so_that_a_copy_is_needed(w)
+    w.wait(lambda: base_backups(pg1), 90, "the copy begins")
+    assert "--max-rate=4096k" in pg1.processes("pg_basebackup")[0].command
+    before = [commit for commit in w.ledger.acknowledgements() if commit.node == "pg2"]
+    begun = w.ledger.count
+    w.wait(lambda: not base_backups(pg1), 200, "the copy has ended")
+    calm_ms = median_commit_ms(before)
+    copying_ms = median_commit_ms(w.ledger.acknowledgements()[begun:])
+    assert copying_ms < 3 * calm_ms, f"a commit each {copying_ms:.1f} ms, not {calm_ms:.1f}"

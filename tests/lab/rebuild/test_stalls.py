@@ -1,0 +1,133 @@
+"""A replay, a rewind or a copy fails when it stalls, and not when it is slow."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+
+from tests.lab.harness.held_back import hold_back
+from tests.lab.harness.planned import all_stream, planned, wait_until_all_stream
+from tests.lab.harness.rebuilding import (
+    base_backups,
+    rebuild,
+    rebuilt,
+    reconfigure,
+    shell,
+    wait_for_progress,
+    wait_for_result,
+)
+from tests.lab.harness.server import HOME
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(700)]
+
+SEGMENTS = 8
+# Instead of gigabytes to replay, each segment takes 6 s for each timeline on which it is sought.
+SLOWLY = f"case %f in *.history) ;; *) echo %f >>{HOME}/replayed; sleep 6;; esac; false"
+
+
+def job_detail(w, node):
+    return w.status()["nodes"][node]["job_detail"]
+
+
+def suspend(host, title):
+    """Suspend the server's processes with this text in their title. Return whether any exist."""
+    processes = [process for process in host.processes("postgres") if title in process.command]
+    for process in processes:
+        os.kill(process.outer_pid, signal.SIGSTOP)
+    return bool(processes)
+
+
+def test_old_primary_that_replays_for_minutes_comes_back_without_a_copy(lab):
+    servers = pg1, pg2 = lab.pair(synchronous=False)
+    for host in servers:
+        shell(host, f"mkdir {HOME}/more")
+        host.configure({"checkpoint_timeout": "1h"})
+        host.reload()
+    pg1.sql(f"create tablespace more location '{HOME}/more'")
+    w = planned(lab, servers=servers, rate=20, limits={"stall": "40s"})
+    pg1.sql("create table orders (n int); checkpoint")
+    pg1.sql("insert into orders values (1); select pg_switch_wal();" * SEGMENTS, timeout_s=90)
+    pg2.wait_for_sql("select count(*) from orders", str(SEGMENTS), 90)
+    pg1.configure({"restore_command": SLOWLY})
+    pg1.kill9_postmaster()
+    w.wait_until_failed_over(60)
+    w.ledger.stop()
+
+    def has_given_up():
+        work = pg1.data.with_name("main.failoverd")
+        is_copied = (work / "new").exists() or any(work.glob("old-*"))
+        return is_copied or "could not rejoin" in job_detail(w, "pg1")
+
+    w.wait(lambda: has_given_up() or all_stream(w), 420, "pg1 is back, or given up")
+    assert len(set((pg1.home / "replayed").read_text().split())) > SEGMENTS
+    assert not has_given_up(), job_detail(w, "pg1")
+
+
+def test_copy_fails_only_when_it_stalls_or_exceeds_the_configured_limit(lab):
+    limits = {"stall": "8s"}
+    w = planned(lab, rate=5, limits=limits, rejoin="manual")
+    rebuilt(w, "pg2", "--max-rate", "1MB")  # This takes over 20 s.
+
+    rebuild(w, "pg2", "--max-rate", "1MB", "--no-wait")
+    wait_for_progress(w, "pg2")
+    assert suspend(w.pg1, "sending backup")
+    assert "pg_basebackup made no progress for 8 s" in wait_for_result(w, "pg2")["sentence"]
+    assert not base_backups(w.pg2)
+    w.pg1.sigcont_all()
+
+    reconfigure(w, limits={**limits, "rejoin": "5s"}, rejoin="manual")
+    failed = rebuild(w, "pg2", "--max-rate", "1MB")
+    assert "pg_basebackup did not finish within 5 s (limits.rejoin)" in failed.stderr
+
+
+def test_stalled_crash_recovery_and_rewind_fail_and_a_slow_rewind_finishes(lab):
+    sections = {"limits": {"stall": "8s"}, "failover": {"salvage": False, "max_data_loss": "1GB"}}
+    w = planned(lab, rate=5, rejoin="manual", **sections)
+    pg1, pg2 = w.pg1, w.pg2
+    hold_back(pg1, pg2)
+    pg1.sql("create table never_seen as select generate_series(1, 1000) n")
+    pg1.kill9_all()
+    w.wait_until_failed_over(60)
+
+    def rejoin():
+        lab.monitor.failoverd("rejoin", "pg1", "--yes", "--no-wait")
+
+    def failure():
+        w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "quarantined", 90, "the rejoin fails")
+        return job_detail(w, "pg1")
+
+    rejoin()
+    lab.monitor.wait_until(lambda: suspend(pg1, "startup"), 60, "it recovers", interval_s=0.001)
+    assert "its crash recovery made no progress for 8 s" in failure()
+    assert not pg1.processes("postgres")
+
+    def limit_bandwidth(rate):
+        shaping = f"tc qdisc replace dev eth0 root tbf rate {rate} burst 64k latency 200ms"
+        pg2.run_in_network(shaping.split())
+
+    limit_bandwidth("8mbit")
+    rejoin()
+    assert wait_for_progress(w, "pg1")["phase"] == "rewinding"
+    wait_until_all_stream(w, 200)  # One WAL segment alone takes twice as long as limits.stall.
+    assert "it was rewound" in w.daemon.log_text
+
+
+def test_stalled_rewind_fails_and_the_next_attempt_makes_a_copy(lab):
+    sections = {"limits": {"stall": "8s"}, "failover": {"salvage": False, "max_data_loss": "1GB"}}
+    w = planned(lab, rate=5, **sections)
+    pg1, pg2 = w.pg1, w.pg2
+    hold_back(pg1, pg2)
+    pg1.sql("create table never_seen as select generate_series(1, 1000) n")
+    shaping = "tc qdisc add dev eth0 root tbf rate 40mbit burst 64k latency 200ms"
+    pg2.run_in_network(shaping.split())
+    pg1.kill9_all()
+    w.wait_until_failed_over(60)
+    assert wait_for_progress(w, "pg1")["phase"] == "rewinding"
+    assert suspend(pg2, "replicator postgres")
+    w.wait(lambda: "pg_rewind made no progress for 8 s" in w.daemon.log_text, 60, "it fails")
+    pg2.sigcont_all()
+    wait_until_all_stream(w, 200)
+    assert "it was rebuilt from a base backup" in w.daemon.log_text
+    assert pg1.sql("show cluster_name") == "pg1"
