@@ -23,7 +23,7 @@ from failoverd.core.reporting.read_pool import (
 )
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import EffectContext
-from failoverd.effects.redirect.readers import ReadTarget, Routed, route_reads
+from failoverd.effects.redirect.readers import HaproxyReaders, ReadTarget, Routed, route_reads
 from failoverd.observability import log
 from failoverd.observability.documents import ReadersStatus
 
@@ -41,6 +41,8 @@ class _Route:
     policy: ReadPolicy
     pool: ReadPool | None = None
     """The latest decision, or None while this daemon may not or cannot decide."""
+    earlier_pool: ReadPool | None = None
+    """The last decision before a reload, until the first decision after it."""
     routed: Routed | None = None
     """The target's last answer, or None if it has never answered."""
     is_probed: bool = False
@@ -59,6 +61,19 @@ class _Route:
         return wanted is not None and (self.applied, self.routed) != (wanted, Routed(wanted))
 
 
+def _reloaded(route: _Route, earlier: _Route | None) -> _Route:
+    """Return a route with new settings that remembers what its predecessor knew.
+
+    A reload must not make a standby return to the pool early, or leave a removed node in it.
+    """
+    if earlier is None:
+        return route
+    if isinstance(route.target, HaproxyReaders) and isinstance(earlier.target, HaproxyReaders):
+        route.target = route.target.replacing(earlier.target)
+    route.earlier_pool = earlier.pool or earlier.earlier_pool
+    return route
+
+
 class ReadRouting:
     """Routes the reads of one cluster. Without `readers` in the configuration, it runs no task."""
 
@@ -71,7 +86,10 @@ class ReadRouting:
 
     def begin(self, group: asyncio.TaskGroup, readers: Readers) -> list[asyncio.Task[None]]:
         """Start the tasks. The caller must cancel them."""
-        self._routes = {name: _Route(*settings) for name, settings in readers.items()}
+        self._routes = {
+            name: _reloaded(_Route(*settings), self._routes.get(name))
+            for name, settings in readers.items()
+        }
         tasks = [group.create_task(self._maintain(*item)) for item in self._routes.items()]
         return [*tasks, group.create_task(self._decide_after_steps())] if tasks else []
 
@@ -107,6 +125,9 @@ class ReadRouting:
         before, routed = route.wanted, () if route.routed is None else route.routed.nodes
         pool = route.pool or resume_pool(routed, machine, now, policy)
         if pool is not None:
+            if route.earlier_pool is not None:
+                pool = replace(pool, unfit_at=route.earlier_pool.unfit_at)
+                route.earlier_pool = None
             route.pool = next_pool(pool, machine, self._positions, now, policy, route.policy)
         if route.wanted != before:
             route.changed.set()

@@ -11,7 +11,7 @@ import asyncio
 import base64
 import logging
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from failoverd.core.facts.addresses import canonical_address
@@ -91,15 +91,28 @@ def _require_leadership(attempt: RedirectAttempt) -> None:
         raise RedirectFailed(NOT_LEADING)
 
 
+@dataclass(frozen=True)
 class HaproxyReaders(Haproxy):
     """An HAProxy backend for reads, with one server per node.
 
     The servers of nodes that must not serve reads are kept in maintenance.
     """
 
+    retired: frozenset[str] = frozenset()
+    """The servers of nodes that a reload has removed. Nothing monitors their lag any longer."""
+
+    def replacing(self, earlier: HaproxyReaders) -> HaproxyReaders:
+        """Return a copy that also closes the servers that only an earlier configuration had."""
+        if earlier.config.backend != self.config.backend:
+            return self
+        known = earlier.retired | set(earlier.servers.values())
+        return replace(self, retired=known - set(self.servers.values()))
+
     async def routed(self, attempt: RedirectAttempt) -> Routed:
         servers = await self.listed_servers(attempt)
-        return Routed(frozenset(n for n, name in self.servers.items() if servers[name].admitted))
+        admitted = {name for name, server in servers.items() if server.admitted}
+        nodes = frozenset(node for node, name in self.servers.items() if name in admitted)
+        return Routed(nodes, is_irregular=bool(admitted & self.retired))
 
     async def route(
         self, nodes: Collection[NodeName], _epoch: Epoch, attempt: RedirectAttempt
@@ -116,6 +129,8 @@ class HaproxyReaders(Haproxy):
                 closing += self._commands_to_close(name)
             elif not servers[name].admitted:
                 opening += self._commands_to_open(servers[name])
+        for name in sorted(self.retired & servers.keys()):
+            closing += self._commands_to_close(name)
         _require_leadership(attempt)
         if opening or closing:
             await self._send([*opening, *closing], attempt)

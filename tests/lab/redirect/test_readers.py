@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
+import subprocess
+
 import pytest
 
 from tests.lab.harness import balancer, name_server, pooler
 from tests.lab.harness.cluster import wait_until_it_would_work
 from tests.lab.harness.host import UNPRIVILEGED
-from tests.lab.harness.server import APPLICATION_PASSWORD, APPLICATION_ROLE, DATABASE, PORT
+from tests.lab.harness.planned import REPLICATION
+from tests.lab.harness.server import (
+    APPLICATION_PASSWORD,
+    APPLICATION_ROLE,
+    DATABASE,
+    PORT,
+    REPLICATION_PASSWORD,
+)
+from tests.lab.harness.several import several
 from tests.lab.harness.standbys import new_primary
 
 pytestmark = pytest.mark.lab
@@ -22,7 +33,15 @@ class Reads:
     kind = ""
 
     def __init__(self, lab):
-        self.lab = lab
+        self.lab, self.monitor = lab, lab.monitor
+
+    def start(self, **sections):
+        self.target = self.prepare()
+        self.watch(self.target, **sections)
+
+    def prepare(self):
+        """Start the proxy or name server, and return its `redirect` entry."""
+        raise NotImplementedError
 
     def watch(self, target, **sections):
         self.lab.monitor.write_config(self.lab.servers, redirect=[target], **sections)
@@ -45,26 +64,45 @@ class Reads:
 
     def wait_for(self, *nodes):
         def arrived():
-            pool = self.lab.monitor.status().get("readers", {}).get(self.kind)
+            pool = self.monitor.status().get("readers", {}).get(self.kind)
             is_reported = pool and pool["nodes"] == pool["wanted"] == [*nodes] and not pool["error"]
             return is_reported and self.nodes() == [*nodes]
 
-        self.lab.monitor.wait_until(arrived, 60, f"reads go to {nodes}")
+        self.monitor.wait_until(arrived, 60, f"reads go to {nodes}")
 
 
 class HaproxyReads(Reads):
     kind = "haproxy"
 
-    def start(self, **sections):
+    def prepare(self):
         self.proxy = balancer.Balancer(self.lab)
         lines = ["listen postgres_read", f"  bind 0.0.0.0:{READ_PORT}", "  balance roundrobin"]
         lines += [f"  server {s.name} {s.address}:{PORT} disabled" for s in self.lab.servers]
         self.proxy.run(["sh", "-c", "cat >>/etc/haproxy.cfg"], input="\n".join([*lines, ""]))
         self.proxy.start()
-        self.watch(balancer.target(readers=READERS), **sections)
+        return balancer.target(readers=READERS)
 
     def addresses(self):
         return self.query(f"host={balancer.ADDRESS} port={READ_PORT} dbname={DATABASE}")
+
+    @contextlib.contextmanager
+    def session_on(self, server):
+        """Keep a session open through HAProxy, and assert afterwards that it is still connected."""
+        conninfo = f"host={balancer.ADDRESS} port={READ_PORT} dbname={DATABASE}"
+        command = ["psql", "-XAt", "-v", "ON_ERROR_STOP=1", f"{conninfo} user={APPLICATION_ROLE}"]
+        app, statement = self.lab.app, "select host(inet_server_addr());\n"
+        environment = {**app.environment(UNPRIVILEGED), "PGPASSWORD": APPLICATION_PASSWORD}
+        for _ in range(10):
+            with subprocess.Popen(
+                app.argv(command, UNPRIVILEGED), stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+                text=True, bufsize=1, env=environment,
+            ) as psql:  # fmt: skip
+                psql.stdin.write(statement)
+                if psql.stdout.readline().strip() == server.address:
+                    yield
+                    assert psql.communicate(statement, 30)[0].strip() == server.address
+                    return
+        pytest.fail(f"no session reached {server.name}")
 
     def restart_proxy(self):
         self.proxy.kill()
@@ -74,13 +112,13 @@ class HaproxyReads(Reads):
 class PgBouncerReads(Reads):
     kind = "pgbouncer"
 
-    def start(self, **sections):
+    def prepare(self):
         self.proxy = pooler.Pooler(self.lab)
         file, settings = f"{pooler.DIRECTORY}/databases-read.ini", self.proxy.folder / "settings"
         self.proxy.run(["touch", file], user="postgres")
         settings.write_text(f"%include {file}\n{settings.read_text()}")
         self.proxy.start()
-        self.watch(pooler.target(self.lab, readers=READERS), **sections)
+        return pooler.target(self.lab, readers=READERS)
 
     def addresses(self):
         return self.query(f"host={pooler.ADDRESS} port={PORT} dbname={DATABASE}_read")
@@ -93,13 +131,13 @@ class PgBouncerReads(Reads):
 class DnsReads(Reads):
     kind = "dns"
 
-    def start(self, **sections):
+    def prepare(self):
         lab = self.lab
         name_server.NameServer(lab)
         lab.monitor.private_file("tsig", name_server.SECRET + "\n")
         lab.app.run(["sh", "-c", f"echo nameserver {name_server.ADDRESS} >/etc/resolv.conf"])
         lab.app.run(["sh", "-c", "echo hosts: files dns >/etc/nsswitch.conf"])
-        self.watch({"dns": {**name_server.TARGET["dns"], "readers": READERS}}, **sections)
+        return {"dns": {**name_server.TARGET["dns"], "readers": READERS}}
 
     def addresses(self):
         command = ["getent", "ahostsv4", "primary-read.db.test"]
@@ -154,6 +192,11 @@ def test_pool_follows_lag_and_survives_restarts_and_a_failover(lab, kind):
     pg3.sql("select pg_wal_replay_resume()")
     reads.wait_for("pg2", "pg3")
 
+    for delay, pool in (("1h", ["pg2"]), ("0", ["pg2", "pg3"])):
+        pg3.sql(f"alter system set recovery_min_apply_delay = '{delay}'")
+        pg3.reload()
+        reads.wait_for(*pool)
+
     if kind is not DnsReads:
         reads.restart_proxy()
         reads.wait_for("pg2", "pg3")
@@ -188,3 +231,77 @@ def test_daemon_in_observe_mode_reports_the_pool_and_leaves_it_alone(lab):
     )
     assert lab.monitor.status()["readers"]["haproxy"]["wanted"] is None
     assert reads.nodes() == []
+
+
+def keeps_serving(reads, server):
+    """Return a context in which an HAProxy session on the server must stay connected."""
+    is_haproxy = isinstance(reads, HaproxyReads)
+    return reads.session_on(server) if is_haproxy else contextlib.nullcontext()
+
+
+@pytest.mark.campaign
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("kind", [HaproxyReads, PgBouncerReads, DnsReads])
+def test_pool_follows_a_switchover_maintenance_and_reloads(lab, kind):
+    pg1, pg2, pg3 = lab.trio()
+    reads, monitor = kind(lab), lab.monitor
+    monitor.private_file("replication", REPLICATION_PASSWORD + "\n")
+    sections = {"replication": REPLICATION, "rejoin_delay": "0s"}
+    reads.start(**sections)
+    reads.wait_for("pg2", "pg3")
+    monitor.wait_until(lambda: not monitor.status()["switchover_obstacles"], 60, "it could begin")
+    with keeps_serving(reads, pg3):
+        monitor.failoverd("switchover", "--to", "pg2", "--yes", timeout_s=120)
+        reads.wait_for("pg1", "pg3")
+    monitor.failoverd("maintenance", "on", "pg1")
+    reads.wait_for("pg3")
+    monitor.failoverd("maintenance", "off", "pg1")
+    reads.wait_for("pg1", "pg3")
+
+    def reload(servers, max_lag):
+        readers = {**READERS, "max_lag": max_lag}
+        target = {reads.kind: {**reads.target[reads.kind], "readers": readers}}
+        monitor.write_config(servers, redirect=[target], **sections)
+        monitor.failoverd("reload")
+
+    with keeps_serving(reads, pg3):
+        fall_behind(pg1, pg2)
+        reads.wait_for("pg3")
+        reload(lab.servers, "1h")
+        reads.wait_for("pg1", "pg3")
+        reload(lab.servers, "2s")
+        reads.wait_for("pg3")
+    pg1.sql("select pg_wal_replay_resume()")
+    reads.wait_for("pg1", "pg3")
+    reload([pg1, pg2], "2s")
+    reads.wait_for("pg1")
+    assert "Read routing through" not in reads.daemon.log_text
+
+
+@pytest.mark.campaign
+@pytest.mark.timeout(400)
+def test_next_leader_continues_the_pool_and_a_standby_serves_through_a_failover(lab):
+    reads, redirect = HaproxyReads(lab), []
+
+    def prepare(monitor):
+        if monitor is lab.monitor:
+            redirect.append(reads.prepare())
+
+    nodes = {"pg3": {"priority": "never"}}
+    w = several(lab, standbys=2, prepare=prepare, redirect=redirect, nodes=nodes)
+    pg1, pg2, pg3 = w.servers
+    first = reads.monitor = w.leader()
+    reads.wait_for("pg2", "pg3")
+    with reads.session_on(pg3):
+        w.cut_from_etcd(first)
+        reads.monitor = w.leader(w.others(first))
+        reads.wait_for("pg2", "pg3")
+        assert "Reads through" not in w.daemon_of(reads.monitor).log_text
+        fall_behind(pg2, pg1)
+        reads.wait_for("pg3")
+        assert first.status()["readers"]["haproxy"]["wanted"] is None
+        pg2.sql("select pg_wal_replay_resume()")
+        reads.wait_for("pg2", "pg3")
+        w.crash()
+        w.wait_until_failed_over(reads.monitor)
+        reads.wait_for("pg3")
