@@ -124,8 +124,8 @@ bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster,
 	$(BIN)/python -m bench.idle
 
 .PHONY: bench-health
-bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's (root; CHECKS=300)
-	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),300)
+bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's; updates docs/performance.md (root)
+	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),20) --write docs/performance.md
 
 bench-salvage: .venv/ready ## measure WAL salvage time by standby lag; updates docs/performance.md (root)
 	$(BIN)/python -m bench.salvage --trials $(or $(TRIALS),3) --write docs/performance.md

@@ -1,18 +1,20 @@
 """Measure the response time and CPU cost of health checks on a database host, beside Patroni's.
 
-Requires root and an otherwise idle machine. The CPU cost is what all processes of the host use at
-one check per second, minus what they use without checks. It includes systemd and PostgreSQL.
+Requires root and an otherwise idle machine. Both clusters run at the same time, and the whole run
+takes under three minutes.
 
-    python -m bench.health_checks [--checks 300]
+    python -m bench.health_checks [--seconds 20] [--write docs/performance.md]
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import math
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from bench import patroni
@@ -23,8 +25,25 @@ from tests.lab.harness.host import Host
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.powered import DebianServer
 
-CHECKS = ((0, "/primary"), (1, "/replica"), (1, "/replica?lag=16MB"))
-"""Each path, after the index of the server that is asked. The primary is first."""
+CHECKS = (
+    (0, "/primary"), (1, "/replica"), (1, "/replica?lag=16MB"), (1, "/replica?lag=5s"),
+    (1, "/async"),
+)  # fmt: skip
+"""Each path, after the index of the server that is asked. Other paths do the same work as these."""
+
+BASELINE_S = 10
+BEGIN, END = "<!-- health: begin -->", "<!-- health: end -->"
+HEAD = (
+    "| responder | check | median | 99th percentile | CPU, of one core |",
+    "|---|---|---|---|---|",
+)
+NOTES = """\
+Measured with `make bench-health`. Each path is checked once a second for {seconds} s, so its 99th
+percentile is its slowest answer. The row "all" combines the paths. CPU is what all processes on the
+checked host use, including systemd and PostgreSQL, minus what they use without checks. The primary
+is idle and the failoverd daemon is stopped, so a standby must ask the primary in order to tell
+idleness from a broken stream. Patroni has no lag limit in time, and answers from a process that is
+always running."""
 
 
 def failoverd_pair(lab: Lab) -> Sequence[Host]:
@@ -32,6 +51,7 @@ def failoverd_pair(lab: Lab) -> Sequence[Host]:
     site = FailoverdSite(lab, 1, DebianServer)
     site.create_cluster()
     site.run_setup("--health-port", "8008")
+    site.monitor.systemctl("stop", "failoverd")
     return [site.monitor, *site.servers]
 
 
@@ -55,37 +75,64 @@ def total_cpu_s(host: Host) -> float:
             continue
 
 
-def rows(responder: str, checks: int) -> Iterator[str]:
-    with (
-        tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
-        Lab.start(Path(directory)) as lab,
-    ):
-        client, *servers = RESPONDERS[responder](lab)
-        for index, path in CHECKS:
-            server = servers[index]
-            send_checks(client, server.address, path, count=10, per_s=1)
-            cpu_before, began = total_cpu_s(server), time.monotonic()
-            answers = send_checks(client, server.address, path, count=checks, per_s=1)
-            cpu_between, duration_s = total_cpu_s(server), time.monotonic() - began
-            time.sleep(duration_s)
-            with_checks, without = cpu_between - cpu_before, total_cpu_s(server) - cpu_between
-            assert {status for status, _ in answers} == {200}, answers
-            times_ms = sorted(seconds * 1000 for _, seconds in answers)
-            median, p99 = (times_ms[math.ceil(share * checks) - 1] for share in (0.5, 0.99))
-            percent = (with_checks - without) / checks * 100
-            yield f"| {responder} | `{path}` | {median:.1f} ms | {p99:.1f} ms | {percent:.1f} % |"
+def row(responder: str, check: str, times_ms: Sequence[float], percent: float) -> str:
+    ordered = sorted(times_ms)
+    median, p99 = (ordered[math.ceil(share * len(ordered)) - 1] for share in (0.5, 0.99))
+    return f"| {responder} | {check} | {median:.1f} ms | {p99:.1f} ms | {max(0, percent):.1f} % |"
+
+
+def rows(responder: str, hosts: Sequence[Host], seconds: int) -> Iterator[str]:
+    client, *servers = hosts
+    before = [total_cpu_s(server) for server in servers]
+    time.sleep(BASELINE_S)
+    idle = [
+        (total_cpu_s(host) - cpu) / BASELINE_S for host, cpu in zip(servers, before, strict=True)
+    ]
+    all_ms, percents = list[float](), list[float]()
+    for index, path in CHECKS:
+        if responder == "Patroni" and path.endswith("5s"):
+            continue
+        server = servers[index]
+        send_checks(client, server.address, path)  # A balancer's very first check is not typical.
+        time.sleep(0.5)
+        cpu_before, began = total_cpu_s(server), time.monotonic()
+        answers = send_checks(client, server.address, path, count=seconds, per_s=1)
+        time.sleep(0.3)  # The last check may still be renewing its results.
+        used_s = total_cpu_s(server) - cpu_before - idle[index] * (time.monotonic() - began)
+        assert {status for status, _ in answers} == {200}, (path, answers)
+        times_ms = [duration_s * 1000 for _, duration_s in answers]
+        all_ms += times_ms
+        percents.append(used_s / seconds * 100)
+        yield row(responder, f"`{path}`", times_ms, percents[-1])
+    yield row(responder, "all", all_ms, sum(percents) / len(percents))
+
+
+def measure(responders: Sequence[str], seconds: int) -> list[str]:
+    with contextlib.ExitStack() as stack:
+        clusters = {}
+        for responder in responders:
+            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="failoverd-bench-"))
+            lab = stack.enter_context(Lab.start(Path(directory)))
+            clusters[responder] = RESPONDERS[responder](lab)
+        with ThreadPoolExecutor() as pool:
+            tables = pool.map(lambda name: list(rows(name, clusters[name], seconds)), responders)
+            return [line for table in tables for line in table]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--checks", type=int, default=300, help="for each row, one per second")
-    checks = parser.parse_args().checks
-    print("| responder | check | median | 99th percentile | CPU, of one core |")
-    print("|---|---|---|---|---|", flush=True)
-    for responder in RESPONDERS:
-        if responder != "Patroni" or patroni.is_installed():
-            for row in rows(responder, checks):
-                print(row, flush=True)
+    parser.add_argument("--seconds", "--checks", type=int, default=20, help="for each path")
+    parser.add_argument("--write", type=Path, nargs="?", const=Path("docs/performance.md"))
+    parser.add_argument("--without-patroni", action="store_true")
+    options = parser.parse_args()
+    has_patroni = not options.without_patroni and patroni.is_installed()
+    responders = [name for name in RESPONDERS if name != "Patroni" or has_patroni]
+    table = "\n".join([*HEAD, *measure(responders, options.seconds)])
+    print(table)
+    if options.write is not None:
+        before, _, rest = options.write.read_text().partition(BEGIN)
+        notes = NOTES.format(seconds=options.seconds)
+        options.write.write_text(f"{before}{BEGIN}\n{table}\n\n{notes}\n{END}{rest.split(END)[1]}")
 
 
 if __name__ == "__main__":

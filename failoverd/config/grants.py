@@ -20,13 +20,16 @@ from failoverd.core.readiness.server_checks import grant_statements, wanted_priv
 from failoverd.text import sql_identifier
 
 ITERATIONS = 4096
+MOST_ITERATIONS = 10_000_000
+"""Checking a password against a verifier with more iterations would take too long."""
+
 _VERIFIER = re.compile(
     r"SCRAM-SHA-256\$[0-9]+:[A-Za-z0-9+/=]+\$[A-Za-z0-9+/=]{44}:[A-Za-z0-9+/=]{44}"
 )
 SALT_BYTES = 16
 
 
-def verifier(password: str, salt: bytes | None = None) -> str:
+def verifier(password: str, salt: bytes | None = None, iterations: int = ITERATIONS) -> str:
     """Return the SCRAM verifier of a password, so that SQL never contains the plain text.
 
     A password that is already a verifier is returned unchanged, as in PostgreSQL. Raises ValueError
@@ -39,11 +42,11 @@ def verifier(password: str, salt: bytes | None = None) -> str:
     if not (password.isascii() and password.isprintable()):
         raise ValueError("the password is not printable ASCII; set it in psql: \\password ROLE")
     salt = secrets.token_bytes(SALT_BYTES) if salt is None else salt
-    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, ITERATIONS)
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, iterations)
     client_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
     parts = (salt, client_key, hmac.digest(salted, b"Server Key", "sha256"))
     encoded_salt, stored_key, server_key = (base64.b64encode(part).decode() for part in parts)
-    return f"SCRAM-SHA-256${ITERATIONS}:{encoded_salt}${stored_key}:{server_key}"
+    return f"SCRAM-SHA-256${iterations}:{encoded_salt}${stored_key}:{server_key}"
 
 
 OLDEST_MAJOR, NEWEST_MAJOR = 13, 19
@@ -152,8 +155,10 @@ def has_password(stored: str, password: str) -> bool:
     """Return whether the stored SCRAM verifier matches the password. MD5 never matches."""
     if _VERIFIER.fullmatch(stored) is None:
         return False
-    salt = stored.partition(":")[2].partition("$")[0]
-    return stored == verifier(password, base64.b64decode(salt))
+    iterations, _, salt = stored.split("$")[1].partition(":")
+    if not 0 < int(iterations) <= MOST_ITERATIONS:
+        return False
+    return stored == verifier(password, base64.b64decode(salt), int(iterations))
 
 
 def quoted(name: str) -> str:

@@ -6,11 +6,13 @@ system user, and queries PostgreSQL with its own role, which can only read stati
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
+from failoverd.config.grants import verifier
 from failoverd.setup import steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
@@ -27,6 +29,10 @@ PASSWORD_FILE_NAME = "health"  # noqa: S105
 
 HOST_FOLDER = "/etc/failoverd-health"
 MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE = 16, 8
+
+GENERATED_PASSWORD, FEW_ITERATIONS = re.compile("[0-9a-f]{32}"), 16
+"""SCRAM's 4096 iterations are half the cost of a login. They protect passwords that can be guessed,
+which the 128 random bits that `setup` generates cannot."""
 
 SOCKET = """\
 [Unit]
@@ -49,6 +55,8 @@ SERVICE = """\
 [Unit]
 Description=Health check of PostgreSQL
 CollectMode=inactive-or-failed
+# Resolving the default dependencies would cost CPU time for every request.
+DefaultDependencies=no
 
 [Service]
 ExecStart=-{path}
@@ -106,6 +114,8 @@ def responder_steps(
 
 def _role(primary: Member, password: str) -> Step:
     secret = password_verifier(primary, ACCOUNT, password, PASSWORD_FILE_NAME)
+    if not primary.server.sql["passwords"].get(ACCOUNT) and GENERATED_PASSWORD.fullmatch(password):
+        secret = verifier(password, iterations=FEW_ITERATIONS)
     return steps.role(
         primary, ACCOUNT, "which answers health checks (it can only read statistics)", secret,
         f"pg_has_role('{ACCOUNT}', 'pg_read_all_stats', 'member')",

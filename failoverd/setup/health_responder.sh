@@ -5,8 +5,11 @@
 #   bin_dir, socket_dir, port   where to find psql and the local server
 #   role, passfile              the role for all queries, and its password for the upstream server
 #   unit, gate_file             the server's systemd unit, and the drop-in that runs the start gate
-#   cache_file                  where the last known role is kept between requests
+#   cache_file                  where the last known role is kept; the lag goes into CACHE_FILE.lag
 #   drain_file                  a file that takes this standby out of the read pools while it exists
+#
+# Starting psql costs more than all the rest, so most requests are answered from the results of an
+# earlier one. Results that are about to expire are renewed after the response has been sent.
 #
 # The request is untrusted. It is only matched against patterns: no part of it is echoed or passed to
 # another program, except for a lag limit that has been reduced to an integer.
@@ -15,12 +18,17 @@ export LC_ALL=C PATH=/usr/local/bin:/usr/bin:/bin
 
 MAX_REQUEST_BYTES=4096
 MAX_READS=64
-SILENCE_MS=5000 # a byte limit relies on the upstream's last message for this long
-CACHE_S=10
+SILENCE_MS=10000 # a byte limit relies on the upstream's last message for this long
+CACHE_MS=10000  # the role and the synchronous state are reused for this long
+FAILURE_MS=4000 # a lasting failure is reused for this long
+LASTING_FAILURES=3
+RENEW_MS=1200 # results are renewed this long before they expire
+NEVER=-4000000000000000000
 CR=$(printf '\r')
 LF='
 '
-METHOD=GET ROLE=unknown
+METHOD=GET ROLE=unknown HAS_QUERIED=no
+MARGIN_MS=0 # how much longer a result must stay valid to be reused
 
 # respond STATUS REASON
 respond() {
@@ -32,7 +40,15 @@ respond() {
 	esac
 	printf 'HTTP/1.0 %s\r\nContent-Type: application/json\r\nContent-Length: %s\r\nAllow: GET, HEAD, OPTIONS\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n%s' \
 		"$1" "$length" "$body" 2>/dev/null
+	case $1:$HAS_QUERIED:$MARGIN_MS in [25]*:no:0) renew_results ;; esac
 	exit 0
+}
+
+# Repeat the check as if it were RENEW_MS later, so that the next request need not wait for a query.
+renew_results() {
+	exec </dev/null >/dev/null
+	MARGIN_MS=$RENEW_MS
+	run_check
 }
 
 pass() { respond '200 OK' ''; }
@@ -135,7 +151,7 @@ select pg_is_in_recovery(), pg_last_wal_replay_lsn() <= pg_last_wal_receive_lsn(
 # overstates the lag after an idle period, so replay first gets 20 ms to reach the upstream's position.
 receiver_query() {
 	RECEIVER_QUERY="
-select greatest(0, target - replayed)::int8,
+select pid, target - '0/0',
        case when replayed >= target then 0
             when age_ms <= ${MAX_MS:-age_ms} then age_ms
             when ${MAX_MS:-null} is null or pg_sleep(0.02) is null then null
@@ -186,45 +202,107 @@ read_role_from_processes() {
 	fi
 }
 
-# A new connection costs more than all the rest, so a query's result is reused for CACHE_S, as long as
-# the process that goes with the role exists. A primary's WAL writer ends when the server stops or
-# crashes, and a standby's startup process also ends when it is promoted.
-read_role_from_cache() {
-	read -r queried_s cached_role SERVER_PID <"$cache_file" || return 1
-	[ "$NOW_S" -lt "$((queried_s + CACHE_S))" ] || return 1
-	title=''
-	read -r title <"/proc/$SERVER_PID/cmdline"
-	case $cached_role:$title in
-	primary:postgres:*' walwriter'* | replica:postgres:*' startup'*) ;;
-	*) return 1 ;;
-	esac
-	is_in_unit "$SERVER_PID" && ROLE=$cached_role HAS_STREAMED=t
+# Set TITLE to the title of a process of the server's unit, or fail if there is no such process.
+read_title() {
+	TITLE=''
+	read -r TITLE <"/proc/$1/cmdline"
+	[ -n "$TITLE" ] && is_in_unit "$1"
 } 2>/dev/null
 
-# Set ROLE, HAS_STREAMED and SERVER_PID. If the check needs it, set RECEIVER to the receiver's row.
-read_local_server() {
-	RECEIVER=''
-	set -- -c "$ROLE_QUERY"
-	case $MAX_BYTES$MAX_MS:$CHECK in
-	*:primary | *:health | :replica | :read-only) needs_receiver=no ;;
-	*) needs_receiver=yes && receiver_query && set -- "$@" -c "$RECEIVER_QUERY" ;;
+# Succeed if something that happened at time $1 is at most $2 milliseconds old.
+is_recent() { [ "$((NOW_MS + MARGIN_MS - $1))" -le "$2" ]; }
+
+# The role is reused only as long as the process that goes with it exists. A primary's WAL writer ends
+# when the server stops or crashes, and a standby's startup process also ends when it is promoted.
+read_role_from_cache() {
+	read -r role_at cached_role SERVER_PID HAS_STREAMED <"$cache_file" || return 1
+	is_recent "$role_at" "$CACHE_MS" || return 1
+	[ "$HAS_STREAMED" = t ] || is_recent "$role_at" "$FAILURE_MS" || return 1
+	read_title "$SERVER_PID" || return 1
+	case $cached_role:$TITLE in
+	primary:postgres:*' walwriter'* | replica:postgres:*' startup'*) ROLE=$cached_role ;;
+	*) return 1 ;;
 	esac
-	read -r NOW_S _ </proc/uptime
-	NOW_S=${NOW_S%.*}
-	if read_role_from_cache && [ "$ROLE:$needs_receiver" != replica:yes ]; then return; fi
-	ROLE=unknown
+} 2>/dev/null
+
+# What is known about a standby's replication. Times are milliseconds since the host's boot.
+#   RECEIVER_PID         the WAL receiver that all of this belongs to, or 0 if none was streaming
+#   QUERIED_AT           when the standby was last queried
+#   FAILURES             how many of the last queries, in a row, made a check fail
+#   REPLAYED             the position that the standby had replayed by then
+#   UPSTREAM, HEARD_AT   the upstream server's position, and when it was reported
+#   CURRENT_AT           the standby has replayed every commit up to this time
+#   SYNCHRONOUS, SYNCHRONOUS_AT   whether the upstream lists it as synchronous, and when it did
+#   NAME_HEX, SENDER_PORT, SENDER_HOST   how the standby connects to its upstream
+forget_replication() {
+	RECEIVER_PID=0 QUERIED_AT=$NEVER FAILURES=0 REPLAYED=0 UPSTREAM=0 HEARD_AT=$NEVER CURRENT_AT=$NEVER
+	SYNCHRONOUS='' SYNCHRONOUS_AT=$NEVER NAME_HEX='' SENDER_PORT='' SENDER_HOST=''
+}
+
+load_replication() {
+	IFS='|' read -r RECEIVER_PID QUERIED_AT FAILURES REPLAYED UPSTREAM HEARD_AT CURRENT_AT SYNCHRONOUS \
+		SYNCHRONOUS_AT NAME_HEX SENDER_PORT SENDER_HOST <"$cache_file.lag" || forget_replication
+} 2>/dev/null
+
+save_replication() {
+	printf '%s|%s|%s|%s|%s|%s|%s|%s|%s|%s|%s|%s\n' "$RECEIVER_PID" "$QUERIED_AT" "$FAILURES" "$REPLAYED" \
+		"$UPSTREAM" "$HEARD_AT" "$CURRENT_AT" "$SYNCHRONOUS" "$SYNCHRONOUS_AT" "$NAME_HEX" \
+		"$SENDER_PORT" "$SENDER_HOST" >"$cache_file.lag"
+} 2>/dev/null
+
+# Succeed if the known WAL receiver is still streaming, and set RECEIVED to its position.
+read_received() {
+	read_title "$RECEIVER_PID" || return 1
+	case $TITLE in postgres:*' walreceiver '*'streaming '[0-9A-F]*/[0-9A-F]*) ;; *) return 1 ;; esac
+	position=${TITLE##*streaming }
+	position=${position%%[!0-9A-F/]*}
+	RECEIVED=$((0x${position%/*} << 32 | 0x${position#*/}))
+}
+
+# Update what is known about replication from the receiver query's row, which may be empty.
+note_receiver() {
+	IFS='|'
+	# shellcheck disable=SC2086 # split the row into columns
+	set -- $1
+	unset IFS
+	[ "${1:-0}" = "$RECEIVER_PID" ] || forget_replication
+	QUERIED_AT=$NOW_MS
+	[ $# -gt 0 ] || return 0
+	RECEIVER_PID=$1 REPLAYED=$5 SENDER_PORT=$6 SENDER_HOST=$7 NAME_HEX=${8-}
+	lag_ms=$3 silence_ms=$4
+	if [ "$((NOW_MS - silence_ms))" -ge "$HEARD_AT" ]; then
+		UPSTREAM=$2 HEARD_AT=$((NOW_MS - silence_ms))
+	elif [ "$2" -gt "$UPSTREAM" ]; then
+		UPSTREAM=$2
+	fi
+	[ -n "$lag_ms" ] || return 0
+	current_at=$((NOW_MS - (lag_ms > silence_ms ? lag_ms : silence_ms)))
+	[ "$current_at" -le "$CURRENT_AT" ] || CURRENT_AT=$current_at
+}
+
+# Set ROLE, HAS_STREAMED and SERVER_PID. If the check needs it, also query the WAL receiver.
+query_local_server() {
+	ROLE=unknown HAS_QUERIED=yes
+	case $socket_dir in
+	/*) [ -S "$socket_dir/.s.PGSQL.$port" ] || fail 'PostgreSQL does not accept connections' ;;
+	esac
+	set -- -c "$ROLE_QUERY"
+	[ "$NEEDS_RECEIVER" = no ] || { receiver_query && set -- "$@" -c "$RECEIVER_QUERY"; }
 	if ! rows=$(query "$socket_dir" "$port" "$@" </dev/null); then
+		forget_replication
 		read_role_from_processes
 		return
 	fi
-	case $rows in *"$LF"*) RECEIVER=${rows#*"$LF"} ;; esac
+	if [ "$NEEDS_RECEIVER" = yes ]; then
+		case $rows in *"$LF"*) note_receiver "${rows#*"$LF"}" ;; *) note_receiver '' ;; esac
+	fi
 	IFS='|'
 	# shellcheck disable=SC2086 # split the row into columns
 	set -- ${rows%%"$LF"*}
 	unset IFS
-	ROLE=replica HAS_STREAMED=${2-} SERVER_PID=${3:-0}
+	ROLE=replica HAS_STREAMED=${2:-f} SERVER_PID=${3:-0}
 	[ "${1-}" != f ] || ROLE=primary HAS_STREAMED=t
-	[ "$HAS_STREAMED" != t ] || { echo "$NOW_S $ROLE $SERVER_PID" >"$cache_file"; } 2>/dev/null
+	{ echo "$NOW_MS $ROLE $SERVER_PID $HAS_STREAMED" >"$cache_file"; } 2>/dev/null
 }
 
 # Only a server that was started through the start gate cannot be a replaced primary.
@@ -235,10 +313,11 @@ check_primary() {
 	pass
 }
 
-# Set UPSTREAM_LSN and SYNCHRONOUS, or fail the check. The standby's row is identified by its address
-# and its application_name. NAME_HEX is the receiver's conninfo from that name onwards, in hexadecimal
-# so that it needs no quoting.
-read_upstream() {
+# Ask the upstream server for its position and this standby's synchronous state, or fail the check.
+# The standby's row is identified by its address and its application_name. NAME_HEX is the receiver's
+# conninfo from that name onwards, in hexadecimal so that it needs no quoting.
+query_upstream() {
+	HAS_QUERIED=yes
 	row=$(query "$SENDER_HOST" "$SENDER_PORT" -c "
 select case when not pg_is_in_recovery() then pg_current_wal_flush_lsn()
             else (select flushed_lsn from pg_stat_get_wal_receiver()) end - '0/0',
@@ -247,33 +326,59 @@ select case when not pg_is_in_recovery() then pg_current_wal_flush_lsn()
  where a.client_addr is not distinct from inet_client_addr()
    and starts_with(convert_from(decode('$NAME_HEX', 'hex'), 'UTF8'), a.application_name || ' ')
 " </dev/null) || fail 'the upstream server does not answer'
-	UPSTREAM_LSN=${row%|*} SYNCHRONOUS=${row#*|}
-	[ -n "$UPSTREAM_LSN" ] || fail 'the upstream server is a standby that is not streaming'
-	[ -n "$SYNCHRONOUS" ] || fail 'the upstream server does not list this standby'
+	[ -n "${row%|*}" ] || fail 'the upstream server is a standby that is not streaming'
+	[ -n "${row#*|}" ] || fail 'the upstream server does not list this standby'
+	UPSTREAM=${row%|*} HEARD_AT=$NOW_MS SYNCHRONOUS=${row#*|} SYNCHRONOUS_AT=$NOW_MS
+	[ "$UPSTREAM" -gt "$REPLAYED" ] || CURRENT_AT=$NOW_MS
 }
 
-check_standby() {
-	[ "$HAS_STREAMED" = t ] || fail 'this standby has not streamed since it started'
-	[ ! -e "$drain_file" ] || fail 'this standby has been taken out of the read pools'
-	[ "$TAGGED" = no ] || fail 'failoverd has no tags'
-	case $MAX_BYTES$MAX_MS:$CHECK in :replica | :read-only) pass ;; esac
-	[ -n "$RECEIVER" ] || fail 'this standby is not streaming'
-	IFS='|'
-	# shellcheck disable=SC2086 # split the row into columns
-	set -- $RECEIVER
-	unset IFS
-	lag_bytes=$1 lag_ms=$2 silence_ms=$3 replayed=$4 SENDER_PORT=$5 SENDER_HOST=$6 NAME_HEX=${7-}
-	check_lag
-	# An idle upstream and a broken network both look like silence, so the upstream is asked.
-	case $CHECK in
-	*sync) ;;
-	*) [ "$silence_ms" -gt "${MAX_MS:-$SILENCE_MS}" ] || pass ;;
-	esac
-	read_upstream
-	if [ "$silence_ms" -gt "${MAX_MS:-$SILENCE_MS}" ] && [ "$UPSTREAM_LSN" -gt "$replayed" ]; then
-		lag_bytes=$((UPSTREAM_LSN - replayed)) lag_ms=$silence_ms
-		check_lag
+# judge_lag TIME: set PROBLEM to why the lag is not known to be within the limits at that time, if so.
+# This assumes that nothing was replayed since the last query, so it never understates the lag.
+judge_lag() {
+	lag_bytes=$(((RECEIVED > UPSTREAM ? RECEIVED : UPSTREAM) - REPLAYED)) PROBLEM=''
+	if [ "$RECEIVER_PID" = 0 ]; then
+		PROBLEM='this standby is not streaming'
+	elif [ -n "$MAX_BYTES" ] && [ "$lag_bytes" -gt "$MAX_BYTES" ]; then
+		PROBLEM="the lag is $lag_bytes bytes"
+	elif [ -n "$MAX_MS" ] && [ "$CURRENT_AT" = "$NEVER" ]; then
+		PROBLEM='the lag is unknown'
+	elif [ -n "$MAX_MS" ] && [ "$(($1 - CURRENT_AT))" -gt "$MAX_MS" ]; then
+		PROBLEM="the lag is $(($1 - CURRENT_AT)) ms"
 	fi
+}
+
+# Query the standby, unless earlier results decide the check or only the upstream can.
+update_receiver() {
+	if [ "$FAILURES" -ge "$LASTING_FAILURES" ] && is_recent "$QUERIED_AT" "$FAILURE_MS"; then
+		judge_lag "$QUERIED_AT"
+		[ -z "$PROBLEM" ] || fail "$PROBLEM"
+	fi
+	if read_received; then
+		[ "$RECEIVED" -gt "$REPLAYED" ] || return 0
+		judge_lag "$((NOW_MS + MARGIN_MS))"
+		[ -n "$PROBLEM" ] || is_silent || return 0
+	fi
+	RECEIVED=0
+	query_local_server
+	check_role
+}
+
+# An idle upstream and a broken network both look like silence, so the upstream must then be asked.
+is_silent() { [ -n "$MAX_BYTES$MAX_MS" ] && ! is_recent "$HEARD_AT" "${MAX_MS:-$SILENCE_MS}"; }
+
+check_replication() {
+	RECEIVED=0
+	[ "$HAS_QUERIED" = yes ] || update_receiver
+	if [ "$RECEIVER_PID" != 0 ]; then
+		case $CHECK in *sync) is_recent "$SYNCHRONOUS_AT" "$CACHE_MS" || query_upstream ;; esac
+		[ "$HEARD_AT" = "$NOW_MS" ] || ! is_silent || query_upstream
+	fi
+	judge_lag "$NOW_MS"
+	if [ "$HAS_QUERIED" = yes ]; then
+		if [ -z "$PROBLEM" ]; then FAILURES=0; else FAILURES=$((FAILURES + 1)); fi
+		save_replication
+	fi
+	[ -z "$PROBLEM" ] || fail "$PROBLEM"
 	case $CHECK:$SYNCHRONOUS in
 	async:t) fail 'this standby is synchronous' ;;
 	sync:f | read-only-sync:f) fail 'this standby is asynchronous' ;;
@@ -281,20 +386,32 @@ check_standby() {
 	pass
 }
 
-check_lag() {
-	[ -z "$MAX_BYTES" ] || [ "$lag_bytes" -le "$MAX_BYTES" ] || fail "the lag is $lag_bytes bytes"
-	[ -n "$MAX_MS" ] || return 0
-	[ -n "$lag_ms" ] || fail 'the lag is unknown'
-	[ "$lag_ms" -le "$MAX_MS" ] || fail "the lag is $lag_ms ms"
+# Answer the check, unless this is a usable standby and the answer depends on its replication.
+check_role() {
+	case $ROLE:$CHECK in
+	*:health) pass ;;
+	primary:primary | primary:read-only*) check_primary ;;
+	primary:*) fail 'this node is the primary' ;;
+	replica:primary) fail 'this node is a standby' ;;
+	esac
+	[ "$HAS_STREAMED" = t ] || fail 'this standby has not streamed since it started'
+	[ ! -e "$drain_file" ] || fail 'this standby has been taken out of the read pools'
+	[ "$TAGGED" = no ] || fail 'failoverd has no tags'
+	[ "$NEEDS_RECEIVER" = yes ] || pass
+}
+
+run_check() {
+	read -r uptime _ </proc/uptime
+	NOW_MS=$((${uptime%.*} * 1000 + (1${uptime#*.} - 100) * 10))
+	case $MAX_BYTES$MAX_MS:$CHECK in
+	*:primary | *:health | :replica | :read-only) NEEDS_RECEIVER=no ;;
+	*) NEEDS_RECEIVER=yes && load_replication ;;
+	esac
+	read_role_from_cache || query_local_server
+	check_role
+	check_replication
 }
 
 read_request
 parse_request
-read_local_server
-case $ROLE:$CHECK in
-*:health) pass ;;
-primary:primary | primary:read-only*) check_primary ;;
-primary:*) fail 'this node is the primary' ;;
-replica:primary) fail 'this node is a standby' ;;
-*) check_standby ;;
-esac
+run_check

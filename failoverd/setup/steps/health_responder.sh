@@ -61,7 +61,7 @@ act() {
 take_back() {
 	[ ! -e "$units/$socket" ] || systemctl disable --quiet --now "$socket"
 	systemctl stop 'failoverd-health@*.service'
-	rm -f "$units/$socket" "$units/failoverd-health@.service" "$path" "$passfile" "$drain_file" "$cache_file"
+	rm -f "$units/$socket" "$units/failoverd-health@.service" "$path" "$passfile" "$drain_file" "$cache_file" "$cache_file.lag"
 	rmdir "${passfile%/*}" "${cache_file%/*}" 2>/dev/null || :
 	systemctl daemon-reload
 	[ "$(getent passwd "$account" | cut -d : -f 5)" != "$account_comment" ] || userdel "$account"

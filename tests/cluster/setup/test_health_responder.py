@@ -22,6 +22,11 @@ OWN_GROUP = Path("/proc/self/cgroup").read_text().splitlines()[-1].rpartition("/
 
 def answer(server, path, **variables):
     """Return the status and the reason."""
+    response = respond(server, request(path), **variables)
+    return status_of(response), json.loads(response.partition(b"\r\n\r\n")[2])["reason"]
+
+
+def respond(server, data, **variables):
     program = responder_program({
         "bin_dir": str(server.binaries.directory), "socket_dir": "127.0.0.1",
         "port": str(server.port), "role": ACCOUNT, "passfile": "/nonexistent", "unit": OWN_GROUP,
@@ -29,10 +34,10 @@ def answer(server, path, **variables):
         "cache_file": str(server.directory / "role"), **variables,
     })  # fmt: skip
     result = subprocess.run(
-        ["sh", "-c", program], input=request(path), capture_output=True, timeout=30, check=True
+        ["sh", "-c", program], input=data, capture_output=True, timeout=30, check=True
     )
     assert result.stderr == b""
-    return status_of(result.stdout), json.loads(result.stdout.partition(b"\r\n\r\n")[2])["reason"]
+    return result.stdout
 
 
 def passed(server, **variables):
@@ -108,3 +113,48 @@ def test_stalled_stream_is_not_mistaken_for_an_idle_primary(primary, standby):
     postgres.sql(primary, "create table t ()")
     wait_for_status(standby, "/replica?lag=300ms", 503)
     assert answer(standby, "/replica?lag=300ms")[1].endswith(" ms")
+
+
+def counting_programs(server):
+    """Return a directory whose psql adds a line to a file each time it starts, and that file."""
+    directory, starts = server.directory / "bin", server.directory / "psql-starts"
+    directory.mkdir()
+    starts.touch()
+    script = f'#!/bin/sh\necho >>{starts}\nexec {server.binaries.directory}/psql "$@"\n'
+    (directory / "psql").write_text(script)
+    (directory / "psql").chmod(0o755)
+    return str(directory), starts
+
+
+@pytest.mark.long
+def test_earlier_results_save_queries_but_never_hide_lag_or_a_lost_stream(primary, standby):
+    bin_dir, starts = counting_programs(standby)
+    paths = ("/replica?lag=1MB", "/replica?lag=1min", "/async")
+    assert {answer(standby, path, bin_dir=bin_dir) for path in paths * 10} == {(200, "")}
+    assert len(starts.read_text()) < len(paths) * 10 / 2
+
+    postgres.sql(standby, "select pg_wal_replay_pause()")
+    assert answer(standby, "/replica?lag=1MB")[0] == 200
+    postgres.sql(primary, "create table t as select generate_series(1, 50000)")
+    behind = "select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 2000000"
+    servers.wait_until(lambda: postgres.sql(standby, behind) == "t", "the standby has the WAL")
+    starts.write_text("")
+    assert {answer(standby, "/replica?lag=1MB", bin_dir=bin_dir)[0] for _ in range(20)} == {503}
+    assert len(starts.read_text()) < 10
+
+    assert answer(standby, "/replica?lag=1GB")[0] == 200
+    postgres.kill(primary)
+    streams = "select count(*) from pg_stat_wal_receiver where status = 'streaming'"
+    servers.wait_until(lambda: postgres.sql(standby, streams) == "0", "the stream has ended")
+    assert answer(standby, "/replica?lag=1GB") == (503, "this standby is not streaming")
+
+
+@pytest.mark.long
+def test_every_path_has_the_same_status_for_each_method_and_alias(primary, standby):
+    aliases = dict.fromkeys(("/", "/master", "/leader", "/read-write"), "/primary")
+    for server in (primary, standby):
+        for path in (*PATHS, *aliases):
+            expected = answer(server, aliases.get(path, path))[0]
+            for method in ("HEAD", "OPTIONS"):
+                response = respond(server, request(path, method))
+                assert (status_of(response), response[-4:]) == (expected, b"\r\n\r\n"), path

@@ -37,10 +37,26 @@ def test_responder_answers_without_the_daemon_and_is_removed_by_undo(lab):
     site.run_setup("--health-port", "8008")
     monitor, (pg1, pg2) = site.monitor, site.servers
     assert "Everything is already set up." in install_responder(site)
+    assert {monitor.fetch(path)[0] for path in ("/master", "/leader", "/sync")} == {404}
     monitor.systemctl("stop", "failoverd")
     paths = ("/primary", "/replica?lag=5s", "/async")
     assert [status_of(monitor, pg1, path) for path in paths] == [200, 503, 503]
     assert [status_of(monitor, pg2, path) for path in paths] == [503, 200, 200]
+
+    # It listens only on the node's address, has no privileges, and does not run between requests.
+    listeners = pg1.run(["ss", "-Hltn", "sport = 8008"]).stdout.splitlines()
+    assert [line.split()[3] for line in listeners] == [f"{pg1.address}:8008"]
+    waiting = (
+        f"exec 3<>/dev/tcp/{pg1.address}/8008; printf GET >&3; for n in $(seq 50); do"
+        " pid=$(pgrep -o -x failoverd-healt) && exec cat /proc/$pid/status; sleep 0.1; done"
+    )
+    process = pg1.run(["bash", "-c", waiting]).stdout
+    assert f"Uid:\t{pg1.run(['id', '-u', ACCOUNT]).stdout.strip()}\t" in process
+    assert "CapBnd:\t0000000000000000" in process
+    role = f"select rolsuper or rolreplication from pg_roles where rolname = '{ACCOUNT}'"
+    assert pg1.sql(role) == "f"
+    assert pg1.sql(f"select has_table_privilege('{ACCOUNT}', 'ledger', 'select, insert')") == "f"
+    site.wait(lambda: pg1.run(["pgrep", "-u", ACCOUNT], check=False).returncode, "nothing runs")
 
     # The server refuses the responder's connection, as it does when all slots are in use.
     pg1.sql(f"alter role {ACCOUNT} connection limit 0")
