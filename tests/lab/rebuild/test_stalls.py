@@ -7,6 +7,7 @@ import signal
 
 import pytest
 
+from failoverd.core.transitions import REVERTS
 from tests.lab.harness.held_back import hold_back
 from tests.lab.harness.planned import all_stream, planned, wait_until_all_stream
 from tests.lab.harness.rebuilding import (
@@ -18,7 +19,7 @@ from tests.lab.harness.rebuilding import (
     wait_for_progress,
     wait_for_result,
 )
-from tests.lab.harness.server import HOME
+from tests.lab.harness.server import DATA_DIR, HOME, START_LOG
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(700)]
 
@@ -131,3 +132,27 @@ def test_stalled_rewind_fails_and_the_next_attempt_makes_a_copy(lab):
     wait_until_all_stream(w, 200)
     assert "it was rebuilt from a base backup" in w.daemon.log_text
     assert pg1.sql("show cluster_name") == "pg1"
+
+
+def test_slow_crash_recovery_of_a_restarted_primary_is_not_interrupted(lab):
+    servers = pg1, _ = lab.pair(synchronous=False)
+    slowly = ["strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=pread64"]
+    slowly += ["-e", "inject=pread64:delay_enter=1500"]
+    start = [*slowly, f"{pg1.bin_dir}/pg_ctl", "-D", DATA_DIR, "-W", "-l", START_LOG, "start"]
+    sections = {"limits": {"promote": "8s"}, "postgres": {"start_command": start}}
+    w = planned(lab, servers=servers, rate=5, **sections)
+    pg1.sql("create table churn (n int); checkpoint")
+    # Each message is a megabyte of WAL, whose replay reads 128 pages.
+    pg1.sql("select pg_logical_emit_message(true, 'x', repeat('x', 1 << 20));" * 320, timeout_s=120)
+    lab.drop(lab.monitor, pg1, 22)
+    pg1.kill9_all()
+    w.wait(
+        lambda: (w.status().get("blocked") or {}).get("retry_in_s", 0) > 6,
+        90,
+        "the next retry is over 6 s away",
+    )
+    lab.heal()
+    lab.monitor.failoverd("unfence", "pg1", "--yes", "--timeout", "300", timeout_s=330)
+    assert w.daemon.log_text.count("is still in crash recovery") > REVERTS
+    assert pg1.server_log_text.count("redo starts at") == 1
+    assert not pg1.in_recovery
