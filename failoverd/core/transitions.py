@@ -390,6 +390,9 @@ def reverting(
             state = replace(state, guard_owed=False)
         case Replied(effect=effects.DisarmDeadMan()):
             pass
+        case Replied(effect=effects.Unfence(), result=results.EffectFailed(results.REPLAYING)):
+            # A crash recovery that makes progress does not use up the attempts.
+            state = replace(state, retry_at=now.monotonic, attempt=min(state.attempt, 1))
         case Replied(effect=effect, result=results.EffectFailed(evidence=evidence)):
             error = evidence.sentence if isinstance(effect, effects.Unfence) else state.start_error
             state = replace(state, retry_at=retry_at(now, state.attempt), start_error=error)

@@ -14,7 +14,14 @@ from failoverd.core.facts.cluster import Guard, HostFacts, Outcome
 from failoverd.core.failover.election import SUSPENDED
 from failoverd.core.failover.failed_promotion import start_advice
 from failoverd.core.state.effects import KeepDown, Quarantine, Retire, StopMode, Unfence, Unguard
-from failoverd.core.state.results import KeptDown, Quarantined, Retired, Unfenced, Unguarded
+from failoverd.core.state.results import (
+    REPLAYING,
+    KeptDown,
+    Quarantined,
+    Retired,
+    Unfenced,
+    Unguarded,
+)
 from failoverd.effects.context import (
     ROLE,
     Attempt,
@@ -151,10 +158,11 @@ async def _wait_until_writable(attempt: Attempt) -> Unfenced:
     """Wait until the server has left recovery, for at most the promotion timeout.
 
     If the server does not respond, its host is probed, and the wait ends early if no postmaster is
-    running.
+    running. A timeout is reported as REPLAYING if the server's crash recovery has made progress.
     """
     context, node, runs = attempt.context, attempt.node, attempt.runs
     deadline = context.monotonic() + context.limits.promote_s
+    first_segment = ""
     while True:
         role = await attempt.select(ROLE)
         if role.ok and not role.row["in_recovery"]:
@@ -167,8 +175,19 @@ async def _wait_until_writable(attempt: Attempt) -> Unfenced:
             if problem:
                 runs.done.extend(probe_log.done)
                 raise attempt.not_done(problem, "not_started")
+        elif not role.ok and not first_segment:
+            first_segment = await _segment_in_recovery(attempt)
         if context.monotonic() >= deadline:
             runs.add_sql(node.name, ROLE, role.look, f"in_recovery={role.row.get('in_recovery')}")
+            if first_segment and (segment := await _segment_in_recovery(attempt)) > first_segment:
+                sentence = f"{node.name} is still in crash recovery, and has reached {segment}"
+                raise attempt.not_done(sentence, REPLAYING)
             sentence = f"{node.name} was started but does not accept writes"
             raise attempt.not_done(sentence, "not_writable")
         await asyncio.sleep(RETRY_S)
+
+
+async def _segment_in_recovery(attempt: Attempt) -> str:
+    """Return the WAL file that the server is replaying, or "" if that is not known."""
+    _, facts = await replace(attempt, runs=CommandLog()).status()
+    return "" if facts is None else facts.recovering

@@ -15,6 +15,7 @@ from failoverd.core.state.events import (
     OperatorFences,
     OperatorMaintains,
     OperatorPause,
+    OperatorRebuilds,
     OperatorRestarts,
     OperatorResume,
     OperatorSwitchover,
@@ -55,6 +56,7 @@ def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
         "switchover": OperatorSwitchover(by),
         "switchover later": OperatorSwitchover(by, at=WallTime(d.now().wall + 2.0)),
         "cancel": OperatorCancels(by),
+        "rebuild": OperatorRebuilds(by, other),
         "restart": OperatorRestarts(by, RestartRequest()),
         "restart in place": OperatorRestarts(by, RestartRequest(), {primary: _LOWERED}),
     }[f.whom]

@@ -146,8 +146,11 @@ def measure(d: Daemon, effect: MeasureDivergence) -> Steps:
     return DivergenceMeasured(found, Evidence("measured"))
 
 
+COPY_POLLS = 4
+
+
 def rejoin(d: Daemon, effect: Rejoin) -> Steps:
-    """Rewind the node and start it as a standby of the primary, in a single step."""
+    """Make the node a standby of the primary. A rewind takes one step, and a rebuild several."""
     world, source = d.world, d.world.server(effect.primary)
     server, host = world.server(effect.node), world.hosts[effect.node]
     heard, seen = yield from look_at(d, effect.node)
@@ -159,6 +162,9 @@ def rejoin(d: Daemon, effect: Rejoin) -> Steps:
     whole = world.both_ways(effect.node, effect.primary) and host.runs and not host.disk_full
     if not whole or not source.serving(world.now) or source.recovery:
         return Rejoining(False, Evidence("its source does not answer"))
+    if effect.rebuild is not None and effect.attempt < COPY_POLLS:
+        world.die(server)
+        return Rejoining(True, Evidence("it is being copied"))
     world.happened("rejoining", host)
     world.log(effect.node, f"is rewound by {d.name}, to follow {effect.primary}")
     world.die(server)
