@@ -231,11 +231,11 @@ REFUSING = (
         serves=False,
     ),
     Condition(
-        "statement_timeout cancels every probe",
-        "busy",
+        "the monitoring role has a statement_timeout of 1 ms",
+        "healthy",
         sql("alter role failoverd set statement_timeout = 1;" + OUR_SESSIONS_END),
         sql("alter role failoverd reset statement_timeout"),
-        also=frozenset({"unclear", "unwritable"}),
+        also=frozenset({"unclear"}),
     ),
     Condition(
         "sixty sessions run CPU-bound queries",
