@@ -385,7 +385,7 @@ class FailoverdSite(Site):
         site.wait_until_protected()
         return site
 
-    def run_setup(self, *options: str) -> None:
+    def run_setup(self, *options: str, lists_hosts: bool = True) -> None:
         """Run `failoverd setup` as root on a monitor that has only root's own SSH login."""
         _compile_failoverd()
         script = "umask 077; mkdir -p /root/.ssh; cat >/root/.ssh/$0"
@@ -397,7 +397,7 @@ class FailoverdSite(Site):
             file.unlink()
         aliases = "".join(f"Host {s.name}\n  HostName {s.address}\n" for s in self.servers)
         self.monitor.run(["sh", "-ec", script, "config"], input=aliases)
-        names = [server.name for server in self.servers]
+        names = [server.name for server in self.servers if lists_hosts]
         result = self.monitor.failoverd(
             "setup",
             "--yes",
