@@ -21,7 +21,7 @@ LINE_EVERY_S = 10.0
 """How often the progress is printed if the output is not a terminal."""
 
 
-def follow_copy(obj: Context, node: str) -> Status:
+def follow_copy(obj: Context, node: str, *, is_rebuild: bool = False) -> Status:
     """Show a node's progress for as long as it is rejoining, and return the cluster's status.
 
     Exit immediately with --no-wait, and with status 4 once --timeout has passed.
@@ -34,7 +34,9 @@ def follow_copy(obj: Context, node: str) -> Status:
             status = _status_despite_restart(obj, display)
             if node not in status["nodes"]:
                 fail(f"{node} is no longer in the configuration.")
-            if status["nodes"][node]["job"] != "rejoining":
+            # An automatic rejoin may follow a failed rebuild at once.
+            has_result = is_rebuild and status["nodes"][node]["last_rebuild"] is not None
+            if has_result or status["nodes"][node]["job"] != "rejoining":
                 return status
             display.show(status["nodes"][node])
             if obj.timeout_s and time.monotonic() - began >= obj.timeout_s:  # noqa: TID251

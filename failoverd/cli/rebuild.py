@@ -50,7 +50,7 @@ def follow_rebuild(obj: Context, node: str) -> str:
 
     Exit with status 1 if the rebuild fails.
     """
-    result = follow_copy(obj, node)["nodes"][node]["last_rebuild"]
+    result = follow_copy(obj, node, is_rebuild=True)["nodes"][node]["last_rebuild"]
     if result is None:
         fail(f"The rebuild of {node} has ended without a result. See: failoverd status")
     if not result["succeeded"]:
@@ -79,7 +79,7 @@ def rebuild(
     """Replace the data of the standby NODE with a new copy of the cluster."""
     if cancel:
         obj.act("rebuild", {"node": node, "cancel": True}, f"Cancelling the rebuild of {node}.")
-        result = follow_copy(obj, node)["nodes"][node]["last_rebuild"]
+        result = follow_copy(obj, node, is_rebuild=True)["nodes"][node]["last_rebuild"]
         click.echo(visible(as_sentence(result["sentence"])) if result else "It has ended.")
         return
     status, primary = obj.with_primary()

@@ -24,6 +24,7 @@ from failoverd.core.state.effects import (
     Freeze,
     ReadSettings,
     Redirect,
+    Rejoin,
     Repoint,
     Restart,
     SetGate,
@@ -63,6 +64,8 @@ def effect_queue(effect: Effect) -> str | None:
             return f"start gate of {node}"
         case Restart(node=node) | StopAndStart(node=node):
             return f"server of {node}"
+        case Rejoin(node=node):
+            return f"rejoin of {node}"
         case Redirect(target=target) | CloseTarget(target=target):
             return f"target {target}"
         case _:

@@ -29,7 +29,6 @@ from failoverd.effects.context import (
     EffectContext,
     NotDone,
     failure_text,
-    host_clock_reading,
 )
 from failoverd.effects.drain import drain_logical_slots
 from failoverd.effects.rejoin_arguments import copy_arguments, following_arguments, limit_arguments
@@ -110,7 +109,7 @@ async def _status(attempt: Attempt, effect: Rejoin) -> HostAnswer:
         if effect.rebuild.cancelled and not status.done:
             why = f"it was cancelled, but may still be running, because {failure_text(status)}"
             raise _failed(attempt, effect, why)
-        if not effect.begun and not status.done:
+        if effect.attempt == 0 and not status.done:
             raise _failed(attempt, effect, failure_text(status), REBUILD_REFUSED)
         if status.done and "request" not in status.fields:
             why = "the program installed on its host is too old. To update it: failoverd setup"
@@ -149,7 +148,10 @@ async def _next_step(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> Re
     if phase == "failed" and is_ours and (effect.begun or request is not None):
         was_interrupted = status.field("cause") in ("interrupted", "cancel")
         tries = status.number("tries") or 0
-        may_retry = not same_primary or (was_interrupted and tries < INTERRUPTIONS)
+        is_primary_down = not attempt.context.view.report(effect.primary).answers
+        may_retry = (
+            not same_primary or is_primary_down or (was_interrupted and tries < INTERRUPTIONS)
+        )
         if status.field("damaged") or not may_retry:
             raise _host_failure(attempt, effect, status)
     return await _start(attempt, effect)
@@ -239,6 +241,9 @@ async def _start(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Re
         **following_arguments(node, node.replication, primary.node, ready, secret),
         **copy_arguments(node, node.replication, source.node, request, again=again),
     )
+    if request is None and started.exit_status == HostExit.NO_DATA_DIR:
+        advice = f"To fill it with a new copy: failoverd rebuild {shell_word(node.name)}"
+        raise _failed(attempt, effect, f"{failure_text(started)}. {advice}")
     refusals = {HostExit.ALIVE} if request is None else REFUSALS
     if started.outcome is Outcome.OK and started.exit_status in refusals:
         raise _failed(attempt, effect, failure_text(started), REBUILD_REFUSED)
@@ -264,16 +269,15 @@ async def _act(attempt: Attempt, verb: str, **arguments: str) -> HostAnswer:
     """Run an operation that changes the host, even if the node has no data directory."""
     context = attempt.context
     clock = context.clock_of(attempt.name)
-    if clock is None:
-        asked_at = context.monotonic()
-        status = attempt.done(await attempt.ask("rejoin_status", STATUS_LIMIT_S), "no_answer")
-        clock = host_clock_reading(status, asked_at, context.monotonic())
-    if clock is None:
+    timeout_s = context.limits.freeze_s + STATUS_LIMIT_S
+    if clock is not None:
+        answer = await attempt.act(verb, clock, timeout_s, **arguments)
+        if answer.exit_status != HostExit.EXPIRED:
+            return answer
+    attempt.done(await attempt.ask("rejoin_status", STATUS_LIMIT_S), "no_answer")
+    if attempt.name not in context.clocks:
         raise attempt.not_done("its host did not report its clock", "no_answer")
-    answer = await attempt.act(verb, clock, context.limits.freeze_s + 10, **arguments)
-    if answer.exit_status != HostExit.EXPIRED:
-        return answer
-    return await attempt.act_now(verb, context.limits.freeze_s + 10, **arguments)
+    return await attempt.act(verb, context.clocks[attempt.name], timeout_s, **arguments)
 
 
 async def _wait_for_streaming(

@@ -72,7 +72,7 @@ prepare_full_copy() {
 	! load_volumes || remove_staging
 	plan_volumes
 	check_room
-	check_source
+	check_source "${FD_copy_from:-$FD_source}" "$(copy_conninfo)"
 	PREPARED=yes
 }
 
@@ -91,6 +91,10 @@ make_full_copy() {
 delete_old_data() {
 	lock_and_check
 	stop_what_runs
+	# If the primary is still up now that this server has stopped, it has all that this server received.
+	check_source "$FD_source" "$(source_conninfo)"
+	grep -q "^$FD_system_identifier|$FD_timeline|" "$WORK/log" ||
+		rejoin_failed "$FD_source is no longer on timeline $FD_timeline, so nothing was deleted" interrupted
 	if [ "$CONTENT" = cluster ]; then
 		find_fork
 		[ -z "$FORK" ] || keep_its_wal link_or_duplicate ||

@@ -142,11 +142,12 @@ count_freed() {
 	FREED_KB=$((FREED_KB + ${kilobytes:-0}))
 }
 
-# Fail unless the source accepts a replication connection from this host, and is of this cluster.
+# check_source NODE CONNINFO: fail unless the node accepts a replication connection from this host,
+# and is of this cluster.
 check_source() {
-	from=${FD_copy_from:-$FD_source}
+	from=$1
 	# shellcheck disable=SC2086 # split the command prefix into words
-	timeout -k 1 20 $FD_become "$FD_bin_dir/psql" -X -A -t -w -d "$(copy_conninfo) replication=true" \
+	timeout -k 1 20 $FD_become "$FD_bin_dir/psql" -X -A -t -w -d "$2 replication=true" \
 		-c IDENTIFY_SYSTEM -c 'SHOW server_version_num' >"$WORK/log" 2>&1 9<&- ||
 		rejoin_failed "$from does not accept a replication connection from this node: $(complaint_of_log)" "$(connection_cause)"
 	grep -q "^$FD_system_identifier|" "$WORK/log" || rejoin_failed "the server at the address of $from belongs to another cluster"

@@ -45,8 +45,9 @@ def why_not_to_rebuild(
         return f"{node} accepts writes. Stop it first: failoverd fence {shell_word(node)}"
     if machine.writers != [machine.memory.primary]:
         return "there is no single writable primary to copy. For details: failoverd status"
-    if job is not None and job.job is Job.REJOINING:
-        return f"{node} is already rejoining ({job.said or 'just started'})"
+    if job is not None and job.rebuild is not None:
+        cancel = f"failoverd rebuild {shell_word(node)} --cancel"
+        return f"{node} is already being rebuilt. To stop that: {cancel}"
     if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD) and report.host.look.ok:
         return f"{node} is being stopped. Try again in a few seconds"
     if command.in_place and needs_full_copy(machine, node):

@@ -44,8 +44,9 @@ def record_rejoin(
         case results.Rejoined():
             forked = {name: why for name, why in machine.memory.forked.items() if name != node}
             machine = replace(machine, memory=replace(machine.memory, forked=forked))
-            ended = RebuildResult(True, polled.said) if job.rebuild else None
-            return with_result(machine.without_freeze(node).without_job(node), node, ended)
+            if job.rebuild is not None:
+                machine = with_result(machine, node, RebuildResult(True, polled.said))
+            return machine.without_freeze(node).without_job(node)
         case results.EffectFailed(reason=results.REJOIN_FAILED | results.REBUILD_REFUSED):
             return _after_failure(machine, node, polled, result)
         case _:
@@ -73,10 +74,10 @@ def _after_failure(
         return machine.without_job(node)
     # Another automatic copy would only read the whole cluster again and fail on the same page.
     failures = TRIES if failure.damaged and job.rebuild is None else job.failures + 1
-    # A node without data has no server to keep down.
-    has_no_data = job.rebuild is not None and not report.host.look.ok
+    # Only the service of a fenced server is kept down. A standby or an empty node has no guard.
+    is_harmless = job.rebuild is not None and not report.has_our_guard
     fenced = NodeJob(
-        Job.QUARANTINED, machine.epoch, told=has_no_data, failures=failures, said=job.said
+        Job.QUARANTINED, machine.epoch, told=is_harmless, failures=failures, said=job.said
     )
     return machine.with_job(node, fenced)
 

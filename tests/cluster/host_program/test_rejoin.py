@@ -369,7 +369,7 @@ def starts_read_write(server):
         return not servers.in_recovery(server)
     except postgres.PostgresFailed:
         # The rejoin may have moved the server's configuration files aside.
-        why = "has invalid permissions|could not access the server configuration file"
+        why = "has invalid permissions|could not access the server configuration file|PG_VERSION"
         assert re.search(why, server.log.read_text())
         return False
     finally:
@@ -403,6 +403,7 @@ PHASES = (
         for phase in ("begun", "recovering", "starting")
     ),
     pytest.param("copying", "copy", marks=pytest.mark.campaign),
+    pytest.param("replacing", "copy", marks=pytest.mark.campaign),
     ("rewinding", "auto"),
 )
 
@@ -424,6 +425,79 @@ def cut_off_between_two_renames(server):
     server.data_dir.rename(work / "new")
     state = work / "state"
     state.write_text(state.read_text().replace("phase=started", "phase=swapping"))
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("volume", ["old", "new"])
+async def test_copy_that_fails_halfway_into_place_is_completed_without_a_second_copy(pair, volume):
+    """The move is interrupted by a directory that its owner may not rename."""
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    work = pair.old.directory / "data.failoverd"
+    started = await pair.old_host().act("rejoin_start", **await pair.arguments("copy"), rate="8192")
+    assert started.done, started.run.output
+    obstacle = (pair.old.data_dir if volume == "old" else work / "new") / "pg_serial"
+    wait_until(obstacle.exists, 60, "the directory exists", interval_s=0.001)
+    obstacle.chmod(0o500)
+    assert "cannot be moved" in (await pair.wait_until_finished()).field("failure")
+    assert not starts_read_write(pair.old)
+    obstacle.chmod(0o700)
+    finished = await pair.rejoin()
+    assert finished.field("method") == "copy"
+    assert [path.name for path in work.iterdir()] == ["old-7"]
+    assert {"PG_VERSION", "base", "pg_serial", "pg_wal"} <= set(os.listdir(work / "old-7"))  # noqa: PTH208
+
+
+@pytest.mark.long
+async def test_later_rejoin_keeps_the_data_that_an_earlier_one_has_kept(pair):
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    kept = pair.old.directory / "data.failoverd" / "old-3"
+    kept.mkdir(parents=True)
+    if pair.old.become:
+        chown_to_server_user(kept.parent)
+        chown_to_server_user(kept)
+    assert (await pair.rejoin()).field("method") == "follow"
+    assert kept.exists()
+
+
+@pytest.mark.campaign
+async def test_data_with_the_only_copy_of_commits_is_not_deleted(pair):
+    pair.diverge()
+    postgres.sql(pair.old, "select pg_drop_replication_slot(slot_name) from pg_replication_slots;")
+    postgres.sql(pair.old, "alter system set wal_keep_size = 0;")
+    postgres.sql(pair.old, "select pg_reload_conf();")
+    for _ in range(3):
+        postgres.sql(pair.old, "insert into lost values (0); select pg_switch_wal(); checkpoint;")
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    arguments = {**await pair.arguments("copy"), "in_place": "yes"}
+    automatic = await pair.old_host().act("rejoin_start", **arguments)
+    assert automatic.field("reason") == "only an operator's request may delete data"
+    assert (await pair.old_host().act("rejoin_start", **arguments, request="1")).done
+    assert "the only copy of those commits" in (await pair.wait_until_finished()).field("failure")
+    assert (pair.old.data_dir / "base").exists()
+
+
+@pytest.mark.campaign
+async def test_tablespace_of_a_server_on_the_same_host_is_not_touched(pair):
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    space = pair.new.directory / "space"
+    space.mkdir()
+    if pair.new.become:
+        chown_to_server_user(space)
+    postgres.sql(pair.new, f"create tablespace space location '{space}';")
+    postgres.sql(pair.new, "create table spaced tablespace space as select 1 n;")
+    locations = (await pair.source()).field("location")
+    arguments = {**await pair.arguments("copy"), "locations": locations, "request": "1"}
+    assert (await pair.old_host().act("rejoin_start", **arguments)).done
+    assert "Move that data away first" in (await pair.wait_until_finished()).field("failure")
+    assert postgres.sql(pair.new, "select n from spaced;") == "1"
 
 
 def context_with_credentials(*members):

@@ -72,7 +72,7 @@ def test_rebuild_is_refused_unless_the_cluster_can_spare_the_node():
     assert "no single writable primary" in refusal(watching(POLICY).sees(dead(), streaming()))
     assert "accepts writes" in refusal(watching(POLICY).sees(healthy(), healthy()))
     assert "would hang" in refusal(watching(POLICY, primary=SYNCHRONOUS))
-    assert "already rejoining" in refusal(watching(POLICY).told(REBUILD))
+    assert "already being rebuilt" in refusal(watching(POLICY).told(REBUILD))
 
 
 def test_node_with_a_history_of_its_own_is_not_rebuilt_in_place():
