@@ -29,7 +29,7 @@ def mount_disk(host: DatabaseHost, path: str, megabytes: int) -> None:
 
 
 def disk_of(host: DatabaseHost, path: str) -> str:
-    return shell(host, f"df --output=target '{path}'").splitlines()[-1]
+    return shell(host, f"/usr/bin/df --output=target '{path}'").splitlines()[-1]
 
 
 def empty_host(lab: Lab, name: str = "pg3", address: str = "192.0.2.13") -> DatabaseHost:

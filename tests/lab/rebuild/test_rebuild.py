@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 
 import pytest
 
@@ -33,7 +34,13 @@ SPACE = f"{HOME}/more = space"
 BAR = re.compile(r"\[#+-+\] +\d+% +[\d.]+ .B of [\d.]+ MB, [\d.]+ .B/s, \d+ s left")
 
 
-def test_new_node_on_mount_points_is_copied_from_a_standby_and_rebuilt_later(lab):
+APPLETS = (
+    "sh cp mv ln rm rmdir mkdir du df find stat sed grep head tail tr sync timeout readlink ls"
+)
+
+
+@pytest.mark.parametrize("utilities", ["gnu", pytest.param("busybox", marks=pytest.mark.campaign)])
+def test_new_node_on_mount_points_is_copied_from_a_standby_and_rebuilt_later(lab, utilities):
     servers = pg1, pg2 = lab.pair(synchronous=False)
     for host in servers:
         shell(host, f"mkdir '{SPACE}'")
@@ -44,6 +51,9 @@ def test_new_node_on_mount_points_is_copied_from_a_standby_and_rebuilt_later(lab
     for path in (DATA_DIR, "/wal", SPACE):
         mount_disk(pg3, path, 300)
     shell(pg3, f"ln -s /wal {DATA_DIR}/pg_wal")
+    if utilities == "busybox":
+        links = f"for name in {APPLETS}; do ln -s $(command -v busybox) /usr/local/bin/$name; done"
+        shell(pg3, f"mount -t tmpfs -o mode=755 tmpfs /usr/local/bin; {links}", user="root")
     reconfigure(w)
     restrict_key(lab, pg3)
 
@@ -56,14 +66,20 @@ def test_new_node_on_mount_points_is_copied_from_a_standby_and_rebuilt_later(lab
     assert (
         pg1.sql("select wal_status from pg_replication_slots where slot_name = 'pg3'") == "reserved"
     )
-    assert BAR.search(lab.monitor.failoverd("status").stdout)
+    screen = lab.monitor.failoverd("status").stdout
+    sys.stdout.write(screen)
+    assert BAR.search(screen)
+    first = base_backups(pg3)
     w.daemon.kill()
     w.restart()
-    output, _ = command.communicate(timeout=120)
+    seen = set(first)
+    w.wait(lambda: seen.update(base_backups(pg3)) or command.poll() is not None, 120, "it ends")
+    assert seen == first, "the copy was started again"
+    output, _ = command.communicate(timeout=10)
+    sys.stdout.write(output)
     assert command.returncode == 0, output
     assert BAR.search(output), output
     assert "pg3 is a standby of pg1: it was rebuilt from a base backup." in output
-    assert pg2.server_log_text.count("base backup") == 0, "the copy was interrupted"
 
     def assert_layout():
         assert_has_all_rows(pg3, pg1, "orders")
@@ -196,6 +212,7 @@ def test_refused_or_cancelled_rebuild_keeps_the_old_data(lab):
     wait_for_progress(w, "pg2")
     assert pg1.sql("show synchronous_standby_names") == ""
     w.ledger.wait_for(20)
+    assert "it is being rebuilt" in lab.monitor.failoverd("check", check=False).stdout
     assert "pg2 was not rebuilt: it was cancelled" in rebuild(w, "pg2", "--cancel").stdout
     assert not base_backups(pg2)
     shell(pg2, f"test ! -e {WORK}/new")
