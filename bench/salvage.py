@@ -1,29 +1,33 @@
 """Measure the WAL salvage time and the write outage for different amounts of standby lag.
 
 Each trial stops the standby's walsender, writes WAL and kills the primary, in a fresh lab. For
-comparison, it then sends as many bytes through `ssh a cat | ssh b cat`. Requires root.
+comparison, it then sends as many bytes through `ssh a cat | ssh b cat`. A last trial measures the
+daemon's memory in a large salvage, and needs twice that size in free disk space. Requires root.
 
-    python -m bench.salvage [--trials 3] [--megabytes 0,1,16,64,256] [--write docs/performance.md]
+    python -m bench.salvage [--trials 3] [--megabytes 0,1,16,64,256,1024] [--large-megabytes 10240]
+                            [--write docs/performance.md]
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import statistics
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 from bench.failover import COMMITS_A_SECOND
 from tests.lab.harness.cluster import Watched, watched
-from tests.lab.harness.held_back import fill, hold_back
+from tests.lab.harness.held_back import fill, fill_quickly, hold_back
 from tests.lab.harness.host import UNPRIVILEGED
 from tests.lab.harness.lab import Lab
-from tests.lab.harness.server import DATA_DIR, HOME
+from tests.lab.harness.server import DATA_DIR, HOME, DatabaseHost
 
-LIMIT_S = 120
+LIMIT_S = 900
+MEGABYTE = 1024 * 1024
 BEGIN, END = "<!-- salvage: begin -->", "<!-- salvage: end -->"
 
 
@@ -33,32 +37,60 @@ class Trial:
     salvage_s: float
     """Time in the state `salvaging`."""
     outage_s: float
-    piped_s: float
+    peak_memory_bytes: int
+    """The daemon's highest resident set size since it started."""
+    piped_s: float | None
     """The time to copy as many bytes from the old primary with `ssh a cat | ssh b cat`."""
 
 
-def trials(megabytes: int, count: int) -> Iterator[Trial]:
-    for _ in range(count):
-        with (
-            tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
-            Lab.start(Path(directory)) as lab,
-        ):
-            w = watched(lab, synchronous=False, rate=COMMITS_A_SECOND)
-            if megabytes:
-                hold_back(w.pg1, w.pg2)
-                fill(w.pg1, megabytes)
-                w.ledger.wait_for(COMMITS_A_SECOND, 30)
-            w.pg1.kill9_all()
-            w.ledger.wait_for_node("pg2", LIMIT_S)
-            w.wait_until_failed_over(LIMIT_S)
-            w.ledger.wait_for(COMMITS_A_SECOND, 30)
-            account = w.ledger.check(w.pg2, enough=100)
-            assert account.lost == (), f"acknowledged and lost: {account.lost}"
-            carried = lab.monitor.metric("failoverd_wal_salvaged_bytes_total") or 0.0
-            salvage_s = lab.monitor.metric("failoverd_step_duration_seconds_sum", step="salvage")
-            yield Trial(
-                carried, salvage_s or 0.0, account.outage_ms / 1000, piped_s(w, int(carried))
-            )
+def trial(megabytes: int, *, is_large: bool = False) -> Trial:
+    """Salvage this much WAL. A large trial uses WAL that is quick to write, and skips the pipe."""
+    with (
+        tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
+        Lab.start(Path(directory)) as lab,
+    ):
+        limits = {"salvage": f"{LIMIT_S}s"}
+        w = watched(lab, synchronous=False, rate=COMMITS_A_SECOND, limits=limits)
+        if megabytes:
+            _fall_behind(w, megabytes, fill_quickly if is_large else fill)
+        w.pg1.kill9_all()
+        # Only the log is polled during the salvage, so that waiting takes no CPU time from it.
+        lab.monitor.wait_until(
+            lambda: '"state": "settling"' in w.daemon.log_text, LIMIT_S, "promoted", interval_s=0.5
+        )
+        w.wait_until_failed_over(LIMIT_S)
+        w.ledger.wait_for(COMMITS_A_SECOND, 30)
+        account = w.ledger.check(w.pg2, enough=100)
+        assert account.lost == (), f"acknowledged and lost: {account.lost}"
+        carried = lab.monitor.metric("failoverd_wal_salvaged_bytes_total") or 0.0
+        assert carried >= 0.9 * megabytes * MEGABYTE, f"only {carried} bytes were salvaged"
+        salvage_s = lab.monitor.metric("failoverd_step_duration_seconds_sum", step="salvage")
+        peak_bytes = _peak_memory_bytes(w)
+        # Nothing competes with the pipe, not even the new primary's first checkpoint.
+        w.daemon.kill()
+        w.pg2.kill9_all()
+        os.sync()
+        piped = None if is_large else piped_s(w, int(carried))
+        return Trial(carried, salvage_s or 0.0, account.outage_ms / 1000, peak_bytes, piped)
+
+
+def _fall_behind(w: Watched, megabytes: int, write: Callable[[DatabaseHost, int], None]) -> None:
+    """Write WAL that the standby does not receive, and wait until the disk is idle again."""
+    # The standby must not time out and reconnect, however long the writing takes.
+    w.pg2.sql("alter system set wal_receiver_timeout = 0; select pg_reload_conf()")
+    w.pg1.sql(
+        "alter system set fsync = off; alter system set wal_init_zero = off;"
+        " alter system set max_wal_size = '100GB'; select pg_reload_conf()"
+    )
+    hold_back(w.pg1, w.pg2)
+    write(w.pg1, megabytes)
+    os.sync()
+    w.ledger.wait_for(COMMITS_A_SECOND, 30)
+
+
+def _peak_memory_bytes(w: Watched) -> int:
+    status = w.lab.monitor.run(["cat", f"/proc/{w.daemon.pid}/status"]).stdout
+    return int(status.partition("VmHWM:")[2].split()[0]) * 1024
 
 
 def piped_s(w: Watched, size: int) -> float:
@@ -73,13 +105,20 @@ def piped_s(w: Watched, size: int) -> float:
     return time.monotonic() - began
 
 
-def row(megabytes: int, count: int) -> str:
-    results = list(trials(megabytes, count))
-    carried = statistics.median(trial.carried_bytes for trial in results) / 1024 / 1024
-    salvage = _figures([trial.salvage_s for trial in results])
-    outage = _figures([trial.outage_s for trial in results])
-    piped = _figures([trial.piped_s for trial in results])
-    return f"| {megabytes} MB | {count} | {carried:.1f} MB | {salvage} | {piped} | {outage} |"
+def row(megabytes: int, results: list[Trial]) -> str:
+    piped = [result.piped_s for result in results if result.piped_s]
+    ratios = [result.salvage_s / result.piped_s for result in results if result.piped_s]
+    cells = (
+        f"{megabytes} MB",
+        str(len(results)),
+        f"{statistics.median(result.carried_bytes for result in results) / MEGABYTE:.1f} MB",
+        _figures([result.salvage_s for result in results]),
+        _figures(piped) if piped else "",
+        f"{statistics.median(ratios):.2f}" if ratios else "",
+        _figures([result.outage_s for result in results]),
+        f"{max(result.peak_memory_bytes for result in results) / MEGABYTE:.0f} MB",
+    )
+    return f"| {' | '.join(cells)} |"
 
 
 def _figures(seconds: list[float]) -> str:
@@ -93,20 +132,24 @@ def write(page: Path, table: str) -> None:
 
 HEAD = """\
 | behind by | trials | copied | in salvage, median / max | `ssh a cat \\| ssh b cat` \
-| write outage, median / max |
-|---|---|---|---|---|---|"""
+| salvage / pipe, median | write outage, median / max | daemon's peak memory |
+|---|---|---|---|---|---|---|---|"""
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--trials", type=int, default=3)
-    parser.add_argument("--megabytes", default="0,1,16,64,256")
+    parser.add_argument("--megabytes", default="0,1,16,64,256,1024")
+    parser.add_argument("--large-megabytes", type=int, default=10240, help="0 skips that trial")
     parser.add_argument("--write", type=Path)
     options = parser.parse_args()
     print(HEAD, flush=True)
     rows = []
-    for megabytes in options.megabytes.split(","):
-        rows.append(row(int(megabytes), options.trials))
+    for megabytes in map(int, filter(None, options.megabytes.split(","))):
+        rows.append(row(megabytes, [trial(megabytes) for _ in range(options.trials)]))
+        print(rows[-1], flush=True)
+    if options.large_megabytes:
+        rows.append(row(options.large_megabytes, [trial(options.large_megabytes, is_large=True)]))
         print(rows[-1], flush=True)
     if options.write is not None:
         caption = "Times are in seconds. Measured with `make bench-salvage`."

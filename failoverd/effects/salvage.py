@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import math
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
 
@@ -34,6 +35,9 @@ from failoverd.transport.host import BLOCK, HostAnswer, HostExit, read_stream, w
 CHUNK = 16 * 1024 * 1024
 CHECKED_S = 10.0
 """Timeout for reading the candidate's WAL, unless a quarter of the remaining time is longer."""
+
+LIMIT_MARGIN = 1.5
+"""The factor by which a suggested `limits.salvage` exceeds the estimated duration."""
 
 PROGRESS_EVERY_S = 1.0
 MAX_LOGGED_CALLS = 12
@@ -121,6 +125,9 @@ class _WalCopy:
                 await self._copy(source)
                 await self._check(end)
         except _Failed as failed:
+            is_complete = end is not None and self._at >= self._stop
+            if self._left_s <= 1 and not is_complete:
+                return NotSalvaged(self._runs.evidence(self._limit_text()), end, timed_out=True)
             message = f"{failed} ({self._copied_text()})" if self._copied_bytes else str(failed)
             return NotSalvaged(
                 self._runs.evidence(message), end, end is not None and failed.may_retry
@@ -179,7 +186,7 @@ class _WalCopy:
             await self._copy_all(source)
         except _Failed as failed:
             message = f"{self._candidate.name} is missing WAL up to {source.end.end}: {failed}"
-            raise _Failed(message, may_retry=self._left_s > 1) from None
+            raise _Failed(message, may_retry=True) from None
 
     async def _copy_all(self, source: WalOnDisk) -> None:
         self._from = self._at = source.page_of(self._position)
@@ -312,6 +319,27 @@ class _WalCopy:
         seconds = self._context.monotonic() - self._began
         copied = size(self._copied_bytes)
         return f"{copied} of WAL were copied from {self._source.name} in {span(seconds)}"
+
+    def _limit_text(self) -> str:
+        """Describe how far the copy got within `limits.salvage`, and how to let it finish."""
+        limits, source, candidate = self._context.limits, self._source.name, self._candidate.name
+        reached = f"Salvage reached its time limit of {span(limits.salvage_s)}"
+        throttled = " or raise failover.salvage_rate" if limits.salvage_bytes_s else ""
+        copied, total = self._copied_bytes, self._stop - self._from
+        if not copied:
+            missing = f"{size(total)} of WAL" if total else "WAL"
+            return (
+                f"{reached} before any of the {missing} on {source} had reached {candidate}. To"
+                f" give it more time, raise limits.salvage{throttled}, then: failoverd reload"
+            )
+        needed_s = limits.salvage_s * total / copied
+        return (
+            f"{reached} after copying {size(copied)} of {size(total)} from {source}. {candidate}"
+            f" keeps that WAL, up to {Lsn(self._at)}, and the other {size(total - copied)} would"
+            f" take about {span(needed_s - limits.salvage_s)} more. To let such a salvage finish,"
+            f" set limits.salvage to {math.ceil(needed_s * LIMIT_MARGIN)}s{throttled}, then:"
+            " failoverd reload"
+        )
 
     def _success(self, end: WalEnd) -> Salvaged:
         summary = _has_all_wal_text(self._effect, end)

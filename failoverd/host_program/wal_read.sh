@@ -284,11 +284,24 @@ say_wal_end() {
 # Compress WAL for the transfer, with a program that both hosts have reported as available.
 pack() {
 	case $FD_packer in
-	zstd | zstd_crc) zstd -q -1 -c ;;
+	zstd) zstd -q -1 -c ;;
 	gzip) gzip -1 -c ;;
 	esac
 }
-unpack() { case $FD_packer in zstd | zstd_crc | gzip) "${FD_packer%_crc}" -dc ;; esac; }
+
+unpack() {
+	case $FD_packer in
+	zstd_crc) choose_zstd && $ZSTD -dc ;;
+	zstd | gzip) "$FD_packer" -dc ;;
+	esac
+}
+
+# Set ZSTD to zstd with the options that save CPU time, if its version has them. Its I/O threads only
+# add copying here, and a smaller hash table compresses WAL almost as well in a quarter less time.
+choose_zstd() {
+	ZSTD='zstd -q -1 --single-thread --no-asyncio --zstd=hlog=12,wlog=17'
+	$ZSTD -c </dev/null >/dev/null 2>&1 || ZSTD='zstd -q -1'
+}
 
 # read_wal FROM COUNT: print COUNT bytes of WAL. Both values must be page-aligned.
 read_wal() {
@@ -380,6 +393,31 @@ send_pieces() {
 	done
 }
 
+# pack_pieces FROM COUNT: print the output of send_pieces in compressed form. If a segment cannot be
+# read, print its name on descriptor 4.
+pack_pieces() {
+	if [ "$FD_packer" != zstd_crc ]; then
+		{ send_pieces "$1" "$2" || echo "$SEGMENT" >&4; } | pack
+		return
+	fi
+	# Consecutive zstd frames form one stream, so whole segments can be read without a pipe.
+	choose_zstd
+	from=$1 left=$2
+	while [ "$left" -gt 0 ]; do
+		first_piece "$from" "$left"
+		if [ "$PIECE" != "$WAL_SEGMENT" ]; then
+			{ send_pieces "$from" "$PIECE" || echo "$SEGMENT" >&4; } | $ZSTD -c || return
+		elif find_segment "$((from / WAL_SEGMENT))" && SUM=$(cksum 2>/dev/null <"$DATA/pg_wal/$SEGMENT") &&
+			[ "${SUM#* }" = "$WAL_SEGMENT" ]; then
+			printf '%64s' "${SUM%% *}" | $ZSTD -cf "$DATA/pg_wal/$SEGMENT" - || return
+		else
+			echo "$SEGMENT" >&4
+			return
+		fi
+		from=$((from + PIECE)) left=$((left - PIECE))
+	done
+}
+
 # Send FD_count bytes of WAL from FD_start, which must be page-aligned: first the checksum, then the
 # data. With FD_packer, send compressed pieces instead. Their length is not known in advance, so the
 # data extends to the verdict.
@@ -393,7 +431,7 @@ verb_wal_send() {
 	from=$BYTES
 	if [ -n "$FD_packer" ]; then
 		say data ''
-		{ unread=$({ { send_pieces "$from" "$FD_count" || echo "$SEGMENT" >&4; } | pack >&5; } 4>&1); } 5>&1
+		{ unread=$(pack_pieces "$from" "$FD_count" 4>&1 >&5); } 5>&1
 	else
 		read_sum "$from" "$FD_count"
 		say sha256 "$SUM"

@@ -1,6 +1,7 @@
 # Add WAL to a frozen standby. It is written to a temporary file and verified before it is
 # installed.
 EXIT_NO_SEGMENT=19
+BATCH_BYTES=67108864 BATCH_CS=100 # the most WAL, and the longest time, that one installation covers
 
 # Succeed if the standby is still frozen by us and has no WAL receiver, so that nothing else writes
 # its WAL. Set ARCHIVES to t if it archives received WAL (archive_mode = always).
@@ -15,7 +16,20 @@ may_receive() {
 	[ -z "$REFUSED" ]
 }
 
-discard() { { [ ! -e "$ASIDE" ] && [ ! -e "$ASIDE.segment" ]; } || rm -f "$ASIDE" "$ASIDE.segment"; }
+# discard [PREFIX]: remove the temporary files of this transfer, or all whose names start with PREFIX.
+discard() {
+	set +f
+	set -- "${1:-$INCOMING.}"*
+	set -f
+	[ ! -e "$1" ] || rm -f "$@"
+}
+
+# prepare_segment FILE: give a new segment the mode and owner of the server's files, and write it to
+# disk.
+prepare_segment() {
+	[ -n "${SEGMENT_MODE-}" ] || SEGMENT_MODE=$(stat -c %a "$DATA/PG_VERSION")
+	chmod "$SEGMENT_MODE" "$1" && owned "$1" && sync "$1"
+}
 
 # patch NUMBER FROM COUNT: write received WAL, which starts at position RECEIVED, into that segment.
 # If the standby has the start of the segment, write in place like the WAL receiver: after an
@@ -29,21 +43,19 @@ patch() {
 	elif [ "$2" -gt "$begins" ]; then
 		discard
 		finish "$EXIT_NO_SEGMENT" no_segment "the segment to append to, $SEGMENT, is missing"
-	elif [ "$arrived" = "$WAL_SEGMENT" ]; then
-		mv -f "$ASIDE" "$ASIDE.segment" || return 1 # exactly one full segment
+	elif [ "$arrived" = "$WAL_SEGMENT" ] && [ "$RECEIVED" = "$begins" ]; then
+		into=$ASIDE # exactly one full segment, which `put` has prepared
 	else
 		: >"$ASIDE.segment" && truncate -s "$WAL_SEGMENT" "$ASIDE.segment" || return 1
 	fi
-	[ ! -e "$ASIDE" ] ||
+	[ "$into" = "$ASIDE" ] ||
 		dd if="$ASIDE" of="$into" bs="$WAL_BLOCK" skip="$((($2 - RECEIVED) / WAL_BLOCK))" \
 			seek="$((($2 - begins) / WAL_BLOCK))" count="$(($3 / WAL_BLOCK))" conv=notrunc 2>/dev/null || return 1
-	if [ "$into" = "$ASIDE.segment" ]; then
-		chmod "$(stat -c %a "$DATA/PG_VERSION")" "$into" || return 1
-		[ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$into" || return 1
-		sync "$into" && mv -f "$into" "$DATA/pg_wal/$SEGMENT" || return 1
-	else
-		sync "$into" || return 1
-	fi
+	case $into in
+	"$ASIDE") mv -f "$into" "$DATA/pg_wal/$SEGMENT" ;;
+	"$ASIDE.segment") prepare_segment "$into" && mv -f "$into" "$DATA/pg_wal/$SEGMENT" ;;
+	*) sync "$into" ;;
+	esac || return 1
 	[ "$(($2 + $3))" != "$((begins + WAL_SEGMENT))" ] || [ "$ARCHIVES" = t ] || mark_archived "$SEGMENT"
 }
 
@@ -52,68 +64,104 @@ patch() {
 # all archiving on the new primary.
 mark_archived() { { : >"$DATA/pg_wal/archive_status/$1.done" && owned "$DATA/pg_wal/archive_status/$1.done"; } 2>/dev/null; }
 
-# take COUNT: read COUNT bytes from standard input, followed by their checksum.
+# take FROM COUNT: read COUNT bytes from standard input, followed by their checksum, into a temporary
+# file. Add the piece to BATCH as FROM:COUNT:CHECKSUM.
 take() {
-	read_bytes "$1" 2>/dev/null >"$ASIDE"
-	arrived=$(stat -c %s "$ASIDE" 2>/dev/null)
+	if [ "$FD_packer" = zstd_crc ]; then
+		# GNU head writes 4 kB at a time, which costs more than the decompression.
+		dd bs=262144 count="$2" iflag=count_bytes,fullblock
+	else
+		read_bytes "$2"
+	fi 2>/dev/null >"$INCOMING.$1"
+	arrived=$(stat -c %s "$INCOMING.$1" 2>/dev/null)
 	told=$(read_bytes 64 2>/dev/null)
-	REFUSED="only ${arrived:-0} of $1 bytes were received and written"
-	[ "$arrived" = "$1" ]
+	REFUSED="only ${arrived:-0} of $2 bytes were received and written"
+	[ "$arrived" = "$2" ] || return 1
+	told=${told##* }
+	case $told in *[!0-9a-f]*) told= ;; esac
+	BATCH="$BATCH $1:$2:$told"
 }
 
-# put FROM COUNT: verify and install what `take` read. Only this step holds the lock, because the
-# data can be slow to arrive and a later incident must not wait for it.
+# read_piece PIECE: set RECEIVED, arrived and told to the fields of an entry of BATCH, and ASIDE to
+# its file.
+read_piece() {
+	RECEIVED=${1%%:*} arrived=${1#*:} told=${1##*:}
+	arrived=${arrived%:*} ASIDE=$INCOMING.$RECEIVED
+}
+
+# put PIECE...: verify and install these entries of BATCH. Only the installation holds the lock,
+# because the data can be slow to arrive and to reach the disk, and a later incident must not wait.
 put() {
-	RECEIVED=$1 at=$1 until=$(($1 + $2))
-	sum=$($CHECKSUM <"$ASIDE")
-	{ [ -n "$sum" ] && [ "${sum%% *}" = "${told##* }" ]; } ||
-		not_received "the checksum of the received WAL does not match" wrong_sum
+	for batch_entry; do
+		read_piece "$batch_entry"
+		sum=$($CHECKSUM <"$ASIDE")
+		{ [ -n "$sum" ] && [ "${sum%% *}" = "$told" ]; } ||
+			not_received "the checksum of the received WAL does not match" wrong_sum
+		[ "$arrived" != "$WAL_SEGMENT" ] || prepare_segment "$ASIDE" 2>/dev/null || not_written
+	done
 	take_lock
 	take_epoch
 	REFUSED=
 	may_receive || not_received "$REFUSED"
-	while [ "$at" -lt "$until" ]; do
-		first_piece "$at" "$((until - at))"
-		patch "$((at / WAL_SEGMENT))" "$at" "$PIECE" 2>/dev/null || not_received "a segment could not be written in $DATA/pg_wal"
-		at=$((at + PIECE))
+	for batch_entry; do
+		read_piece "$batch_entry"
+		at=$RECEIVED until=$((RECEIVED + arrived))
+		while [ "$at" -lt "$until" ]; do
+			first_piece "$at" "$((until - at))"
+			patch "$((at / WAL_SEGMENT))" "$at" "$PIECE" 2>/dev/null || not_written
+			at=$((at + PIECE))
+		done
+		[ ! -e "$ASIDE" ] || rm -f "$ASIDE"
 	done
 	exec 9<&-
-	discard
 	name_position "$at"
 	say received "$POSITION"
 }
+
+not_written() { not_received "a segment could not be written in $DATA/pg_wal"; }
 
 not_received() {
 	discard
 	not_done "${2-not_received}" "$1"
 }
 
-# Receive the WAL piece by piece, reading the next one while the previous one is installed.
+# Receive the WAL piece by piece, reading the next batch while the previous one is installed. Each
+# installation has to query the server first, so pieces that arrive quickly share one. The first piece
+# goes alone, so that a refusal comes early.
 receive_pieces() {
-	next=$1 left=$2 all=$ASIDE putting=
+	next=$1 left=$2 putting='' batch_bytes=0 batch_ends=0
 	while [ "$left" -gt 0 ]; do
 		first_piece "$next" "$left"
-		ASIDE=$all.$next
-		take "$PIECE" || {
+		take "$next" "$PIECE" || {
+			begin_put
 			end_put
 			not_received "$REFUSED"
 		}
-		end_put
-		put "$next" "$PIECE" &
-		putting=$!
-		next=$((next + PIECE)) left=$((left - PIECE))
+		next=$((next + PIECE)) left=$((left - PIECE)) batch_bytes=$((batch_bytes + PIECE))
+		read_now
+		if [ "$left" = 0 ] || [ "$batch_bytes" -ge "$BATCH_BYTES" ] || [ "$NOW" -ge "$batch_ends" ]; then begin_put; fi
 	done
 	end_put
-	ASIDE=$all
+}
+
+# Start installing BATCH in the background, once the previous batch is installed.
+begin_put() {
+	end_put
+	[ -n "$BATCH" ] || return 0
+	# shellcheck disable=SC2086 # one word per piece
+	put $BATCH &
+	read_now
+	putting=$! BATCH='' batch_bytes=0 batch_ends=$((NOW + BATCH_CS))
 }
 
 # Wait for the background `put`. If it failed, it has already reported the error, so just exit.
 end_put() {
 	[ -z "$putting" ] || wait "$putting" || {
 		status=$?
-		rm -f "$ASIDE"
+		discard
 		exit "$status"
 	}
+	putting=
 }
 
 # Receive WAL in the format of wal_send. The data follows the program, on descriptor 3. If FD_until
@@ -124,17 +172,13 @@ verb_wal_receive() {
 	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "the timeline, start position or byte count is missing"
 	read_history || not_done not_received "the history of timeline $FD_timeline is missing"
 	find_checksum
-	ASIDE=$DATA/pg_wal/failoverd.received
-	set +f
-	set -- "$ASIDE"*
-	set -f
-	[ ! -e "$1" ] || rm -f "$@" # left by an interrupted transfer
+	discard "$DATA/pg_wal/failoverd.received" # left by an interrupted transfer
 	exec 9<&-
-	ASIDE=$ASIDE.$$
+	INCOMING=$DATA/pg_wal/failoverd.received.$$ BATCH=
 	read_position "$FD_start"
 	if [ -z "$FD_packer" ]; then
-		take "$FD_count" <&3 || not_received "$REFUSED"
-		put "$BYTES" "$FD_count"
+		take "$BYTES" "$FD_count" <&3 || not_received "$REFUSED"
+		put "${BATCH# }"
 		received
 	fi
 	unpack <&3 2>/dev/null | {
@@ -145,7 +189,6 @@ verb_wal_receive() {
 }
 
 received() {
-	discard
 	sync "$DATA/pg_wal" &
 	synced=$!
 	[ -z "$FD_until" ] || say_wal_beside

@@ -72,7 +72,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Memory": frozenset({"forked", "installations", "inventory", "maintenance", "moved"}),
     "NodeJob": frozenset({"rebuild", "progress"}),
     "NodeReport": frozenset({"installation"}),
-    "NotSalvaged": frozenset({"damaged_at"}),
+    "NotSalvaged": frozenset({"damaged_at", "timed_out"}),
     "Observed": frozenset({"inventory"}),
     "OperatorFailover": frozenset({"overrule_synchronous"}),
     "OperatorPause": frozenset({"reason"}),

@@ -159,16 +159,19 @@ async def _forward_to_verdict(stdout: Reader, take: Take) -> bytes:
 
     Returns empty bytes if that line is missing, which means that the output was cut off.
     """
-    buffer = bytearray()
-    while more := await stdout.read(BLOCK):
-        buffer += more
-        if len(buffer) >= BLOCK + OUTPUT_LIMIT:
-            await take(bytes(buffer[:BLOCK]))
-            del buffer[:BLOCK]
-    data, verdict, rest = buffer.rpartition(b"\nverdict=")
+    held = b""  # The verdict may begin in the last full block, so that block is passed on late.
+    try:
+        while True:
+            block = await stdout.readexactly(BLOCK)
+            if held:
+                await take(held)
+            held = block
+    except asyncio.IncompleteReadError as end:
+        held += end.partial
+    data, verdict, rest = held.rpartition(b"\nverdict=")
     if data:
-        await take(bytes(data))
-    return bytes(verdict + rest) if verdict else b""
+        await take(data)
+    return verdict + rest if verdict else b""
 
 
 async def write_stream(
@@ -182,7 +185,8 @@ async def write_stream(
         while len(output) <= LINES_LIMIT and (line := await stdout.readline()):
             if b"begin=" in line:  # a login shell may have printed part of a line before it
                 begun.set()
-            output += line.decode(errors="replace")
+            if not line.startswith(b"received="):  # These grow with the size of the transfer.
+                output += line.decode(errors="replace")
             hear(line.decode(errors="replace").rstrip("\n"))
         return output
     finally:
@@ -216,7 +220,7 @@ LONGEST_S = 1e10
 
 _QUOTED = "line_b64="
 _SECRET = ("restore_", "saved_", "secret_")
-_DATA = ("pages_b64=", "received=")
+_DATA = ("pages_b64=",)
 
 
 @dataclass(frozen=True, slots=True)

@@ -86,7 +86,10 @@ def after_salvage(
         )
         if state.source is not None:
             return state
-    return promote_or_revert(state, None, machine, policy)
+    successor = promote_or_revert(state, None, machine, policy)
+    if isinstance(successor, Reverting) and isinstance(result, NotSalvaged) and result.timed_out:
+        return replace(successor, why=f"{successor.why}. {result.evidence.sentence}")
+    return successor
 
 
 def _elect_again(state: Salvaging, machine: Machine, policy: Policy) -> Salvaging | Reverting:

@@ -70,6 +70,8 @@ class NotSalvaged:
     """Whether the copy was interrupted. The WAL that arrived is kept, and a retry may finish it."""
     damaged_at: Lsn | None = None
     """Where the candidate's own WAL becomes unreadable, if that is before its received position."""
+    timed_out: bool = False
+    """Whether `limits.salvage` ended the copy. The evidence then says how far it got."""
 
 
 @dataclass(frozen=True, slots=True)

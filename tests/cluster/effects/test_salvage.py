@@ -398,13 +398,13 @@ async def test_retry_after_interruption_resumes_after_the_received_wal(dead):
 async def test_slow_salvage_stops_at_its_time_limit(installation, work_dir, running):
     s = scene(installation, work_dir, running)
     s.lag(40)
-    s.limits = replace(s.limits, salvage_s=2.0, salvage_bytes_s=4 * 1024 * 1024)
+    s.limits = replace(s.limits, salvage_s=4.0, salvage_bytes_s=256 * 1024)
     position = await s.freeze()
     began = servers.monotonic()
     result = await s.salvage(position)
     assert isinstance(result, NotSalvaged)
     assert servers.monotonic() - began < 30
-    assert result.end is not None
+    assert (result.end is not None, result.timed_out, result.may_retry) == (True, True, False)
 
 
 def whole_segments(server):

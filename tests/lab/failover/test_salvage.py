@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.lab.harness.cluster import Watched, watched
@@ -48,6 +50,33 @@ def test_salvage_reconnects_after_ssh_connection_is_reset(lab):
     lab.network.cut_sessions(lab.monitor, w.pg2, 22)
     assert_nothing_lost(w)
     assert "is missing WAL up to" in lab.monitor.failoverd("report", "--full").stdout
+
+
+@pytest.mark.timeout(400)
+def test_salvage_at_its_limit_reports_its_progress_and_a_limit_that_suffices(lab):
+    """The old primary cannot start again, so only the salvage can end the outage without loss."""
+    settings = {"failover": {"salvage_rate": "2MB", "restart": False, "max_data_loss": "1MB"}}
+    w = watched(lab, synchronous=False, rate=100, limits={"salvage": "12s"}, **settings)
+    w.pg2.sql("alter system set wal_receiver_timeout = 0; select pg_reload_conf()")
+    hold_back(w.pg1, w.pg2)
+    fill(w.pg1, 150)
+    w.ledger.wait_for(100, 20)
+    w.pg1.configure({"shared_preload_libraries": "no_such_library"})
+    w.pg1.kill9_all()
+    report = re.compile(
+        r"time limit of 12 s after copying (\d+) MB of 15\d MB from pg1\. pg2 keeps that WAL, up to"
+        r" \S+, and the other \d+ MB would take about .*? more\. To let such a salvage finish, set"
+        r" limits\.salvage to (\d+s) or raise failover\.salvage_rate, then: failoverd reload"
+    )
+    copied, limit = w.wait(
+        lambda: report.search(w.status()["sentence"]), 90, "it is reported"
+    ).groups()
+    assert (16 <= int(copied) + 1 < 150, w.pg2.in_recovery) == (True, True)
+    w.wait(lambda: w.status()["state"] == "blocked", 90, "the old primary has failed to start")
+    lab.monitor.write_config(lab.servers, limits={"salvage": limit}, **settings)
+    lab.monitor.failoverd("reload")
+    w.wait_until_failed_over(180)
+    assert_nothing_lost(w)
 
 
 def test_estimated_loss_becomes_exact_when_wal_is_readable_again(lab):

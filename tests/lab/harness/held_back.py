@@ -45,13 +45,29 @@ def release(lab: Lab) -> None:
             host.sql("select pg_reload_conf()")
 
 
+ROW_TEXT = "encode(sha512(n::text::bytea), 'hex') || repeat(md5(n::text), 6)"
+
+
 def fill(primary: DatabaseHost, megabytes: int) -> None:
     """Commit about `megabytes` of WAL, which zstd compresses to a quarter."""
-    text = "encode(sha512(n::text::bytea), 'hex') || repeat(md5(n::text), 6)"
     primary.sql(
         "set synchronous_commit = local; create table if not exists filling (b text);"
-        f" insert into filling select {text} from generate_series(1, {megabytes * 2750}) n",
-        timeout_s=60,
+        f" insert into filling select {ROW_TEXT} from generate_series(1, {megabytes * 2750}) n",
+        timeout_s=60 + megabytes,
+    )
+
+
+def fill_quickly(primary: DatabaseHost, megabytes: int) -> None:
+    """Commit as much WAL as `fill`, and as compressible, at the speed of the disk.
+
+    It consists of logical messages of 4 MB each, which take no time to replay.
+    """
+    primary.sql(
+        "set synchronous_commit = local; with message as materialized"
+        f" (select string_agg({ROW_TEXT}, '')::bytea as content from generate_series(1, 13107) n)"
+        " select count(pg_logical_emit_message(true, 'filling', content))"
+        f" from message, generate_series(1, {megabytes // 4})",
+        timeout_s=60 + megabytes,
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 
 import pytest
@@ -25,7 +26,7 @@ from tests.lab.harness.rolling import (
     start_times,
     values,
 )
-from tests.lab.harness.server import HOME
+from tests.lab.harness.server import APPLICATION_PASSWORD, APPLICATION_ROLE, HOME
 from tests.lab.harness.ways import Way, coming_by
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
@@ -33,11 +34,11 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
 DEAD_MAN = {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]}
 
 
-def patient_ledger(w, nodes=None):
+def patient_ledger(w):
     """Replace the application by one that waits for a slow commit, so that only real gaps count."""
     w.ledger.stop()
     w.ledger = w.lab.app.start_ledger(
-        nodes or w.lab.servers, rate=100, connect_timeout_s=20, write_timeout_s=60
+        w.lab.servers, rate=100, connect_timeout_s=20, write_timeout_s=60
     )
     w.ledger.wait_for(20)
     return w.ledger
@@ -163,12 +164,18 @@ def test_clients_of_pgbouncer_see_no_error_while_the_primary_restarts_in_place(l
     lab.monitor  # noqa: B018 - create the monitor first, because the hosts authorize its key
     way = Way("pooler", ADDRESS)
     w = coming_by(lab, way, [target(lab)], prepare=prepare, synchronous="managed")
-    ledger = patient_ledger(w, [way])
+    w.ledger.stop()  # Its prepared statements would not survive a new server connection.
+    inserts = 'n=0; until test -e /tmp/end; do echo "insert into ledger values (-$((n += 1)));"'
+    login = f"PGPASSWORD={shlex.quote(APPLICATION_PASSWORD)} psql -qX -v ON_ERROR_STOP=1"
+    psql = f"{login} -h {ADDRESS} -U {APPLICATION_ROLE} postgres"
+    client = lab.app.spawn(["sh", "-c", f"{inserts}; sleep 0.05; done | {psql}"])
+    w.pg1.wait_for_sql("select count(*) > 0 from ledger where id < 0", "t")
     set_everywhere(lab.servers, max_connections="80")
-    assert "Pausing the clients of pg1" in restart(w).stdout + w.daemon.log_text
+    restart(w)
     assert values(lab.servers, "max_connections") == {"80"}
-    ledger.wait_for(20)
-    assert (ledger.check(w.pg1, enough=40).lost, gaps(ledger)) == ((), 0)
+    lab.app.run(["touch", "/tmp/end"])
+    assert (client.communicate(timeout=60)[0], client.returncode) == ("", 0)
+    assert "no longer points at" not in w.daemon.log_text
     assert not poolers[0].paused
 
 
