@@ -112,6 +112,7 @@ clusters:
       max_rate: 0                       # limit per second for pg_basebackup, such as 50MB
       # pgbackrest: {stanza: main}      # restore a backup first, and use pg_basebackup only if that fails
       command: []                       # or your own command, which restores into {data_dir}
+    accept_differences: []              # keys from `failoverd diff` that are intended (docs/differences.md)
     switchover:
       max_lag: 16MB                     # a standby with more lag is refused as a switchover target
       checkpoint: 60s                   # the switchover is aborted if the checkpoint takes longer

@@ -27,7 +27,7 @@ from failoverd.core.facts.cluster import Instant, NodeName, WallTime
 from failoverd.core.state import events
 from failoverd.core.state.events import Command, Order, Trigger
 from failoverd.observability import log
-from failoverd.observability.documents import Readiness, RestartPlan
+from failoverd.observability.documents import Differences, Readiness, RestartPlan
 from failoverd.text import on_one_line
 
 ASKED_BY = web.RequestKey("asked_by", str)
@@ -81,6 +81,7 @@ class DaemonControl(Source, Protocol):
 
     async def submit(self, cluster: str, command: Command) -> str | None: ...
     async def check(self, cluster: str) -> Readiness: ...
+    async def diff(self, cluster: str) -> Differences: ...
     async def reload(self, by: str) -> str | None: ...
     async def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]: ...
     async def restart_plan(self, cluster: str, command: events.OperatorRestarts) -> RestartPlan: ...
@@ -101,6 +102,7 @@ def control_application(daemon: DaemonControl, *middlewares: Any) -> web.Applica
             web.post("/api/v1/reload", _reload),
             web.post("/api/v1/clusters/{cluster}/rehearsal", _dry_run),
             web.post("/api/v1/clusters/{cluster}/check", _check),
+            web.post("/api/v1/clusters/{cluster}/diff", _diff),
             web.post("/api/v1/clusters/{cluster}/restart-plan", _restart_plan),
             *(
                 web.post(f"/api/v1/clusters/{{cluster}}/{verb}", _command_handler(command))
@@ -143,6 +145,11 @@ async def _restart_plan(request: web.Request) -> web.Response:
 async def _check(request: web.Request) -> web.Response:
     """Run the readiness checks now. Changes nothing."""
     return web.json_response(await request.app[DAEMON].check(cluster_of(request)))
+
+
+async def _diff(request: web.Request) -> web.Response:
+    """Compare each standby with the primary now. Changes nothing."""
+    return web.json_response(await request.app[DAEMON].diff(cluster_of(request)))
 
 
 async def _body(request: web.Request) -> dict[str, Any]:

@@ -66,7 +66,7 @@ def limited(monotonic: Callable[[], float]) -> Any:
             streamed: web.StreamResponse = await handler(request)
             return streamed
         try:
-            is_check = request.path.endswith("/check")
+            is_check = request.path.endswith(("/check", "/diff"))
             async with asyncio.timeout(CHECKED_WITHIN_S if is_check else ANSWERED_WITHIN_S):
                 response: web.StreamResponse = await handler(request)
         except TimeoutError:

@@ -120,6 +120,9 @@ def check_lines(cluster: str, document: Readiness, *, everything: bool) -> Itera
                 if result["fix"] not in shown_fixes:
                     yield from (f"      fix: {line}" for line in result["fix"].splitlines())
                 shown_fixes.add(result["fix"])
+    for result in document["checks"]:
+        if result.get("note"):  # The daemon of an earlier release omits this field.
+            yield f"note  {cluster}/{result['node']}: {result['sentence']}"
     yield from _unknown(cluster, document["checks"], everything=everything)
     if everything:
         yield from _passes(cluster, document["checks"])

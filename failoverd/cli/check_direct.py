@@ -20,8 +20,10 @@ from failoverd.core.diagnosis.memory import Memory, observe
 from failoverd.core.facts.cluster import ClusterView, Installation, NodeName, NodeReport, TargetName
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import run_checks
+from failoverd.core.readiness.survey import Survey
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.machine import Machine
+from failoverd.daemon.comparison import compare_nodes
 from failoverd.daemon.connections import nodes_of, redirect_targets
 from failoverd.daemon.end_to_end import probe_end_to_end
 from failoverd.daemon.leadership import seen_in_etcd
@@ -39,6 +41,12 @@ NODES_S = 3.0
 
 async def check_without_daemon(name: str, configuration: Configuration) -> Readiness:
     """Run a cluster's readiness checks, and return the results in the daemon's JSON format."""
+    survey = await survey_without_daemon(name, configuration)
+    return readiness_document(run_checks(survey), survey.objectives, 0.0)
+
+
+async def survey_without_daemon(name: str, configuration: Configuration) -> Survey:
+    """Probe and compare a cluster's nodes, and return the input of the readiness checks."""
     cluster = configuration.clusters[name]
     memory = await find_installations(name, cluster)
     cluster = with_installations(cluster, memory)
@@ -48,8 +56,11 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
     try:
         async with asyncio.TaskGroup() as group:
             looks = [group.create_task(_look(key, node)) for key, node in nodes.items()]
+            described = {
+                key: group.create_task(findings.look(node, cluster=nodes, describing=True))
+                for key, node in nodes.items()
+            }
             for node in nodes.values():
-                group.create_task(findings.look(node, cluster=nodes))
                 group.create_task(findings.try_rungs(node))
             own = configuration.daemon
             files = certificate_files(own, cluster)
@@ -59,6 +70,8 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
         machine = _machine_after_looks(
             {look.result().name: look.result() for look in looks}, policy, memory
         )
+        descriptions = {key: task.result() for key, task in described.items()}
+        findings.comparisons = await compare_nodes(descriptions, nodes, findings, machine)
         context = EffectContext(
             nodes=nodes, memory=machine.memory, view=machine.view, limits=policy.limits,
             monotonic=clock.monotonic, boottime=clock.boottime, poll_timeout_s=policy.timeout_s,
@@ -78,7 +91,7 @@ async def check_without_daemon(name: str, configuration: Configuration) -> Readi
     machine = replace(machine, targets_seen=seen)
     survey = survey_of(findings, machine, clock.now(), policy, timing)
     survey = replace(survey, dead_man=None, shared=shared.result(), end_to_end=clients.result())
-    return readiness_document(run_checks(survey), survey.objectives, 0.0)
+    return replace(survey, accepted_differences=tuple(cluster.accept_differences))
 
 
 def with_found_server(name: str, cluster: Cluster, node: NodeName) -> Cluster | str:

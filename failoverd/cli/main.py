@@ -14,6 +14,7 @@ from failoverd import __version__
 from failoverd.cli.check import check
 from failoverd.cli.client import Remote, remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail, with_global_options
+from failoverd.cli.diff import diff
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
 from failoverd.cli.operator_commands import COMMANDS, yes_option
 from failoverd.cli.rebuild import rebuild
@@ -22,7 +23,7 @@ from failoverd.cli.setup import setup, start_gate
 from failoverd.observability.headline import clock_time
 
 SECTIONS = {
-    "Inspect": ("status", "list", "check", "history", "report", "explain"),
+    "Inspect": ("status", "list", "check", "diff", "history", "report", "explain"),
     "Change the primary, or suspend failovers": (
         "maintenance", "restart", "switchover", "failover", "drill", "pause", "resume", "ack",
     ),
@@ -270,5 +271,15 @@ def demo(*, fault: str, keep: bool, postgres: Path | None) -> None:
     sys.exit(demonstrate(fault, keep=keep, directory=postgres))
 
 
-for command in (*COMMANDS, rebuild, *OF_INCIDENTS, check, restart, host_program, setup, start_gate):
+for command in (
+    *COMMANDS,
+    rebuild,
+    *OF_INCIDENTS,
+    check,
+    diff,
+    restart,
+    host_program,
+    setup,
+    start_gate,
+):
     cli.add_command(command)

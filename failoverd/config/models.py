@@ -1509,6 +1509,11 @@ class Cluster(Section):
     The delay doubles after each failed attempt.
     """
     rebuild: Rebuild = Rebuild()
+    accept_differences: list[Annotated[str, Field(min_length=1)]] = []
+    """Differences between the nodes that `failoverd check` ignores (docs/differences.md).
+
+    Each entry is a key as `failoverd diff` prints it. `*` matches any text.
+    """
     switchover: Switchover = Switchover()
     redirect: list[Target] = []
     """Targets that route applications to the primary (docs/redirect.md).

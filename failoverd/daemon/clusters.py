@@ -61,7 +61,14 @@ from failoverd.effects.redirect.application import application_of
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import log
-from failoverd.observability.documents import Readiness, RecentSeries, RestartPlan, Status
+from failoverd.observability.differences import differences_document
+from failoverd.observability.documents import (
+    Differences,
+    Readiness,
+    RecentSeries,
+    RestartPlan,
+    Status,
+)
 from failoverd.observability.headline import job_state
 from failoverd.observability.incidents import Incidents
 from failoverd.observability.metrics import Metrics, exposition
@@ -124,6 +131,9 @@ class Clusters:
             metrics.last_incident = str(last["id"]), last["trigger"], last["outcome"]
         self.supervisors[supervisor.name] = supervisor
         self.readiness[supervisor.name] = self._readiness_monitor(supervisor)
+        self.readiness[supervisor.name].accepted_differences = lambda: (
+            self._section_of(supervisor.name).accept_differences
+        )
         supervisor.surveyed_inventory = self.readiness[supervisor.name].inventory
         self.readiness[supervisor.name].end_to_end = lambda: supervisor.end_to_end.findings
         supervisor.end_to_end.on_findings = self.readiness[supervisor.name].judge_again
@@ -152,7 +162,8 @@ class Clusters:
             ),
             self._shared.pace,
         )
-        monitor.block_of = lambda machine: self._metrics.clusters[name].ongoing.block_of(machine)
+        # The metrics of the cluster may not exist yet.
+        monitor.block_of = lambda machine: self._metrics.clusters[name].ongoing.block_of(machine)  # noqa: PLW0108
         return monitor
 
     async def _daemon_host_readiness(self, name: str) -> DaemonHostReadiness:
@@ -401,6 +412,12 @@ class Clusters:
         await asyncio.gather(monitor.look_now(), self.supervisors[cluster].end_to_end.look_now())
         monitor.judge()
         return _readiness(monitor)
+
+    async def diff(self, cluster: str) -> Differences:
+        """Compare each standby with the primary now. Changes nothing."""
+        monitor = self.readiness[cluster]
+        await monitor.look_now()
+        return differences_document(monitor.survey())
 
     async def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]:
         """Return what an operator's command would do now, without running it."""

@@ -26,6 +26,8 @@ from failoverd.core.failover.preconditions import (
 from failoverd.core.policy import Policy
 from failoverd.core.readiness import rehearsal_checks
 from failoverd.core.readiness.checks import run_checks
+from failoverd.core.readiness.comparison.description import Description
+from failoverd.core.readiness.difference_checks import NOT_IN_ELECTION
 from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.host_checks import SLOW_LOGIN_S
 from failoverd.core.readiness.recovery_time import Backlog, FailoverTiming, Objective, objectives
@@ -46,6 +48,7 @@ from failoverd.core.reporting.advice import command_by_hand, next_step
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
 from failoverd.daemon.cluster_tasks import is_out_of_memory
+from failoverd.daemon.comparison import ComparisonUpdater, describe
 from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import Node
@@ -73,19 +76,27 @@ class ReadinessFindings(Findings):
     """Probes servers, hosts and fencing methods, and stores the results for readiness checks."""
 
     async def look(
-        self, node: Node, within_s: float = ASKED_S, cluster: Mapping[NodeName, Node] | None = None
-    ) -> None:
+        self,
+        node: Node,
+        within_s: float = ASKED_S,
+        cluster: Mapping[NodeName, Node] | None = None,
+        *,
+        describing: bool = False,
+    ) -> Description | None:
         """Probe the node's server and host concurrently.
 
         If the nodes of its `cluster` are given, the host then also rehearses a failover's steps.
+        With `describing`, return the node's description for a comparison with the other nodes.
         """
         self.run_by[node.name] = node.arguments
         until = Instant(clock.monotonic() + within_s)
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._server(node, until))
+            server = group.create_task(self._server(node, until))
             await self._host(node, until)
             if cluster is not None:
-                await self._rehearse(node, cluster, until)
+                group.create_task(self._rehearse(node, cluster, until))
+            await server
+            return await describe(node, self, until) if describing else None
 
     async def _rehearse(self, node: Node, cluster: Mapping[NodeName, Node], until: Instant) -> None:
         host, rehearsal = self.hosts.get(node.name), None
@@ -367,6 +378,7 @@ class ReadinessMonitor:
         self._pace = pace
         self._findings = ReadinessFindings()
         self._nodes: Mapping[NodeName, Node] = {}
+        self._comparisons = ComparisonUpdater(self._findings, self._nodes)
         self._rungs_at = Instant(-math.inf)
         self._rehearsed_at: dict[NodeName, Instant] = {}
         self._requested_run: asyncio.Task[None] | None = None
@@ -376,6 +388,8 @@ class ReadinessMonitor:
         self.judged_at: Instant | None = None
         self._judged = Situation()
         self._outdated = asyncio.Event()
+        self.accepted_differences: Callable[[], Collection[str]] = tuple
+        """Returns the patterns in `accept_differences`."""
         self.end_to_end: Callable[[], EndToEndFindings] = EndToEndFindings
         """Returns the latest results of connecting as an application does."""
         self.block_of: Callable[[Machine], Blocked | None] = lambda _: None
@@ -492,7 +506,7 @@ class ReadinessMonitor:
         self._rehearsed_at.clear()
         self._reset_if_reconfigured()
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._probe(self._nodes.values(), ASKED_S))
+            group.create_task(self._probe(self._nodes.values(), ASKED_S, describing=True))
             group.create_task(self._try_rungs(ASKED_S, then_judge=False))
         self.judge()
 
@@ -500,6 +514,7 @@ class ReadinessMonitor:
         """Discard the results of the readiness probes if the configured nodes have changed."""
         if self._watched.nodes is not self._nodes:
             self._nodes, self._findings = self._watched.nodes, ReadinessFindings()
+            self._comparisons = ComparisonUpdater(self._findings, self._nodes)
             self._rehearsed_at.clear()
 
     def _take_rehearsal_turn(self, node: NodeName) -> bool:
@@ -516,26 +531,42 @@ class ReadinessMonitor:
         return True
 
     async def _probe(
-        self, nodes: Collection[Node], within_s: float, *, again_if_outdated: bool = False
+        self,
+        nodes: Collection[Node],
+        within_s: float,
+        *,
+        again_if_outdated: bool = False,
+        describing: bool = False,
     ) -> None:
         """Probe the nodes and evaluate the checks.
 
         `again_if_outdated` repeats the probes once if the cluster changed while they ran, so that
-        a fault that has ended is not logged as a failed check.
+        a fault that has ended is not logged as a failed check. `describing` compares the nodes even
+        if that is not due, and requires that `nodes` are all of them.
         """
         findings, probed, situation = self._findings, asyncio.Event(), self._situation()
+        comparisons, began_at = self._comparisons, clock.monotonic()
+        looks: dict[NodeName, asyncio.Task[Description | None]] = {}
         async with asyncio.TaskGroup() as background:
             background.create_task(self._wait_until_stable(probed))
             async with asyncio.TaskGroup() as group:
                 for node in nodes:
                     cluster = self._nodes if self._take_rehearsal_turn(node.name) else None
-                    group.create_task(findings.look(node, within_s, cluster))
+                    looks[node.name] = group.create_task(
+                        findings.look(node, within_s, cluster, describing=describing)
+                    )
                 own = group.create_task(self._probe_own_host())
             findings.own = own.result()
             probed.set()
         if again_if_outdated and not situation.is_still(self._situation()):
             await self._probe(nodes, within_s)
             return
+        if describing:
+            descriptions = {name: task.result() for name, task in looks.items()}
+            await comparisons.update(descriptions, self._watched.machine, began_at)
+        elif not self._must_wait():
+            is_failing = any(c.failed and c.name in NOT_IN_ELECTION for c in self.checks)
+            await comparisons.update_if_due(self._watched.machine, is_failing=is_failing)
         self._judged = situation
         self.judge()
 
@@ -581,6 +612,14 @@ class ReadinessMonitor:
         """
         if self._watched.nodes is not self._nodes:
             return
+        survey = self.survey()
+        checks = run_checks(survey)
+        self._on_checks(checks, survey.objectives)
+        self.checks, self.objectives = checks, survey.objectives
+        self.judged_at = clock.monotonic()
+
+    def survey(self) -> Survey:
+        """Return the stored probe results together with the current state of the cluster."""
         watched, timing = self._watched, self._timing()
         machine = replace(
             watched.machine, state=self.block_of(watched.machine) or watched.machine.state
@@ -592,10 +631,7 @@ class ReadinessMonitor:
         if not standing.leads:
             # A follower would refuse these commands.
             survey = replace(survey, to_do="", by_hand="")
-        checks = run_checks(survey)
-        self._on_checks(checks, survey.objectives)
-        self.checks, self.objectives = checks, survey.objectives
-        self.judged_at = clock.monotonic()
+        return replace(survey, accepted_differences=tuple(self.accepted_differences()))
 
     def _must_wait(self) -> bool:
         """Return whether an incident is open or some node has not been polled yet."""

@@ -17,6 +17,37 @@ class CheckResult(TypedDict):
     verdict: str
     sentence: str
     fix: str
+    note: bool
+    """Whether the sentence is worth showing although the check has passed."""
+
+
+class NodeDifference(TypedDict):
+    """One way in which a standby differs from the primary. Values never contain secrets."""
+
+    key: str
+    consequence: str
+    accepted: bool
+    after_restart: bool
+    primary: str
+    standby: str
+    effect: str
+    fix: str
+
+
+class StandbyDifferences(TypedDict):
+    """The result of comparing one standby with the primary."""
+
+    candidate: bool
+    compared: bool
+    not_compared: list[str]
+    differences: list[NodeDifference]
+
+
+class Differences(TypedDict):
+    """The results of `failoverd diff`."""
+
+    primary: str | None
+    standbys: dict[str, StandbyDifferences]
 
 
 class WorstCaseOutage(TypedDict):

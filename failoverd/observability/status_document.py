@@ -79,6 +79,7 @@ def readiness_document(
                 "verdict": item.verdict,
                 "sentence": item.sentence,
                 "fix": item.fix,
+                "note": item.is_note,
             }
             for item in checks
         ],

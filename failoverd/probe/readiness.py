@@ -110,6 +110,7 @@ def host_readiness(
         sudo_error=answer.field("sudo_error"),
         address_secondary=answer.field("address") == "secondary",
         knows_rehearsal=answer.field("knows_rehearsal") == "yes",
+        can_describe=answer.field("knows_describe") == "yes",
         program_outdated=answer.field("program") != digest(),
         login_s=max(0.0, round_trip_s - int(answer.field("took")) / CENTISECONDS),
         clock_ahead_s=_clock_ahead_s(int(answer.field("clock")), asked_at, answered_at),

@@ -18,6 +18,8 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.policy import DeadManPolicy, TargetPolicy
 from failoverd.core.readiness.checks import run_checks
+from failoverd.core.readiness.comparison.compare import compare
+from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.end_to_end import EndToEndFindings, Reach, Verification
 from failoverd.core.readiness.recovery_time import Backlog, FailoverTiming, RungTiming, objectives
 from failoverd.core.readiness.rehearsal_results import (
@@ -39,6 +41,7 @@ from failoverd.core.readiness.survey import (
     Survey,
 )
 from failoverd.core.state.jobs import TargetReport
+from tests.support.descriptions import pair_with
 from tests.support.scripted_failover import ADDRESSES, PG1, PG2, POLICY, WALL, Story, look, well
 
 PG3 = NodeName("pg3")
@@ -170,6 +173,7 @@ def healthy() -> Survey:
             hosts={PG1: host(), PG2: host()},
             rehearsals={PG1: rehearsal(PG1, PG2), PG2: rehearsal(PG2, PG1)},
             rungs=dict.fromkeys((PG1, PG2), (RungTrial("agent", True, "it says on"),)),
+            comparisons={PG2: Comparison(PG1)},
             own=DaemonHostReadiness(
                 state_dir="/var/lib/failoverd",
                 state_free_bytes=GB,
@@ -201,6 +205,11 @@ def of_server(node, **changed):
 
 def setting(node, name, value):
     return lambda s: of_server(node, settings={**s.found.servers[node].settings, name: value})(s)
+
+
+def differs(name, on_primary, on_standby):
+    """Return a modifier that gives a setting different running values on pg1 and pg2."""
+    return finds(comparisons={PG2: compare(pair_with(name, on_primary, on_standby))})
 
 
 def of_host(node, **changed):

@@ -8,18 +8,21 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from failoverd.core.facts.cluster import NodeName
 from failoverd.core.readiness import client_checks as client
 from failoverd.core.readiness import cluster_checks as cluster
+from failoverd.core.readiness import difference_checks as difference
 from failoverd.core.readiness import host_checks as host
 from failoverd.core.readiness import recovery_checks as recovery
 from failoverd.core.readiness import rehearsal_checks as rehearsal
 from failoverd.core.readiness import server_checks as server
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
-from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict
+from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict, not_known
 
 ROWS: tuple[Row, ...] = (
-    *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *unreplicated.ROWS,
+    *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *difference.ROWS,
+    *unreplicated.ROWS,
     *rehearsal.ROWS, *cluster.ROWS, *client.ROWS, *recovery.ROWS,
 )  # fmt: skip
 
@@ -40,15 +43,28 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
             yield replace(result, name=name)
         return
     for node in sorted(survey.policy.nodes):
-        if node in survey.fenced and row not in host.REACH_ROWS:
-            continue  # The reachability checks already report that it is fenced.
         result = row.judged(survey, node)
-        if result is not None:
-            yield replace(result, name=name, node=node)
+        if result is None:
+            continue
+        if row not in host.REACH_ROWS and _is_out_of_service(survey, node):
+            # The reachability checks report that it is fenced, and other advice could do harm.
+            result = not_known("it is out of service until it has rejoined")
+        yield replace(result, name=name, node=node)
+
+
+def _is_out_of_service(survey: Survey, node: NodeName) -> bool:
+    """Return whether the node is fenced, and does not yet stream from the primary again."""
+    server = survey.view.server(node)
+    streams = server is not None and server.receiver is not None and server.receiver.streams
+    return node in survey.fenced and not streams
 
 
 def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
-    failed = {check.node for check in checks if check.failed and check.node}
+    # The election may choose a standby that differs from the primary, whatever the others are like.
+    disqualifying = [
+        check for check in checks if check.failed and check.name not in difference.NOT_IN_ELECTION
+    ]
+    failed = {check.node for check in disqualifying}
     in_maintenance = survey.memory.maintenance
     eligible = [
         name
@@ -60,7 +76,9 @@ def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
             message = f"{check.sentence} (in maintenance)"
             yield replace(check, verdict=Verdict.PASS, sentence=message, fixes=())
             continue
-        replaceable = check.failed and check.node in survey.standbys and check.name not in ALONE
+        replaceable = (
+            check in disqualifying and check.node in survey.standbys and check.name not in ALONE
+        )
         others = [name for name in eligible if name != check.node]
         if replaceable and others and survey.primary is not None:
             message = f"{check.sentence} ({' or '.join(others)} could take over)"

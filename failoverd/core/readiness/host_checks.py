@@ -182,18 +182,6 @@ def configuration(survey: Survey, node: NodeName, host: HostReadiness) -> Check 
 LIST_PACKAGES = "{ dpkg --get-selections || rpm -qa || apk info; } 2>&1 | grep -E 'postg|^pg'"
 
 
-def extensions(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """Each node has the files of every extension in use."""
-    if not host.missing_extensions:
-        return passes("it has the files of every extension that is in use")
-    missing = ", ".join(host.missing_extensions)
-    return fails(
-        f"extensions in use are not installed on it ({missing}): anything that uses them would"
-        " fail after its promotion",
-        as_root(node, LIST_PACKAGES, "then install the primary's packages"),
-    )
-
-
 def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The server can read every file in its data directory."""
     if not host.unreadable:
@@ -319,7 +307,7 @@ def shared_memory(survey: Survey, node: NodeName, host: HostReadiness) -> Check 
 
 
 HOST_ROWS: tuple[Row, ...] = (
-    *map(OfHost, (server_tools, local_sql, epoch_kept, configuration, extensions, readable_files,
+    *map(OfHost, (server_tools, local_sql, epoch_kept, configuration, readable_files,
                   disk_space, unit_restart, host_program)),
     OfNode(other_manager),
     *map(OfHost, (own_unit, shared_memory, container, host_utilities)),

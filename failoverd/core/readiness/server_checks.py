@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness.difference_checks import harmful_differences, report
 from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
 from failoverd.core.readiness.survey import (
     Check,
@@ -16,7 +18,7 @@ from failoverd.core.readiness.survey import (
     passes,
     warns,
 )
-from failoverd.text import span, sql_identifier, sql_literal
+from failoverd.text import span, sql_identifier
 
 MANAGED = "synchronous_standby_names"
 PRIVILEGES: Mapping[str, tuple[int, str, tuple[str, ...]]] = {
@@ -243,7 +245,7 @@ def other_failoverd(survey: Survey, node: NodeName, server: ServerReadiness) -> 
     )
 
 
-SET, UNLIKE_PRIMARY = "set", "different from the primary's"
+SET = "set"
 SETTINGS: tuple[tuple[str, str, str, str], ...] = (
     ("track_activities", "queries that delay a promotion are not visible", "`off`", "on"),
     ("update_process_title", "crash recovery progress is not visible", "`off`", "on"),
@@ -254,18 +256,10 @@ SETTINGS: tuple[tuple[str, str, str, str], ...] = (
     ("wal_sender_timeout", "commits wait for a standby that is gone", "`0`", "'60s'"),
     ("promote_trigger_file", "creating that file creates a second primary", SET, "''"),
     ("recovery_end_command", "every promotion waits for that command", SET, "''"),
-    ("wal_level", "logical replication may stop after a failover", UNLIKE_PRIMARY, ""),
-    (
-        "shared_preload_libraries",
-        "libraries that applications use may be missing",
-        UNLIKE_PRIMARY,
-        "",
-    ),
 )
 """Settings that harm a failover and that only an operator can change.
 
-Each row has the name, the harm, the harmful value, and a better value as SQL. An empty better value
-means the primary's value, and needs a restart.
+Each row has the name, the harm, the harmful value, and a better value as SQL.
 
 Settings that our own sessions need are set in each session (transport/postgres.py), and those that
 a decision depends on are read by every probe. No other setting of PostgreSQL 13 to 19 matters.
@@ -273,21 +267,22 @@ a decision depends on are read by every probe. No other setting of PostgreSQL 13
 
 
 def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The server has no [harmful setting](#settings-that-harm-a-failover) for a failover."""
-    primary = survey.found.servers.get(survey.primary or node, server)
+    """The server has no [harmful setting](#settings-that-harm-a-failover) for a failover.
+
+    It also has the primary's `wal_level` and `shared_preload_libraries`, or more.
+    """
     problems: list[str] = []
     fixes: list[Fix] = []
     for name, harm, harmful, better in SETTINGS:
         value = server.settings.get(name)
-        if value is None:
-            continue
-        on_primary = primary.settings.get(name, value)
-        special = {SET: value != "", UNLIKE_PRIMARY: value != on_primary}
-        if special.get(harmful, harmful == f"`{value}`"):
-            unlike = "" if better else f", but {on_primary or 'empty'} on the primary"
-            problems.append(f"{name} is {value or 'empty'}{unlike}: {harm}")
-            change = better or sql_literal(on_primary)
-            fixes.append(alter_system(node, name, change, restart=not better))
+        if value and harmful in (SET, f"`{value}`"):
+            shown = SET if harmful == SET else value  # A command may contain a secret.
+            problems.append(f"{name} is {shown}: {harm}")
+            fixes.append(alter_system(node, name, better))
+    unlike = report(node, harmful_differences(survey, node, "settings"))
+    if unlike is not None:
+        sentence = "; ".join([unlike.sentence, *problems])
+        return replace(unlike, sentence=sentence, fixes=(*unlike.fixes, *fixes))
     return warns("; ".join(problems), *fixes) if problems else passes("no setting harms a failover")
 
 

@@ -116,33 +116,6 @@ def lag(survey: Survey, node: NodeName) -> Check | None:
     return fails(f"{message}, so it would not be promoted", fix)
 
 
-def equal_settings(survey: Survey, node: NodeName) -> Check | None:
-    """`max_connections` and similar settings match the primary's.
-
-    A standby with a lower value shuts down when it is promoted.
-    """
-    server = survey.view.server(node)
-    required = dict(survey.memory.required)
-    if node == survey.primary or server is None or not required or not server.limits:
-        return None
-    for name, value in server.limits:
-        needed = required.get(name, value)
-        if value < needed:
-            return fails(
-                f"{name} is {value}, but {needed} on the primary: a promotion would shut it down",
-                alter_system(node, name, str(needed), restart=True),
-            )
-    for name, value in server.limits:
-        needed = required.get(name, value)
-        if value > needed and survey.primary is not None:
-            return warns(
-                f"{name} is {value}, but {needed} on the primary: after a failover to this node,"
-                " the old primary would not start as its standby",
-                alter_system(survey.primary, name, str(value), restart=True),
-            )
-    return passes("no setting is below the primary's")
-
-
 def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """The primary retains the WAL that each standby needs.
 
@@ -227,24 +200,6 @@ def _unused_slots(survey: Survey, node: NodeName) -> Check | None:
             psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})"),
             "if it is no longer needed",
         ),
-    )
-
-
-def collations(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The standby has the same collation versions as the primary, so its indexes stay valid."""
-    facts, primary = survey.view.server(node), survey.primary
-    primary_facts = survey.view.server(primary)
-    if node == primary or facts is None or primary_facts is None:
-        return None
-    if (
-        not (facts.collations and primary_facts.collations)
-        or facts.collations == primary_facts.collations
-    ):
-        return passes("its collation versions match the primary's, or could not be read")
-    return warns(
-        f"its collation versions ({facts.collations}) differ from the primary's"
-        f" ({primary_facts.collations}): after its promotion, text indexes may miss rows",
-        here("run the same release of the operating system on both", "or REINDEX after a failover"),
     )
 
 
@@ -410,6 +365,6 @@ def _check_primary_setting(survey: Survey, node: NodeName, setting: str) -> Chec
 
 
 ROWS: tuple[Row, ...] = (
-    *map(OfNode, (streaming, history, synchronous_identity, lag, equal_settings)),
-    *map(OfServer, (slots, collations, logical_slots, primary_conninfo, synchronous)),
+    *map(OfNode, (streaming, history, synchronous_identity, lag)),
+    *map(OfServer, (slots, logical_slots, primary_conninfo, synchronous)),
 )  # fmt: skip

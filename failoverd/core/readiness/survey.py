@@ -22,6 +22,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.fixes import Fix
 from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
@@ -50,6 +51,8 @@ class Check:
     name: str = ""
     node: str = ""
     """The node that was checked. Empty for a cluster-wide check."""
+    is_note: bool = False
+    """Whether `failoverd check` prints the sentence although the check has passed."""
 
     @property
     def fix(self) -> str:
@@ -197,6 +200,8 @@ class HostReadiness:
     """False if the installed host program is too old to rehearse the steps of a failover."""
     program_outdated: bool = False
     """Whether the installed host program is from another release."""
+    can_describe: bool = False
+    """Whether the host program can describe the server for a comparison with other nodes."""
     login_s: float = 0.0
     """The overhead of a call beyond the host program's run time: network and login shell."""
     clock_ahead_s: float = 0.0
@@ -272,6 +277,8 @@ class Findings:
         default_factory=dict[NodeName, Mapping[str, str]]
     )
     """The host program's arguments for each server, including how to start it."""
+    comparisons: dict[NodeName, Comparison] = field(default_factory=dict[NodeName, Comparison])
+    """How each standby differed from the primary when they were last compared."""
     own: DaemonHostReadiness = field(default_factory=DaemonHostReadiness)
 
 
@@ -313,6 +320,8 @@ class Survey:
     """The leadership status, or None if this daemon runs alone as far as it knows."""
     means: FailoverTiming = field(default_factory=FailoverTiming)
     objectives: tuple[Objective, ...] = ()
+    accepted_differences: tuple[str, ...] = ()
+    """The patterns in `accept_differences`."""
 
     def server_look(self, node: NodeName) -> Look:
         return self.found.server_looks.get(node, NOT_TRIED)

@@ -1,0 +1,380 @@
+"""Compare pg_hba.conf and pg_ident.conf by their effect on connections.
+
+PostgreSQL applies the first rule that matches a connection's type, database, user and address. The
+rules of both servers divide each of these four into finitely many classes, so it is enough to try
+one example of each class. A set of rules is represented as a bit mask, in which the primary's rules
+come first.
+
+Regular expressions, host names, `samehost`, `samenet` and `samerole` are not resolved: each matches
+only itself. Source: PostgreSQL documentation, "The pg_hba.conf File".
+"""
+
+from __future__ import annotations
+
+import difflib
+import ipaddress
+import itertools
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from failoverd.core.readiness.comparison.description import (
+    PUBLIC_OPTIONS,
+    AccessRule,
+    AccessRules,
+    Pair,
+)
+from failoverd.core.readiness.comparison.difference import ABSENT, HIDDEN, Consequence, Difference
+from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, psql
+from failoverd.text import shell_word
+
+_ANY_OTHER = "\0"
+"""Stands for every database or user that no rule names."""
+_REPLICATION = "replication"
+_TYPES_BY_TRANSPORT = {
+    "local": ("local",),
+    "plain": ("host", "hostnossl", "hostnogssenc"),
+    "ssl": ("host", "hostssl", "hostnogssenc"),
+    "gss": ("host", "hostnossl", "hostgssenc"),
+}
+_PASSWORD_METHODS = ("md5", "password", "scram-sha-256")
+_IPV6_OFFSET = 1 << 32
+"""Added to the numbers of IPv6 addresses, so that they follow those of IPv4."""
+
+
+def rule_text(rule: AccessRule) -> str:
+    """Format a rule as a line of pg_hba.conf, without the values of secret options."""
+    options = (
+        f"{name}={_quoted(value) if name in PUBLIC_OPTIONS else HIDDEN}"
+        for name, value in rule.options
+    )
+    names = (",".join(map(_quoted, names)) for names in (rule.databases, rule.users))
+    return " ".join(filter(None, (rule.type, *names, rule.address, rule.method, *options)))
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"' if re.search(r'[\s,"#]|^@', name) else name
+
+
+def access_differences(pair: Pair) -> Iterator[Difference]:
+    """Yield the rules that differ, and the primary's rules whose clients would be affected."""
+    primary, standby = pair.primary.access, pair.standby.access
+    if primary is None or standby is None:
+        return
+    if standby.invalid_lines:
+        yield Difference(
+            "pg_hba:invalid",
+            "invalid" if primary.invalid_lines else "valid",
+            "invalid",
+            Consequence.FAILURE,
+            "it keeps older rules, which cannot be compared, and would not start again",
+            (_edit(pair, "hba_file", "correct that line"),),
+            summary=f"line {standby.invalid_lines[0]} of its pg_hba.conf is invalid",
+        )
+    if primary.rules != standby.rules:
+        yield from _RuleComparison(pair, primary, standby).differences()
+
+
+@dataclass(frozen=True, slots=True)
+class _Harm:
+    """How the standby would treat clients that a rule of the primary admits."""
+
+    consequence: Consequence
+    effect: str
+    instead: AccessRule | None
+    """The standby's rule for those clients, or None if it has none."""
+
+
+def _harm(admitting: AccessRule, instead: AccessRule | None) -> _Harm | None:
+    if instead is None or instead.method == "reject":
+        return _Harm(Consequence.FAILURE, "they could not log in after a failover", instead)
+    asks_no_more = instead.method == "trust" or (
+        admitting.method in _PASSWORD_METHODS and instead.method in ("md5", "password")
+    )
+    if instead.method == admitting.method or asks_no_more:
+        added = dict(set(instead.options) - set(admitting.options))
+        if "clientcert" in added:
+            return _Harm(Consequence.FAILURE, "they would need a client certificate", instead)
+        if not added and (asks_no_more or len(instead.options) == len(admitting.options)):
+            return None
+        return _Harm(Consequence.WARNING, "they would be authenticated with other options", instead)
+    if admitting.method in _PASSWORD_METHODS and instead.method in _PASSWORD_METHODS:
+        return _Harm(Consequence.WARNING, "roles with MD5 passwords could not log in", instead)
+    return _Harm(Consequence.FAILURE, f"they would have to log in with {instead.method}", instead)
+
+
+def _span(address: str) -> range | None:
+    """Return the numbers of a network's addresses, or None if `address` is a name or keyword."""
+    try:
+        network = ipaddress.ip_network(address, strict=False)
+    except ValueError:
+        return None
+    first = int(network.network_address) + (_IPV6_OFFSET if network.version == 6 else 0)
+    return range(first, first + network.num_addresses)
+
+
+class _RuleComparison:
+    """Finds the connections that the primary admits and that the standby treats differently."""
+
+    def __init__(self, pair: Pair, primary: AccessRules, standby: AccessRules) -> None:
+        self._pair, self._primary, self._standby = pair, primary.rules, standby.rules
+        self._rules = (*primary.rules, *standby.rules)
+        self._spans = [_span(rule.address) for rule in self._rules]
+        self._members = {**primary.members, **standby.members}
+        self._replication_roles = primary.replication_roles | {
+            user
+            for rule in self._rules
+            if _REPLICATION in rule.databases
+            for user in rule.users
+            if user != "all"
+        }
+        self._node_at = {
+            span.start: node
+            for node, addresses in pair.addresses.items()
+            for address in addresses
+            if (span := _span(address)) is not None
+        }
+        self._unshared = (1 << len(self._rules)) - 1
+        """The rules outside the sequence that both files share. Only these can change a result."""
+        matcher = difflib.SequenceMatcher(None, primary.rules, standby.rules, autojunk=False)
+        for first, second, count in matcher.get_matching_blocks():
+            block = (1 << count) - 1
+            self._unshared &= ~(block << first | block << (second + len(primary.rules)))
+
+    def differences(self) -> Iterator[Difference]:
+        harms = self._harms()
+        on_primary, on_standby = set(self._primary), set(self._standby)
+        for rule in dict.fromkeys(self._rules):
+            text = rule_text(rule)
+            difference = Difference(
+                f"pg_hba:{text}",
+                "present" if rule in on_primary else ABSENT,
+                "present" if rule in on_standby else ABSENT,
+            )
+            if rule in harms:
+                yield self._harmful(difference, rule, harms[rule])
+            elif difference.primary == difference.standby:
+                continue
+            elif self._is_for_the_cluster(rule):
+                reason = "it admits only failoverd or replication between the nodes"
+                yield replace(difference, consequence=Consequence.EXPECTED, effect=reason)
+            else:
+                yield difference
+        if on_primary == on_standby and not harms:
+            yield Difference("pg_hba:order", "one order of the rules", "another order")
+
+    def _harmful(self, difference: Difference, rule: AccessRule, harm: _Harm) -> Difference:
+        text = rule_text(rule)
+        summary = f"its pg_hba.conf has no rule for clients that the primary admits by `{text}`"
+        fix = _edit(self._pair, "hba_file", "add that rule in the same place as on the primary")
+        if harm.instead is not None:
+            instead = rule_text(harm.instead)
+            summary = (
+                f"its pg_hba.conf applies `{instead}` to clients that the primary admits by"
+                f" `{text}`"
+            )
+            difference = replace(difference, primary=text, standby=instead)
+            fix = _edit(self._pair, "hba_file", "make the rules match the primary's")
+        elif HIDDEN not in text and self._can_append(rule):
+            fix = _append(self._pair, "hba_file", text)
+        return replace(
+            difference,
+            consequence=harm.consequence,
+            effect=harm.effect,
+            fixes=(fix,),
+            summary=summary,
+        )
+
+    def _can_append(self, rule: AccessRule) -> bool:
+        """Return whether no missing rule before this one restricts some of its clients."""
+        earlier = self._primary[: self._primary.index(rule)]
+        return all(
+            (other.method, other.options) == (rule.method, rule.options)
+            for other in set(earlier) - set(self._standby)
+        )
+
+    def _is_for_the_cluster(self, rule: AccessRule) -> bool:
+        if set(rule.users) <= self._pair.monitoring_roles:
+            return True
+        span = _span(rule.address)
+        if span is not None and span.stop - span.start > 1:
+            return False
+        replicates = rule.databases == (_REPLICATION,) or set(rule.users) <= self._replication_roles
+        return replicates and bool(self._node_of(rule.address if span is None else span.start))
+
+    def _node_of(self, address: int | str) -> str:
+        if isinstance(address, int):
+            return self._node_at.get(address, "")
+        nodes = self._pair.addresses
+        return next((node for node in nodes if self._pair.is_name_of(node, address)), "")
+
+    def _harms(self) -> dict[AccessRule, _Harm]:
+        """Return the worst harm to the clients of each of the primary's rules."""
+        addresses = {(self._at(address), self._node_of(address)) for address in self._addresses()}
+        from_primary = [mask for mask, node in addresses if node == self._pair.primary_name]
+        harms: dict[AccessRule, _Harm] = {}
+        logins = sorted(self._logins())
+        for login, replicates in logins:
+            for address, node in sorted(addresses):
+                if not login & address & self._unshared or (node and replicates):
+                    continue
+                admitting, instead = self._first_rules(login & address)
+                if admitting is None or admitting.method == "reject":
+                    continue
+                harm = _harm(admitting, instead)
+                is_mirrored = node == self._pair.standby_name and any(
+                    _harm(admitting, self._first_rules(login & mask)[1]) is None
+                    and self._first_rules(login & mask)[1] not in self._primary
+                    for mask in from_primary
+                )
+                if harm is None or is_mirrored:
+                    continue
+                if admitting not in harms or harm.consequence is Consequence.FAILURE:
+                    harms[admitting] = harm
+        return {**dict(self._possible_harms(logins)), **harms}
+
+    def _possible_harms(
+        self, logins: Iterable[tuple[int, bool]]
+    ) -> Iterator[tuple[AccessRule, _Harm]]:
+        """Yield the harm that the standby's own rules do, if their names stand for a client."""
+        count = len(self._primary)
+        named = self._unshared & _bits(
+            position >= count and span is None and rule.address not in ("", "all")
+            for position, (rule, span) in enumerate(zip(self._rules, self._spans, strict=True))
+        )
+        addresses = sorted({self._at(address) for address in self._addresses()} if named else ())
+        for (login, replicates), address in itertools.product(logins, addresses):
+            admitting, instead = self._first_rules(login & (address | named))
+            if admitting is None or instead is None or admitting.method == "reject":
+                continue
+            is_unchanged = instead == self._first_rules(login & address)[1]
+            if is_unchanged or (replicates and self._node_of(instead.address)):
+                continue
+            if (harm := _harm(admitting, instead)) is not None:
+                effect = f"if they connect from {instead.address}, {harm.effect}"
+                yield admitting, _Harm(Consequence.WARNING, effect, instead)
+
+    def _first_rules(self, mask: int) -> tuple[AccessRule | None, AccessRule | None]:
+        """Return the first of the given rules on the primary, and the first on the standby."""
+        count = len(self._primary)
+        return _first(self._primary, mask & ((1 << count) - 1)), _first(
+            self._standby, mask >> count
+        )
+
+    def _mask(self, matches: Callable[[AccessRule], bool]) -> int:
+        return _bits(map(matches, self._rules))
+
+    def _logins(self) -> set[tuple[int, bool]]:
+        """Return the rules that match each class of login, and whether it is for replication."""
+        naming_database = self._index(lambda rule: rule.databases)
+        naming_user = self._index(
+            lambda rule: {
+                *rule.users,
+                *(member for user in rule.users for member in self._members.get(user, ())),
+            }
+        )
+        transports = [
+            self._mask(lambda rule, types=types: rule.type in types)  # type: ignore[misc]
+            for types in self._transports()
+        ]
+        databases = {_ANY_OTHER, _REPLICATION, *naming_database} - {"all"}
+        users = {_ANY_OTHER, *naming_user} - {"all", *self._pair.monitoring_roles}
+        if "sameuser" in databases:
+            users |= databases - {_REPLICATION, "sameuser"}
+        logins: set[tuple[int, bool]] = set()
+        for user in users:
+            of_user = naming_user.get(user, 0) | naming_user.get("all", 0)
+            for database in databases if of_user & self._unshared else ():
+                matching = naming_database.get(database, 0)
+                if database != _REPLICATION:
+                    matching |= naming_database.get("all", 0)
+                    if database == "sameuser":
+                        matching |= naming_database.get(user, 0) if user != _REPLICATION else 0
+                    elif database == user != _ANY_OTHER:
+                        matching |= naming_database.get("sameuser", 0)
+                replicates = database == _REPLICATION or user in self._replication_roles
+                if matching & of_user & self._unshared:
+                    logins |= {(matching & of_user & mask, replicates) for mask in transports}
+        return logins
+
+    def _index(self, names_in: Callable[[AccessRule], Iterable[str]]) -> dict[str, int]:
+        """Return the rules in which each name occurs."""
+        masks: dict[str, int] = {}
+        for position, rule in enumerate(self._rules):
+            for name in names_in(rule):
+                masks[name] = masks.get(name, 0) | 1 << position
+        return masks
+
+    def _transports(self) -> Iterator[tuple[str, ...]]:
+        """Yield the matching rule types for each transport that the primary's clients can use."""
+        yield _TYPES_BY_TRANSPORT["local"]
+        yield _TYPES_BY_TRANSPORT["plain"]
+        if self._pair.primary.running("ssl") == "on":
+            yield _TYPES_BY_TRANSPORT["ssl"]
+        if any(rule.type == "hostgssenc" for rule in self._primary):
+            yield _TYPES_BY_TRANSPORT["gss"]
+
+    def _addresses(self) -> set[int | str]:
+        """Return one address of each class, as a number or as a name that is not resolved."""
+        spans = [span for span in self._spans if span is not None]
+        edges = {0, _IPV6_OFFSET, *(edge for span in spans for edge in (span.start, span.stop))}
+        names = {
+            rule.address for rule, span in zip(self._rules, self._spans, strict=True) if not span
+        }
+        nodes = {number + step for number in self._node_at for step in (0, 1)}
+        return {*edges, *nodes, *(names - {"", "all"})}
+
+    def _at(self, address: int | str) -> int:
+        """Return the rules that match a client's address. A `local` rule matches any."""
+        if isinstance(address, str):
+            return self._mask(lambda rule: rule.address in ("", "all", "0.0.0.0/0", address))
+        return _bits(
+            rule.address in ("", "all") if span is None else address in span
+            for rule, span in zip(self._rules, self._spans, strict=True)
+        )
+
+
+def _bits(flags: Iterable[bool]) -> int:
+    return sum(1 << position for position, flag in enumerate(flags) if flag)
+
+
+def _first(rules: Sequence[AccessRule], mask: int) -> AccessRule | None:
+    return rules[(mask & -mask).bit_length() - 1] if mask else None
+
+
+def user_map_differences(pair: Pair) -> Iterator[Difference]:
+    """Yield the lines of pg_ident.conf that only one server has. Their order has no effect."""
+    primary, standby = pair.primary.user_maps, pair.standby.user_maps
+    if primary is None or standby is None:
+        return
+    rules = () if pair.primary.access is None else pair.primary.access.rules
+    used = {dict(rule.options).get("map") for rule in rules}
+    for line in sorted(primary ^ standby):
+        text = " ".join(map(_quoted, line))
+        if line in standby:
+            yield Difference(f"pg_ident:{text}", ABSENT, "present")
+        elif line[0] not in used:
+            yield Difference(f"pg_ident:{text}", "present", ABSENT)
+        else:
+            yield Difference(
+                f"pg_ident:{text}",
+                "present",
+                ABSENT,
+                Consequence.FAILURE,
+                "that user could not log in after a failover",
+                (_append(pair, "ident_file", text),),
+                summary=f"its pg_ident.conf lacks the primary's line `{text}`",
+            )
+
+
+def _append(pair: Pair, setting: str, line: str) -> Fix:
+    command = f"printf '\\n%s\\n' {shell_word(line)} >> {_path_in(setting)} && {psql(RELOAD)}"
+    return as_postgres(pair.standby_name, command)
+
+
+def _edit(pair: Pair, setting: str, note: str) -> Fix:
+    return as_postgres(pair.standby_name, f"vi {_path_in(setting)} && {psql(RELOAD)}", note)
+
+
+def _path_in(setting: str) -> str:
+    return f"\"$(psql -XAtc 'show {setting}')\""

@@ -1,0 +1,123 @@
+"""Compare every setting of two servers: the running value, and the value after a restart."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness.comparison.description import Pair, Setting
+from failoverd.core.readiness.comparison.difference import ABSENT, HIDDEN, Difference
+from failoverd.core.readiness.comparison.setting_rules import (
+    MUST_NOT_BE_LOWER,
+    UNREMARKABLE,
+    Rule,
+    list_items,
+    rule_for,
+    rule_for_custom,
+)
+from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
+from failoverd.text import sql_identifier, sql_literal, typed_size
+
+_OF_SETTINGS_CHECK = frozenset({"wal_level", "shared_preload_libraries"})
+"""The settings whose running values the readiness check `settings` reports."""
+
+_PRELOADING = ("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries")
+_QUOTED_LISTS = frozenset({*_PRELOADING, "search_path"})
+"""ALTER SYSTEM would take a single string for one item of these lists."""
+
+_BYTES = {"B": 1, "kB": 1 << 10, "8kB": 8 << 10, "MB": 1 << 20}
+_UNDEFINED = Setting("", "", is_custom=True)
+
+
+def setting_differences(pair: Pair) -> Iterator[Difference]:
+    """Yield the differences in running values, and any further ones that a restart would cause."""
+    for name in sorted(pair.primary.settings.keys() | pair.standby.settings.keys()):
+        primary = pair.primary.settings.get(name, _UNDEFINED)
+        standby = pair.standby.settings.get(name, _UNDEFINED)
+        if not _is_comparable(pair, primary, standby):
+            continue
+        # Every poll reads the running values of these settings, and `equal_settings` compares them.
+        if name not in MUST_NOT_BE_LOWER:
+            yield from _difference(pair, name, primary, standby, after_restart=False)
+        if (primary.after_restart, standby.after_restart) != (primary.running, standby.running):
+            yield from _difference(pair, name, primary, standby, after_restart=True)
+
+
+def _is_comparable(pair: Pair, primary: Setting, standby: Setting) -> bool:
+    if primary.is_custom != standby.is_custom:
+        # The settings of a library that only one server loads would repeat that difference.
+        return all(pair.primary.running(name) == pair.standby.running(name) for name in _PRELOADING)
+    # Custom settings can be found only in the configuration files.
+    return not primary.is_custom or (
+        knows_files(pair.primary.settings.values()) and knows_files(pair.standby.settings.values())
+    )
+
+
+def knows_files(settings: Iterable[Setting]) -> bool:
+    """Return whether the configuration files were read for these settings of a server."""
+    return any(setting.after_restart is not None for setting in settings)
+
+
+def _difference(
+    pair: Pair, name: str, primary: Setting, standby: Setting, *, after_restart: bool
+) -> Iterator[Difference]:
+    wanted = primary.after_restart if after_restart else primary.running
+    actual = standby.after_restart if after_restart else standby.running
+    if wanted is None or actual is None or wanted == actual:
+        return
+    is_custom = primary.is_custom and standby.is_custom
+    rule = rule_for_custom(name, wanted, actual) if is_custom else _rule(pair, name, wanted, actual)
+    yield Difference(
+        name,
+        _shown(primary, wanted),
+        _shown(standby, actual),
+        rule.consequence,
+        rule.effect,
+        (_fix(pair, name, primary, standby, wanted),),
+        after_restart,
+        check="settings" if name in _OF_SETTINGS_CHECK and not after_restart else "",
+    )
+
+
+def _rule(pair: Pair, name: str, primary: str, standby: str) -> Rule:
+    modes = (server.settings.get("archive_mode") for server in (pair.primary, pair.standby))
+    never_archives = all(
+        mode is not None and {mode.running, mode.after_restart} <= {"off", None} for mode in modes
+    )
+    if name.startswith("archive_") and never_archives:
+        return UNREMARKABLE
+    return rule_for(name, primary, standby)
+
+
+def _shown(setting: Setting, value: str) -> str:
+    """Format a value as it would be written in postgresql.conf, unless it may be a secret."""
+    if not value:
+        return ABSENT if setting.is_custom else "empty"
+    if setting.is_secret:
+        return HIDDEN
+    if not value.isdecimal() or value == "0":
+        return value
+    if setting.unit in _BYTES:
+        return typed_size(int(value) * _BYTES[setting.unit])
+    return value + setting.unit if setting.unit.isalpha() else value
+
+
+def _fix(pair: Pair, name: str, primary: Setting, standby: Setting, wanted: str) -> Fix:
+    node = NodeName(pair.standby_name)
+    if primary.after_restart is not None and primary.after_restart == standby.after_restart:
+        outdated = pair.primary_name if standby.running == standby.after_restart else node
+        if standby.needs_restart:
+            return here(f"restart PostgreSQL on {outdated}", f"its files already change {name}")
+        return as_postgres(outdated, psql(RELOAD), f"its files already change {name}")
+    if primary.is_secret and wanted:
+        return here(f"copy {name} from the configuration of {pair.primary_name} to that of {node}")
+    if name in ("listen_addresses", "data_checksums") or (name in _QUOTED_LISTS and not wanted):
+        return here(f"change {name} on {node}, and restart it")
+    items = list_items(wanted) if name in _QUOTED_LISTS else [wanted and _shown(primary, wanted)]
+    is_plain = name.replace("_", "").replace(".", "").isalnum()
+    return alter_system(
+        node,
+        name if is_plain else sql_identifier(name),
+        ", ".join(map(sql_literal, items)),
+        restart=primary.needs_restart or standby.needs_restart,
+    )

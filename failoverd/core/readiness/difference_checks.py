@@ -1,0 +1,229 @@
+"""Report the differences between each standby and the primary, by their consequence.
+
+The election does not use these results, so a difference never disqualifies a candidate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness.comparison.difference import (
+    ABSENT,
+    Comparison,
+    Consequence,
+    Difference,
+)
+from failoverd.core.readiness.fixes import alter_system, as_root, here
+from failoverd.core.readiness.survey import (
+    Check,
+    HostReadiness,
+    OfHost,
+    OfNode,
+    OfServer,
+    Row,
+    ServerReadiness,
+    Survey,
+    fails,
+    not_known,
+    passes,
+    warns,
+)
+from failoverd.text import listed, shell_word, visible
+
+MOST_NAMED = 5
+"""The number of differences that one check spells out. `failoverd diff` shows all of them."""
+
+_HARMFUL = (Consequence.FAILURE, Consequence.WARNING)
+
+
+def comparison_of(survey: Survey, node: NodeName) -> Comparison | None:
+    """Return a standby's latest comparison, or None if there is none with the current primary."""
+    comparison = survey.found.comparisons.get(node)
+    return comparison if comparison is not None and comparison.primary == survey.primary else None
+
+
+def differences_of(survey: Survey, node: NodeName) -> list[Difference]:
+    """Return every known difference of a node, including accepted ones, with the worst first."""
+    comparison = comparison_of(survey, node)
+    differences = [
+        *_shared_memory_differences(survey, node),
+        *_collation_differences(survey, node),
+        *_extension_differences(survey, node),
+        *(() if comparison is None else comparison.differences),
+    ]
+    return sorted(differences, key=lambda item: list(Consequence).index(item.consequence))
+
+
+def _shared_memory_differences(survey: Survey, node: NodeName) -> Iterator[Difference]:
+    """Compare the settings that size shared memory, which are known even if the primary is down."""
+    server, primary = survey.view.server(node), survey.primary
+    if server is None or primary is None or node == primary:
+        return
+    required = dict(survey.memory.required)
+    for name, value in server.limits:
+        needed = required.get(name, value)
+        if value < needed:
+            consequence, effect = Consequence.FAILURE, "a promotion would shut it down"
+            fix = alter_system(node, name, str(needed), restart=True)
+        elif value > needed:
+            consequence = Consequence.WARNING
+            effect = "after a failover to this node, the old primary would not start as its standby"
+            fix = alter_system(primary, name, str(value), restart=True)
+        else:
+            continue
+        yield Difference(
+            name, str(needed), str(value), consequence, effect, (fix,), check="equal_settings"
+        )
+
+
+def _collation_differences(survey: Survey, node: NodeName) -> Iterator[Difference]:
+    standby, primary = survey.view.server(node), survey.view.server(survey.primary)
+    if standby is None or primary is None or not (standby.collations and primary.collations):
+        return
+    if standby.collations != primary.collations:
+        fix = "run the same release of the operating system on both"
+        yield Difference(
+            "collation_versions",
+            primary.collations,
+            standby.collations,
+            Consequence.WARNING,
+            "after its promotion, text indexes may miss rows",
+            (here(fix, "or REINDEX after a failover"),),
+            summary=f"its collation versions ({standby.collations}) differ from the primary's"
+            f" ({primary.collations})",
+            check="collations",
+        )
+
+
+def _extension_differences(survey: Survey, node: NodeName) -> Iterator[Difference]:
+    host = survey.found.hosts.get(node)
+    packages = "dpkg --get-selections 'postgresql*'"
+    for name in () if host is None else host.missing_extensions:
+        yield Difference(
+            f"extension:{name}",
+            "in use",
+            ABSENT,
+            Consequence.FAILURE,
+            "anything that uses it would fail after its promotion",
+            (as_root(node, packages, "then install the primary's packages"),),
+            summary=f"the extension {name} is in use, but is not installed on it",
+            check="extensions",
+        )
+
+
+def _unaccepted(survey: Survey, node: NodeName) -> list[Difference]:
+    accepted = survey.accepted_differences
+    return [item for item in differences_of(survey, node) if not item.is_accepted(accepted)]
+
+
+def harmful_differences(survey: Survey, node: NodeName, check: str) -> list[Difference]:
+    """Return the unaccepted failures and warnings that belong to the check with this name."""
+    differences = _unaccepted(survey, node)
+    return [item for item in differences if item.check == check and item.consequence in _HARMFUL]
+
+
+def report(node: NodeName, differences: Sequence[Difference]) -> Check | None:
+    """Return a check result for harmful differences, or None if there are none."""
+    if not differences:
+        return None
+    named, more = differences[:MOST_NAMED], len(differences) - MOST_NAMED
+    sentences = [item.sentence for item in named] + ([f"and {more} more"] if more > 0 else [])
+    fixes = dict.fromkeys(fix for item in named for fix in item.fixes)
+    show = here(
+        f"failoverd diff {shell_word(node)}", "lists all differences, and how to accept one"
+    )
+    verdict = fails if differences[0].consequence is Consequence.FAILURE else warns
+    # The fixes of `equal_settings` and the like are complete, so that they can be run as a script.
+    is_complete = more <= 0 and bool(differences[0].check)
+    return verdict(visible("; ".join(sentences)), *fixes, *(() if is_complete else (show,)))
+
+
+def equal_settings(survey: Survey, node: NodeName) -> Check | None:
+    """`max_connections` and similar settings match the primary's.
+
+    A standby with a lower value shuts down when it is promoted.
+    """
+    server = survey.view.server(node)
+    if node == survey.primary or server is None or not (survey.memory.required and server.limits):
+        return None
+    differences = harmful_differences(survey, node, "equal_settings")
+    return report(node, differences) or passes("no setting is below the primary's")
+
+
+def collations(survey: Survey, node: NodeName, _: ServerReadiness) -> Check | None:
+    """The standby has the same collation versions as the primary, so its indexes stay valid."""
+    servers = survey.view.server(node), survey.view.server(survey.primary)
+    if node == survey.primary or None in servers:
+        return None
+    same = passes("its collation versions match the primary's, or could not be read")
+    return report(node, harmful_differences(survey, node, "collations")) or same
+
+
+def extensions(survey: Survey, node: NodeName, _: HostReadiness) -> Check | None:
+    """Each node has the files of every extension in use."""
+    complete = passes("it has the files of every extension that is in use")
+    return report(node, harmful_differences(survey, node, "extensions")) or complete
+
+
+def breaking_differences(survey: Survey, node: NodeName) -> Check | None:
+    """No [difference from the primary](differences.md) would break applications or replication."""
+    return _by_consequence(survey, node, Consequence.FAILURE, "break applications or replication")
+
+
+def risky_differences(survey: Survey, node: NodeName) -> Check | None:
+    """No difference would change durability or backups, or might affect some clients."""
+    return _by_consequence(survey, node, Consequence.WARNING, "change durability or backups")
+
+
+def _is_candidate(survey: Survey, node: NodeName) -> bool:
+    return node != survey.primary and not survey.policy.nodes[node].never
+
+
+_NOT_COMPARED = not_known("it could not be compared with the primary")
+
+
+def _by_consequence(
+    survey: Survey, node: NodeName, consequence: Consequence, harm: str
+) -> Check | None:
+    if not _is_candidate(survey, node):
+        return None
+    comparison = comparison_of(survey, node)
+    if comparison is None:
+        return _NOT_COMPARED
+    harmful = harmful_differences(survey, node, "")
+    result = report(node, [item for item in harmful if item.consequence is consequence])
+    if result is None and comparison.is_partial:
+        return not_known("only its running settings could be compared with the primary's")
+    return result or passes(f"no difference from the primary is known to {harm}")
+
+
+def other_differences(survey: Survey, node: NodeName) -> Check | None:
+    """Always. One line names the remaining differences, and whatever could not be compared."""
+    if not _is_candidate(survey, node):
+        return None
+    comparison = comparison_of(survey, node)
+    if comparison is None:
+        return _NOT_COMPARED
+    others = (item for item in _unaccepted(survey, node) if item.consequence is Consequence.OTHER)
+    keys = list(dict.fromkeys(item.key.partition(":")[0] for item in others))
+    more = len(keys) - MOST_NAMED
+    named = listed([*keys[:MOST_NAMED], *([f"{more} more"] if more > 0 else [])])
+    remarks = [f"it differs from the primary in {named}"] if keys else []
+    remarks += [f"not compared: {gap}" for gap in comparison.not_compared]
+    if not remarks:
+        return passes("it has no other unexpected difference from the primary")
+    sentence = f"{'; '.join(remarks)}; see failoverd diff {shell_word(node)}"
+    return replace(passes(visible(sentence)), is_note=True)
+
+
+ROWS: tuple[Row, ...] = (
+    OfHost(extensions),
+    OfNode(equal_settings),
+    OfServer(collations),
+    *map(OfNode, (breaking_differences, risky_differences, other_differences)),
+)
+
+NOT_IN_ELECTION = frozenset({"breaking_differences", "settings"})
+"""Checks whose failure does not keep a standby from being promoted."""

@@ -1,0 +1,159 @@
+"""Collect the descriptions of a cluster's nodes, and compare each standby with the primary.
+
+Describing a node costs about as much as all of its other readiness probes, so the daemon repeats it
+only after a server has reloaded, restarted or changed its role, and otherwise rarely. All nodes are
+described together, because an old and a new description would differ for no real reason.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Iterator, Mapping
+
+from failoverd import clock
+from failoverd.core.facts.cluster import Instant, NodeName
+from failoverd.core.readiness.comparison.compare import compare
+from failoverd.core.readiness.comparison.description import Description, Pair
+from failoverd.core.readiness.comparison.difference import Comparison
+from failoverd.core.readiness.survey import Findings
+from failoverd.core.state.machine import Machine
+from failoverd.effects.context import Node
+from failoverd.probe.description import describe_over_sql, description_from_host
+
+EVERY_S = 3600.0
+"""The longest time until a change that needs no reload, such as a removed library, is noticed."""
+AFTER_PROBLEM_S = 300.0
+"""The interval while a difference fails a check, or after a node could not be described."""
+HOST_S, SQL_S = 8.0, 3.0
+RESERVED_FOR_SQL_S = 0.5
+
+OUTDATED_PROGRAM = "the installed host program is too old: run failoverd setup"
+
+
+async def describe(node: Node, findings: Findings, until: Instant) -> Description | None:
+    """Describe a node through its host, or else over SQL. Returns None if the server is down.
+
+    `findings` must contain the results of the node's other readiness probes.
+    """
+    if node.name not in findings.servers:
+        return None
+    host = findings.hosts.get(node.name)
+    left_s = until - clock.monotonic() - RESERVED_FOR_SQL_S
+    if host is None or not host.owns_data:
+        problem = "failoverd cannot log in as the owner of the data directory"
+    elif not host.can_describe:
+        problem = OUTDATED_PROGRAM
+    elif left_s <= 0:
+        problem = "the host did not answer in time"
+    else:
+        answer = await node.host.call("describe", node.arguments, timeout_s=min(HOST_S, left_s))
+        result = description_from_host(answer)
+        if isinstance(result, Description):
+            return result
+        problem = result
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(max(RESERVED_FOR_SQL_S, until - clock.monotonic())):
+            return await describe_over_sql(node.address, clock.monotonic, SQL_S, problem)
+    return None
+
+
+async def compare_nodes(
+    descriptions: Mapping[NodeName, Description | None],
+    nodes: Mapping[NodeName, Node],
+    findings: Findings,
+    machine: Machine,
+) -> dict[NodeName, Comparison]:
+    """Compare each described standby with the primary, if the primary was described too."""
+    described = {name: item for name, item in descriptions.items() if item is not None}
+    primary = machine.memory.primary
+    if primary is None or primary not in described:
+        return {}
+    addresses: dict[str, frozenset[str]] = {
+        name: frozenset(
+            address.lower()
+            for address in _addresses(node, described.get(name), findings, machine)
+            if address
+        )
+        for name, node in nodes.items()
+    }
+    roles = frozenset(node.address.user for node in nodes.values()) - {"postgres"}
+    pairs = {
+        name: Pair(primary, name, described[primary], description, addresses, roles)
+        for name, description in described.items()
+        if name != primary
+    }
+    # Two long and different pg_hba.conf files can take seconds, which must not delay the polls.
+    return await asyncio.to_thread(lambda: {name: compare(pair) for name, pair in pairs.items()})
+
+
+def _addresses(
+    node: Node, description: Description | None, findings: Findings, machine: Machine
+) -> Iterator[str]:
+    """Yield the host names and IP addresses by which the node is known."""
+    yield node.address.host
+    yield node.replication_host
+    if description is not None:
+        yield description.host_name
+    if node.name in findings.servers:
+        yield findings.servers[node.name].server_address
+    names = (node.name, machine.memory.application_names.get(node.name))
+    for report in machine.view.nodes.values():
+        for sender in () if report.server is None else report.server.senders:
+            if sender.application_name in names:
+                yield sender.client_address.partition("/")[0]
+
+
+class ComparisonUpdater:
+    """Keeps the comparisons in a cluster's readiness findings up to date."""
+
+    def __init__(self, findings: Findings, nodes: Mapping[NodeName, Node]) -> None:
+        self._findings, self._nodes = findings, nodes
+        self._fingerprint: object = None
+        self._described_at = Instant(-math.inf)
+        self._was_incomplete = False
+
+    async def update_if_due(self, machine: Machine, *, is_failing: bool) -> None:
+        """Describe and compare all nodes, if a server has changed or the last results are old."""
+        now = clock.monotonic()
+        interval_s = AFTER_PROBLEM_S if is_failing or self._was_incomplete else EVERY_S
+        is_unchanged = self._fingerprint == _fingerprint(self._findings, machine)
+        if is_unchanged and now - self._described_at < interval_s:
+            return
+        until = Instant(now + HOST_S + SQL_S)
+        results = await asyncio.gather(
+            *(describe(node, self._findings, until) for node in self._nodes.values())
+        )
+        await self.update(dict(zip(self._nodes, results, strict=True)), machine, now)
+
+    async def update(
+        self,
+        descriptions: Mapping[NodeName, Description | None],
+        machine: Machine,
+        described_at: Instant,
+    ) -> None:
+        """Compare the nodes by these descriptions, unless newer ones have been compared."""
+        comparisons = await compare_nodes(descriptions, self._nodes, self._findings, machine)
+        if described_at < self._described_at:
+            return
+        self._findings.comparisons = comparisons
+        self._fingerprint, self._described_at = _fingerprint(self._findings, machine), described_at
+        self._was_incomplete = any(
+            description is None or description.host_problem not in ("", OUTDATED_PROGRAM)
+            for description in descriptions.values()
+        )
+
+
+def _fingerprint(findings: Findings, machine: Machine) -> object:
+    """Return a value that changes when a comparison becomes outdated. This needs no probe."""
+    return (
+        machine.memory.primary,
+        {name: server.started_us for name, server in findings.servers.items()},
+        {name: host.can_describe for name, host in findings.hosts.items()},
+        {
+            name: report.server.settings_loaded
+            for name, report in machine.view.nodes.items()
+            if report.server is not None
+        },
+    )

@@ -1,0 +1,51 @@
+"""Build the JSON document of `failoverd diff`."""
+
+from __future__ import annotations
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness.comparison.difference import Consequence, Difference
+from failoverd.core.readiness.difference_checks import comparison_of, differences_of
+from failoverd.core.readiness.survey import Survey
+from failoverd.observability.documents import Differences, NodeDifference, StandbyDifferences
+
+
+def differences_document(survey: Survey) -> Differences:
+    """Return how each standby differs from the primary."""
+    return {
+        "primary": survey.primary,
+        "standbys": {node: _standby(survey, node) for node in survey.standbys},
+    }
+
+
+def _standby(survey: Survey, node: NodeName) -> StandbyDifferences:
+    comparison = comparison_of(survey, node)
+    gaps = [_why_not_compared(survey, node)] if comparison is None else comparison.not_compared
+    return {
+        "candidate": not survey.policy.nodes[node].never,
+        "compared": comparison is not None,
+        "not_compared": list(gaps),
+        "differences": [_difference(survey, item) for item in differences_of(survey, node)],
+    }
+
+
+def _why_not_compared(survey: Survey, node: NodeName) -> str:
+    if survey.primary is None:
+        return "everything (the primary is not known)"
+    for name in (survey.primary, node):
+        if name not in survey.found.servers:
+            return f"everything (PostgreSQL on {name} did not respond)"
+    return "everything (the settings could not be read; run failoverd check)"
+
+
+def _difference(survey: Survey, item: Difference) -> NodeDifference:
+    is_harmful = item.consequence in (Consequence.FAILURE, Consequence.WARNING)
+    return {
+        "key": item.key,
+        "consequence": item.consequence,
+        "accepted": item.is_accepted(survey.accepted_differences),
+        "after_restart": item.after_restart,
+        "primary": item.primary,
+        "standby": item.standby,
+        "effect": item.effect,
+        "fix": "\n".join(map(str, item.fixes)) if is_harmful else "",
+    }
