@@ -31,6 +31,12 @@ DEMANDING = (
     "sshd=one-session fault=hang",
     "synchronous=any-1 slots=none archive=its-own start=slow",
     "fault=cut-off layout=roots-file sshd=variables",
+    "userland=busybox fault=hang layout=wal-elsewhere language=german others=patroni-of-another",
+    "userland=busybox fault=cut-off layout=group-may-read login=another-with-sudo",
+    "userland=uutils fault=cut-off",
+    "userland=sudo-rs fault=hang",
+    "userland=bash-4 fault=lost-host sshd=variables host=bash-for-sh",
+    "userland=pgdg fault=hang",
 )
 """Combinations that occur in practice and are the most likely to break a guarantee."""
 
@@ -47,7 +53,7 @@ def test_covering_seeds_draw_every_pair_of_values():
     of_two = itertools.combinations(DIMENSIONS, 2)
     every = {((a, x), (b, y)) for a, b in of_two for x in DIMENSIONS[a] for y in DIMENSIONS[b]}
     assert set().union(*(pairs(draw(seed)) for seed in covering_seeds())) == every
-    assert len(covering_seeds()) < 100
+    assert len(covering_seeds()) < 130
 
 
 def test_failing_installation_is_reduced_to_smallest():

@@ -30,7 +30,7 @@ from tests.lab.harness.cluster import Watched, wait_until_it_would_work
 from tests.lab.harness.host import UNPRIVILEGED, signal_all
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.machine import own_directory, run
-from tests.lab.harness.majors import BEFORE_ITS_RELEASE, OF_THE_LAB, host_of
+from tests.lab.harness.majors import BEFORE_ITS_RELEASE, OF_THE_LAB
 from tests.lab.harness.monitor import CLUSTER, merged
 from tests.lab.harness.network import NETWORK
 from tests.lab.harness.planned import REPLICATION, all_stream, of
@@ -46,6 +46,7 @@ from tests.lab.harness.server import (
     DatabaseHost,
     quoted,
 )
+from tests.lab.harness.userlands import USERLANDS
 from tests.support.waiting import wait_until
 
 EACH_S = 60.0
@@ -268,7 +269,7 @@ WAL_ELSEWHERE = f"""
 mkdir /opt/wal; cp -a {DATA_DIR}/pg_wal/. /opt/wal/; chown postgres: /opt/wal; chmod 700 /opt/wal
 rm -r {DATA_DIR}/pg_wal; ln -s /opt/wal {DATA_DIR}/pg_wal; mkdir -m 700 /opt/wal/lost+found
 """
-GROUP_MAY_READ = f"find {DATA_DIR} -type d -exec chmod g+rx {{}} +; chmod -R g+r {DATA_DIR}"
+GROUP_MAY_READ = f"find {DATA_DIR}/ -type d -exec chmod g+rx {{}} +; chmod -R g+r {DATA_DIR}/"
 SESSIONS, WAL_FILES = 200, 3000
 OLDER_WAL = f"""
 cd {DATA_DIR}/pg_wal
@@ -454,6 +455,7 @@ DIMENSIONS: Mapping[str, Mapping[str, Value]] = {
         ),
     },
     "start": {"quick": PLAIN, "slow": Value(prepare=slow_to_start)},
+    "userland": {name: Value(sections=userland.sections) for name, userland in USERLANDS.items()},
     "configuration": {"whole": PLAIN, "short": Value(found_out=True)},
 }
 Installation = Mapping[str, str]
@@ -509,7 +511,7 @@ def set_up(lab: Lab, installation: Installation) -> Watched:
         if major < NOT_SINCE.get(name, major + 1)
     }
     slots = all(value.slots for value in values)
-    kind = host_of(major, programs_only=True)
+    kind = USERLANDS[installation["userland"]].host(major)
     pg1 = lab.database_host("pg1", "192.0.2.11", kind)
     pg1.initdb_primary(settings)
     for value in values:
@@ -574,7 +576,7 @@ def left_behind(w: Watched) -> list[str]:
     names = ", ".join(f"'{host.name}'" for host in w.lab.servers)
     slots = f"select slot_name from pg_replication_slots where slot_name not in ({names})"
     # Log files are exempt: a server without another log keeps writing to one.
-    find = ["find", f"{HOME}/15", "-maxdepth", "2", "-name", "*failoverd*", "!", "-name", "*.log"]
+    find = ["find", f"{HOME}/15/", "-maxdepth", "2", "-name", "*failoverd*", "!", "-name", "*.log"]
     return [
         f"{host.name}: {name}"
         for host in w.lab.servers
@@ -602,6 +604,7 @@ def wait_until_all_are_back(w: Watched) -> None:
 
 def holds(lab: Lab, installation: Installation) -> None:
     """Assert that failoverd's guarantees hold in the installation."""
+    installation = {**installation, **USERLANDS[installation["userland"]].requires}
     w = set_up(lab, installation)
     nothing_fails(w)
     strike = DIMENSIONS["fault"][installation["fault"]].strike
@@ -687,6 +690,8 @@ def wanted(arguments: argparse.Namespace) -> Iterator[tuple[str, Installation]]:
         seeds = range(first, first + (arguments.seeds or 1))
     for seed in seeds:
         drawn = draw(seed)
+        if arguments.at_hand and USERLANDS[drawn["userland"]].is_slow_to_fetch:
+            drawn = {**drawn, "userland": OURS["userland"]}
         if not (arguments.at_hand and int(drawn["major"]) in BEFORE_ITS_RELEASE):
             yield f"seed {seed}: ", drawn
 

@@ -1,0 +1,147 @@
+"""Database hosts whose shell, utilities or login settings differ from Debian 12's.
+
+Real programs are used where Debian or conda-forge has them. The rest are the stand-ins below, each
+of which imitates one known difference.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from tests.lab.harness.machine import Argument
+from tests.lab.harness.majors import (
+    OF_THE_LAB,
+    debian_tree,
+    from_conda,
+    host_of,
+    programs_of_conda,
+)
+from tests.lab.harness.pgdg import MAJOR, PGDG_DATA, UNIT, PgdgHost
+from tests.lab.harness.server import HOME, DatabaseHost
+
+ORIGINALS = "/var/lib/originals"
+"""Holds the programs that stand-ins call, and the `setpriv` that the lab itself needs."""
+FULL_SYNCS = "/var/tmp/full-syncs"
+"""Lists the users who made the stand-in for an old `sync` flush every file system."""
+
+_WRITABLE = f"""
+mkdir -p {ORIGINALS} /run/usr/upper /run/usr/work; cp /usr/bin/setpriv /usr/bin/flock {ORIGINALS}
+mount -t overlay overlay -o lowerdir=/usr,upperdir=/run/usr/upper,workdir=/run/usr/work /usr
+stand_in() {{
+    rm -f /usr/bin/$1; printf '#!/bin/sh\\n%s\\n' "$2" >/usr/bin/$1; chmod 755 /usr/bin/$1
+}}
+"""
+# Debian builds BusyBox without flock. BusyBox's own has no -w.
+_BUSYBOX = f"""
+stand_in flock 'case $1 in -w | --help) echo BusyBox >&2; exit 1 ;; esac
+    exec {ORIGINALS}/flock "$@"'
+rm -f /usr/bin/b2sum /usr/bin/cksum /usr/bin/ss /usr/bin/zstd
+for applet in $(busybox --list); do
+    case $applet in mount | umount) continue ;; esac
+    for file in /usr/bin/$applet /usr/sbin/$applet; do
+        [ ! -e "$file" ] || busybox ln -sf /usr/bin/busybox "$file"
+    done
+done
+sed -i 's,:/bin/bash$,:/bin/sh,' /etc/passwd
+"""
+_UUTILS = """
+cp /usr/bin/ln /run/ln
+for file in /usr/lib/cargo/bin/coreutils/*; do /run/ln -sf "$file" /usr/bin/; done
+"""
+_SUDO_RS = "ln -sf /usr/lib/cargo/bin/sudo /usr/bin/; ln -sf /usr/lib/cargo/bin/visudo /usr/sbin/"
+# coreutils 8.22 ignores the arguments of sync, and util-linux 2.23 has no setpriv --init-groups.
+_CENTOS_7 = f"""
+ln -sf "$1" /usr/bin/sh; ln -sf "$1" /usr/bin/bash; rm -f /usr/bin/b2sum /usr/bin/zstd
+install -m 666 /dev/null {FULL_SYNCS}
+stand_in sync 'case $1 in --version) echo "sync (GNU coreutils) 8.22" ;;
+    -*) exit 1 ;; *) id -un >>{FULL_SYNCS} ;; esac'
+stand_in setpriv 'case $* in *--init-groups*) exit 1 ;; esac; exec {ORIGINALS}/setpriv "$@"'
+"""
+_NO_SUDO = "rm -rf /usr/bin/sudo /usr/sbin/visudo /etc/sudoers.d"
+
+
+def _at_login(commands: str) -> str:
+    files = f"/root/.bashrc {HOME}/.bashrc"
+    return f"for file in {files}; do printf '%s\\n' '{commands}' >>$file; chmod 644 $file; done"
+
+
+def _this_machine(major: int) -> type[DatabaseHost]:
+    return host_of(major, programs_only=True)
+
+
+@functools.cache
+def _with_rust_programs(major: int) -> type[DatabaseHost]:
+    """Return a host with Debian's next release, which also has an sshd with penalties."""
+    tree = debian_tree("rust-userland", "forky", "rust-coreutils,sudo-rs,openssl")
+    place = programs_of_conda(major)
+    attributes = {"tree": tree, "read_only": (place,), "bin_dir": str(place / "bin")}
+    return type("RustHost", (DatabaseHost,), attributes)
+
+
+@dataclass(frozen=True, slots=True)
+class Userland:
+    script: str = ""
+    """Runs as root on each new host, before its sshd starts. /usr is writable for it."""
+    base: Callable[[int], type[DatabaseHost]] = _this_machine
+    """Returns the host class to start from, for a major version of PostgreSQL."""
+    shell: str = ""
+    """A conda-forge version of bash, whose path the script gets as $1."""
+    is_slow_to_fetch: bool = False
+    sections: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    """Sections that a configuration needs if `failoverd setup` does not write it."""
+    requires: Mapping[str, str] = field(default_factory=dict[str, str])
+    """Values of other dimensions of an installation that this userland dictates."""
+
+    def host(self, major: int = OF_THE_LAB) -> type[DatabaseHost]:
+        """Return a host class with this userland."""
+        base, script = self.base(major), self.script
+        if not script:
+            return base
+        shells = [from_conda(f"bash-{self.shell}", f"bash {self.shell}.*")] if self.shell else []
+
+        class HostWithUserland(base):
+            read_only = (*base.read_only, *shells)
+            setpriv = "setpriv"
+
+            def __init__(self, name: str, address: str, directory: Path) -> None:
+                super().__init__(name, address, directory)
+                paths = [place / "bin/bash" for place in shells]
+                self.run(["sh", "-ec", _WRITABLE + script, "sh", *paths])
+                self.setpriv = f"{ORIGINALS}/setpriv"
+
+            def argv(self, command: Sequence[Argument], user: str = "root") -> list[str]:
+                words = super().argv(command, user)
+                return [self.setpriv if word == "setpriv" else word for word in words]
+
+        return HostWithUserland
+
+
+# The value `heavy` of the dimension `use` needs util-linux's setpriv.
+USERLANDS: Mapping[str, Userland] = {
+    "debian": Userland(),
+    "busybox": Userland(_BUSYBOX, requires={"use": "light"}),
+    "uutils": Userland(_UUTILS, _with_rust_programs, is_slow_to_fetch=True),
+    "sudo-rs": Userland(
+        _SUDO_RS,
+        _with_rust_programs,
+        is_slow_to_fetch=True,
+        requires={"login": "another-with-sudo"},
+    ),
+    "no-sudo": Userland(_NO_SUDO, requires={"login": "owner"}),
+    "bash-4": Userland(_CENTOS_7, shell="4.4", requires={"use": "light"}),
+    "strict-umask": Userland(_at_login("umask 077")),
+    "noisy-login": Userland(_at_login('echo "Welcome, a=b"; date >&2; printf "no newline"')),
+    # systemd owns this host's sshd and /proc, and its server is stopped through the unit.
+    "pgdg": Userland(
+        base=lambda _: PgdgHost,
+        is_slow_to_fetch=True,
+        sections={
+            "postgres": {"data_dir": PGDG_DATA, "server_log": PgdgHost.server_log, "service": UNIT}
+        },
+        requires={"major": str(MAJOR), "sshd": "plain", "host": "plain", "login": "owner"},
+    ),
+}
