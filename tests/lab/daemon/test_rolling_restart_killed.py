@@ -7,6 +7,7 @@ the time.
 from __future__ import annotations
 
 import os
+import re
 import signal
 import sys
 import time
@@ -14,6 +15,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.lab.harness.cluster import Watched
 from tests.lab.harness.dying import (
     AFTER,
     BEFORE,
@@ -27,6 +29,7 @@ from tests.lab.harness.dying import (
     stage,
 )
 from tests.lab.harness.host import signal_all
+from tests.lab.harness.planned import all_stream, planned
 from tests.lab.harness.rolling import (
     ROLLS_WITHIN_S,
     restart,
@@ -58,6 +61,62 @@ def points(change: str, kind: str) -> Iterator[Point]:
         return
     fate = Fate.BEFORE if kind == "before_writes" else Fate.AFTER
     yield from (Point(Way.JOURNAL, str(number), fate) for number in range(1, WRITES))
+
+
+STEP_IN_LOG = re.compile(r"Rolling restart, node \d of \d: [^.]*")
+
+
+def test_one_rolling_restart_survives_a_kill_at_the_start_of_each_step(lab):
+    """Raise max_connections and lower it again. Each step is killed once, when it is logged."""
+    w = planned(
+        lab,
+        rate=50,
+        synchronous="managed",
+        fencing={"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
+    )
+    for value in ("150", "80"):
+        set_everywhere(lab.servers, max_connections=value)
+        killed: set[str] = set()
+        while (step := _next_step(w, killed)) is not None:
+            killed.add(step)
+            w.daemon.kill()
+            w.restart()
+            lab.monitor.wait_ready(60)
+        sys.stdout.write("".join(f"{step}\n" for step in sorted(killed)))
+        assert len(killed) >= 7
+        assert values(lab.servers, "max_connections") == {value}
+        assert (w.pg1.in_recovery, w.pg2.timeline) == (True, 2)
+    w.wait(lambda: w.status()["dead_man"]["armed"], 60, "the dead-man switch is armed again")
+    assert w.ledger.check(w.pg2, enough=100).lost == ()
+
+
+def _next_step(w: Watched, killed: set[str]) -> str | None:
+    """Return the next step that has not been killed yet, or None if the restart has finished.
+
+    The command is given again if the rolling restart has not begun yet or has stopped.
+    """
+
+    def new_steps() -> set[str]:
+        return set(STEP_IN_LOG.findall(w.daemon.log_text[start:])) - killed
+
+    start = 0 if killed else len(w.daemon.log_text)
+    if not killed:
+        ready_to_restart(w)
+        restart(w, "--if-pending", "--no-wait")
+    while True:
+        w.wait(
+            lambda: new_steps() or rolling(w).get("step") in ("finished", "stopped"),
+            ROLLS_WITHIN_S,
+            "the next step begins",
+        )
+        if new_steps() or rolling(w)["step"] == "finished":
+            return min(new_steps(), default=None)
+        ready_to_restart(w)
+        restart(w, "--if-pending", "--no-wait")
+
+
+def ready_to_restart(w: Watched) -> None:
+    w.wait(lambda: all_stream(w) and not w.status()["switchover_obstacles"], 120, "all is calm")
 
 
 @pytest.mark.parametrize("kind", ["calls", "before_writes", "after_writes"])

@@ -38,7 +38,15 @@ def restart_in_background(
 ) -> subprocess.Popen[str]:
     """Start `failoverd restart --yes`. Its output and errors go to one pipe."""
     monitor = w.lab.monitor
-    command = [*python_tree.failoverd_command(), "restart", "--yes", *words]
+    # A test run in the background would pass on its ignored SIGINT.
+    command = [
+        "env",
+        "--default-signal=INT",
+        *python_tree.failoverd_command(),
+        "restart",
+        "--yes",
+        *words,
+    ]
     environment = {**monitor.environment(user), **python_tree.ENVIRONMENT}
     return subprocess.Popen(
         monitor.argv(["sh", "-c", 'echo $$; exec "$@"', "sh", *command], user),
