@@ -206,7 +206,14 @@ def _tls_key(w: Watched) -> Deviation:
 
 
 def missing_file(w: Watched, drawn: random.Random) -> Deviation:
-    return drawn.choice([_library, _locale, _tablespace, _tls_key])(w)
+    kinds = [_library, _tablespace]
+    kinds += [_locale] if _succeeds(w.pg2, "command -v locale && ls /usr/lib/locale") else []
+    kinds += [_tls_key] if _succeeds(w.pg2, "command -v openssl") else []
+    return drawn.choice(kinds)(w)
+
+
+def _succeeds(host: DatabaseHost, script: str) -> bool:
+    return host.run(["sh", "-c", script], check=False).returncode == 0
 
 
 LIMITS = (
@@ -216,6 +223,8 @@ LIMITS = (
 
 
 def limit(w: Watched, drawn: random.Random) -> Deviation:
+    if not _succeeds(w.pg2, "command -v prlimit"):
+        return any_setting(w, drawn)
     option, name, value = drawn.choice(LIMITS)
     _as_owner(w.pg2, f"prlimit --pid $(head -n 1 postmaster.pid) --{option}={value}:")
     return Deviation(f"the limit {name} = {value}", name, lambda: _restart(w.pg2))
