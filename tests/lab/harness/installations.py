@@ -21,12 +21,14 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from failoverd.core.readiness.difference_checks import NOT_IN_ELECTION
 from tests.lab.harness.cluster import Watched, wait_until_it_would_work
+from tests.lab.harness.differences import KINDS, begin_trial
 from tests.lab.harness.host import UNPRIVILEGED, signal_all
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.machine import own_directory, run
@@ -457,6 +459,8 @@ DIMENSIONS: Mapping[str, Mapping[str, Value]] = {
     "start": {"quick": PLAIN, "slow": Value(prepare=slow_to_start)},
     "userland": {name: Value(sections=userland.sections) for name, userland in USERLANDS.items()},
     "configuration": {"whole": PLAIN, "short": Value(found_out=True)},
+    # The rest of the installation is the seed for the choice within each kind of difference.
+    "difference": dict.fromkeys(("none", *KINDS), PLAIN),
 }
 Installation = Mapping[str, str]
 """The name of the chosen value for each dimension."""
@@ -548,7 +552,7 @@ def set_up(lab: Lab, installation: Installation) -> Watched:
     return Watched(lab, pg1, lab.servers[1], daemon, ledger)
 
 
-def failing(w: Watched) -> list[str]:
+def failing(w: Watched, ignored: Collection[str] = ()) -> list[str]:
     document = json.loads(
         w.lab.monitor.failoverd("check", "--json", check=False, timeout_s=100).stdout
     )
@@ -556,16 +560,16 @@ def failing(w: Watched) -> list[str]:
     return [
         f"{check['check']} of {check['node']}: {check['sentence']}"
         for check in checks
-        if check["verdict"] == "fail"
+        if check["verdict"] == "fail" and check["check"] not in ignored
     ]
 
 
-def nothing_fails(w: Watched) -> None:
+def nothing_fails(w: Watched, ignored: Collection[str] = ()) -> None:
     """Wait until no check fails. Some checks are only refreshed periodically."""
     failures = ["not asked yet"]
 
     def passes() -> bool:
-        failures[:] = failing(w)
+        failures[:] = failing(w, ignored)
         return not failures
 
     wait_until(passes, EACH_S, "check passes", evidence=lambda: "\n".join(failures), interval_s=2)
@@ -607,6 +611,11 @@ def holds(lab: Lab, installation: Installation) -> None:
     installation = {**installation, **USERLANDS[installation["userland"]].requires}
     w = set_up(lab, installation)
     nothing_fails(w)
+    trial = None
+    if installation["difference"] in KINDS:
+        trial = begin_trial(w, installation["difference"], described(installation))
+        tell(f"  pg2 has {trial.deviation.description}: {trial.warning or 'no warning'}")
+        nothing_fails(w)
     strike = DIMENSIONS["fault"][installation["fault"]].strike
     assert strike is not None
     strike(w)
@@ -614,11 +623,14 @@ def holds(lab: Lab, installation: Installation) -> None:
     mend(w)
     wait_until_all_are_back(w)
     w.ledger.wait_for(50, EACH_S)
+    if trial is not None:
+        trial.assert_application_works(w, of(w, w.status()["primary"]))
     for _ in range(2):  # to the other node and back
         is_switched_over(w)
         wait_until_all_are_back(w)
         w.ledger.wait_for(50, EACH_S)
-    nothing_fails(w)
+    # A difference that was harmless in one direction may be a failure in the other.
+    nothing_fails(w, NOT_IN_ELECTION if trial is not None and not trial.warning else ())
     left = left_behind(w)
     assert not left, f"left behind: {', '.join(left)}"
     account = w.ledger.check(of(w, w.status()["primary"]), enough=200)
