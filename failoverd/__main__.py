@@ -12,9 +12,18 @@ import sys
 import warnings
 
 HELD = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP)
+OLDEST_PYTHON = (3, 11)
+EXIT_CONFIG = 78  # as in cli/context.py, which an older Python cannot import
 
 
 def main() -> None:
+    if sys.version_info < OLDEST_PYTHON:
+        oldest, running = ".".join(map(str, OLDEST_PYTHON)), sys.version.split()[0]
+        sys.stderr.write(
+            f"failoverd needs Python {oldest} or later, but {sys.executable} is {running}.\n"
+            f"Install python{oldest}, then install failoverd again.\n"
+        )
+        sys.exit(EXIT_CONFIG)
     if not sys.warnoptions:
         warnings.simplefilter("ignore")  # library warnings are not meant for operators
     if "run" in sys.argv[1:]:

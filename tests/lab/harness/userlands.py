@@ -52,7 +52,11 @@ _UUTILS = """
 cp /usr/bin/ln /run/ln
 for file in /usr/lib/cargo/bin/coreutils/*; do /run/ln -sf "$file" /usr/bin/; done
 """
-_SUDO_RS = "ln -sf /usr/lib/cargo/bin/sudo /usr/bin/; ln -sf /usr/lib/cargo/bin/visudo /usr/sbin/"
+# Ubuntu 26.04 has sudo-rs and uutils, and keeps the GNU programs under names such as gnutimeout.
+_UBUNTU = f"""
+ln -sf /usr/lib/cargo/bin/sudo /usr/bin/; ln -sf /usr/lib/cargo/bin/visudo /usr/sbin/
+for name in sync timeout; do cp /usr/bin/$name /usr/bin/gnu$name; done
+{_UUTILS}"""
 # coreutils 8.22 ignores the arguments of sync, and util-linux 2.23 has no setpriv --init-groups.
 _CENTOS_7 = f"""
 ln -sf "$1" /usr/bin/sh; ln -sf "$1" /usr/bin/bash; rm -f /usr/bin/b2sum /usr/bin/zstd
@@ -126,7 +130,7 @@ USERLANDS: Mapping[str, Userland] = {
     "busybox": Userland(_BUSYBOX, requires={"use": "light"}),
     "uutils": Userland(_UUTILS, _with_rust_programs, is_slow_to_fetch=True),
     "sudo-rs": Userland(
-        _SUDO_RS,
+        _UBUNTU,
         _with_rust_programs,
         is_slow_to_fetch=True,
         requires={"login": "another-with-sudo"},
