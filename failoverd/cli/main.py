@@ -16,6 +16,7 @@ from failoverd.cli.client import Remote, remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail, with_global_options
 from failoverd.cli.diff import diff
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
+from failoverd.cli.nodes import add, remove
 from failoverd.cli.operator_commands import COMMANDS, yes_option
 from failoverd.cli.rebuild import rebuild
 from failoverd.cli.restart import restart
@@ -28,6 +29,7 @@ SECTIONS = {
         "maintenance", "restart", "switchover", "failover", "drill", "pause", "resume", "ack",
     ),
     "Repair": ("confirm-fenced", "rejoin", "rebuild", "fence", "unfence", "adopt", "accept"),
+    "Change the nodes": ("add", "remove"),
     "Set up": ("setup", "grants", "host-program", "start-gate", "schema", "reload", "run", "demo"),
 }  # fmt: skip
 
@@ -283,3 +285,5 @@ for command in (
     start_gate,
 ):
     cli.add_command(command)
+cli.add_command(add)
+cli.add_command(remove)

@@ -22,8 +22,8 @@ from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.policy import node_settings
 from failoverd.core.state.rolling_restart import PROGRAM_LEASE_S, ProgramOutcome
-from failoverd.setup.carry_out import Record
 from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in
+from failoverd.setup.record import Record
 from failoverd.text import visible
 
 REPORT_EVERY_S = PROGRAM_LEASE_S / 3

@@ -13,6 +13,7 @@ import click
 
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_USAGE, Context, fail
+from failoverd.cli.nodes import Link, add_host
 from failoverd.text import shell_word
 
 if TYPE_CHECKING:
@@ -49,10 +50,12 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
     """Find the PostgreSQL servers on HOST... and set up everything needed to monitor them.
 
     You need SSH access to the hosts, as root or with sudo. Setup shows its changes and asks before
-    it makes them. It is safe to run again: completed steps are skipped.
+    it makes them. It is safe to run again: completed steps are skipped. On a host without a
+    server, it offers to create a standby.
     """
-    from failoverd.setup.command import Wanted, set_up, take_all_back
+    from failoverd.setup.command import Wanted, set_up
     from failoverd.setup.hosts import SetupError
+    from failoverd.setup.undo import PartialUndoError, UndoRequest, undo_setup
 
     if isinstance(obj.daemon, Remote):
         fail("setup must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
@@ -67,12 +70,26 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
 
     try:
         if undo:
-            sys.exit(take_all_back(file, agreed, functools.partial(_end_daemon, obj)))
-        sys.exit(set_up(wanted, agreed))
+            _refuse_options_that_undo_ignores()
+            request = UndoRequest(file, wanted.hosts, wanted.cluster, wanted.to_print)
+            sys.exit(undo_setup(request, agreed, functools.partial(_end_daemon, obj)))
+        sys.exit(set_up(wanted, agreed, functools.partial(add_host, Link(obj))))
+    except PartialUndoError as error:
+        fail(str(error), EXIT_USAGE)
     except SetupError as error:
         fail(str(error))
     except OSError as error:
         fail(f"{error.filename or 'setup'}: {error.strerror or error}. Fix this, then try again.")
+
+
+def _refuse_options_that_undo_ignores() -> None:
+    context = click.get_current_context()
+    for option in context.command.params:
+        source = context.get_parameter_source(option.name or "")
+        is_given = source is click.core.ParameterSource.COMMANDLINE
+        if is_given and option.name not in ("undo", "hosts", "yes", "to_print"):
+            name = "/".join([*option.opts, *option.secondary_opts])
+            fail(f"--undo removes everything that setup made, so {name} does not apply", EXIT_USAGE)
 
 
 @click.command("start-gate")

@@ -6,28 +6,46 @@ server's refusal contains the client's address. Nothing is changed.
 
 from __future__ import annotations
 
+import contextlib
 import shlex
+import socket
 from collections.abc import Sequence
 from dataclasses import replace
 
 from failoverd.setup.findings import Member
+from failoverd.setup.hosts import in_parallel
 from failoverd.transport.login_errors import refused_address
 
 PROBE_ROLE = "failoverd_address_probe"
 CONNECT_S = 3
 
 
-def with_measured_addresses(members: Sequence[Member]) -> tuple[Member, ...]:
-    """Return the members, each with the addresses from which the other servers see it."""
-    measured = []
-    for member in members:
+def with_measured_addresses(
+    members: Sequence[Member], newcomer: Member | None = None
+) -> tuple[Member, ...]:
+    """Return the members, each with the addresses from which the other servers see it.
+
+    `newcomer` is a further member whose server does not run yet. It comes last in the result.
+    """
+
+    def measured(member: Member) -> Member:
         seen_as = {
             other.host.target: address
             for other in members
             if other is not member and (address := _measure(member, other))
         }
-        measured.append(replace(member, host=replace(member.host, seen_as=seen_as)))
-    return tuple(measured)
+        return replace(member, host=replace(member.host, seen_as=seen_as))
+
+    return tuple(in_parallel(measured, [*members, *filter(None, [newcomer])]))
+
+
+def resolved(hosts: set[str]) -> set[str]:
+    """Return the hosts together with the IP addresses to which they resolve on this machine."""
+    addresses = hosts - {""}
+    for host in sorted(addresses):
+        with contextlib.suppress(OSError, UnicodeError):
+            addresses |= {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
+    return addresses
 
 
 def _measure(client: Member, server: Member) -> str:

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import json
 import secrets
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import asyncssh
-from pydantic import TypeAdapter
 
 from failoverd.config.grants import verifier
 from failoverd.setup.findings import Found, read_host
-from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.hosts import Answer, SetupError, Shell, in_parallel
 from failoverd.setup.plan import Secrets
 from failoverd.setup.preconditions import refuse_impossible, run_each
-from failoverd.setup.steps import DONE, TO_DO, Step, new_file
+from failoverd.setup.record import Record, read_file
+from failoverd.setup.steps import DONE, TO_DO, Step
 
 _INSPECTION_SCRIPTS = [
     Path(__file__).parent / name for name in ("steps/server.sh", "steps/sshd.sh", "look.sh")
@@ -43,7 +42,7 @@ def read_secrets(local: Shell, key: Path, *passwords: Path | None, ecdsa: bool =
     """
     algorithm = "ecdsa-sha2-nistp384" if ecdsa else "ssh-ed25519"
     new_key = asyncssh.generate_private_key(algorithm, comment="failoverd")
-    private = _read_file(local, str(key)) or new_key.export_private_key().decode()
+    private = read_file(local, str(key)) or new_key.export_private_key().decode()
     try:
         kind, public, *_ = asyncssh.import_private_key(private).export_public_key().split()
     except ValueError as error:
@@ -54,7 +53,7 @@ def read_secrets(local: Shell, key: Path, *passwords: Path | None, ecdsa: bool =
 
 def read_password(local: Shell, file: Path) -> str:
     """Return the password in the file, or a new one if there is none."""
-    password = _read_file(local, str(file)).partition("\n")[0] or secrets.token_hex(16)
+    password = read_file(local, str(file)).partition("\n")[0] or secrets.token_hex(16)
     try:
         verifier(password)
     except ValueError:
@@ -65,23 +64,14 @@ def read_password(local: Shell, file: Path) -> str:
     return password
 
 
-def _read_file(local: Shell, file: str) -> str:
-    """Return the file's text, or "" if it is missing. Raises SetupError if it is unreadable."""
-    result = local.run(f'file={shlex.quote(file)}; [ ! -e "$file" ] || cat "$file"')
-    if result.status != 0:
-        raise SetupError(f"cannot read {file}: {result.complaint}. Nothing was changed.")
-    return result.output
-
-
 def what_is_left(plan: Sequence[Step], shells: Mapping[str, Shell]) -> list[Step]:
     """Return the steps that are still pending, without changing anything.
 
     Raises SetupError if the state of a step cannot be determined.
     """
-    pending = []
-    for node in dict.fromkeys(step.node for step in plan):
-        steps = [step for step in plan if step.node == node]
-        results = run_each(shells[node], [step.look for step in steps])
+    pending, by_node = [], _by_node(plan)
+    looks = in_parallel(lambda n: run_each(shells[n], [s.look for s in by_node[n]]), list(by_node))
+    for (node, steps), results in zip(by_node.items(), looks, strict=True):
         for step, (status, reason) in zip(steps, results, strict=True):
             if status not in (DONE, TO_DO):
                 where = node or "this machine"
@@ -102,114 +92,53 @@ def carry_out(plan: Sequence[Step], shells: Mapping[str, Shell], record: Record)
     for step in plan:
         result = shells[step.node].run(step.act)
         if result.status != 0:
-            raise SetupError(
-                f"failed on {step.node or 'this machine'}: {step.title}\n  {result.complaint}\n"
-                "The earlier steps remain applied. Fix the error, then run the same command again."
-            )
+            raise _failure(step, result)
         record.add(step, shells[step.node].called)
         yield step
 
 
-EARLIER_TITLES = {
-    "the service failoverd: started, and in the boot": "enable and start failoverd.service",
-    "the password of its role": "the monitoring role's password",
-    "the password for replication": "the replication role's password",
-    "the keys of the hosts": "the SSH host keys",
-    "which watches (no superuser)": "for monitoring (not a superuser)",
-    "by which an old primary comes back as a standby": "for rejoining an old primary as a standby",
-    "all that failoverd may run there": "the host program, the only command that failoverd may run",
-    "for that program alone": "restricted to that program",
-    "a standby that was away for a while finds its WAL": "lets a disconnected standby catch up",
-}
-"""Phrases that earlier releases recorded in step titles, with their current wording."""
+def carry_out_together(
+    plan: Sequence[Step], shells: Mapping[str, Shell], record: Record
+) -> Iterator[Step]:
+    """Run the steps with one call to each host, on all hosts at once, and yield those that succeed.
 
-
-def _current_title(title: str) -> str:
-    for earlier, current in EARLIER_TITLES.items():
-        title = title.replace(earlier, current)
-    return title
-
-
-_ENTRIES = TypeAdapter(list[dict[str, str]])
-_ENTRY_KEYS = frozenset({"target", "node", "title", "take_back", "on"})
-
-
-class Record:
-    """The changes that `setup` has made, stored in a file that only its owner can read.
-
-    An entry is identified by its node and its step's title. If you reword a title, add the old one
-    to EARLIER_TITLES.
+    They are recorded first, so that an interruption leaves no change that cannot be undone. Raises
+    SetupError on a failure.
     """
+    record.add_all([(step, shells[step.node].called) for step in plan])
+    by_node = _by_node(plan)
 
-    def __init__(self, local: Shell, folder: str) -> None:
-        self._local = local
-        self._path = f"{folder}/setup.json"
-        written = _read_file(local, self._path)
-        try:
-            stored = _ENTRIES.validate_json(written or "[]")
-        except ValueError:
-            stored = [{}]
-        if any(_ENTRY_KEYS - entry.keys() or not entry["title"] for entry in stored):
-            raise SetupError(
-                f"{self._path} is damaged, so setup does not know what it has created. Restore the"
-                " file, or move it away; `--undo` then removes only later changes."
-            )
-        self.made = [{**entry, "title": _current_title(entry["title"])} for entry in stored]
+    def run(node: str) -> list[tuple[int, str]]:
+        return run_each(shells[node], [step.act for step in by_node[node]], until_failure=True)
 
-    def add(self, step: Step, target: str) -> None:
-        """Record a reversible step, replacing any earlier entry with the same node and title."""
-        if not step.reversible:
-            return
-        entry = {
-            "target": target, "node": step.node, "title": step.title, "take_back": step.take_back,
-            "on": "primary" if step.on_primary else "",
-        }  # fmt: skip
-        identity = (step.node, step.title)
-        self.made = [old for old in self.made if (old["node"], old["title"]) != identity] + [entry]
-        self._write()
-
-    def has_made(self, node: str, path: str) -> bool:
-        return any(
-            (entry["node"], entry["title"].split(":")[0]) == (node, path) for entry in self.made
-        )
-
-    @property
-    def step(self) -> Step:
-        """Return the step that writes this record to its file."""
-        text = json.dumps(self.made, indent=1) + "\n"
-        return new_file("", f"{self._path}: the record for --undo", self._path, text, mode="600")
-
-    def _write(self) -> None:
-        result = self._local.run(self.step.act)
-        if result.status != 0:
-            raise SetupError(f"{self._path} could not be written: {result.complaint}")
-
-    def forget(self, entry: Mapping[str, str]) -> None:
-        """Remove an entry that was undone, and delete the file once it is empty."""
-        self.made.remove(dict(entry))
-        if self.made:
-            self._write()
-        else:
-            self._local.run(f"rm -f {shlex.quote(self._path)}")
+    failures = []
+    for steps, results in zip(by_node.values(), in_parallel(run, list(by_node)), strict=True):
+        for step, (status, output) in zip(steps, results, strict=False):
+            if status == 0:
+                yield step
+            else:
+                failures.append(_failure(step, Answer(status, output, "")))
+    if failures:
+        raise failures[0]
 
 
-def take_back(record: Record, shells: Mapping[str, Shell]) -> Iterator[tuple[str, str]]:
-    """Undo the recorded setup steps, newest first.
+def _by_node(plan: Sequence[Step]) -> dict[str, list[Step]]:
+    nodes = dict.fromkeys(step.node for step in plan)
+    return {node: [step for step in plan if step.node == node] for node in nodes}
 
-    Yields each step's title and a reason: "" if the step was undone, and otherwise why it was not.
-    """
-    for entry in list(reversed(record.made)):
-        targets = [entry["target"]]
-        if entry["on"] == "primary":
-            targets += [other for other in shells if other not in ("", entry["target"])]
-        results = [shells[target].run(entry["take_back"]) for target in targets]
-        attempted = [answer for answer in results if answer.status != TO_DO]
-        where = entry["node"] or "this machine"
-        title = f"{where}: {entry['title'].splitlines()[0]}"
-        if any(answer.status == 0 for answer in attempted):
-            record.forget(entry)
-            yield title, ""
-        elif attempted:
-            yield title, attempted[0].complaint
-        else:
-            yield title, "it has changed since setup created it"
+
+def _failure(step: Step, result: Answer) -> SetupError:
+    return SetupError(
+        f"failed on {step.node or 'this machine'}: {step.title}\n  {result.complaint}\n"
+        "The earlier steps remain applied. Fix the error, then run the same command again."
+    )
+
+
+def describe_plan(pending: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[str]:
+    """Yield the lines that list the pending changes, grouped by host."""
+    for node, steps in _by_node(pending).items():
+        where = f"{node} ({shells[node].called})" if node else "this machine"
+        yield f"\nTo be changed on {where}:"
+        for step in steps:
+            yield "  - " + step.title.replace("\n", "\n      ")
+    yield ""

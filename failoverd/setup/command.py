@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import base64
 import functools
-import hashlib
 import os
 import shlex
 import sys
@@ -14,30 +12,30 @@ from pathlib import Path
 
 import click
 
-from failoverd.config.document import ConfigurationErrors
-from failoverd.config.load import load
-from failoverd.config.models import Cluster, Daemon
+from failoverd.config.models import Cluster
 from failoverd.config.policy import USUAL_PASSWORD_FILE
 from failoverd.setup import auto_recovery, health_responder, start_gate, steps
-from failoverd.setup.addresses import with_measured_addresses
+from failoverd.setup.addresses import resolved, with_measured_addresses
 from failoverd.setup.carry_out import (
-    Record,
     carry_out,
+    describe_plan,
     look_at,
     read_password,
     read_secrets,
-    take_back,
     what_is_left,
 )
+from failoverd.setup.config_edit import read_configuration
 from failoverd.setup.findings import (
     Found,
     Member,
     Server,
     choose_servers,
     is_name,
+    known_addresses,
     members,
     not_named,
     repmgr_witnesses,
+    without_server,
 )
 from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in, this_machine
 from failoverd.setup.other_tools import TOOLS, Told, hand_over, read_other
@@ -46,14 +44,18 @@ from failoverd.setup.plan import (
     REPLICATION,
     cluster_of,
     configuration_text,
+    host_keys_step,
     refuse,
     start_gates,
     steps_of,
     with_found,
+    with_recorded_rules,
 )
 from failoverd.setup.preconditions import refuse_impossible
+from failoverd.setup.record import Record, Unfinished
 from failoverd.setup.steps import Step
 from failoverd.setup.yaml_edit import with_additions
+from failoverd.text import listed, they
 
 APPLICATIONS_QUESTION = """
 How do applications find the primary?
@@ -119,60 +121,84 @@ class Draft:
         return with_additions(self.text, {"clusters": {self.name: self.offer}})
 
 
-def set_up(wanted: Wanted, confirm: Callable[[str], None]) -> int:
+def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], None]) -> int:
     """Set up the cluster and return the exit status of `failoverd check`.
 
-    `confirm` exits the program if the operator declines. Raises SetupError with a hint.
+    `confirm` exits the program if the operator declines. `add` runs `failoverd add` for a host.
+    Raises SetupError with a hint.
     """
     existing = _existing_cluster(wanted)
     imported = [read_other(file.read_text(errors="replace"), str(file)) for file in wanted.before]
-    local = this_machine(wanted.file.parent)
+    record = Record(this_machine(wanted.file.parent), str(wanted.file.parent))
     with logged_in() as logins:
-        servers = _discover_members(wanted, existing, imported, logins)
-        record = Record(local, str(wanted.file.parent))
-        refuse(servers, record.has_made)
-        draft = _draft(wanted, existing, imported, servers)
-        cluster = with_found(draft.cluster, servers)
-        gates = start_gates(cluster, servers) if _should_gate(wanted, draft, servers) else []
-        plan = [*_plan(cluster, local, servers), *(gate.step() for gate in gates)]
-        plan += _health_steps(wanted, local, gates)
-        shells = {"": local, **{member.name: member.host.machine for member in servers}}
-        pending = what_is_left(plan, shells)
-        by_hand = [
-            step
-            for step in pending
-            if step.node
-            and (wanted.to_print or (step.needs_root and shells[step.node].user != "root"))
-        ]
-        pending = [step for step in pending if step not in by_hand]
-        if any(step.program == "start_gate" for step in (*pending, *by_hand)):
-            wanted.say(f"\n{start_gate.COST}")
-        final_steps = functools.partial(_final_steps, draft, local, pending, starts=not by_hand)
-        to_confirm = [*pending, *final_steps(recovers=bool(wanted.auto_recovery))]
-        if to_confirm:
-            refuse_impossible([*to_confirm, record.step], shells)
-            confirm("\n".join(_describe_plan(to_confirm, shells)))
-        # This question comes last, so that scripted answers to the others keep their meaning.
-        pending = [*pending, *final_steps(recovers=_should_recover(wanted, draft))]
-        if pending:
-            for step in carry_out(pending, shells, record):
-                wanted.say(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
-        elif not by_hand:
-            wanted.say("Everything is already set up.")
-        if by_hand:
-            click.echo("\n".join(_to_paste(by_hand, shells)))
-    for gate in gates:
-        if gate.line_for_start_script:
+        servers, to_add = _discover_members(wanted, existing, imported, logins, record)
+        if to_add and existing is None:
             wanted.say(
-                f"\nOn {gate.member.name}, the script that starts PostgreSQL must run this line"
-                f" first:\n  {gate.line_for_start_script}"
+                f"{they(to_add, 'runs', 'run')} no server of this cluster. Once {servers[0].name}"
+                " is set up, setup offers to create a standby there."
             )
+        if servers:
+            refuse(servers, record.has_made)
+            draft = _draft(wanted, existing, imported, servers, grows=bool(to_add))
+            _set_up_servers(wanted, draft, servers, record, confirm)
     if wanted.to_print:
         wanted.say(
             "\nAfter running these commands, run `failoverd setup` again to start monitoring."
         )
+        for host in to_add:
+            wanted.say(f"The commands for {host} cannot be printed. Run: failoverd add {host}")
         return 0
-    return _run_check(local, wanted.file)
+    for host in to_add:
+        wanted.say("")
+        add(host)
+    status = _run_check(record.local, wanted.file)
+    if not (to_add or _has_service(record.local)):
+        click.echo(f"\nStart it: failoverd -c {shlex.quote(str(wanted.file))} run")
+    return status
+
+
+def _set_up_servers(
+    wanted: Wanted,
+    draft: Draft,
+    servers: Sequence[Member],
+    record: Record,
+    confirm: Callable[[str], None],
+) -> None:
+    """Show the changes that these servers need, and make them once the operator has agreed."""
+    local = record.local
+    cluster = with_found(draft.cluster, servers)
+    gates = start_gates(cluster, servers) if _should_gate(wanted, draft, servers) else []
+    plan = [*_plan(cluster, local, servers), *(gate.step() for gate in gates)]
+    plan += _health_steps(wanted, local, gates)
+    if len(servers) < len(cluster.nodes):
+        plan = [with_recorded_rules(step, record.rules_on(step.node)) for step in plan]
+    shells = {"": local, **{member.name: member.host.machine for member in servers}}
+    pending = what_is_left(plan, shells)
+    by_hand = [
+        step
+        for step in pending
+        if step.node and (wanted.to_print or (step.needs_root and shells[step.node].user != "root"))
+    ]
+    pending = [step for step in pending if step not in by_hand]
+    if any(step.program == "start_gate" for step in (*pending, *by_hand)):
+        wanted.say(f"\n{start_gate.COST}")
+    final_steps = functools.partial(_final_steps, draft, local, pending, starts=not by_hand)
+    to_confirm = [*pending, *final_steps(recovers=bool(wanted.auto_recovery))]
+    if to_confirm:
+        refuse_impossible([*to_confirm, record.step], shells)
+        confirm("\n".join(describe_plan(to_confirm, shells)))
+    # This question comes last, so that scripted answers to the others keep their meaning.
+    pending = [*pending, *final_steps(recovers=_should_recover(wanted, draft))]
+    if pending:
+        for step in carry_out(pending, shells, record):
+            wanted.say(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
+    elif not by_hand:
+        wanted.say("Everything is already set up.")
+    if by_hand:
+        click.echo("\n".join(_to_paste(by_hand, shells)))
+    for gate in gates:
+        if gate.reminder:
+            wanted.say(gate.reminder)
 
 
 def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[str]:
@@ -183,39 +209,6 @@ def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[
         yield f"\n# On {step.node}, as {user.removesuffix(' or root')}: {title}\n{step.to_paste}"
 
 
-def take_all_back(
-    file: Path, confirm: Callable[[str], None], end_daemon: Callable[[Shell, Path], None]
-) -> int:
-    """Undo the changes that setup made. Return 1 if any had to be kept, and 0 otherwise.
-
-    A change is kept if its result is still in use or has been modified since.
-
-    The `end_daemon` callback stops the daemon first. It receives a local shell and the state
-    directory, and raises SetupError if the daemon must keep running.
-    """
-    local = this_machine(file.parent)
-    record = Record(local, str(file.parent))
-    if not record.made:
-        raise SetupError(f"nothing to undo: `failoverd setup` has no record in {file.parent}")
-    lines = [
-        f"  - {entry['node'] or 'here'}: {entry['title'].splitlines()[0]}" for entry in record.made
-    ]
-    confirm("\n".join(["To be removed, newest first:", *reversed(lines), ""]))
-    try:
-        state_dir = load(file, check_files=False).daemon.state_dir
-    except ConfigurationErrors:
-        state_dir = Daemon().state_dir
-    end_daemon(local, state_dir)
-    any_kept = False
-    with logged_in() as logins:
-        targets = dict.fromkeys(entry["target"] for entry in record.made if entry["target"])
-        shells = {"": local, **{target: logins.to(target, directly=False) for target in targets}}
-        for title, reason in take_back(record, shells):
-            click.echo(f"kept  {title}\n      {reason}" if reason else f"gone  {title}")
-            any_kept = any_kept or bool(reason)
-    return int(any_kept)
-
-
 def _existing_cluster(wanted: Wanted) -> Existing | None:
     """Return the selected cluster from the configuration file, or None without a file.
 
@@ -223,27 +216,30 @@ def _existing_cluster(wanted: Wanted) -> Existing | None:
     """
     if not wanted.file.exists():
         return None
-    try:
-        configuration = load(wanted.file, check_files=False)
-    except ConfigurationErrors as errors:
-        raise SetupError(f"{errors}\nFix the file, or move it away, then try again.") from None
-    names = [name for name in configuration.clusters if wanted.cluster in (None, name)]
-    if len(names) != 1:
-        choices = ", ".join(configuration.clusters)
-        raise SetupError(f"{wanted.file} has these clusters: {choices}. Choose one: --cluster NAME")
-    return names[0], configuration.clusters[names[0]]
+    configuration = read_configuration(wanted.file, wanted.cluster)
+    return configuration.name, configuration.cluster
 
 
 def _discover_members(
-    wanted: Wanted, existing: Existing | None, imported: Sequence[Told], logins: Logins
-) -> tuple[Member, ...]:
-    """Inspect the listed hosts, and offer to add cluster members that were not listed."""
+    wanted: Wanted,
+    existing: Existing | None,
+    imported: Sequence[Told],
+    logins: Logins,
+    record: Record,
+) -> tuple[tuple[Member, ...], list[str]]:
+    """Inspect the listed hosts, and offer to add cluster members that were not listed.
+
+    Return the servers to set up, and the hosts that `failoverd add` must handle: those without a
+    server, and those that an existing configuration lacks.
+    """
     roles = [MONITORING, REPLICATION]
     hosts = [*wanted.hosts, *(node.host for node in imported if node.host not in wanted.hosts)]
+    configured: dict[str, str] = {}
     if existing is not None:
         _, cluster = existing
         roles = [cluster.sql.user, cluster.replication.user]
-        hosts = hosts or [node.host for node in cluster.nodes.values()]
+        configured = {n: record.target_of(n) or node.host for n, node in cluster.nodes.items()}
+        hosts = hosts or list(configured.values())
     if not hosts:
         raise SetupError("name the hosts of your PostgreSQL servers: failoverd setup pg1 pg2")
     inspected: list[Found] = []
@@ -251,31 +247,59 @@ def _discover_members(
         for target in hosts[len(inspected) :]:
             wanted.say(f"Inspecting {target} ...")
             inspected.append(look_at(logins.to(target), [*roles, health_responder.ACCOUNT]))
-        chosen = choose_servers(inspected, wanted.data_dir, wanted.port)
+        to_add = _hosts_to_add(inspected, existing, record) if not imported else []
+        known = [host for host in inspected if host not in to_add]
+        if not known:
+            return (), [host.target for host in to_add]
+        chosen = choose_servers(known, wanted.data_dir, wanted.port)
         servers = with_measured_addresses(members(_without_witnesses(wanted, imported, chosen)))
-        unlisted = not_named(servers)
-        if unlisted and wanted.asks:
-            wanted.say(f"These hosts also belong to the cluster: {', '.join(unlisted)}")
-            if click.confirm("Monitor them too?", default=True, err=wanted.to_print):
-                hosts += unlisted
-                continue
-        elif unlisted:
-            wanted.say(
-                f"These hosts were not listed and will not be monitored: {', '.join(unlisted)}"
-            )
         if existing is not None:
             servers = _with_configured_names(servers, existing)
+            names = {member.name for member in servers}
+            others = [t for name, t in configured.items() if name not in names and t not in hosts]
+            if others and not servers[0].is_primary:
+                hosts += others
+                continue
         elif imported:
             servers = _with_imported_names(servers, imported)
-        if len(servers) < 2 or not servers[0].is_primary:
-            seen = [
-                f"{member.name} ({'primary' if member.is_primary else 'standby'})"
-                for member in servers
-            ]
-            raise SetupError(
-                f"a primary and at least one standby are required; found {', '.join(seen)}"
-            )
-        return servers
+        if unlisted := _unlisted(wanted, servers, to_add, existing):
+            hosts += unlisted
+        elif servers[0].is_primary:
+            return servers, [host.target for host in to_add]
+        else:
+            seen = listed(f"{member.name} (standby)" for member in servers)
+            raise SetupError(f"name the host of the primary too; found only {seen}")
+
+
+def _hosts_to_add(hosts: Sequence[Found], existing: Existing | None, record: Record) -> list[Found]:
+    """Return the hosts on which `failoverd add` must create or adopt a standby."""
+    if existing is None:
+        return without_server(hosts)
+    name, cluster = existing
+    unfinished = Unfinished(record.local, record.folder, name)
+    return [
+        host
+        for host in hosts
+        if not (node := _configured_name(host, cluster)) or "add" in unfinished.of(node)
+    ]
+
+
+def _unlisted(
+    wanted: Wanted, servers: Sequence[Member], to_add: Sequence[Found], existing: Existing | None
+) -> list[str]:
+    """Return the hosts of the cluster that were not listed, if the operator wants them too."""
+    known = {address for host in to_add for address in known_addresses(host)}
+    if existing is not None:
+        nodes = existing[1].nodes.values()
+        known |= resolved({host for n in nodes for host in (n.host, n.replication_host or "")})
+    unlisted = [address for address in not_named(servers) if address not in known]
+    if unlisted and wanted.asks:
+        wanted.say(f"These hosts also belong to the cluster: {', '.join(unlisted)}")
+        if click.confirm("Monitor them too?", default=True, err=wanted.to_print):
+            return unlisted
+    elif unlisted:
+        wanted.say(f"These hosts were not listed and will not be monitored: {', '.join(unlisted)}")
+    return []
 
 
 def _without_witnesses(
@@ -292,21 +316,24 @@ def _without_witnesses(
     return [(host, server) for host, server in chosen if host.target not in witnesses]
 
 
+def _configured_name(host: Found, cluster: Cluster) -> str:
+    """Return the name of the node on this host, or "" if the configuration has none."""
+    by_host = {node.host: name for name, node in cluster.nodes.items()}
+    addresses = (host.machine.address, host.target, *host.addresses)
+    return next((by_host[address] for address in addresses if address in by_host), "")
+
+
 def _with_configured_names(servers: Sequence[Member], existing: Existing) -> tuple[Member, ...]:
     """Give the servers their configured names. Raises SetupError for an unconfigured one."""
     cluster_name, cluster = existing
-    by_host = {node.host: name for name, node in cluster.nodes.items()}
     renamed = []
     for member in servers:
-        addresses = (member.host.machine.address, member.host.target, *member.host.addresses)
-        names = [by_host[address] for address in addresses if address in by_host]
-        if not names:
+        if not (name := _configured_name(member.host, cluster)):
             raise SetupError(
                 f"{member.host.target} is not a node of cluster {cluster_name} in the"
-                " configuration. Add this line under nodes:\n"
-                f"  {member.name}: {{host: {member.host.machine.address}}}\nThen run this again."
+                f" configuration. To add it: failoverd add {member.host.target}"
             )
-        renamed.append(Member(names[0], member.host, member.server))
+        renamed.append(Member(name, member.host, member.server))
     return tuple(renamed)
 
 
@@ -328,12 +355,29 @@ def _with_imported_names(servers: Sequence[Member], imported: Sequence[Told]) ->
 
 
 def _draft(
-    wanted: Wanted, existing: Existing | None, imported: Sequence[Told], servers: Sequence[Member]
+    wanted: Wanted,
+    existing: Existing | None,
+    imported: Sequence[Told],
+    servers: Sequence[Member],
+    *,
+    grows: bool,
 ) -> Draft:
+    """Return the existing configuration or a new one. `grows` means that nodes will be added."""
     if existing is not None:
         return Draft(wanted.file, wanted.file.read_bytes().decode(), *existing, exists=True)
-    name, observe = wanted.cluster or "main", _should_only_observe(wanted, imported, servers)
-    text = configuration_text(servers, str(wanted.file.parent), name, observe=observe)
+    name, folder = wanted.cluster or "main", str(wanted.file.parent)
+    observe = _has_other_manager(wanted, imported, servers)
+    manual = False
+    if not observe and not _applications_follow(wanted):
+        # An observing daemon could not create a standby.
+        manual = grows or len(servers) == 1
+        observe, mode = not manual, "manual" if manual else "observe"
+        wanted.say(
+            f"failoverd will {'fail over only on your command' if manual else 'only observe'} until"
+            " applications can be redirected. Set that up (docs/redirect.md), then remove"
+            f" `failover: {{mode: {mode}}}`."
+        )
+    text = configuration_text(servers, folder, name, observe=observe, manual=manual)
     return Draft(wanted.file, text, name, cluster_of(text), exists=False)
 
 
@@ -438,7 +482,7 @@ def _plan(cluster: Cluster, local: Shell, servers: Sequence[Member]) -> list[Ste
         if file is not None and local.run(f"test -s {shlex.quote(str(file))}").status != 0:
             what = f"{file}: {title}"
             plan.append(steps.new_file("", what, str(file), content, mode="400", owner=daemon))
-    plan.append(_known_hosts(str(cluster.ssh.host_keys), servers))
+    plan.append(host_keys_step(str(cluster.ssh.host_keys), servers))
     plan += steps_of(cluster, servers, secrets)
     return plan
 
@@ -458,65 +502,24 @@ def _health_steps(
     ]
 
 
-def _known_hosts(path: str, servers: Sequence[Member]) -> Step:
-    """Return the setup step that writes the daemon's known_hosts file.
-
-    The keys were read over the operator's own SSH logins, which have verified the hosts.
-    """
-    lines, title = [], [f"{path}: the SSH host keys"]
-    for member in servers:
-        shell = member.host.machine
-        at = shell.address if shell.port == 22 else f"[{shell.address}]:{shell.port}"
-        lines += [f"{at} {key}" for key in member.host.host_keys]
-        title += [f"{at} {_fingerprint(key)}" for key in member.host.host_keys]
-    return steps.known_hosts(path, lines, "\n".join(title))
-
-
-def _fingerprint(key: str) -> str:
-    """Return the key's fingerprint in the format of `ssh-keygen -l`."""
-    kind, blob = key.split()[:2]
-    digest = hashlib.sha256(base64.b64decode(blob)).digest()
-    return f"{kind} SHA256:{base64.b64encode(digest).decode().rstrip('=')}"
-
-
-def _should_only_observe(
-    wanted: Wanted, imported: Sequence[Told], servers: Sequence[Member]
-) -> bool:
-    """Return whether the daemon should only observe and never fail over, asking if necessary.
-
-    That is the case if another failover manager is active, or if applications would not find a new
-    primary.
-    """
+def _has_other_manager(wanted: Wanted, imported: Sequence[Told], servers: Sequence[Member]) -> bool:
+    """Return whether another failover manager is active, and print how to take over from it."""
     managers = dict.fromkeys(manager for member in servers for manager in member.host.managers)
     detected = [TOOLS.get(manager, manager) for manager in managers]
     tools = dict.fromkeys([*(node.tool for node in imported), *detected])
     for tool in tools:
         wanted.say(f"\n{hand_over(tool)}")
-    if tools:
-        return True
-    direct = wanted.applications == "direct"
+    return bool(tools)
+
+
+def _applications_follow(wanted: Wanted) -> bool:
+    """Return whether applications would find a new primary by themselves, asking if necessary."""
     if wanted.applications is None and wanted.asks:
         wanted.say(APPLICATIONS_QUESTION)
-        direct = (
+        return bool(
             click.prompt("Which", type=click.Choice(["1", "2", "3"]), err=wanted.to_print) == "1"
         )
-    if not direct:
-        wanted.say(
-            "failoverd will only observe until applications can be redirected. Set that up"
-            " (docs/redirect.md), then remove `failover: {mode: observe}`."
-        )
-    return not direct
-
-
-def _describe_plan(pending: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[str]:
-    """Yield the lines that list the pending changes, grouped by host."""
-    for node in dict.fromkeys(step.node for step in pending):
-        where = f"{node} ({shells[node].called})" if node else "this machine"
-        yield f"\nTo be changed on {where}:"
-        for step in pending:
-            if step.node == node:
-                yield "  - " + step.title.replace("\n", "\n      ")
-    yield ""
+    return wanted.applications == "direct"
 
 
 def _has_service(local: Shell) -> bool:
@@ -535,6 +538,4 @@ def _run_check(local: Shell, file: Path) -> int:
         # A daemon that has just started may not have probed the hosts yet.
         result = local.run(f"sleep 3; {command}")
     click.echo(f"\n{result.output}{result.errors}", nl=False)
-    if not _has_service(local):
-        click.echo(f"\nStart it: failoverd -c {shlex.quote(str(file))} run")
     return result.status

@@ -63,6 +63,8 @@ class Found:
     lacks_sudo: bool = False
     refuses_ed25519: bool = False
     """Whether sshd rejects Ed25519 keys, as it does in FIPS mode."""
+    health_port: int = 0
+    """The port of the installed health check responder, or 0 if there is none."""
     seen_as: Mapping[str, str] = field(default_factory=dict)
     """This host's address as measured by each other server, keyed by that server's target."""
 
@@ -74,7 +76,7 @@ class Found:
 
 _HOST_FIELDS = (
     "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
-    "has_start_gate", "lacks_sudo", "refuses_ed25519",
+    "has_start_gate", "lacks_sudo", "refuses_ed25519", "health_port",
 )  # fmt: skip
 _PUBLIC_KEY = re.compile(r"\S+ (?=\S)(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}[A-Za-z0-9+/=]=)?")
 
@@ -110,6 +112,7 @@ def _host(shell: Shell, text: str) -> Found:
         tuple(dict.fromkeys(values["manager"])),
         has_systemd=bool(values["has_systemd"]), has_start_gate=bool(values["has_start_gate"]),
         lacks_sudo=bool(values["lacks_sudo"]), refuses_ed25519=bool(values["refuses_ed25519"]),
+        health_port=int("".join(values["health_port"][:1]) or 0),
     )  # fmt: skip
 
 
@@ -141,6 +144,30 @@ class Member:
     @property
     def is_primary(self) -> bool:
         return not self.server.sql["in_recovery"]
+
+
+def without_server(hosts: Sequence[Found]) -> list[Found]:
+    """Return the hosts that have no server of the cluster, provided that another one has a primary.
+
+    The unused cluster that a distribution's packages create does not count as a server.
+    """
+    servers = [server for host in hosts for server in host.servers if server.sql]
+    primaries = [server for server in servers if not server.sql["in_recovery"]]
+    if not primaries:
+        return []
+    system = min(primaries, key=_is_unused).sql["system_identifier"]
+    return [
+        host
+        for host in hosts
+        if all(
+            s.sql and _is_unused(s) and s.sql["system_identifier"] != system for s in host.servers
+        )
+    ]
+
+
+def _is_unused(server: Server) -> bool:
+    sql = server.sql
+    return bool(sql.get("has_no_objects") and not sql["in_recovery"] and not sql["standbys"])
 
 
 def choose_servers(
@@ -247,16 +274,20 @@ def _names(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
     """Choose node names: a standby's application_name if it has one, or else the host name."""
     names: list[str] = []
     for host, server in chosen:
-        own = server.sql["own_name"] if server.sql["in_recovery"] else ""
-        choices = [
-            own,
-            _short_host_name(host.target.rpartition("@")[2]),
-            _short_host_name(host.host_name),
-        ]
-        taken = set(map(slot_name, names))
-        usable = [name for name in choices if is_name(name) and slot_name(name) not in taken]
-        names.append(usable[0] if usable else f"node{len(names) + 1}")
+        names.append(free_name(host, server, names))
     return names
+
+
+def free_name(host: Found, server: Server | None, taken: Sequence[str]) -> str:
+    """Choose a name for one node that differs from the names that are `taken`."""
+    choices = [
+        server.sql["own_name"] if server is not None and server.sql["in_recovery"] else "",
+        _short_host_name(host.target.rpartition("@")[2]),
+        _short_host_name(host.host_name),
+        *(f"node{number}" for number in range(len(taken) + 1, 2 * len(taken) + 2)),
+    ]
+    slots = set(map(slot_name, taken))
+    return next(name for name in choices if is_name(name) and slot_name(name) not in slots)
 
 
 def _short_host_name(host: str) -> str:
@@ -281,11 +312,11 @@ def not_named(cluster: Sequence[Member]) -> tuple[str, ...]:
     if not cluster[0].is_primary:
         peers |= {str(up["host"]) for member in cluster if (up := member.server.sql["upstream"])}
     listed = {member.host.target for member in cluster}
-    listed |= {address for member in cluster for address in _known_addresses(member.host)}
+    listed |= {address for member in cluster for address in known_addresses(member.host)}
     return tuple(sorted(peers - listed))
 
 
-def _known_addresses(host: Found) -> set[str]:
+def known_addresses(host: Found) -> set[str]:
     """Return the host's addresses, including those that NAT keeps off its interfaces."""
     return {*host.addresses, *host.seen_as.values(), host.machine.address}
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import getpass
+import itertools
 import os
 import re
 import shlex
@@ -15,9 +16,11 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypeVar
 
 from failoverd.text import visible
 
@@ -150,6 +153,16 @@ class Shell:
         self.user = "root"
 
 
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+def in_parallel(function: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
+    """Call the function for all items at once, and return the results in order."""
+    with ThreadPoolExecutor(max(1, len(items))) as pool:
+        return list(pool.map(function, items))
+
+
 def this_machine(folder: Path) -> Shell:
     """Return a local shell, which uses sudo only if the user cannot write to `folder`."""
     shell = Shell("")
@@ -183,7 +196,8 @@ def _ssh_configuration(target: str) -> dict[str, str]:
 class Logins:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._options = ("-o", f"ControlPath={folder}/%C", "-o", "ControlPersist=60")
+        self._numbers = itertools.count()
+        self._shells: dict[tuple[str, bool], Shell] = {}
         self._connections: list[tuple[str, list[str]]] = []
 
     def to(self, target: str, *, directly: bool = True) -> Shell:
@@ -193,18 +207,21 @@ class Logins:
         daemon uses none. The host then sees this machine's address, so setup grants access to this
         machine and not to the jump host.
         """
+        if (target, directly) in self._shells:
+            return self._shells[target, directly]
         if TARGET.fullmatch(target) is None:
             raise SetupError(f"{target!r} is not a host; write a name, an address or USER@HOST")
         configured = _ssh_configuration(target)
         skips_jump_host = directly and any(
             configured.get(name, "none") != "none" for name in ("proxyjump", "proxycommand")
         )
-        options = [*self._options, "-T"]
+        control = self._folder / str(next(self._numbers))
+        options = ["-o", f"ControlPath={control}", "-o", "ControlPersist=60", "-T"]
         if skips_jump_host:
             options += ["-o", "ProxyCommand=none"]  # this overrides ProxyJump too
         if "remotecommand" in configured:  # OpenSSH before 7.6 rejects the option
             options += ["-o", "RemoteCommand=none"]
-        errors = self._folder / "errors"
+        errors = control.with_suffix(".errors")
         command = ["ssh", "-M", "-N", "-f", *options, "-o", f"ConnectTimeout={CONNECT_S}"]
         if not sys.stdin.isatty():
             command += ["-o", "BatchMode=yes"]
@@ -233,7 +250,26 @@ class Logins:
         shell.address = configured.get("hostname", target.rpartition("@")[2])
         shell.port = int(configured.get("port", "22"))
         shell.become_root()
+        self._shells[target, directly] = shell
         return shell
+
+    def to_all(
+        self, targets: Sequence[str], *, directly: bool = True
+    ) -> dict[str, Shell | SetupError]:
+        """Connect to several hosts, and return the shell or the error for each.
+
+        On a terminal they are connected one by one, because each may ask for a password.
+        """
+
+        def log_in(target: str) -> Shell | SetupError:
+            try:
+                return self.to(target, directly=directly)
+            except SetupError as error:
+                return error
+
+        distinct = list(dict.fromkeys(targets))
+        shells = map(log_in, distinct) if sys.stdin.isatty() else in_parallel(log_in, distinct)
+        return dict(zip(distinct, shells, strict=True))
 
     def end(self) -> None:
         for target, options in self._connections:

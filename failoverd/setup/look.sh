@@ -31,6 +31,14 @@ select json_build_object(
   'own_name', coalesce((select substring(setting from 'application_name *= *''?([^ '']+)')
                           from pg_settings where name = 'primary_conninfo'), ''),
   'slot', current_setting('primary_slot_name'),
+  'replication_user', coalesce(substring(current_setting('primary_conninfo') from '(?:^| )user *= *''?([^ '']+)'), ''),
+  'slots', (select coalesce(json_agg(json_build_object('name', slot_name, 'active', active, 'address', host(client_addr))), '[]')
+              from pg_replication_slots left join pg_stat_replication on pid = active_pid
+             where slot_type = 'physical' and not temporary),
+  'slot_limit', coalesce((select setting from pg_file_settings
+                           where name = 'max_slot_wal_keep_size' and sourcefile like '%auto.conf' limit 1), ''),
+  'has_no_objects', (select max(oid) < 16384 from (select oid from pg_database union all select oid from pg_roles
+                                                   union all select max(oid) from pg_class) objects),
   'synchronous', current_setting('synchronous_standby_names'),
   'upstream', (select json_build_object('host', sender_host, 'port', sender_port)
                  from pg_stat_wal_receiver),
@@ -111,6 +119,7 @@ for folder in /usr/local/libexec "${program%/*}"; do
 	[ ! -e "$folder/failoverd-start-gate" ] || say has_start_gate yes
 done
 [ ! -d /run/systemd/system ] || say has_systemd yes
+say health_port "$(sed -n 's/^ListenStream=.*:\([0-9]*\)$/\1/p' /etc/systemd/system/failoverd-health.socket 2>/dev/null)"
 command -v visudo >/dev/null || say lacks_sudo yes
 say addresses "$(ip -o addr show 2>/dev/null | sed -n 's#.* inet6\{0,1\} \([^/ ]*\).*#\1#p')"
 for key in /etc/ssh/ssh_host_*_key.pub; do

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+import hashlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -38,7 +40,9 @@ class Secrets:
     replication_password: str
 
 
-def configuration_text(members: Sequence[Member], folder: str, name: str, *, observe: bool) -> str:
+def configuration_text(
+    members: Sequence[Member], folder: str, name: str, *, observe: bool, manual: bool = False
+) -> str:
     """Return the YAML configuration, with settings common to all nodes at the cluster level.
 
     Settings that the daemon can detect are omitted.
@@ -63,8 +67,8 @@ def configuration_text(members: Sequence[Member], folder: str, name: str, *, obs
         cluster["ssh"] |= {
             "key_file": f"{folder}/id_ed25519", "known_hosts": f"{folder}/known_hosts",
         }  # fmt: skip
-    if observe:
-        cluster["failover"] = {"mode": "observe"}
+    if observe or manual:
+        cluster["failover"] = {"mode": "manual" if manual else "observe"}
     document = {"clusters": {name: {key: value for key, value in cluster.items() if value}}}
     return yaml.safe_dump(document, sort_keys=False, default_flow_style=None, width=100)
 
@@ -180,6 +184,39 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
         )
 
 
+def host_keys_step(path: str, servers: Sequence[Member]) -> Step:
+    """Return the setup step that writes the daemon's known_hosts file.
+
+    The keys were read over the operator's own SSH logins, which have verified the hosts.
+    """
+    lines, title = [], [f"{path}: the SSH host keys"]
+    for member in servers:
+        shell = member.host.machine
+        at = shell.address if shell.port == 22 else f"[{shell.address}]:{shell.port}"
+        lines += [f"{at} {key}" for key in member.host.host_keys]
+        title += [f"{at} {_fingerprint(key)}" for key in member.host.host_keys]
+    return steps.known_hosts(path, lines, "\n".join(title))
+
+
+def _fingerprint(key: str) -> str:
+    """Return the key's fingerprint in the format of `ssh-keygen -l`."""
+    kind, blob = key.split()[:2]
+    digest = hashlib.sha256(base64.b64decode(blob)).digest()
+    return f"{kind} SHA256:{base64.b64encode(digest).decode().rstrip('=')}"
+
+
+def with_recorded_rules(step: Step, recorded: Mapping[str, Mapping[str, str]]) -> Step:
+    """Add the rules that a block of pg_hba.conf had before, if the step writes such a block.
+
+    That keeps the rules for nodes which were not inspected. `recorded` is from `Record.rules_on`.
+    """
+    if step.program != "access_rules":
+        return step
+    earlier = recorded.get(step.arguments["from"], {}).get("rules", "")
+    rules = [*step.arguments["rules"].splitlines(), *earlier.splitlines()]
+    return steps.with_rules(step, list(dict.fromkeys(rules)))
+
+
 def start_gates(cluster: Cluster, members: Sequence[Member]) -> list[StartGate]:
     return [StartGate(member, node_settings(cluster, member.name).postgres) for member in members]
 
@@ -214,14 +251,14 @@ def password_verifier(primary: Member, user: str, password: str, file: str) -> s
 
 
 def _rules(cluster: Cluster, member: Member, members: Sequence[Member]) -> list[str]:
-    """Return the pg_hba.conf rules that admit failoverd and replication from the other nodes."""
+    """Return the pg_hba.conf rules that admit failoverd and replication from every node.
+
+    They include the member's own address, because a new standby gets a copy of the file.
+    """
     rules = [hba_rule(cluster.sql.database, cluster.sql.user, member.host.machine.seen_from)]
     if user := cluster.replication.user:
         others = {
-            address
-            for other in members
-            if other != member
-            for address in replicates_from(other, member, members)
+            address for other in members for address in replicates_from(other, member, members)
         }
         database = cluster.replication.database
         rules += [hba_rule(database, user, other, replication=True) for other in sorted(others)]

@@ -4,22 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.hosts import SetupError, Shell, in_parallel
 from failoverd.setup.steps import Step
 from failoverd.text import visible
 
 _SEPARATOR = "\x1e"
 
 
-def run_each(shell: Shell, scripts: Sequence[str]) -> list[tuple[int, str]]:
-    """Run independent scripts in one call, and return the exit status and output of each.
+def run_each(
+    shell: Shell, scripts: Sequence[str], *, until_failure: bool = False
+) -> list[tuple[int, str]]:
+    """Run scripts in one call, and return the exit status and output of each.
 
-    Raises SetupError if the connection ends before all of them have run.
+    With `until_failure`, the scripts after a failed one do not run. Raises SetupError if the
+    connection ends early.
     """
-    result = shell.run("".join(f"(\n{script}) 2>&1\necho {_SEPARATOR}$?\n" for script in scripts))
+    stop = '[ "$status" = 0 ] || exit\n' if until_failure else ""
+    ending = f"status=$?\necho {_SEPARATOR}$status\n{stop}"
+    result = shell.run("".join(f"(\n{script}) 2>&1\n{ending}" for script in scripts))
     parts = f"\n{result.output}".split(_SEPARATOR)
     statuses = [part.partition("\n")[0] for part in parts[1:]]
-    if len(statuses) != len(scripts) or not all(map(str.isdecimal, statuses)):
+    has_stopped = until_failure and statuses[-1:] not in ([], ["0"])
+    if (len(statuses) != len(scripts) and not has_stopped) or not all(map(str.isdecimal, statuses)):
         raise SetupError(
             f"cannot run commands on {shell.called or 'this machine'}: {result.complaint}"
         )
@@ -44,9 +50,13 @@ def refuse_impossible(pending: Sequence[Step], shells: Mapping[str, Shell]) -> N
 
 
 def _problems(pending: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[tuple[Step, str]]:
-    for node in dict.fromkeys(step.node for step in pending):
-        steps = [step for step in pending if step.node == node]
-        results = run_each(shells[node], [step.precondition for step in steps])
+    nodes = dict.fromkeys(step.node for step in pending)
+    groups = [[step for step in pending if step.node == node] for node in nodes]
+
+    def check(steps: Sequence[Step]) -> list[tuple[int, str]]:
+        return run_each(shells[steps[0].node], [step.precondition for step in steps])
+
+    for steps, results in zip(groups, in_parallel(check, groups), strict=True):
         for step, (status, output) in zip(steps, results, strict=True):
             if status != 0:
                 for line in output.splitlines() or [f"its check exited with status {status}"]:

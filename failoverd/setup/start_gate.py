@@ -67,6 +67,13 @@ class StartGate:
         return f"{shlex.join([*self._command, self.member.server.data_dir])} || exit"
 
     @property
+    def reminder(self) -> str:
+        """Return the message that asks the operator to add that line, or "" if none is needed."""
+        line, name = self.line_for_start_script, self.member.name
+        request = f"On {name}, the script that starts PostgreSQL must run this line first:"
+        return line and f"\n{request}\n  {line}"
+
+    @property
     def drop_in(self) -> str:
         return f"/etc/systemd/system/{self.unit}.service.d/{SCRIPT_NAME}.conf"
 

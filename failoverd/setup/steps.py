@@ -18,7 +18,10 @@ from failoverd.text import sql_literal
 
 SUDOERS = "/etc/sudoers.d/failoverd_setup"
 DONE, TO_DO = 0, 8
+RELOAD = "select pg_reload_conf() \\g /dev/null\n"
 _FOLDER = Path(__file__).parent / "steps"
+_HELPERS = {"authorized_key": ["sshd"], "move_aside": ["stop"], "retire": ["stop"]}
+"""The scripts whose functions a step's script uses."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +50,7 @@ class Step:
         variables = {name: value for name, value in self.arguments.items() if name not in without}
         parts = [f"{name}={shlex.quote(value)}\n" for name, value in variables.items()]
         files = ["server"] if "owner" in self.arguments else []
-        files += ["sshd"] if self.program == "authorized_key" else []
+        files += _HELPERS.get(self.program, ())
         parts += [(_FOLDER / f"{name}.sh").read_text() for name in (*files, self.program)]
         return "cd /\n" + "".join(parts)
 
@@ -74,10 +77,13 @@ class Step:
         """Return the script that undoes the step.
 
         If someone has modified the step's result since, the script exits with TO_DO instead.
+        It succeeds if nothing is left to undo.
         """
         if self.undoes_partly:
             return f"set -e\n{self._text('content', 'secret')}take_back\n"
-        return f"{self.look}set -e\ntake_back\n"
+        text = self._text("content", "statements", "secret")
+        checks = f"! is_gone || exit 0\nis_done || exit {TO_DO}\n"
+        return f"is_gone() {{ false; }}\n{text}{checks}set -e\ntake_back\n"
 
     @property
     def to_paste(self) -> str:
@@ -114,25 +120,31 @@ def new_file(
 
 
 def known_hosts(path: str, lines: Sequence[str], title: str) -> Step:
-    return Step("", title, "lines", {"path": path, "text": "\n".join(lines)})
+    return Step("", title, "lines", {"path": path, "text": "\n".join(lines)}, undoes_partly=True)
 
 
-def _server_arguments(member: Member) -> dict[str, str]:
+def server_arguments(member: Member) -> dict[str, str]:
     """Return the arguments that a setup script needs to connect to its host's PostgreSQL server."""
     server = member.server
     return {
         "owner": server.owner, "bin_dir": server.bin_dir, "socket_dir": server.socket_dir,
-        "port": str(server.port), "superuser": server.superuser,
+        "port": str(server.port), "superuser": server.superuser, "data_dir": server.data_dir,
+        "unit": server.unit, "debian_cluster": server.debian_cluster,
     }  # fmt: skip
 
 
-def _sql(member: Member, title: str, query: str, statements: str, opposite: str = "") -> Step:
-    """Return a step that runs SQL. `query` must return true once the step is done."""
-    variables = {"query": query, "statements": statements, "opposite": opposite}
+def sql_step(
+    member: Member, title: str, query: str, statements: str, opposite: str = "", **more: str
+) -> Step:
+    """Return a step that runs SQL. `query` must return true once the step is done.
+
+    `opposite` undoes the step. `more` holds the optional variables of steps/sql.sh.
+    """
+    variables = {"query": query, "statements": statements, "opposite": opposite, **more}
     server, text = member.server, statements.rstrip()
     psql = f"psql -h {server.socket_dir} -p {server.port} -U {server.superuser} -d postgres"
     return Step(
-        member.name, title, "sql", {**_server_arguments(member), **variables},
+        member.name, title, "sql", {**server_arguments(member), **variables},
         reversible=bool(opposite),
         instead=f"su {server.owner} -s /bin/sh -c '{psql}' <<'END_OF_SQL'\n{text}\nEND_OF_SQL",
     )  # fmt: skip
@@ -149,11 +161,13 @@ def role(
     used = f"exists (select from pg_stat_activity where usename = {name})"
     in_use = sql_literal(f"the role {user} is in use")
     return replace(
-        _sql(
+        sql_step(
             primary, f"the role {user}, {title}",
             f"select not pg_is_in_recovery() and ({password_matches}) and {query}", grants,
             f"begin; do $$ begin if {used} then raise exception using message = {in_use};"
             f" end if; end $$; {revokes} drop role {quoted(user)}; commit;",
+            gone="select not pg_is_in_recovery()"
+            f" and not exists (select from pg_roles where rolname = {name})",
         ),
         on_primary=True,
         # Never drop a role that existed before setup.
@@ -187,13 +201,18 @@ def replication_role(primary: Member, user: str, secret: str) -> Step:
 
 
 def access_rules(member: Member, rules: Sequence[str]) -> Step:
-    title = "\n".join([f"at the top of {member.server.sql['hba_file']}:", *rules])
     arguments = {
-        **_server_arguments(member),
+        **server_arguments(member),
         "from": member.host.machine.seen_from,
-        "rules": "\n".join(rules),
+        "hba_file": member.server.sql["hba_file"],
     }
-    return Step(member.name, title, "access_rules", arguments)
+    return with_rules(Step(member.name, "", "access_rules", arguments, undoes_partly=True), rules)
+
+
+def with_rules(step: Step, rules: Sequence[str]) -> Step:
+    """Return a step for the same block of pg_hba.conf, with these rules."""
+    title = "\n".join([f"at the top of {step.arguments['hba_file']}:", *rules])
+    return replace(step, title=title, arguments={**step.arguments, "rules": "\n".join(rules)})
 
 
 def host_program(member: Member, text: str) -> Step:
@@ -214,7 +233,7 @@ def authorized_key(member: Member, public_key: str) -> Step:
         member.name,
         f"failoverd's key for {member.server.owner}, from {address}, restricted to that program",
         "authorized_key",
-        {**_server_arguments(member), "from": address, "command": path, "key": public_key},
+        {**server_arguments(member), "from": address, "command": path, "key": public_key},
     )
 
 
@@ -232,13 +251,14 @@ def sudo_rules(member: Member, unit: str) -> Step:
 
 def kept_wal(member: Member) -> Step:
     """Return a step that sets wal_keep_size, which unlike a slot cannot fill the disk."""
-    reload = "select pg_reload_conf() \\g /dev/null\n"
-    return _sql(
+    return sql_step(
         member,
         "wal_keep_size = 1GB: lets a disconnected standby catch up",
         "select current_setting('wal_keep_size') = '1GB'",
-        f"alter system set wal_keep_size = '1GB';\n{reload}",
-        f"alter system reset wal_keep_size;\n{reload}",
+        f"alter system set wal_keep_size = '1GB';\n{RELOAD}",
+        f"alter system reset wal_keep_size;\n{RELOAD}",
+        gone="select current_setting('wal_keep_size') <> '1GB'",
+        auto_conf_line="wal_keep_size = '1GB'",
     )
 
 
@@ -248,7 +268,7 @@ def own_name(standby: Member) -> Step:
     Appending it is enough, because the last occurrence of a key in a conninfo wins.
     """
     own = f" application_name={standby.name}"
-    return _sql(
+    return sql_step(
         standby,
         f"application_name={standby.name} in its primary_conninfo",
         f"select current_setting('primary_conninfo') like {sql_literal('%' + own)}",

@@ -1,4 +1,4 @@
-"""Adds keys and list items to a YAML text, leaving its comments and layout unchanged."""
+"""Adds and removes keys and list items in a YAML text, and keeps its comments and layout."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 import yaml
 
-from failoverd.config.document import as_yaml
+from failoverd.config.document import Place, as_yaml
 
 
 def with_additions(text: str, additions: Mapping[str, Any]) -> str | None:
@@ -40,6 +40,60 @@ def with_additions(text: str, additions: Mapping[str, Any]) -> str | None:
         return None
 
 
+def without(text: str, place: Place) -> str | None:
+    """Return the YAML text without the key or list item at `place`, or None if that is unsafe.
+
+    Comments on the lines of that entry go with it, and all others stay.
+    """
+    repaired = as_yaml(text)
+    try:
+        expected = _removed(yaml.safe_load(repaired), place)
+        node = yaml.compose(repaired, Loader=yaml.SafeLoader)
+        for key in place[:-1]:
+            node = _entries(node)[key][1]
+        start, end = (
+            _index_in_original(index, text, repaired) for index in _span(node, place[-1], repaired)
+        )
+        edited = text[:start] + text[end:]
+        return edited if yaml.safe_load(as_yaml(edited)) == expected else None
+    except (yaml.YAMLError, ValueError, LookupError, TypeError):
+        return None
+
+
+def _removed(data: Any, place: Place) -> Any:
+    """Return a copy of the data without the entry at `place`."""
+    copied = data.copy()
+    if len(place) == 1:
+        del copied[place[0]]
+    else:
+        copied[place[0]] = _removed(data[place[0]], place[1:])
+    return copied
+
+
+def _entries(node: yaml.Node | None) -> dict[str | int, tuple[yaml.Node, yaml.Node]]:
+    """Return the first and the last YAML node of each entry of a mapping or list."""
+    if isinstance(node, yaml.MappingNode):
+        return {key.value: (key, value) for key, value in node.value}
+    if isinstance(node, yaml.SequenceNode):
+        return {number: (item, item) for number, item in enumerate(node.value)}
+    raise ValueError("a mapping or a list was expected")
+
+
+def _span(parent: Any, key: str | int, text: str) -> tuple[int, int]:
+    """Return the offsets between which the text of an entry lies, with its separator."""
+    entries = _entries(parent)
+    (first, last), all_entries = entries[key], list(entries.values())
+    start, number = first.start_mark.index, list(entries).index(key)
+    if not parent.flow_style:
+        previous_line_end = text.rindex("\n", 0, start)
+        return previous_line_end - (text[previous_line_end - 1] == "\r"), _end_of_line(last, text)
+    if number + 1 < len(entries):
+        return start, all_entries[number + 1][0].start_mark.index
+    if number and "#" not in text[(previous := all_entries[number - 1][1].end_mark.index) : start]:
+        start = previous
+    return start, last.end_mark.index
+
+
 def flow(value: Any) -> str:
     """Format a value as YAML on one line."""
     in_list = yaml.safe_dump([value], default_flow_style=True, sort_keys=False, width=sys.maxsize)
@@ -60,7 +114,8 @@ def _insertions(node: yaml.Node, additions: Any, text: str) -> Iterator[tuple[in
         children = {key.value: value for key, value in node.value}
         for key in children.keys() & additions.keys():
             yield from _insertions(children[key], additions[key], text)
-        entries = [f"{key}: {flow(new)}" for key, new in additions.items() if key not in children]
+        new_keys = [key for key in additions if key not in children]
+        entries = [f"{flow(key)}: {flow(additions[key])}" for key in new_keys]
         column = node.value[0][0].start_mark.column if node.value else 0
     elif isinstance(node, yaml.SequenceNode):
         dash = "" if node.flow_style else "- "

@@ -2,14 +2,16 @@
 # own block.
 begin="# failoverd at $from: begin" end="# failoverd at $from: end"
 
+# If the server is not running, use the path that it had. It reads the file when it starts.
 find_file() {
-	file=$(sql -c 'show hba_file') || exit 1
-	file=$(readlink -f "$file")
+	is_up=yes
+	file=$(sql -c 'show hba_file' 2>/dev/null) || file=$hba_file is_up=
+	[ ! -e "$file" ] || file=$(readlink -f "$file")
 }
 
 is_done() {
 	find_file
-	[ "$(sed -n "/^$begin\$/,/^$end\$/p" "$file")" = "$(printf '%s\n' "$begin" "$rules" "$end")" ]
+	[ "$(sed -n "/^$begin\$/,/^$end\$/p" "$file" 2>/dev/null)" = "$(printf '%s\n' "$begin" "$rules" "$end")" ]
 }
 
 mistakes() { sql -c "select format('line %s: %s', line_number, error) from pg_hba_file_rules where error is not null"; }
@@ -19,6 +21,10 @@ mistakes() { sql -c "select format('line %s: %s', line_number, error) from pg_hb
 put() {
 	chown "$(stat -c %u:%g "$file")" "$file.new"
 	chmod "$(stat -c %a "$file")" "$file.new"
+	if [ -z "$is_up" ]; then
+		mv "$file.new" "$file"
+		return
+	fi
 	cp -p "$file" "$file.old"
 	mv "$file.new" "$file"
 	if wrong=$(mistakes) && [ -z "$wrong" ]; then
@@ -40,8 +46,15 @@ act() {
 	put
 }
 
+# Remove the rules for failoverd's roles from the block, except those for $keep_role. Any line that
+# someone else has added there stays.
 take_back() {
 	find_file
-	sed "/^$begin\$/,/^$end\$/d" "$file" >"$file.new"
+	grep -qsxF "$begin" "$file" || return 0
+	roles=$(printf '%s\n' "$rules" | cut -d ' ' -f 3 | grep -vxF "\"${keep_role-}\"" | sed 's/.*/ & /') || :
+	{
+		sed -n "/^$begin\$/,/^$end\$/p" "$file" | grep -vF -e "$begin" -e "$end" -e "${roles:-$end}" || :
+		sed "/^$begin\$/,/^$end\$/d" "$file"
+	} >"$file.new"
 	put
 }

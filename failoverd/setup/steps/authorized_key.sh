@@ -60,3 +60,8 @@ take_back() {
 	find_file
 	others | write
 }
+
+is_gone() {
+	find_file
+	! grep -F "$(echo "$key" | cut -d ' ' -f 2)" "$file" 2>/dev/null | grep -qF "from=\"$from\""
+}

@@ -13,3 +13,5 @@ act() {
 }
 
 take_back() { rm "$path"; }
+
+is_gone() { [ ! -e "$path" ]; }

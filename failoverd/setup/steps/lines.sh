@@ -14,7 +14,7 @@ act() {
 }
 
 take_back() {
+	[ -e "$path" ] || return 0
 	kept=$(grep -vxF -e "$text" "$path") || kept=
-	printf '%s' "${kept:+$kept
-}" >"$path"
+	if [ -n "$kept" ]; then printf '%s\n' "$kept" >"$path"; else rm "$path"; fi
 }

@@ -183,3 +183,26 @@ can_health_responder() {
 		esac
 	done
 }
+
+can_stop() {
+	[ -z "$unit" ] || is_root || sudo -n -l systemctl stop "$unit" >/dev/null 2>&1 ||
+		refuse "$(id -un) may not stop $unit. Log in as root."
+}
+
+can_move_aside() {
+	can_stop
+	directory=$(readlink -f "$data_dir")
+	can_create_in "${directory%/*}"
+	[ "$(stat -c %d "$directory")" = "$(stat -c %d "$directory/..")" ] ||
+		refuse "$directory is a mount point, so it cannot be renamed. Stop its server, and empty it."
+}
+
+can_new_standby() {
+	needs base64
+	[ -z "$unit" ] || needs_root
+	while IFS= read -r directory; do can_create_in "$directory"; done <<END
+$private
+END
+}
+
+can_retire() { can_stop; }

@@ -1,3 +1,15 @@
 is_done() { [ "$(sql -c "$query" 2>/dev/null)" = t ]; }
 act() { printf '%s\n' "$statements" | run_sql; }
 take_back() { printf '%s\n' "$opposite" | run_sql; }
+
+# Succeed if the query $gone shows that nothing is left to undo. A server that is not running cannot
+# be asked, but a setting can be removed from its file, as the line $auto_conf_line.
+is_gone() {
+	answer=$(sql -c "${gone:-select false}" 2>/dev/null) && { [ "$answer" = t ]; return; }
+	if [ -z "${auto_conf_line-}" ]; then
+		echo "PostgreSQL does not accept connections there. Start it, then try again" >&2
+		exit 1
+	fi
+	file=$data_dir/postgresql.auto.conf
+	[ ! -e "$file" ] || as_owner sed -i "/^$auto_conf_line\$/d" "$file" || exit 1
+}

@@ -28,7 +28,8 @@ install_file() {
 
 act() {
 	printf '%s' "$content" | install_file "$path" 755
-	gate --register
+	# A new standby has no data yet. Its first start registers it.
+	[ ! -e "$data_dir/global/pg_control" ] || gate --register
 	[ -n "$unit" ] || return 0
 	printf '%s\n' "$drop_in_text" | install_file "$drop_in" 644
 	systemctl daemon-reload

@@ -16,7 +16,6 @@ from failoverd.config.models import Cluster
 from failoverd.core.facts.cluster import NodeName
 from failoverd.daemon.connections import installed_program, nodes_of
 from failoverd.host_program.program import PINNED
-from failoverd.setup.carry_out import Record
 from failoverd.setup.findings import Member, choose_servers, members, not_named
 from failoverd.setup.hosts import TARGET, SetupError, Shell
 from failoverd.setup.other_tools import Told, hand_over, read_other
@@ -25,6 +24,7 @@ from failoverd.setup.plan import (
     refuse,
     with_found,
 )
+from failoverd.setup.record import Record
 from failoverd.setup.steps import known_hosts, new_file
 from tests.support.inspected_hosts import host, lines, pair, query_result, steps_for
 
@@ -141,6 +141,7 @@ def test_access_is_limited_to_known_addresses():
     }
     assert rules["pg1"].splitlines() == [
         'host "postgres" "failoverd" 192.0.2.1/32 scram-sha-256',
+        'host replication,"postgres" "failoverd_replication" 192.0.2.11/32 scram-sha-256',
         'host replication,"postgres" "failoverd_replication" 192.0.2.12/32 scram-sha-256',
     ]
     (key, _) = [step for step in steps_for(pair()) if step.program == "authorized_key"]
@@ -240,9 +241,9 @@ def test_step_is_undone_only_if_unchanged(tmp_path, make):
     assert run(step.look).returncode == 0
     changed, file_text = file.stat().st_size, file.read_text()
     file.chmod(0o600)
-    file.write_text("another text")
-    assert run(step.take_back).returncode == 8
-    assert file.read_text() == "another text"
+    file.write_text("another text\n")
+    assert run(step.take_back).returncode == (0 if step.undoes_partly else 8)
+    assert file.read_text() == "another text\n"
     file.write_text(file_text)
     assert run(step.take_back).returncode == 0
     assert changed

@@ -1,0 +1,173 @@
+"""`failoverd add` and `failoverd remove`: change which nodes belong to a cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+
+import click
+
+from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
+from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
+from failoverd.cli.operator_commands import yes_option
+from failoverd.cli.rebuild import copy_options, follow_rebuild, start_rebuild
+from failoverd.observability.documents import Status
+from failoverd.text import as_sentence
+
+if TYPE_CHECKING:
+    from failoverd.setup.session import Session
+
+WAIT_S = 60.0
+"""How long the daemon may take for a change other than a copy."""
+
+POLL_S, NOTICE_S = 0.1, 3.0
+AGAIN = "Then run the same command again. It continues where it stopped."
+
+
+@dataclass
+class Link:
+    """The connection through which `add` and `remove` use the daemon."""
+
+    obj: Context
+    source: str | None = None
+    max_rate_bytes: int | None = None
+
+    def status(self) -> Status | None:
+        """Return the cluster's status, or None if no daemon monitors it."""
+        try:
+            code, status = ask(self.obj.daemon, "GET", f"/api/v1/clusters/{self.obj.cluster}")
+        except (Unreachable, TimedOut):
+            return None
+        return cast("Status", status) if code == 200 else None
+
+    def require(self, purpose: str) -> Status:
+        """Return the status once the daemon has probed the nodes, or exit if it is not running."""
+        if self.status() is None:
+            fail(
+                f"The daemon must be running, because {purpose}. Start it with `systemctl start"
+                f" failoverd` or `failoverd run`.\n{AGAIN}",
+                EXIT_UNREACHABLE,
+            )
+        return self.wait(_why_starting)
+
+    def act(self, verb: str, body: Mapping[str, Any]) -> None:
+        self.obj.act(verb, dict(body))
+
+    def reload(self) -> None:
+        _, answer = self.obj.ask("POST", "/api/v1/reload")
+        if not answer["ok"]:
+            fail(f"The daemon did not reload: {answer['message']}\nFix that. {AGAIN}")
+
+    def wait(self, obstacle: Callable[[Status], str]) -> Status:
+        """Poll the status until `obstacle` returns "". The daemon may restart in the meantime."""
+        began, printed = time.monotonic(), ""  # noqa: TID251 - CLI timing
+        while True:
+            status = self.status()
+            awaited = "the daemon does not answer" if status is None else obstacle(status)
+            if status is not None and not awaited:
+                return status
+            waited_s = time.monotonic() - began  # noqa: TID251
+            if waited_s > WAIT_S:
+                code = EXIT_UNREACHABLE if status is None else EXIT_TIMED_OUT
+                fail(f"Gave up: {awaited}. For the cause, see: failoverd check\n{AGAIN}", code)
+            if waited_s > NOTICE_S and awaited != printed:
+                printed = awaited
+                click.echo(as_sentence(f"Waiting, because {awaited}"))
+            time.sleep(POLL_S)
+
+    def start_copy(self, node: str) -> None:
+        self.wait(lambda now: _why_starting(now) if node in now["nodes"] else "a reload is pending")
+        start_rebuild(self.obj, node, source=self.source, max_rate_bytes=self.max_rate_bytes)
+
+    def follow_copy(self, node: str) -> None:
+        click.echo(follow_rebuild(self.obj, node))
+
+
+def _why_starting(status: Status) -> str:
+    return "the daemon is starting" if status["state"] == "starting" else ""
+
+
+@contextlib.contextmanager
+def _session(link: Link, command: str) -> Iterator[Session]:
+    """Provide the configuration and SSH connections, and turn a SetupError into exit status 1."""
+    from failoverd.setup.hosts import SetupError
+    from failoverd.setup.session import open_session
+
+    obj = link.obj
+    if isinstance(obj.daemon, Remote):
+        fail(f"{command} must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
+    try:
+        with open_session(Path(obj.config).absolute(), obj.wanted, link) as session:
+            obj.cluster = session.configuration.name
+            yield session
+    except SetupError as error:
+        fail(str(error))
+
+
+def add_host(
+    link: Link,
+    host: str,
+    name: str | None = None,
+    *,
+    move_aside: bool = False,
+    allow_other_collation: bool = False,
+) -> None:
+    """Add a host as a standby, and exit if that fails."""
+    from failoverd.setup.add import AddRequest, add_node
+
+    def may_move_aside(directories: str) -> bool:
+        if not move_aside and (link.obj.yes or not sys.stdin.isatty()):
+            fail(
+                f"{host} has an unused default cluster in {directories}, and nothing was changed"
+                f" there. To stop it and move it aside:\n  failoverd add {host} --move-aside"
+            )
+        return move_aside or click.confirm(f"Move the default cluster in {directories} aside?")
+
+    with _session(link, "add") as session:
+        confirm = link.obj.confirm
+        request = AddRequest(
+            host, confirm, may_move_aside, name, link.source, allow_other_collation
+        )
+        add_node(session, request)
+
+
+@click.command()
+@click.argument("host")
+@click.option("--name", help="Name of the node [the standby's application_name, or the host name].")
+@copy_options
+@click.option("--move-aside", is_flag=True, help="Move the unused cluster that the host's packages"
+              " created aside. --yes alone does not allow that.")  # fmt: skip
+@click.option("--allow-other-collation", is_flag=True, help="Accept a host whose glibc or ICU"
+              " version differs. Text indexes may be wrong there.")  # fmt: skip
+@yes_option
+@click.pass_obj
+def add(obj: Context, /, *, source: str | None, max_rate_bytes: int | None, **typed: Any) -> None:
+    """Turn HOST into a streaming standby, or adopt the standby that it already runs.
+
+    HOST needs PostgreSQL's packages, and you need SSH access to it and to the other nodes, as for
+    setup. The command shows its changes and asks before it makes them. If it is interrupted, run it
+    again.
+    """
+    add_host(Link(obj, source, max_rate_bytes), **typed)
+
+
+@click.command()
+@click.argument("node")
+@yes_option
+@click.pass_obj
+def remove(obj: Context, node: str) -> None:
+    """Take NODE out of the cluster and stop its server, but leave its data.
+
+    This also drops its replication slot and removes what setup installed on its host. It works if
+    that host is gone. If the command is interrupted, run it again.
+    """
+    from failoverd.setup.remove import remove_node
+
+    with _session(Link(obj), "remove") as session:
+        status = remove_node(session, node, obj.confirm)
+    sys.exit(status)

@@ -1,0 +1,438 @@
+"""Implements `failoverd add`: turn a host into a standby, or adopt the standby that it runs.
+
+This command prepares the host and the configuration, and the daemon makes the copy. Every step can
+be repeated, so running the command again finishes one that was interrupted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import click
+
+from failoverd.config.models import Cluster, Node
+from failoverd.config.policy import node_settings
+from failoverd.core.facts.cluster import slot_name
+from failoverd.effects.redirect.haproxy import parse_servers
+from failoverd.observability.documents import Status
+from failoverd.setup import health_responder, requirements, steps
+from failoverd.setup.addresses import with_measured_addresses
+from failoverd.setup.carry_out import describe_plan, read_password, read_secrets, what_is_left
+from failoverd.setup.config_edit import ConfigEdit
+from failoverd.setup.findings import Found, Member, free_name, is_name, known_addresses
+from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.new_standby import future_member, move_aside_steps, prepare_step
+from failoverd.setup.plan import (
+    host_keys_step,
+    refuse,
+    start_gates,
+    steps_of,
+    with_found,
+    with_recorded_rules,
+)
+from failoverd.setup.preconditions import refuse_impossible
+from failoverd.setup.session import (
+    Session,
+    member_on,
+    other_daemons_note,
+    refuse_unless_leading,
+    running_members,
+)
+from failoverd.setup.steps import Step
+from failoverd.text import listed, size
+from failoverd.transport import haproxy
+
+_PREPARING, _COPYING = {"add": ["preparing"]}, {"add": ["copying"]}
+
+
+@dataclass(frozen=True, slots=True)
+class AddRequest:
+    """The command-line arguments of `failoverd add`, and how to ask the operator."""
+
+    host: str
+    confirm: Callable[[str], None]
+    """Shows the plan, and exits the program if the operator declines."""
+    may_move_aside: Callable[[str], bool]
+    """Asks whether the default cluster may be moved aside."""
+    name: str | None = None
+    source: str | None = None
+    allows_other_collation: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Addition:
+    """The node to add, and the cluster as it is now."""
+
+    session: Session
+    request: AddRequest
+    name: str
+    host: Found
+    members: Sequence[Member]
+    """The other nodes whose servers run, with the primary first."""
+    missing: Mapping[str, str]
+    """The reason why each other node could not be inspected."""
+    status: Status | None
+
+    @property
+    def source(self) -> Member:
+        """Return the node that is copied. Raises SetupError if it is not available."""
+        wanted = self.request.source or self.members[0].name
+        for member in self.members:
+            if member.name == wanted:
+                return member
+        raise SetupError(f"--from {wanted}: {self.missing.get(wanted, 'there is no such node')}")
+
+    @property
+    def shells(self) -> dict[str, Shell]:
+        others = {member.name: member.host.machine for member in self.members}
+        return {"": self.session.local, **others, self.name: self.host.machine}
+
+
+def add_node(session: Session, request: AddRequest) -> None:
+    """Add the host as a node, and return once it streams. Raises SetupError with a hint."""
+    addition = _inspect(session, request)
+    name, cluster, status = addition.name, session.configuration.cluster, addition.status
+    system = addition.members[0].server.sql["system_identifier"]
+    standby = member_on(addition.host, name, cluster, system)
+    job = status["nodes"][name]["job"] if status and name in status["nodes"] else "ok"
+    is_copying = session.unfinished.of(name) == _COPYING and name in cluster.nodes
+    if job == "rejoining" or (is_copying and (job != "ok" or isinstance(standby, str))):
+        click.echo(f"{name} was prepared earlier. Continuing with its copy.")
+        _copy(addition, is_running=job == "rejoining")
+        _install_the_rest(addition, cluster)
+    elif isinstance(standby, Member):
+        _adopt(addition, standby)
+    else:
+        _create(addition)
+    session.unfinished.keep(name, {})
+    for note in other_daemons_note(status, "failoverd setup && failoverd reload"):
+        click.echo(note)
+
+
+def _inspect(session: Session, request: AddRequest) -> _Addition:
+    cluster, status = session.configuration.cluster, session.daemon.status()
+    if request.name is not None and not is_name(request.name):
+        raise SetupError("--name: use up to 63 letters, digits, dots, underscores and hyphens")
+    if status is not None:
+        refuse_unless_leading(status)
+    if cluster.transport == "local":
+        raise SetupError("`add` needs `transport: ssh`, and this cluster has `transport: local`")
+    target = session.target_of(request.host) if request.host in cluster.nodes else request.host
+    click.echo(f"Inspecting {listed(dict.fromkeys([request.host, *cluster.nodes]))} ...")
+    hosts = session.inspect([target, *map(session.target_of, cluster.nodes)])
+    host = hosts[target]
+    if isinstance(host, SetupError):
+        raise host
+    name = _name_of(host, request.name, cluster, status)
+    if status is not None and name == status["primary"]:
+        raise SetupError(f"{request.host} is already the node {name}, and is the primary.")
+    members, missing = running_members(session, hosts, status, but=name)
+    for member in members:
+        if member.host.host_keys == host.host_keys and member.host.addresses == host.addresses:
+            raise SetupError(f"{request.host} is the host of the node {member.name}.")
+    return _Addition(session, request, name, host, members, missing, status)
+
+
+def _name_of(host: Found, wanted: str | None, cluster: Cluster, status: Status | None) -> str:
+    """Return the node's name: the configured one if the host is in the configuration already."""
+    addresses = {host.target, *known_addresses(host)} - {"127.0.0.1", "::1"}
+    for name, node in cluster.nodes.items():
+        if node.host in addresses and wanted not in (None, name):
+            raise SetupError(f"{host.target} is already the node {name}. Leave out --name.")
+        if node.host in addresses:
+            return name
+    if wanted in cluster.nodes:
+        raise SetupError(
+            f"there is a node {wanted} at {cluster.nodes[wanted].host}. Choose another --name, or"
+            f" remove that node first: failoverd remove {wanted}"
+        )
+    system = status and status["system_identifier"]
+    own = [s for s in host.servers if s.sql and system in (None, s.sql["system_identifier"])]
+    return wanted or free_name(host, own[0] if own else None, list(cluster.nodes))
+
+
+# A standby that exists.
+
+
+def _adopt(addition: _Addition, standby: Member) -> None:
+    session, name = addition.session, addition.name
+    if standby.is_primary:
+        raise SetupError(
+            f"the server on {addition.request.host} belongs to this cluster and accepts writes,"
+            f" like {addition.members[0].name}. Stop it at once. Nothing was changed."
+        )
+    *members, standby = with_measured_addresses([*addition.members, standby])
+    edit = _edit(addition, standby, with_paths=False)
+    plan = _access_steps(addition, edit.cluster, [*members, standby])
+    plan += _health_steps(addition, edit.cluster, [*members, standby])
+    pending = what_is_left(plan, addition.shells)
+    if pending or edit.after != edit.before:
+        introduction = f"\n{name} already runs a standby of this cluster, so nothing is copied."
+        _confirm(addition, introduction, [*pending, *edit.steps(f"the node {name}")])
+    session.carry_out(pending, addition.shells)
+    edit.write(session.local, session.record)
+    _remind_of_start_script(addition, edit.cluster, standby)
+    if addition.status is None:
+        click.echo(f"{name} will be monitored once the daemon runs: systemctl start failoverd")
+        return
+    session.daemon.reload()
+    if not standby.server.sql["upstream"] and name not in addition.status["nodes"]:
+        raise SetupError(
+            f"{name} is now a node, but it is not streaming, so it is no candidate for a failover."
+            f"\nTo make it follow {members[0].name}: failoverd rejoin {name}"
+        )
+    session.daemon.wait(lambda status: _why_not_streaming(status, name))
+    click.echo(f"{name} is a streaming standby of {edit.name}.")
+
+
+def _why_not_streaming(status: Status, name: str) -> str:
+    node = status["nodes"].get(name)
+    if node is not None and node["receiver"] == "streaming" and node["job"] == "ok":
+        return ""
+    return f"failoverd does not see {name} streaming"
+
+
+# A host without a server.
+
+
+def _create(addition: _Addition) -> None:
+    session, name = addition.session, addition.name
+    _refuse_unless_daemon_copies(session)
+    needs, empty = _check_host(addition)
+    future = future_member(name, needs, empty)
+    members = with_measured_addresses(addition.members, newcomer=future)
+    edit = _edit(addition, future, with_paths=True)
+    move_aside = move_aside_steps(future, empty)
+    plan = [s for s in _access_steps(addition, edit.cluster, members) if s.program != "sql"]
+    own, others = ([s for s in plan if (s.node == name) is is_own] for is_own in (True, False))
+    # The new node gets these with the copy. They are only recorded, so that they can be undone.
+    inherited = [steps.kept_wal(future)]
+    if not any(e["title"] == inherited[0].title for e in session.record.made):
+        inherited.clear()
+    if needs.is_in_data_dir(future.server.sql["hba_file"]):
+        inherited += [step for step in own if step.program == "access_rules"]
+    pending = [
+        *move_aside,
+        prepare_step(future, needs, empty),
+        *(step for step in own if step not in inherited),
+        *what_is_left(others, addition.shells),
+    ]
+    introduction = (
+        f"\n{name} becomes a standby. failoverd copies"
+        f" {size(sum(needs.sizes.values()))} from {addition.source.name},\ncreates the replication"
+        f" slot {slot_name(name)} on {members[0].name}, and starts it."
+    )
+    _confirm(addition, introduction, [*pending, *edit.steps(f"the node {name}")])
+    if move_aside and not addition.request.may_move_aside(listed(empty.default_clusters)):
+        raise SetupError("Nothing was done.")
+    session.unfinished.keep(name, _PREPARING)
+    session.record.add_all([(step, addition.host.target) for step in inherited])
+    session.carry_out(pending, addition.shells)
+    edit.write(session.local, session.record)
+    session.unfinished.keep(name, _COPYING)
+    _copy(addition, is_running=False)
+    # A unit registers the start gate when it first starts the server.
+    if addition.members[0].host.health_port or not future.server.unit:
+        _install_the_rest(addition, edit.cluster)
+
+
+def _refuse_unless_daemon_copies(session: Session) -> None:
+    if not session.configuration.cluster.replication.user:
+        raise SetupError(
+            "a copy needs a replication role. Add `replication: {user: ..., password_file: ...}` to"
+            f" {session.configuration.file}, and run `failoverd setup`, which creates the role."
+        )
+    status = session.daemon.require("it makes the copy")
+    if status["paused_by"] is not None:
+        raise SetupError("failoverd is paused, so it copies nothing. To resume: failoverd resume")
+    if status["mode"] == "observe":
+        raise SetupError(
+            "failoverd only observes this cluster, so it copies nothing. Stop any other failover"
+            " manager, set `failover: {mode: manual}` or `automatic`, and run: failoverd reload"
+        )
+
+
+def _check_host(addition: _Addition) -> tuple[requirements.Requirements, requirements.EmptyHost]:
+    """Compare the host with the server that it will copy. Raises SetupError with all problems."""
+    session, source, host = addition.session, addition.source, addition.request.host
+    needs = requirements.read_requirements(source)
+    node = session.configuration.cluster.nodes[source.name]
+    upstream = (node.replication_host or node.host, source.server.port)
+    empty = requirements.inspect_empty_host(addition.host, needs, upstream)
+    is_resumed = "add" in session.unfinished.of(addition.name)
+    problems = requirements.problems(needs, empty, is_resumed=is_resumed)
+    warnings = list(requirements.version_warnings(needs, empty))
+    for difference in requirements.collation_differences(needs, empty):
+        if addition.request.allows_other_collation:
+            warnings.append(f"{difference} Run REINDEX after its promotion.")
+        else:
+            fix = "Use the same release of the operating system, or pass --allow-other-collation."
+            problems.append(f"{difference} {fix}")
+    if problems:
+        lines = "".join(f"\n  - {problem}" for problem in problems)
+        raise SetupError(f"{host} cannot become a standby, so nothing was changed:{lines}")
+    click.echo(f"Checked on {host}: the version, extensions, collations and free space.")
+    for warning in warnings:
+        click.echo(f"WARNING: {host}: {warning}", err=True)
+    return needs, empty
+
+
+def _copy(addition: _Addition, *, is_running: bool) -> None:
+    daemon, name = addition.session.daemon, addition.name
+    if not is_running:
+        daemon.reload()
+        daemon.start_copy(name)
+    daemon.follow_copy(name)
+
+
+def _install_the_rest(addition: _Addition, cluster: Cluster) -> None:
+    """Install what needs a running server: the start gate's directory and the health checks."""
+    if not (_has_gates(addition) or addition.members[0].host.health_port):
+        return
+    target, system = addition.host.target, addition.members[0].server.sql["system_identifier"]
+    host = addition.session.inspect([target])[target]
+    standby = member_on(host, addition.name, cluster, system)
+    if isinstance(standby, str):
+        raise SetupError(f"{standby}\nTo finish, run the same command again.")
+    members = [*addition.members, standby]
+    plan = [*_gate_steps(addition, cluster, standby), *_health_steps(addition, cluster, members)]
+    addition.session.carry_out(what_is_left(plan, addition.shells), addition.shells)
+    _remind_of_start_script(addition, cluster, standby)
+
+
+# What both cases share.
+
+
+def _confirm(addition: _Addition, introduction: str, plan: Sequence[Step]) -> None:
+    refuse_impossible([*plan, addition.session.record.step], addition.shells)
+    notes = [
+        f"{node} is skipped ({why}). When it is back, run: failoverd setup"
+        for node, why in addition.missing.items()
+    ]
+    lines = [introduction, *describe_plan(plan, addition.shells), *notes]
+    addition.request.confirm("\n".join(lines))
+
+
+def _edit(addition: _Addition, member: Member, *, with_paths: bool) -> ConfigEdit:
+    """Plan the node's entry in the configuration, with only the keys that it cannot inherit.
+
+    Without a running server the daemon cannot detect the paths, so `with_paths` writes them.
+    """
+    edit, name, server = addition.session.configuration, member.name, member.server
+    cluster, is_new = edit.cluster, name not in edit.cluster.nodes
+    node = cluster.nodes.get(name) or Node.model_construct(host=member.host.machine.address)
+    current = node_settings(cluster.model_copy(update={"nodes": {name: node}}), name)
+    postgres: dict[str, Any] = {"port": server.port, "superuser": server.superuser}
+    if with_paths or current.postgres.data_dir or current.postgres.bin_dir:
+        postgres |= {"data_dir": server.data_dir, "bin_dir": server.bin_dir}
+        postgres |= {"debian_cluster": server.debian_cluster}
+        postgres |= {"service": "" if server.debian_cluster else server.unit}
+        if server.socket_dir.startswith("/"):
+            postgres["socket_dir"] = server.socket_dir
+    ssh: dict[str, Any] = {"port": member.host.machine.port}
+    if not current.postgres.become:
+        ssh["user"] = current.ssh.user if "user" in cluster.ssh.model_fields_set else server.owner
+    keys: dict[str, Any] = {"host": node.host} if is_new else {}
+    for section, values in (("postgres", postgres), ("ssh", ssh)):
+        effective, written = getattr(current, section), getattr(node, section).model_fields_set
+        differing = {k: v for k, v in values.items() if str(getattr(effective, k)) != str(v)}
+        if wrong := sorted(differing.keys() & written & {"data_dir", "bin_dir", "port"}):
+            raise SetupError(
+                f"{edit.file} sets {section}.{wrong[0]} of {name}, but it must be"
+                f" {differing[wrong[0]]}. Correct or remove that key. Nothing was changed."
+            )
+        if differing := {k: v for k, v in differing.items() if k not in written}:
+            keys[section] = differing
+    if is_new:
+        _refuse_without_own_keys(edit, name, node.host)
+    edit = edit.with_node(name, keys) if keys else edit
+    asyncio.run(_refuse_unless_haproxy_knows(edit.cluster, name, node.host, server.port))
+    return edit
+
+
+def _refuse_without_own_keys(edit: ConfigEdit, name: str, host: str) -> None:
+    """Raise SetupError if the other nodes have keys whose value only the operator knows."""
+    nodes = edit.cluster.nodes.values()
+    keys = {
+        "agent: {options: {...}}": any(n.agent.options or n.agent.secrets for n in nodes),
+        "replication_host: ADDRESS": all(node.replication_host for node in nodes),
+    }
+    if needed := ", ".join(key for key, is_needed in keys.items() if is_needed):
+        raise SetupError(
+            f"the other nodes have settings of their own, which {name} needs too. Complete this"
+            f" line and add it under `nodes` in {edit.file}:\n"
+            f"  {name}: {{host: {host}, {needed}}}\n"
+            "Then run the same command again, without reloading. Nothing was changed."
+        )
+
+
+async def _refuse_unless_haproxy_knows(cluster: Cluster, name: str, host: str, port: int) -> None:
+    """Raise SetupError if an HAProxy backend lacks the node, which would make redirects fail."""
+    for section in (target.haproxy for target in cluster.redirect if target.haproxy is not None):
+        for config in (section, *([section.for_reads(section.readers)] if section.readers else [])):
+            try:
+                async with asyncio.timeout(config.timeout):
+                    output = await haproxy.ask(config, [f"show servers state {config.backend}"])
+            except (OSError, TimeoutError):
+                continue  # `failoverd check` reports an HAProxy that cannot be queried.
+            server = config.servers.get(name, name)
+            if not config.server and server not in parse_servers(output):
+                raise SetupError(
+                    f"HAProxy's backend {config.backend} has no server {server}, so redirects would"
+                    f" fail. Add this line to it, and reload HAProxy:\n  server {server}"
+                    f" {host}:{port} disabled\nThen try again. Nothing was changed."
+                )
+
+
+def _access_steps(addition: _Addition, cluster: Cluster, members: Sequence[Member]) -> list[Step]:
+    """Return the steps that give failoverd and the other nodes access to the last of `members`."""
+    session, new = addition.session, members[-1]
+    refuse(members, session.record.has_made)
+    cluster = with_found(cluster, members)
+    ssh = node_settings(cluster, new.name).ssh
+    has_scram = not (cluster.sql.sslcert or cluster.replication.sslcert)
+    plan = [
+        step
+        for step in steps_of(cluster, members, read_secrets(session.local, ssh.key, None, None))
+        if (has_scram if step.program == "access_rules" else step.node == new.name)
+        or step.program == "sql"
+    ]
+    host_keys = host_keys_step(str(ssh.host_keys), [new])
+    return [*_keeping_rules(addition, plan), *_gate_steps(addition, cluster, new), host_keys]
+
+
+def _keeping_rules(addition: _Addition, plan: Sequence[Step]) -> Iterator[Step]:
+    """Yield the steps, with the pg_hba.conf rules for nodes that could not be inspected kept."""
+    for step in plan:
+        node = addition.source.name if step.node == addition.name else step.node
+        yield with_recorded_rules(step, addition.session.record.rules_on(node))
+
+
+def _has_gates(addition: _Addition) -> bool:
+    return any(member.host.has_start_gate for member in addition.members)
+
+
+def _gate_steps(addition: _Addition, cluster: Cluster, new: Member) -> list[Step]:
+    """Return the step that installs the start gate, if the other nodes have one."""
+    return [gate.step() for gate in start_gates(cluster, [new]) if _has_gates(addition)]
+
+
+def _remind_of_start_script(addition: _Addition, cluster: Cluster, new: Member) -> None:
+    (gate,) = start_gates(cluster, [new])
+    if gate.reminder and _has_gates(addition):
+        click.echo(gate.reminder)
+
+
+def _health_steps(addition: _Addition, cluster: Cluster, members: Sequence[Member]) -> list[Step]:
+    """Return the steps that install the health check responder, if the primary's host has one."""
+    port, session = members[0].host.health_port, addition.session
+    if not port:
+        return []
+    file = session.configuration.file.with_name(health_responder.PASSWORD_FILE_NAME)
+    gates = start_gates(with_found(cluster, members), members)
+    plan = health_responder.responder_steps(gates, port, read_password(session.local, file), file)
+    own = [s for s in plan if s.node == addition.name or s.program == "access_rules"]
+    return list(_keeping_rules(addition, own))

@@ -1,0 +1,113 @@
+"""Adds a node to the configuration file, or removes one, and keeps its comments and layout."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from failoverd.config.document import ConfigurationErrors, Place
+from failoverd.config.load import load
+from failoverd.config.models import Cluster
+from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.record import Record
+from failoverd.setup.steps import Step, edited_file
+from failoverd.setup.yaml_edit import flow, with_additions, without
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigEdit:
+    """One cluster of the configuration file, before and after a planned edit."""
+
+    file: Path
+    name: str
+    before: str
+    after: str
+    cluster: Cluster
+    """The cluster's settings after the edit."""
+
+    def with_node(self, node: str, keys: Mapping[str, Any]) -> ConfigEdit:
+        """Plan to add these keys to a node's entry, which may be new. Raises SetupError."""
+        text = with_additions(self.after, {"clusters": {self.name: {"nodes": {node: keys}}}})
+        return self._edited(text, f"Add this under `nodes` by hand:\n  {node}: {flow(keys)}")
+
+    def without_node(self, node: str) -> ConfigEdit:
+        """Plan to remove a node's entry and every other key that names it. Raises SetupError."""
+        text: str | None = self.after
+        for place in _mentions(self.cluster, node):
+            text = text and without(text, ("clusters", self.name, *place))
+        return self._edited(text, f"Remove {node} from the file by hand.")
+
+    def _edited(self, text: str | None, by_hand: str) -> ConfigEdit:
+        again = "Then run the same command again, without reloading. Nothing was changed."
+        if text is None:
+            problem = "cannot be edited safely, for example because it uses YAML anchors"
+            raise SetupError(f"{self.file} {problem}. {by_hand}\n{again}")
+        with tempfile.NamedTemporaryFile(suffix=".yaml") as draft:
+            Path(draft.name).write_bytes(text.encode())
+            try:
+                cluster = load(Path(draft.name), check_files=False).clusters[self.name]
+            except ConfigurationErrors as errors:
+                problems = str(errors).replace(draft.name, str(self.file))
+                raise SetupError(
+                    f"The configuration would become invalid:\n{problems}\n{by_hand}\n"
+                    f"Correct the keys above, too. {again}"
+                ) from None
+        return replace(self, after=text, cluster=cluster)
+
+    def steps(self, what: str) -> list[Step]:
+        """Return the step that writes the edited file, if it differs. `what` describes the edit."""
+        step = edited_file(f"{self.file}: {what}", str(self.file), self.before, self.after)
+        return [] if self.after == self.before else [replace(step, reversible=False)]
+
+    def write(self, local: Shell, record: Record) -> None:
+        """Write the edited file, unless someone else has changed it. Raises SetupError."""
+        for step in self.steps(""):
+            if (result := local.run(step.act)).status != 0:
+                raise SetupError(f"{result.complaint}\nRun the same command again.")
+            record.follow_edit(str(self.file), self.before, self.after)
+
+
+def read_configuration(file: Path, wanted: str | None) -> ConfigEdit:
+    """Read the cluster named `wanted`, or the only one. Raises SetupError."""
+    try:
+        text = file.read_bytes().decode(errors="replace") if file.exists() else None
+    except OSError as error:
+        raise SetupError(f"cannot read {file}: {error.strerror}. Run this as root.") from None
+    if text is None:
+        raise SetupError(f"there is no {file} yet. To create it: failoverd setup HOST...")
+    try:
+        clusters = load(file, check_files=False).clusters
+    except ConfigurationErrors as errors:
+        raise SetupError(f"{errors}\nFix the file, or move it away, then try again.") from None
+    names = [name for name in clusters if wanted in (None, name)]
+    if len(names) != 1:
+        choices = ", ".join(clusters)
+        raise SetupError(f"{file} has these clusters: {choices}. Choose one: --cluster NAME")
+    return ConfigEdit(file, names[0], text, text, clusters[names[0]])
+
+
+def _mentions(cluster: Cluster, node: str) -> Iterator[Place]:
+    """Yield the path of each key that names the node.
+
+    If the node is the last entry of a collection that must not be empty, the path is that of the
+    enclosing section.
+    """
+    if node in cluster.nodes:
+        yield ("nodes", node)
+    if cluster.health_checks is not None and node in (ports := cluster.health_checks.ports):
+        yield ("health_checks", "ports", node) if len(ports) > 1 else ("health_checks",)
+    for number, target in enumerate(cluster.redirect):
+        for kind, section in target.written().items():
+            at: Place = ("redirect", number, kind)
+            for key in ("servers", "addresses", "interfaces"):
+                if node in (by_node := getattr(section, key, {})):
+                    yield (*at, key, node) if len(by_node) > 1 else (*at, key)
+            if (agent := getattr(section, "agent", None)) is not None and node in agent.ports:
+                yield (*at, "agent", "ports", node) if len(agent.ports) > 1 else (*at, "agent")
+    for number, rung in enumerate(cluster.fencing.ladder):
+        if rung.dead_man is not None and node in (standbys := rung.dead_man.standbys or []):
+            at = ("fencing", "ladder", number, "dead_man", "standbys")
+            yield (*at, standbys.index(node)) if len(standbys) > 1 else at

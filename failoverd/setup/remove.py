@@ -1,0 +1,409 @@
+"""Implements `failoverd remove`: take a node out of the cluster, and leave its data in place.
+
+The node first goes into maintenance, so that the daemon stops relying on it. Only then is its
+server stopped. What cannot be found out again afterwards is noted on disk, so that running the
+command again finishes one that was interrupted.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+import click
+
+from failoverd.core.facts.cluster import slot_name
+from failoverd.observability.documents import NodeStatus, Status
+from failoverd.setup import steps
+from failoverd.setup.addresses import resolved
+from failoverd.setup.carry_out import describe_plan
+from failoverd.setup.findings import Found, Member, known_addresses
+from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.preconditions import refuse_impossible
+from failoverd.setup.record import Entry, Notes, arguments_of
+from failoverd.setup.session import (
+    Session,
+    member_on,
+    other_daemons_note,
+    refuse_unless_leading,
+    running_members,
+)
+from failoverd.setup.steps import Step
+from failoverd.setup.synchronous import refuse_if_commits_would_hang, synchronous_steps
+from failoverd.setup.undo import Result, label, undo_entry
+from failoverd.text import listed, shell_word, sql_literal
+
+_FENCED_JOBS = frozenset({"quarantined", "owed_guard", "rejoining"})
+_SERVER_KEYS = ("owner", "bin_dir", "data_dir", "unit", "debian_cluster")
+
+
+@dataclass(frozen=True, slots=True)
+class _Removal:
+    """The node to remove, and the cluster as it is now."""
+
+    session: Session
+    name: str
+    host: Found | SetupError
+    members: Sequence[Member]
+    """The other nodes whose servers run, with the primary first."""
+    status: Status
+    notes: Notes
+    """What identifies the node: its `addresses`, application `names`, `slots` and `server`."""
+
+    @property
+    def is_former_primary(self) -> bool:
+        return bool(self.notes["fenced"])
+
+    @property
+    def shells(self) -> dict[str, Shell]:
+        shells = {"": self.session.local, **{m.name: m.host.machine for m in self.members}}
+        return shells | ({self.name: self.host.machine} if isinstance(self.host, Found) else {})
+
+    @property
+    def entries(self) -> list[Entry]:
+        """Return the recorded changes to undo on the node's host, newest first."""
+        return [
+            entry
+            for entry in reversed(self.session.record.on_host_of(self.name))
+            if not (self.is_former_primary and "drop_in" in arguments_of(entry))
+        ]
+
+
+def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> int:
+    """Remove the node. Return 1 if something on its host had to be kept, and 0 otherwise.
+
+    `confirm` shows the plan, and exits the program if the operator declines. Raises SetupError.
+    """
+    status = session.daemon.require("it must stop relying on the node")
+    _refuse(status, name)
+    removal, missing = _inspect(session, name, status)
+    edit, shells = session.configuration.without_node(name), removal.shells
+    release, stop = list(_release_steps(removal)), list(_stop_steps(removal))
+    cleanup = [*_slot_steps(removal), *_rule_steps(removal)]
+    cleanup += () if stop else _disconnect_steps(removal)
+    plan = [*release, *stop, *cleanup, *edit.steps(f"remove the node {name}")]
+    is_known = name in status["nodes"] or removal.entries or session.unfinished.of(name)
+    if not (plan or is_known):
+        raise SetupError(f"there is no node {name}; the nodes are {listed(status['nodes'])}")
+    refuse_impossible([*plan, session.record.step], shells)
+    skipped = [
+        f"{node} is skipped ({why}). It may keep a slot or an access rule for {name}."
+        for node, why in missing.items()
+    ]
+    lines = [*describe_plan(plan, shells), *_consequences(removal), *skipped]
+    confirm("\n".join(lines))
+    session.unfinished.keep(name, removal.notes)
+    _release(removal, release)
+    session.carry_out(stop, shells)
+    if stop:
+        session.daemon.wait(lambda status: _why_still_followed(status, name))
+    # The daemon may have failed over in the meantime, but never to a node in maintenance.
+    session.carry_out(cleanup, shells)
+    edit.write(session.local, session.record)
+    session.daemon.reload()
+    session.daemon.wait(lambda now: "the reload is pending" if name in now["nodes"] else "")
+    is_complete = _clean_host(removal)
+    session.unfinished.keep(name, {})
+    click.echo(f"{name} is no longer a node of {edit.name}. Its data directory was not removed.")
+    for note in (*_reminders(removal), *other_daemons_note(status, "failoverd reload")):
+        click.echo(note)
+    return int(not is_complete)
+
+
+def _refuse(status: Status, name: str) -> None:
+    """Raise SetupError if the node must not be removed now."""
+    refuse_unless_leading(status)
+    node, blocked = status["nodes"].get(name), status["blocked"]
+    if name == status["primary"] and blocked is not None:
+        raise SetupError(
+            f"refused: {name} is still the primary, and removing it does not prove that it is off."
+            f"\nFinish the failover first: {blocked['command'] or blocked['advice']}"
+        )
+    if name == status["primary"]:
+        advice = "To move that role first: failoverd switchover"
+        if len(status["nodes"]) == 1:
+            advice = "To stop monitoring the cluster: failoverd setup --undo"
+        raise SetupError(f"refused: {name} is the primary. {advice}")
+    if status["incident"] or status["state"] not in ("watching", "paused"):
+        raise SetupError(f"refused: {status['sentence']}\nFor the next step: failoverd status")
+    if node is not None and (why := _why_fence_is_pending(name, node)):
+        raise SetupError(f"refused: {why}")
+
+
+def _why_fence_is_pending(name: str, node: NodeStatus) -> str:
+    """Return why the node could still accept writes after its removal, or "" if it could not."""
+    fence = f"To stop it first: failoverd fence {name}"
+    if node["up"] and node["role"] == "primary" and "system_identifier" not in node["changed"]:
+        return f"{name} accepts writes. {fence}"
+    is_held = node.get("fence_confirmed") or node["held_by"] == "start_gate"
+    is_pending = node["job"] in ("owed_fence", "superseded", "owed_guard")
+    if not is_pending or (node["job"] == "owed_guard" and is_held and node["host"] != "ok"):
+        return ""
+    if node["host"] == "ok":
+        advice = fence if node["job"] == "superseded" else "Try again once it has been stopped."
+        return f"{name} is a former primary that could start as a primary again. {advice}"
+    return (
+        f"{name} is a former primary that failoverd could not stop, so it would accept writes if"
+        " its host came back. If it is off for good, confirm that first:\n"
+        f'  failoverd confirm-fenced {shell_word(name)} --reason "..."'
+    )
+
+
+def _inspect(session: Session, name: str, status: Status) -> tuple[_Removal, dict[str, str]]:
+    """Inspect all hosts. Also return why each of the other nodes that is missing is missing."""
+    cluster, node = session.configuration.cluster, status["nodes"].get(name)
+    earlier = session.unfinished.of(name)
+    address = node["address"].rpartition(":")[0] if node else ""
+    target = session.target_of(name) or address
+    click.echo(f"Inspecting {listed(dict.fromkeys([name, *cluster.nodes]))} ...")
+    hosts = session.inspect([*filter(None, [target]), *map(session.target_of, cluster.nodes)])
+    host = hosts.get(target) or SetupError("its address is not known")
+    members, missing = running_members(session, hosts, status, but=name)
+    own = member_on(host, name, cluster, status["system_identifier"] or "")
+    addresses = {address, *(known_addresses(host) if isinstance(host, Found) else ())}
+    if configured := cluster.nodes.get(name):
+        addresses |= {configured.host, configured.replication_host or ""}
+    facts = _connections(name, own, resolved(addresses), members)
+    notes = {key: sorted({*earlier.get(key, ()), *values} - {""}) for key, values in facts.items()}
+    server = earlier.get("server") or _server_of(session, name, own, host)
+    is_fenced = node is not None and node["job"] in _FENCED_JOBS
+    is_fenced = is_fenced or bool(earlier.get("fenced")) or _could_be_primary(host, server)
+    # A node that `add` has not finished is fenced too, but has never been a primary.
+    fenced = ["yes"] if is_fenced and "add" not in earlier else []
+    notes = {**earlier, **notes, "server": server, "fenced": fenced}
+    return _Removal(session, name, host, members, status, notes), missing
+
+
+def _connections(
+    name: str, own: Member | str, addresses: set[str], members: Sequence[Member]
+) -> dict[str, set[str]]:
+    """Return the addresses, application names and slots by which the other servers know a node."""
+    standbys = [standby for member in members for standby in member.server.sql["standbys"]]
+    addresses = addresses | {standby["address"] for standby in standbys if standby["name"] == name}
+    addresses -= {address for member in members for address in known_addresses(member.host)}
+    names = {name, *(standby["name"] for standby in standbys if standby["address"] in addresses)}
+    known_slots = [slot for member in members for slot in member.server.sql["slots"]]
+    slots = {slot_name(name), *(s["name"] for s in known_slots if s["address"] in addresses)}
+    if isinstance(own, Member):
+        names.add(own.server.sql["own_name"])
+        slots.add(own.server.sql["slot"])
+    slots -= {member.server.sql["slot"] for member in members if not member.is_primary}
+    return {"addresses": addresses, "names": names, "slots": slots}
+
+
+def _could_be_primary(host: Found | SetupError, server: Sequence[str]) -> bool:
+    """Return whether the node's data directory is that of a primary, whether fenced or not."""
+    if isinstance(host, SetupError) or not server:
+        return False
+    directory = shlex.quote(server[_SERVER_KEYS.index("data_dir")])
+    script = "[ -e PG_VERSION ] && { [ -e failoverd.guard ] || [ ! -e standby.signal ]; }"
+    return host.machine.run(f"cd {directory} && {script}").status == 0
+
+
+def _server_of(
+    session: Session, name: str, own: Member | str, host: Found | SetupError
+) -> list[str]:
+    """Return the values for `_SERVER_KEYS`, or nothing if the node's server is unknown.
+
+    A server that is not running is known only from the steps that were recorded for it.
+    """
+    if isinstance(own, Member):
+        return [getattr(own.server, key) for key in _SERVER_KEYS]
+    recorded: dict[str, str] = {}
+    for entry in session.record.on_host_of(name):
+        recorded |= {key: value for key, value in arguments_of(entry).items() if value}
+    is_known = {"owner", "bin_dir", "data_dir"} <= recorded.keys()
+    running = host.servers if isinstance(host, Found) else ()
+    if not is_known or any(s.sql and s.data_dir == recorded["data_dir"] for s in running):
+        return []  # A server that runs there belongs to another cluster, and is left alone.
+    return [recorded.get(key, "") for key in _SERVER_KEYS]
+
+
+# The plan.
+
+
+def _is_managed(removal: _Removal) -> bool:
+    """Return whether the daemon takes the node out of synchronous replication by itself."""
+    status, cluster = removal.status, removal.session.configuration.cluster
+    acts = status["mode"] != "observe" and status["paused_by"] is None
+    return acts and cluster.synchronous == "managed"
+
+
+def _release_steps(removal: _Removal) -> Iterator[Step]:
+    """Yield the steps that take the node out of synchronous replication. Raises SetupError."""
+    names, addresses, members = removal.notes["names"], removal.notes["addresses"], removal.members
+    if _is_managed(removal) or not (addresses or removal.name in removal.status["nodes"]):
+        return
+    refuse_if_commits_would_hang(members[0], removal.name, names, addresses)
+    # Standbys without an application_name of their own share a default one.
+    shared = {m.server.sql["own_name"] or "walreceiver" for m in members if not m.is_primary}
+    yield from synchronous_steps(members, set(names) - shared)
+
+
+def _stop_steps(removal: _Removal) -> Iterator[Step]:
+    if isinstance(removal.host, Found) and removal.notes["server"]:
+        arguments = dict(zip(_SERVER_KEYS, removal.notes["server"], strict=True))
+        arguments["detaches"] = "" if removal.is_former_primary else "yes"
+        title = "stop PostgreSQL, and do not start it at boot"
+        yield Step(removal.name, title, "retire", arguments, reversible=False)
+
+
+def _slot_steps(removal: _Removal) -> Iterator[Step]:
+    """Yield the steps that drop the node's replication slots, on every server that has one."""
+    for member in removal.members:
+        for slot in member.server.sql["slots"]:
+            is_foreign = slot["active"] and slot["address"] not in removal.notes["addresses"]
+            if slot["name"] in removal.notes["slots"] and not is_foreign:
+                name = sql_literal(slot["name"])
+                yield steps.sql_step(
+                    member,
+                    f"drop the replication slot {slot['name']}",
+                    f"select count(*) = 0 from pg_replication_slots where slot_name = {name}",
+                    _DROP_SLOT.format(name=name),
+                )
+
+
+_DROP_SLOT = """\
+do $$ begin
+  for attempt in 1..100 loop
+    begin
+      perform pg_terminate_backend(active_pid) from pg_replication_slots where slot_name = {name};
+      perform pg_drop_replication_slot(slot_name) from pg_replication_slots
+       where slot_name = {name};
+      return;
+    exception when object_in_use then
+      if attempt = 100 then raise; end if;
+      perform pg_sleep(0.05);
+    end;
+  end loop;
+end $$;
+"""
+"""A server that could not be stopped may still use the slot, so its connection is ended first."""
+
+
+def _rule_steps(removal: _Removal) -> Iterator[Step]:
+    """Yield the steps that remove the node's addresses from the other nodes' pg_hba.conf."""
+    leaving = tuple(f" {address}/" for address in removal.notes["addresses"])
+    for member in removal.members:
+        for block, arguments in removal.session.record.rules_on(member.name).items():
+            rules = arguments["rules"].splitlines()
+            # The first rule admits failoverd itself or the local health checks.
+            staying = rules[:1] + [r for r in rules[1:] if not any(at in r for at in leaving)]
+            step = steps.access_rules(member, staying)
+            # The record is written first, so after an interruption it may be ahead of the file.
+            if staying != rules or removal.session.unfinished.of(removal.name):
+                yield replace(step, arguments={**step.arguments, "from": block})
+
+
+def _disconnect_steps(removal: _Removal) -> Iterator[Step]:
+    """Yield the steps that end the replication connections of a server that cannot be stopped."""
+    for member in removal.members:
+        for standby in member.server.sql["standbys"]:
+            if standby["address"] in removal.notes["addresses"]:
+                address = sql_literal(standby["address"])
+                senders = f"from pg_stat_replication where client_addr = {address}"
+                yield steps.sql_step(
+                    member,
+                    f"end the replication connection from {standby['address']}",
+                    f"select count(*) = 0 {senders}",
+                    f"select pg_terminate_backend(pid) {senders};",
+                )
+
+
+def _consequences(removal: _Removal) -> Iterator[str]:
+    """Yield the lines of the plan that are not steps."""
+    name, status = removal.name, removal.status
+    if isinstance(removal.host, SetupError):
+        if name in status["nodes"] or removal.entries:
+            yield f"Nothing is changed on {name}: {str(removal.host).splitlines()[0]}"
+    elif removal.entries:
+        yield f"To be removed from {name}:"
+        yield from (f"  - {label(entry).partition(': ')[2]}" for entry in removal.entries)
+        yield ""
+    if removal.is_former_primary and isinstance(removal.host, Found):
+        yield f"{name} is fenced. It keeps its standby.signal and its start gate, if it has one."
+    if name not in status["nodes"]:
+        return
+    yield f"failoverd stops using {name} for failovers, reads and the dead-man switch."
+    if _is_managed(removal) and status["nodes"][name]["synchronous"]:
+        yield f"Commits will no longer wait for {name}, and for fewer standbys if too few remain."
+    if len(status["nodes"]) == 2:
+        yield f"WARNING: {status['primary']} will be the only node, so no failover is possible."
+
+
+# Carrying it out.
+
+
+def _release(removal: _Removal, plan: Sequence[Step]) -> None:
+    """Make the daemon and the primary stop relying on the node, and wait until they have."""
+    name, daemon, node = removal.name, removal.session.daemon, removal.status["nodes"]
+    if name in node:
+        daemon.act("maintenance", {"node": name, "on": True, "reason": "it is being removed"})
+        if node[name]["job"] == "rejoining":
+            daemon.act("rebuild", {"node": name, "cancel": True})
+    removal.session.carry_out(plan, removal.shells)
+    is_reachable = isinstance(removal.host, Found)
+    daemon.wait(lambda status: _why_still_used(status, name, is_reachable=is_reachable))
+
+
+def _why_still_used(status: Status, name: str, *, is_reachable: bool) -> str:
+    node = status["nodes"].get(name)
+    if node is None:
+        return ""
+    if node["maintenance"] is None:
+        raise SetupError(f"the maintenance of {name} has ended. Run the same command again.")
+    for target, pool in status.get("readers", {}).items():
+        if name in pool["nodes"] and pool["wanted"] is not None and not pool["error"]:
+            return f"{target} still sends reads to {name}"
+    return node["maintenance"]["wait"] if is_reachable or node["job"] != "rejoining" else ""
+
+
+def _why_still_followed(status: Status, name: str) -> str:
+    followers = [other for other, node in status["nodes"].items() if node["follows"] == name]
+    return f"{listed(followers)} must first be pointed at another node" if followers else ""
+
+
+def _clean_host(removal: _Removal) -> bool:
+    """Undo what setup did for the node. Return whether nothing had to be kept."""
+    session, record = removal.session, removal.session.record
+    # A start gate that stays is forgotten, so that no later command removes it.
+    record.forget(*(e for e in record.on_host_of(removal.name) if e not in removal.entries))
+    if isinstance(removal.host, SetupError):
+        record.mark(record.on_host_of(removal.name), "node_removed")
+        results = []
+    else:
+        results = [undo_entry(entry, [removal.host.machine]) for entry in removal.entries]
+        record.forget(*(undone.entry for undone in results if undone.result is Result.GONE))
+    for undone in results:
+        click.echo(undone)
+    _forget_host_keys(session, removal.notes["addresses"])
+    return all(undone.result is Result.GONE for undone in results)
+
+
+def _forget_host_keys(session: Session, addresses: Sequence[str]) -> None:
+    """Remove the node's lines from the daemon's known_hosts, so that a new host can replace it."""
+    for entry in session.record.on_host_of(""):
+        arguments = arguments_of(entry)
+        lines = arguments["text"].splitlines() if arguments.keys() == {"path", "text"} else []
+        own = [line for line in lines if line.split()[0].lstrip("[").split("]")[0] in addresses]
+        if own:
+            result = session.local.run(steps.known_hosts(arguments["path"], own, "").take_back)
+            if result.status == 0 and own == lines:
+                session.record.forget(entry)
+
+
+def _reminders(removal: _Removal) -> Iterator[str]:
+    name, cluster = removal.name, removal.session.configuration.cluster
+    if isinstance(removal.host, SetupError) and removal.entries:
+        yield f"If its host comes back, run this again to clean it up: failoverd remove {name}"
+    for target in cluster.redirect:
+        if target.haproxy is not None and not target.haproxy.server:
+            server = target.haproxy.servers.get(name, name)
+            yield f"Remove the server {server} from HAProxy's configuration."
+    for slot in removal.members[0].server.sql["slots"]:
+        if not slot["active"] and slot["name"] not in removal.notes["slots"]:
+            yield (
+                f"The replication slot {slot['name']} on {removal.members[0].name} is unused. If it"
+                f" belonged to {name}, drop it with pg_drop_replication_slot."
+            )

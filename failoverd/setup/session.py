@@ -1,0 +1,150 @@
+"""What `failoverd add` and `failoverd remove` share: the files, the daemon and the hosts."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Protocol
+
+import click
+
+from failoverd.config.models import Cluster
+from failoverd.config.policy import node_settings
+from failoverd.observability.documents import Status
+from failoverd.setup import health_responder
+from failoverd.setup.carry_out import carry_out_together, look_at
+from failoverd.setup.config_edit import ConfigEdit, read_configuration
+from failoverd.setup.findings import Found, Member
+from failoverd.setup.hosts import Logins, SetupError, Shell, in_parallel, logged_in, this_machine
+from failoverd.setup.record import Record, Unfinished
+from failoverd.setup.steps import Step
+
+
+class DaemonLink(Protocol):
+    """The connection to the running daemon. A method exits the program if it fails."""
+
+    def status(self) -> Status | None:
+        """Return the cluster's status, or None if the daemon is not running."""
+
+    def require(self, purpose: str) -> Status:
+        """Return the cluster's status. `purpose` says why the daemon must be running."""
+
+    def act(self, verb: str, body: Mapping[str, Any]) -> None: ...
+
+    def reload(self) -> None: ...
+
+    def wait(self, obstacle: Callable[[Status], str]) -> Status:
+        """Poll the status until `obstacle`, which describes what is awaited, returns ""."""
+
+    def start_copy(self, node: str) -> None: ...
+
+    def follow_copy(self, node: str) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """One run of `add` or `remove`."""
+
+    configuration: ConfigEdit
+    local: Shell
+    record: Record
+    unfinished: Unfinished
+    logins: Logins
+    daemon: DaemonLink
+
+    def target_of(self, node: str) -> str:
+        """Return the SSH destination of a node: the one that the operator used, or its host."""
+        configured = self.configuration.cluster.nodes.get(node)
+        return self.record.target_of(node) or (configured.host if configured else "")
+
+    def inspect(self, targets: Sequence[str]) -> dict[str, Found | SetupError]:
+        """Log in to the hosts and inspect them, all at once. A failure is returned, not raised."""
+        cluster = self.configuration.cluster
+        roles = [cluster.sql.user, cluster.replication.user, health_responder.ACCOUNT]
+
+        def inspect_host(shell: Shell | SetupError) -> Found | SetupError:
+            try:
+                return shell if isinstance(shell, SetupError) else look_at(shell, roles)
+            except SetupError as error:
+                return error
+
+        shells = self.logins.to_all(targets)
+        return dict(zip(shells, in_parallel(inspect_host, list(shells.values())), strict=True))
+
+    def carry_out(self, plan: Sequence[Step], shells: Mapping[str, Shell]) -> None:
+        """Run the steps and print each. Raises SetupError on a failure."""
+        for step in carry_out_together(plan, shells, self.record):
+            click.echo(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
+
+
+@contextlib.contextmanager
+def open_session(file: Path, cluster: str | None, daemon: DaemonLink) -> Iterator[Session]:
+    """Read the configuration and the records, and provide SSH connections until the exit."""
+    configuration, folder = read_configuration(file, cluster), str(file.parent)
+    local = this_machine(file.parent)
+    record, unfinished = Record(local, folder), Unfinished(local, folder, configuration.name)
+    with logged_in() as logins:
+        yield Session(configuration, local, record, unfinished, logins, daemon)
+
+
+def member_on(host: Found | SetupError, name: str, cluster: Cluster, system: str) -> Member | str:
+    """Return a node's running server, or the reason why it cannot be used.
+
+    `system` is the cluster's system identifier, or "" if it is not known.
+    """
+    if isinstance(host, SetupError):
+        return str(host).splitlines()[0]
+    port = node_settings(cluster, name).postgres.port if name in cluster.nodes else None
+    servers = [s for s in host.servers if s.sql and system in ("", s.sql["system_identifier"])]
+    if len(servers) > 1:
+        servers = [server for server in servers if server.port == port]
+    if not servers:
+        return f"no server of this cluster accepts connections on {host.target}"
+    return Member(name, host, servers[0])
+
+
+def running_members(
+    session: Session, hosts: Mapping[str, Found | SetupError], status: Status | None, but: str
+) -> tuple[list[Member], dict[str, str]]:
+    """Return the configured nodes that run, primary first, and why each other node is missing.
+
+    The node named `but` is left out. Raises SetupError if the primary is not among them.
+    """
+    cluster = session.configuration.cluster
+    system = (status and status["system_identifier"]) or ""
+    results = {
+        name: member_on(hosts[session.target_of(name)], name, cluster, system)
+        for name in cluster.nodes
+        if name != but
+    }
+    missing = {name: why for name, why in results.items() if isinstance(why, str)}
+    members = [member for member in results.values() if isinstance(member, Member)]
+    members.sort(key=lambda member: not member.is_primary)
+    primaries = [member.name for member in members if member.is_primary]
+    expected = status and status["primary"]
+    if len(primaries) != 1 or expected not in (None, primaries[0]):
+        why = missing.get(expected or "") or "; ".join(missing.values())
+        raise SetupError(
+            f"the cluster must have exactly one primary that you can log in to{why and f': {why}'}"
+            "\nNothing was changed. For its state: failoverd status"
+        )
+    return members, missing
+
+
+def refuse_unless_leading(status: Status) -> None:
+    """Raise SetupError if the daemon is one of several, and is not their leader."""
+    leadership = status.get("leadership")
+    if leadership is not None and not leadership["leads"]:
+        raise SetupError(f"refused: {leadership['sentence']}. Run this on the leader's machine.")
+
+
+def other_daemons_note(status: Status | None, command: str) -> Iterator[str]:
+    """Yield a reminder to repeat the change on the other daemons, if there are any."""
+    leadership = status and status.get("leadership")
+    if leadership and leadership["kind"] != "none":
+        yield (
+            "The other daemons cannot become the leader until they have the same nodes. Make the"
+            f" same change in their configurations, then run on each: {command}"
+        )

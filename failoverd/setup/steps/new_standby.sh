@@ -1,0 +1,46 @@
+# Creates the directories, configuration files and unit of a standby that has no data yet. $private
+# and $shared list directories, one per line. Each line of $content is: MODE OWNER =BASE64 PATH
+is_done() { false; }
+
+# make_directory PATH MODE: create the directory for the server's owner. Its missing parents get the
+# same owner, so that a later copy can work next to it.
+make_directory() {
+	[ ! -d "$1" ] || return 0
+	[ -d "${1%/*}/" ] || make_directory "${1%/*}" 755
+	mkdir -m "$2" "$1"
+	chown "$owner:" "$1"
+}
+
+# install_file MODE OWNER BASE64 PATH: a file that differs is kept with the suffix .before-failoverd.
+install_file() {
+	(umask 022 && mkdir -p "${4%/*}")
+	(umask 077 && printf '%s' "$3" | base64 -d >"$4.new")
+	[ "$(id -u)" != 0 ] || chown "$2" "$4.new"
+	chmod "$1" "$4.new"
+	case $4 in
+	"$data_dir"/*) ;;
+	*) [ ! -e "$4" ] || [ -e "$4.before-failoverd" ] || cmp -s "$4" "$4.new" || cp -p "$4" "$4.before-failoverd" ;;
+	esac
+	mv "$4.new" "$4"
+	! command -v restorecon >/dev/null || restorecon "$4"
+}
+
+act() {
+	printf '%s\n' "$private" | while IFS= read -r directory; do
+		[ ! -L "$directory" ] || directory=$(readlink -f "$directory")
+		make_directory "$directory" 700
+		chown "$owner:" "$directory"
+		chmod 700 "$directory"
+		! command -v restorecon >/dev/null || restorecon "$directory"
+	done
+	printf '%s\n' "$shared" | while IFS= read -r directory; do
+		[ -z "$directory" ] || make_directory "$directory" 755
+	done
+	printf '%s\n' "$content" | while read -r mode owned_by encoded file; do
+		[ -z "$file" ] || install_file "$mode" "$owned_by" "${encoded#=}" "$file"
+	done
+	[ -n "$unit" ] || return 0
+	[ "$(systemctl is-enabled "$unit" 2>/dev/null)" != masked ] || systemctl unmask --quiet "$unit"
+	# Debian's generator starts the cluster at boot, as its start.conf says.
+	if [ -n "$debian_cluster" ]; then systemctl daemon-reload; else systemctl enable --quiet "$unit"; fi
+}

@@ -1,0 +1,33 @@
+"""`remove` takes a node out of `synchronous_standby_names` without lowering the guarantee."""
+
+from __future__ import annotations
+
+import pytest
+
+from failoverd.setup.hosts import SetupError
+from failoverd.setup.synchronous import refuse_if_commits_would_hang, setting_without
+from tests.support.inspected_hosts import pair
+
+
+@pytest.mark.parametrize(
+    ("setting", "expected"),
+    [
+        ("pg2, PG3", 'FIRST 1 ("pg2")'),
+        ('any 2 (pg2, pg3, "a b")', 'ANY 2 ("pg2", "a b")'),
+        ("FIRST 2 (pg3, *)", "FIRST 2 (*)"),
+        ("ANY 2 (pg2, pg3)", None),
+        ("pg3", None),
+        ("pg2", None),
+        ("", None),
+    ],
+)
+def test_setting_loses_the_name_but_never_a_required_standby(setting, expected):
+    assert setting_without(setting, ["pg3"]) == expected
+
+
+@pytest.mark.parametrize("setting", ["pg2", "*", "ANY 1 (pg2, not_streaming)"])
+def test_last_streaming_synchronous_standby_is_not_removed(setting):
+    primary, _ = pair(primary={"synchronous": setting})
+    with pytest.raises(SetupError, match="would hang without it"):
+        refuse_if_commits_would_hang(primary, "pg2", ["pg2"], ["192.0.2.12"])
+    refuse_if_commits_would_hang(primary, "pg3", ["pg3"], ["192.0.2.13"])

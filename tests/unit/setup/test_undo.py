@@ -1,0 +1,105 @@
+"""`setup --undo` never ignores an argument, and exits with 0 once nothing of setup's is left."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+
+from failoverd.cli.main import cli
+from failoverd.setup import steps
+from failoverd.setup.hosts import Shell
+from failoverd.setup.record import Record, arguments_of
+from failoverd.setup.undo import Result, undo_entry
+from failoverd.text import hba_rule
+from tests.support.inspected_hosts import pair
+
+CONFIG = "daemon: {{state_dir: {0}/state}}\nclusters: {{main: {{nodes: {{pg1: {{host: a}}}}}}}}\n"
+
+
+def make(folder, *plan):
+    record = Record(Shell(""), str(folder))
+    for step in plan:
+        assert Shell("").run(step.act).status == 0
+        record.add(step, step.node)
+    return record
+
+
+def config_step(folder):
+    path = f"{folder}/config.yaml"
+    return steps.new_file("", f"{path}: it", path, CONFIG.format(folder), mode="600")
+
+
+def undo(folder, *words):
+    options = ["-c", f"{folder}/config.yaml", "--socket", f"{folder}/none"]
+    return CliRunner().invoke(cli, [*options, "setup", "--undo", "--yes", *words])
+
+
+@pytest.mark.parametrize(
+    ("words", "hint"),
+    [
+        (["pg2"], "failoverd remove pg2"),
+        (["pg9"], "changed nothing on pg9"),
+        (["--cluster", "other"], "not only other"),
+        (["--no-start-gate"], "--no-start-gate does not apply"),
+        (["--port", "5433"], "--port does not apply"),
+    ],
+)
+def test_argument_that_selects_a_part_removes_nothing(tmp_path, words, hint):
+    files = [steps.new_file(n, n, f"{tmp_path}/{n}", "x", mode="600") for n in ("pg1", "pg2")]
+    make(tmp_path, config_step(tmp_path), *files)
+    result = undo(tmp_path, *words)
+    assert (result.exit_code, hint in result.output) == (2, True), result.output
+    assert len(list(tmp_path.iterdir())) == 4
+
+
+def test_print_shows_the_commands_and_removes_nothing(tmp_path):
+    make(tmp_path, config_step(tmp_path))
+    result = undo(tmp_path, "--print")
+    assert (result.exit_code, (tmp_path / "config.yaml").exists()) == (0, True)
+    Shell("").run(result.output)
+    assert not (tmp_path / "config.yaml").exists()
+
+
+def test_overlapping_and_vanished_changes_and_an_edited_configuration_succeed(tmp_path):
+    hosts, key = f"{tmp_path}/known_hosts", tmp_path / "key"
+    make(
+        tmp_path,
+        steps.new_file("", "the key", str(key), "x", mode="600"),
+        steps.known_hosts(hosts, ["a 1", "b 2"], "two"),
+        steps.known_hosts(hosts, ["a 1", "b 2", "c 3"], "three"),
+        config_step(tmp_path),
+    )
+    key.unlink()
+    (tmp_path / "config.yaml").write_text(f"{CONFIG.format(tmp_path)}# mine\n")
+    result = undo(tmp_path)
+    assert result.exit_code == 0, result.output
+    assert "it was edited since setup wrote it" in result.output
+    assert [file.name for file in tmp_path.iterdir()] == ["config.yaml"]
+
+
+def test_changed_file_is_kept_and_a_second_undo_needs_no_daemon(tmp_path):
+    key = tmp_path / "key"
+    make(tmp_path, steps.new_file("", "the key", str(key), "x", mode="600"), config_step(tmp_path))
+    key.write_text("another")
+    result = undo(tmp_path)
+    assert (result.exit_code, "kept  this machine: the key" in result.output) == (1, True)
+    assert "daemon_stopped" in json.loads((tmp_path / "setup.json").read_text())[0]
+    key.write_text("x")
+    assert (undo(tmp_path).exit_code, list(tmp_path.iterdir())) == (0, [])
+
+
+def test_rules_of_a_stopped_server_are_one_entry_and_other_lines_stay(tmp_path):
+    file, (member, _) = tmp_path / "pg_hba.conf", pair()
+    file.write_text("local all all peer\n")
+    sql = {**member.server.sql, "hba_file": str(file)}
+    member = replace(member, server=replace(member.server, sql=sql))
+    rules = [hba_rule("postgres", role, "192.0.2.1") for role in ("it's", "replicator")]
+    record = make(tmp_path, *(steps.access_rules(member, rules[:count]) for count in (1, 2)))
+    (entry,) = record.made
+    assert arguments_of(entry)["rules"].splitlines() == rules
+    file.write_text(file.read_text().replace("begin\n", "begin\nlocal all me peer\n"))
+    assert undo_entry(entry, [Shell("")], keep_role="replicator").result is Result.GONE
+    assert file.read_text().splitlines() == ["local all me peer", rules[1], "local all all peer"]
