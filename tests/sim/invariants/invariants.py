@@ -377,7 +377,8 @@ class Invariants:
         if d.journaled is None or due.entry is None or due.after is not d.machine:
             return  # only the last step of a turn is journaled
         served = b"".join(exposition(self.metrics, ["failoverd_state"])).decode()
-        journaled = name_of(d.journaled.state)
+        # A blocked failover stays blocked in the metric while its step is retried.
+        journaled = name_of(cluster.ongoing.block_of(d.journaled) or d.journaled.state)
         if f'{{cluster="{d.name}",state="{journaled}"}} 1.0' not in served:
             self.fail(f"{d.name}: the metric does not say {journaled}, the journal does")
 
