@@ -43,8 +43,9 @@ RETRY_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 3.0, 3.0)
 CONFIRM_WITHIN_S = 10.0
 """A new bad result is retried for this long first. ARP and zone transfers take a moment."""
 
-AGAIN_AFTER_S = {Reach.VERIFIED: 300.0, Reach.FAILED: 15.0, Reach.UNVERIFIED: 900.0}
-"""A result that cannot be verified is rarely retried, because rejected logins fill server logs."""
+VERIFY_EVERY_S, VERIFY_AGAIN_S = 300.0, 15.0
+LONGEST_PAUSE_S = 3600.0
+"""Attempts that verify nothing become this rare, because rejected logins fill server logs."""
 
 REHEARSE_EVERY_S, REHEARSE_AGAIN_S = 300.0, 45.0
 MOST_RECORDED = 6
@@ -85,6 +86,8 @@ class _Subject:
     may_run: bool = False
     result: Verification | None = None
     records_left: int = 0
+    pause_s: float = 0.0
+    """The last pause after an attempt that could neither verify nor refute anything."""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -177,8 +180,9 @@ class EndToEnd:
             is_redirected = job is not None and name not in pending
             situation = primary, machine.epoch, (job.since if job else pending), is_redirected
             may_run = is_calm and (is_redirected or name == APPLICATION or self._is_stuck(name))
-            if situation != subject.situation:
-                subject.result = None
+            is_verified = subject.result is not None and subject.result.reach is Reach.VERIFIED
+            if situation != subject.situation or (is_verified and not may_run):
+                subject.result, subject.pause_s = None, 0.0
             if (situation, may_run) != (subject.situation, subject.may_run):
                 subject.situation, subject.may_run = situation, may_run
                 subject.changed.set()
@@ -271,7 +275,11 @@ class EndToEnd:
             result = await self._connect(subject.name, primary)
         if not subject.changed.is_set():
             self._set(subject, result)
-        return AGAIN_AFTER_S[result.reach]
+        if result.reach is Reach.UNVERIFIED:
+            subject.pause_s = min(LONGEST_PAUSE_S, 4 * subject.pause_s or VERIFY_AGAIN_S)
+            return subject.pause_s
+        subject.pause_s = 0.0
+        return VERIFY_EVERY_S if result.reach is Reach.VERIFIED else VERIFY_AGAIN_S
 
     async def _connect(self, name: TargetName, primary: NodeName) -> Verification:
         if name == APPLICATION and self._application is not None:

@@ -31,8 +31,9 @@ may_as_root() {
 # promote_secondaries is on. Source: Linux, "IP Sysctl".
 dependents_of() {
 	for scope in all "$FD_interface"; do
-		{ read -r promotes <"/proc/sys/net/ipv4/conf/$scope/promote_secondaries"; } 2>/dev/null || promotes=0
-		[ "$promotes" = 0 ] || return 0
+		promotes=0 # dash's `read` gets the first digit of a sysctl, and then reports a failure
+		{ read -r promotes <"/proc/sys/net/ipv4/conf/$scope/promote_secondaries"; } 2>/dev/null
+		[ "${promotes:-0}" = 0 ] || return 0
 	done
 	printf '%s\n' "$ADDRESSES" | grep -F " inet $1 " | grep -q -v ' secondary ' || return 0
 	ip -o -4 addr show dev "$FD_interface" to "$1" | while read -r _ _ _ other details; do

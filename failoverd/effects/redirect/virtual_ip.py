@@ -8,6 +8,7 @@ address, the redirect fails.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -65,6 +66,12 @@ class VirtualIp(RedirectTarget):
         for node in [n for n, answer in answers.items() if n != primary and _has_address(answer)]:
             action = attempt.of_an_act(effect.epoch, answers[node])
             removed = await self._call(node, attempt, mode="remove", ask="no", **action)
+            for arguments in removed.fields.get("not_restored", ()):
+                logging.getLogger(__name__).error(
+                    "Linux removed another address from %s together with the virtual IP. To restore"
+                    " it, run there as root: ip addr add %s dev %s",
+                    node, arguments, self.interface_of(node),
+                )  # fmt: skip
             if not removed.done:
                 raise RedirectFailed(
                     f"could not remove the address from {node}: {_failure_text(removed)}"
