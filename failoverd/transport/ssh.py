@@ -201,6 +201,7 @@ class SshHost(Host):
         self._attempt: asyncio.Task[_Line] | None = None
         self._refusal: asyncssh.Error | None = None
         """The error of the last refused login, until one succeeds."""
+        self._refused_files: tuple[int, ...] = ()
         self._paused_until: float | None = None
         self._sessions = asyncio.Semaphore(SESSIONS_AT_ONCE)
         self._ahead: dict[tuple[str, ...], _ShellAhead] = {}
@@ -339,15 +340,20 @@ class SshHost(Host):
             self._attempt = None
 
     async def _connect_unless_paused(self) -> _Line:
-        """Log in, or raise the last refusal again while another attempt would be penalized."""
-        if self._refusal and self._paused_until and self._monotonic() < self._paused_until:
+        """Log in, or raise the last refusal again while another attempt would be penalized.
+
+        A change to the key or the known hosts file ends that pause.
+        """
+        is_paused = self._paused_until is not None and self._monotonic() < self._paused_until
+        files = _modification_times(self._address.ssh)
+        if self._refusal and is_paused and files == self._refused_files:
             raise self._refusal.with_traceback(None)
         try:
             line = await self._connect()
         except (asyncssh.PermissionDenied, asyncssh.HostKeyNotVerifiable) as error:
             if self._refusal is not None:
                 self._paused_until = self._monotonic() + PAUSE_AFTER_S[type(error)]
-            self._refusal = error
+            self._refusal, self._refused_files = error, files
             raise
         self._refusal = self._paused_until = None
         return line
@@ -397,6 +403,14 @@ class SshHost(Host):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_GRACE_S):
                 await asyncio.gather(*(line.connection.wait_closed() for line in lines))
+
+
+def _modification_times(ssh: Ssh) -> tuple[int, ...]:
+    """Return when the key and the known hosts file were last written, or () if one is missing."""
+    try:
+        return ssh.key.stat().st_mtime_ns, ssh.host_keys.stat().st_mtime_ns
+    except OSError:
+        return ()
 
 
 def _ignore_failure(attempt: asyncio.Task[Any]) -> None:

@@ -95,8 +95,12 @@ can_edit() {
 }
 
 can_lines() {
-	can_replace "$path"
-	[ ! -e "$path" ] || [ "$(stat -L -c %u "$path")" = "$(id -u)" ] || needs_root
+	if [ -e "$path" ]; then
+		{ [ -f "$path" ] && [ -w "$path" ]; } || refuse "$(id -un) cannot append to $path. Check it: ls -ld $path" || return
+		[ "$(stat -L -c %u "$path")" = "$(id -u)" ] || needs_root
+	else
+		can_replace "$path"
+	fi
 }
 
 can_service() {

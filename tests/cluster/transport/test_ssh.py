@@ -291,6 +291,19 @@ async def test_refused_login_is_not_retried_faster_than_sshd_tolerates(sshd, key
 
 
 @needs_sshd
+async def test_corrected_known_hosts_file_applies_without_a_pause(sshd, keys):
+    address = keys.address(sshd.port)
+    known_hosts = address.ssh.host_keys.read_text()
+    address.ssh.host_keys.write_text("")
+    host = ssh.SshHost("pg1", address, lambda: 100.0)
+    for _ in range(3):
+        assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.MISCONFIGURED
+    address.ssh.host_keys.write_text(known_hosts)
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+    await host.close()
+
+
+@needs_sshd
 def test_host_program_command_reports_a_refused_login(sshd, keys):
     keys.authorized.write_text("")
     login = keys.address(sshd.port).ssh.model_dump(mode="json", exclude_defaults=True)

@@ -6,6 +6,8 @@ import contextlib
 import json
 import random
 import re
+import shutil
+import socket
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,8 +21,9 @@ from failoverd.setup.findings import read_host
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.other_tools import read_other
 from failoverd.setup.plan import cluster_of, configuration_text
+from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Record
-from failoverd.setup.steps import new_file
+from failoverd.setup.steps import Step, known_hosts, new_file
 from tests.support.inspected_hosts import host, lines, pair
 
 LOCAL = Shell("")
@@ -62,6 +65,26 @@ def test_no_step_runs_if_it_could_not_be_recorded(tmp_path):
     with pytest.raises(SetupError, match="the record for --undo"):
         list(carry_out([step], {"": LOCAL}, Record(LOCAL, f"{tmp_path}/file")))
     assert not (tmp_path / "first").exists()
+
+
+def test_known_hosts_must_be_a_file(tmp_path):
+    (tmp_path / "file").touch()
+    refuse_impossible([known_hosts(f"{tmp_path}/file", ["a key"], "keys")], {"": LOCAL})
+    with pytest.raises(SetupError, match="cannot append to"):
+        refuse_impossible([known_hosts(str(tmp_path), ["a key"], "keys")], {"": LOCAL})
+
+
+@pytest.mark.skipif(not shutil.which("ss"), reason="ss is not installed")
+def test_health_port_that_is_in_use_is_reported(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        arguments = {
+            "account": "nobody", "address": address, "starts": "yes",
+            "path": f"{tmp_path}/program", "passfile": f"{tmp_path}/pgpass",
+        }  # fmt: skip
+        step = Step("", "the responder", "health_responder", arguments)
+        assert f"Another program listens on {address}" in LOCAL.run(step.precondition).output
+    assert "listens" not in LOCAL.run(step.precondition).output
 
 
 def test_lost_connection_does_not_make_steps_look_done(tmp_path):
