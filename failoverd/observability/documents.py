@@ -326,6 +326,8 @@ class NodeStatus(TypedDict):
     """`closed`, `open` or `none`, as last seen; None if it is unknown."""
     held_by: str | None
     """For a replaced primary: `standby_signal`, `start_gate` or `nothing`."""
+    fence_confirmed: NotRequired[bool]
+    """Whether an operator has confirmed that the node is off, while failoverd cannot stop it."""
     last_error: str
     """If the server is down, the last fatal error in its log, with its detail and hint."""
     boot_warning: str

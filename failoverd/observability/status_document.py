@@ -37,7 +37,7 @@ from failoverd.core.reporting.health import is_synchronous
 from failoverd.core.reporting.outage import CANNOT_WRITE, lacks_synchronous_standbys, outage_start
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
-from failoverd.core.state.jobs import NodeJob
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import Blocked, Suspect, Watching, name_of
@@ -356,6 +356,7 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "maintenance": _maintenance(name, machine, policy),
         "restart": _restart(name, machine, policy),
         "start_gate": _start_gate(name, machine),
+        "fence_confirmed": job is not None and job.job is Job.OWED_GUARD and job.told,
         "held_by": None if hold is None else str(hold),
         "last_error": "" if report.heard or not report.host.facts else report.host.facts.last_error,
         "boot_warning": hold_text(name, hold) if hold is not None and may_boot else "",

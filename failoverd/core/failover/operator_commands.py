@@ -487,7 +487,7 @@ def _refuse_confirmation(
 def _is_unfenced_former_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:
     """Return whether a node other than the primary may accept writes and is yet to be stopped."""
     job = machine.jobs.get(node)
-    is_pending = job is not None and job.job in (Job.OWED_FENCE, Job.SUPERSEDED)
+    is_pending = job is not None and job.job in (Job.OWED_FENCE, Job.SUPERSEDED, Job.OWED_GUARD)
     is_former = node in policy.nodes and node != machine.memory.primary
     return is_pending and is_former and not machine.in_procedure
 
@@ -706,11 +706,12 @@ def _confirm_fence(
     """Continue the failover on the operator's confirmation that the old primary is off."""
     node = command.node
     if node in machine.promotion_requested:
-        guarded = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch))
+        guarded = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch, told=True))
         after = _give_up_requested(machine, node, now, policy)
         return guarded.without_request(node).without_position(node), after
     if _is_unfenced_former_primary(machine, node, policy):
-        return machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch)), machine.state
+        job = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
+        return machine.with_job(node, job), machine.state
     proof = replace(confirmed_fence(machine, command, policy)[0], proved_at=now.monotonic)
     fencing, incident = _unproved_fence(machine), _confirmed_incident(machine, command)
     if fencing is not None:

@@ -145,7 +145,10 @@ class NodeJob:
     attempt: int = 0
     retry_at: Instant | None = None
     told: bool = False
-    """Whether the action has been carried out, so that only its result remains to be observed."""
+    """Whether the action has been carried out, so that only its result remains to be observed.
+
+    For `OWED_GUARD`, it means that an operator has confirmed that the node is off and stays off.
+    """
     keep_down_at: Instant | None = None
     """When to retry a failed attempt to keep the node's service stopped."""
     timeline: Timeline = Timeline(0)

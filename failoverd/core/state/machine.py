@@ -490,6 +490,8 @@ def _after_promotion(
         if trigger == "switchover" and old_job is Job.QUARANTINED:
             old_job = Job.REJOINING
         jobs[old] = NodeJob(old_job, machine.epoch)
+        if proof is not None and proof.kind is ProofKind.VOUCHED:
+            jobs[old] = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
     jobs[primary] = NodeJob(Job.EQUIPPING, machine.epoch)
     memory = replace(
         without_process_fields(machine.memory),

@@ -60,11 +60,12 @@ def test_only_node_is_restarted_after_a_crash():
     assert daemon.asked(effects.Fence) == []
 
 
-@pytest.mark.parametrize("job", [Job.OWED_FENCE, Job.SUPERSEDED])
+@pytest.mark.parametrize("job", [Job.OWED_FENCE, Job.SUPERSEDED, Job.OWED_GUARD])
 def test_pending_fence_of_a_former_primary_can_be_confirmed_only_while_it_is_silent(job):
     daemon, confirmation = watching(), OperatorVouches("me", PG2, "it was unplugged")
     daemon.machine = daemon.machine.with_job(PG2, NodeJob(job, Epoch(1)))
     assert "responds" in command_refusal(daemon.machine, confirmation, PAIR)
     daemon.sees(healthy(), gone()).told(confirmation)
-    assert daemon.machine.jobs[PG2].job is Job.OWED_GUARD
+    job = daemon.machine.jobs[PG2]
+    assert (job.job, job.told) == (Job.OWED_GUARD, True)
     assert daemon.machine.memory.primary == PG1
