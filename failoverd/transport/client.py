@@ -129,3 +129,14 @@ async def visit(
         if connection is not None:
             connection.terminate()
     return Visit(Outcome.OK, "", started_us, in_recovery)
+
+
+async def accepts_connections(endpoint: tuple[str, int], timeout_s: float) -> bool:
+    """Return whether a TCP connection to a host and port can be opened. Nothing is sent."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            _, writer = await asyncio.open_connection(*endpoint)
+    except (OSError, UnicodeError):
+        return False
+    writer.transport.abort()
+    return True

@@ -24,11 +24,13 @@ from failoverd.effects.redirect.haproxy import Haproxy
 from failoverd.effects.redirect.pgbouncer import PgBouncer
 from failoverd.effects.redirect.virtual_ip import VirtualIp
 from failoverd.text import listed
-from failoverd.transport.client import ClientLogin, Visit, visit
+from failoverd.transport.client import ClientLogin, Visit, accepts_connections, visit
 from failoverd.transport.dns import DnsFailed, NameServer, addresses, name_servers
 
 LIMIT_S = 6.5
 """Deadline for everything about one target, which keeps `failoverd check` within 10 s."""
+
+ACCEPT_S = 1.0
 
 NO_ENDPOINT = Verification(Reach.UNVERIFIED, "the target has no `endpoint` to connect to")
 
@@ -59,7 +61,7 @@ async def _verify(
         case PgBouncer():
             endpoint = _split(target.config.endpoint) or (target.config.host, target.config.port)
             logins = _pooler_logins(target, endpoint, own, application)
-            return await connect_through(endpoint, logins, primary, context)
+            return await connect_through(endpoint, logins, primary, context, may_queue=True)
         case Haproxy() | CommandTarget() if configured := _split(target.config.endpoint):
             # pg_hba.conf sees the proxy's address, from which the application is surely allowed.
             return await connect_through(configured, logins[::-1], primary, context)
@@ -88,10 +90,23 @@ def _pooler_logins(
 
 
 async def connect_through(
-    endpoint: tuple[str, int], logins: Sequence[ClientLogin], node: NodeName, context: EffectContext
+    endpoint: tuple[str, int],
+    logins: Sequence[ClientLogin],
+    node: NodeName,
+    context: EffectContext,
+    *,
+    may_queue: bool = False,
 ) -> Verification:
-    """Report whether an endpoint leads to a node, using the first login that is accepted there."""
+    """Report whether an endpoint leads to a node, using the first login that is accepted there.
+
+    HAProxy keeps a client waiting while it retries a dead server. An endpoint that accepts a
+    connection and stays silent has therefore failed, unless it is a pooler (`may_queue`).
+    """
     result, direct = await asyncio.gather(_log_in(endpoint, logins), visit_node(node, context))
+    is_silent = result.outcome is Outcome.TIMED_OUT and result.started_us is None
+    if is_silent and direct.ok and not may_queue and await accepts_connections(endpoint, ACCEPT_S):
+        detail = f"a connection to {shown(endpoint)} reaches no server within {CONNECT_S:g} s"
+        return Verification(Reach.FAILED, detail)
     verification = arrival(f"a connection to {shown(endpoint)}", result, direct, node, context)
     if result.started_us is None and result.outcome in SPOKE and len(logins) == 1:
         hint = "an `application` section provides another login"
