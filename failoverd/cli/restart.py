@@ -10,7 +10,7 @@ import contextlib
 import hashlib
 import sys
 import time
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -177,7 +177,9 @@ def _follow(obj: Context, program: Program | None) -> None:
     try:
         status, rolling = _wait_for_the_end(obj, program)
     except KeyboardInterrupt:
-        _interrupted(obj, program)
+        if program is not None:
+            program.cancel()
+        fail("\nThe daemon continues the rolling restart. To stop it: failoverd restart --cancel")
     if rolling["step"] == "stopped":
         command = rolling["command"]
         if program is not None:
@@ -230,12 +232,3 @@ def _patient_status(obj: Context) -> Status:
             click.echo("The daemon is not answering. Waiting for it to return.")
         has_warned = True
         time.sleep(POLL_S)
-
-
-def _interrupted(obj: Context, program: Program | None) -> NoReturn:
-    """Handle Ctrl-C. Only a rolling restart without `--run` can continue without this terminal."""
-    if program is None:
-        fail("\nThe daemon continues the rolling restart. To stop it: failoverd restart --cancel")
-    with contextlib.suppress(Unreachable, TimedOut):
-        ask(obj.daemon, "POST", f"/api/v1/clusters/{obj.cluster}/restart-cancel", {})
-    fail("\nInterrupted. The rolling restart stops here. To resume it, repeat the command.")

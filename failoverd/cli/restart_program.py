@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NoReturn
 
 import click
 
@@ -27,6 +28,7 @@ from failoverd.setup.record import Record
 from failoverd.text import visible
 
 REPORT_EVERY_S = PROGRAM_LEASE_S / 3
+INTERRUPTED = "\nInterrupted. The rolling restart stops here. To resume it, repeat the command."
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,13 +47,20 @@ class Program:
                 failure = self._run(node)
         except KeyboardInterrupt:
             self._report(node, restart_id, ProgramOutcome.FAILED, failure)
-            raise
+            fail(INTERRUPTED)
         outcome = ProgramOutcome.FAILED if failure else ProgramOutcome.SUCCEEDED
         deadline = time.monotonic() + PROGRAM_LEASE_S  # noqa: TID251 - CLI timing
         while not self._report(node, restart_id, outcome, failure):
             if time.monotonic() >= deadline:  # noqa: TID251
                 return
             time.sleep(POLL_S)
+
+    def cancel(self) -> NoReturn:
+        """Stop the rolling restart and exit, because it cannot continue without this terminal."""
+        where = f"/api/v1/clusters/{self.obj.cluster}/restart-cancel"
+        with contextlib.suppress(Unreachable, TimedOut):
+            ask(self.obj.daemon, "POST", where, {})
+        fail(INTERRUPTED)
 
     def _run(self, node: str) -> str:
         """Run the program, and return why it failed or "" if it succeeded."""

@@ -1,4 +1,4 @@
-"""Carry out a rolling restart, one node at a time (rule 24).
+"""Carry out a rolling restart, one node at a time.
 
 failover/restart_plan.py chooses the order. Each node then goes through these steps, of which
 `program` applies only to `--run`:
@@ -173,7 +173,7 @@ def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy
     if failure := _why_stop(machine, plan, policy):
         return _stop(machine, plan, failure, now)
     if plan.step is RollingStep.VERIFYING:
-        plan = _with_goal(machine, plan)
+        plan = _with_goal(machine, plan, now)
     elif is_due(plan.retry_at, now) and isinstance(machine.state, Watching):
         plan = replace(plan, retry_at=None)
     machine = replace(machine, rolling_restart=plan)
@@ -322,13 +322,14 @@ def _standbys_to_verify(machine: Machine, plan: RollingRestart) -> tuple[NodeNam
     return tuple(node for node in plan.remaining[1:] if machine.view.report(node).heard)
 
 
-def _with_goal(machine: Machine, plan: RollingRestart) -> RollingRestart:
+def _with_goal(machine: Machine, plan: RollingRestart, now: Now) -> RollingRestart:
     """Note the primary's WAL position, as soon as the restarted node answers again."""
     primary = machine.view.server(machine.memory.primary)
     is_back = _is_probed(machine, plan, plan.node) and machine.view.server(plan.node) is not None
     if plan.goal is not None or primary is None or not is_back:
         return plan
-    return replace(plan, goal=primary.written_lsn, progress=_progress(machine, plan) or "")
+    plan = replace(plan, goal=primary.written_lsn, until=WallTime(now.wall + STEP_LIMIT_S))
+    return replace(plan, progress=_progress(machine, plan) or "")
 
 
 def _why_not_verified(machine: Machine, plan: RollingRestart) -> str:

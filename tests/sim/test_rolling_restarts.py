@@ -1,0 +1,24 @@
+"""Rolling restarts in the simulator finish, and no fault during one violates an invariant."""
+
+from __future__ import annotations
+
+import pytest
+
+from failoverd.core.state.rolling_restart import RollingStep
+from tests.sim.scenarios.catalog import plan
+from tests.sim.scenarios.rolling_restarts import rolling_restart_plan, rolling_restart_scenarios
+from tests.sim.simulation import Simulation, run_plan
+
+
+@pytest.mark.parametrize(("order", "switchovers"), [("restart", 1), ("restart in place", 0)])
+def test_undisturbed_rolling_restart_restarts_every_node(order, switchovers):
+    simulation = Simulation(rolling_restart_plan(plan, order, nodes=3, failovers=switchovers))
+    assert simulation.run().broken == ""
+    restart = simulation.daemons[0].machine.rolling_restart
+    assert (restart.step, sorted(restart.done)) == (RollingStep.FINISHED, ["pg1", "pg2", "pg3"])
+
+
+@pytest.mark.campaign
+def test_fault_at_any_step_violates_no_invariant():
+    results = {name: run_plan(each).broken for name, each in rolling_restart_scenarios(plan, 1)}
+    assert {name: broken for name, broken in results.items() if broken} == {}

@@ -1,0 +1,236 @@
+"""The order of a rolling restart, and its effect on failovers while it runs and after it stops."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, WallTime
+from failoverd.core.failover.restart_plan import STEP_LIMIT_S, plan_restart
+from failoverd.core.policy import NodePolicy, TargetPolicy
+from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, StopAndStart
+from failoverd.core.state.events import (
+    OperatorCancelsRestart,
+    OperatorMaintains,
+    OperatorPause,
+    OperatorReportsProgram,
+    OperatorRestarts,
+)
+from failoverd.core.state.results import (
+    NOT_STARTED,
+    Checkpointed,
+    EffectFailed,
+    Redirected,
+    Restarted,
+    TargetClosed,
+)
+from failoverd.core.state.rolling_restart import (
+    PROGRAM_LEASE_S,
+    NextStart,
+    ProgramOutcome,
+    RestartRequest,
+    RollingStep,
+)
+from failoverd.core.state.states import Fencing, Suspect, Watching
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    HOSTS,
+    PAIR,
+    PG1,
+    PG2,
+    PG3,
+    TRIO,
+    WORDS,
+    Daemon,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    sender,
+    streaming,
+)
+
+LIMITS = (("max_connections", 100), ("max_wal_senders", 10))
+PRIMARY, STANDBY = healthy(limits=LIMITS), streaming(limits=LIMITS)
+STOPPED = dead(ControlState.SHUT_DOWN)
+TWO, THREE = replace(PAIR, can_rejoin=True), replace(TRIO, can_rejoin=True)
+EVERYTHING, WITH_PROGRAM = RestartRequest(), RestartRequest(program_digest="ab")
+
+
+def changed(**limits):
+    return NextStart(tuple(limits), limits=tuple(limits.items()))
+
+
+def cluster(policy=TWO, primary=PRIMARY, second=STANDBY):
+    daemon = Daemon(policy)
+    for _ in range(3):
+        daemon.sees(primary, second, STANDBY if PG3 in policy.nodes else None)
+    return daemon
+
+
+def planned(daemon, request=EVERYTHING, **starts):
+    return plan_restart(daemon.machine, OperatorRestarts("ann", request, starts), daemon.policy)
+
+
+def step(daemon):
+    return daemon.machine.rolling_restart.step
+
+
+def poll_until(daemon, wanted):
+    for _ in range(5):
+        if step(daemon.sees(PRIMARY, STANDBY)) is wanted:
+            return daemon
+    raise AssertionError(f"it is {step(daemon)}")
+
+
+def restarting_standby(request=EVERYTHING, until=RollingStep.RESTARTING):
+    return poll_until(cluster().told(OperatorRestarts("ann", request)), until)
+
+
+def stopping_primary(daemon):
+    daemon.told(OperatorRestarts("ann", EVERYTHING, {PG1: changed(max_connections=50)}))
+    poll_until(daemon, RollingStep.CHECKPOINT).answered(Checkpoint, Checkpointed(WORDS))
+    return daemon.sees(PRIMARY, STANDBY)
+
+
+@pytest.mark.parametrize(
+    ("value", "order", "successors"),
+    [(200, (PG2, PG3, PG1), (PG2, PG3)), (50, (PG1, PG2, PG3), ())],
+)
+def test_order_depends_on_the_direction_of_the_change(value, order, successors):
+    plan = planned(cluster(THREE), **dict.fromkeys(THREE.nodes, changed(max_connections=value)))
+    assert (plan.remaining, plan.successors) == (order, successors)
+
+
+def test_if_pending_selects_changed_settings_and_new_versions():
+    starts = {"pg2": NextStart(version="17.9"), "pg1": NextStart(("shared_buffers",))}
+    assert planned(cluster(THREE), RestartRequest(if_pending=True), **starts).remaining == (
+        PG2,
+        PG1,
+    )
+
+
+@pytest.mark.parametrize("others", [{}, {PG2: NodePolicy(HOSTS[PG2], never=True)}])
+def test_primary_without_a_possible_successor_is_restarted_in_place_and_last(others):
+    plan = planned(cluster(replace(TWO, nodes={PG1: TWO.nodes[PG1], **others})))
+    assert (plan.remaining, plan.successors) == ((*others, PG1), ())
+
+
+def test_standby_whose_commits_would_hang_is_no_successor():
+    waits_for_pg1 = streaming(limits=LIMITS, synchronous_standby_names="pg1")
+    assert planned(cluster(THREE, second=waits_for_pg1)).successors == (PG3,)
+
+
+@pytest.mark.parametrize(
+    ("names", "is_refused"), [("ANY 1 (pg2, pg3)", False), ("ANY 2 (*)", True)]
+)
+def test_restart_is_refused_only_without_a_spare_synchronous_standby(names, is_refused):
+    primary = healthy(sync=names, senders=(sender(PG2, "quorum"), sender(PG3, "quorum")))
+    assert isinstance(planned(cluster(THREE, primary)), str) is is_refused
+
+
+def test_lowering_a_standby_before_its_primary_is_refused():
+    refusal = planned(cluster(), RestartRequest(PG2), pg2=changed(max_connections=50))
+    assert "max_connections would be 50 on pg2 but 100 on its primary pg1" in refusal
+
+
+def test_program_is_refused_if_the_primary_must_go_first():
+    assert "without --run" in planned(cluster(), WITH_PROGRAM, pg1=changed(max_connections=50))
+
+
+def test_standby_is_in_maintenance_only_until_it_has_been_started():
+    daemon = restarting_standby()
+    assert set(daemon.machine.memory.maintenance) == {PG2}
+    daemon.answered(StopAndStart, Restarted(WORDS))
+    assert (step(daemon), daemon.machine.memory.maintenance) == (RollingStep.VERIFYING, {})
+
+
+def test_maintenance_of_an_operator_outlasts_the_restart_of_that_node():
+    daemon = cluster()
+    daemon.told(OperatorMaintains("bob", PG2, WallTime(daemon.now.wall + 600)))
+    assert "pg2 is in maintenance" in planned(daemon)
+    poll_until(daemon.told(OperatorRestarts("ann", RestartRequest(PG2))), RollingStep.RESTARTING)
+    poll_until(daemon.answered(StopAndStart, Restarted(WORDS)), RollingStep.FINISHED)
+    assert daemon.machine.memory.maintenance[PG2].by == "bob"
+
+
+def test_crash_of_the_primary_frees_a_standby_that_was_about_to_be_stopped():
+    daemon = restarting_standby(until=RollingStep.DRAINING)
+    daemon.sees(dead(), cut_off()).sees(dead(), cut_off(), after=0.21)
+    assert (step(daemon), type(daemon.state)) == (RollingStep.STOPPED, Fencing)
+
+
+def test_call_with_unknown_outcome_is_repeated_for_the_same_restart():
+    daemon = restarting_standby()
+    (first,) = daemon.asked(StopAndStart)
+    daemon.answered(StopAndStart, FAILED).sees(PRIMARY, STANDBY)
+    assert daemon.asked(StopAndStart) == [replace(first, attempt=1)]
+    daemon.restarted().sees(PRIMARY, STANDBY).sees(PRIMARY, STANDBY)
+    assert [effect.restart_id for effect in daemon.asked(StopAndStart)] == [first.restart_id]
+
+
+def test_cancelling_waits_for_the_call_in_progress():
+    daemon = restarting_standby().told(OperatorCancelsRestart("bob")).sees(PRIMARY, STANDBY)
+    assert PG2 in daemon.machine.memory.maintenance
+    daemon.answered(StopAndStart, Restarted(WORDS)).sees(PRIMARY, STANDBY)
+    assert daemon.machine.rolling_restart.failure == "bob cancelled it"
+
+
+def test_standby_may_catch_up_slowly_but_must_not_stall():
+    daemon = restarting_standby().answered(StopAndStart, Restarted(WORDS))
+    for lag in (5000, 4000, 3000, 2000):
+        daemon.sees(PRIMARY, streaming(lag), after=STEP_LIMIT_S + 1)
+    assert (step(daemon), daemon.machine.rolling_restart.goal.bytes) == (
+        RollingStep.VERIFYING,
+        HERE,
+    )
+    daemon.sees(PRIMARY, streaming(2000), after=STEP_LIMIT_S + 1)
+    assert "timed out while pg2 is catching up" in daemon.machine.rolling_restart.failure
+
+
+def test_silent_terminal_ends_the_maintenance_and_reports_prolong_it():
+    daemon = restarting_standby(WITH_PROGRAM, RollingStep.PROGRAM)
+    report = OperatorReportsProgram(
+        "ann", PG2, daemon.machine.rolling_restart.id, ProgramOutcome.RUNNING
+    )
+    for _ in range(5):
+        daemon.sees(PRIMARY, STANDBY, after=PROGRAM_LEASE_S - 1).told(report)
+    assert (step(daemon), set(daemon.machine.memory.maintenance)) == (RollingStep.PROGRAM, {PG2})
+    daemon.sees(PRIMARY, STANDBY, after=PROGRAM_LEASE_S)
+    assert (step(daemon), daemon.machine.memory.maintenance) == (RollingStep.STOPPED, {})
+
+
+def test_only_the_same_request_skips_the_nodes_that_are_done():
+    daemon = restarting_standby().answered(StopAndStart, Restarted(WORDS))
+    poll_until(daemon, RollingStep.WAITING).told(OperatorCancelsRestart("bob")).sees(
+        PRIMARY, STANDBY
+    )
+    assert planned(daemon).remaining == (PG1,)
+    assert planned(daemon, WITH_PROGRAM).remaining == (PG2, PG1)
+    assert planned(daemon, pg2=NextStart(("shared_buffers",))).remaining == (PG2, PG1)
+
+
+def test_primary_is_not_replaced_during_its_restart_but_after_a_failed_start():
+    daemon = stopping_primary(cluster())
+    for _ in range(10):
+        daemon.sees(STOPPED, cut_off())
+    assert isinstance(daemon.state, Watching)
+    daemon.answered(StopAndStart, EffectFailed(NOT_STARTED, WORDS))
+    assert isinstance(daemon.sees(STOPPED, cut_off()).sees(STOPPED, cut_off()).state, Fencing)
+
+
+def test_host_that_is_lost_during_the_restart_of_the_primary_is_suspected():
+    daemon = stopping_primary(cluster()).sees(gone(), cut_off(reach=Outcome.TIMED_OUT))
+    assert isinstance(daemon.state, Suspect)
+
+
+def test_clients_are_held_during_the_restart_and_resumed_even_in_a_pause():
+    daemon = cluster(replace(TWO, targets={TargetName("pooler"): TargetPolicy(pauses=True)}))
+    stopping_primary(daemon.answered(Redirect, Redirected(WORDS)))
+    daemon.answered(CloseTarget, TargetClosed(WORDS)).sees(PRIMARY, STANDBY)
+    assert [type(effect) for effect in daemon.asks] == [StopAndStart]
+    daemon.told(OperatorPause("bob")).restarted().sees(PRIMARY, STANDBY).sees(PRIMARY, STANDBY)
+    assert [type(effect) for effect in daemon.asks] == [Redirect]
+    assert daemon.answered(Redirect, Redirected(WORDS)).asks == ()
