@@ -33,6 +33,9 @@ from failoverd.text import size, span
 from failoverd.transport.host import BLOCK, HostAnswer, HostExit, read_stream, write_stream
 
 CHUNK = 16 * 1024 * 1024
+BUFFERED_BYTES = 4 * 1024 * 1024
+"""The most WAL that the daemon queues while the candidate is slower than the source."""
+
 CHECKED_S = 10.0
 """Timeout for reading the candidate's WAL, unless a quarter of the remaining time is longer."""
 
@@ -256,7 +259,7 @@ class _WalCopy:
             return answer
         if packer:
             part["packer"] = packer
-        blocks: asyncio.Queue[bytes] = asyncio.Queue(maxsize=CHUNK // BLOCK)
+        blocks: asyncio.Queue[bytes] = asyncio.Queue(maxsize=BUFFERED_BYTES // BLOCK)
         sending = asyncio.create_task(self._send(part, blocks))
         try:
             answer = await self._receive(part, self._relay(blocks, sending))
