@@ -1,14 +1,16 @@
-"""When failoverd logs out, logind must not remove the server's shared memory."""
+"""When failoverd logs out, logind must not harm the server or the dead-man switch."""
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
 
 from tests.lab.harness.cluster import watched
+from tests.lab.harness.newcomer import fixes
 from tests.lab.harness.server import HOME
-from tests.lab.harness.systemd_host import SystemdHost
+from tests.lab.harness.systemd_host import UNIT, SystemdHost
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 AT_ONCE = "[Login]\nUserStopDelaySec=0\n"
@@ -56,3 +58,31 @@ def test_server_keeps_shared_memory_when_failoverd_logs_out(lab):
         "failoverd has logged out",
     )
     assert shared_memory(w.pg1) == before
+
+
+class HardenedHost(HostWithLogind):
+    def _install(self):
+        super()._install()
+        with (self._root / "etc/systemd/logind.conf.d/lab.conf").open("a") as settings:
+            settings.write("KillUserProcesses=yes\n")
+        (self._root / "etc/sudoers.d/00-hardening").write_text("Defaults requiretty\n")
+
+
+def test_printed_fixes_cure_killed_sessions_and_requiretty(lab):
+    w = watched(
+        lab,
+        rate=20,
+        kind=HardenedHost,
+        fencing={"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
+        nodes={"pg1": {"postgres": {"service": UNIT}}},
+    )
+    w.wait(lambda: "logind would kill" in json.dumps(w.status()), 60, "arming is refused")
+    output = lab.monitor.failoverd("check", check=False).stdout
+    wanted = [fix for fix in fixes(output, "warn") if re.search("KillExcl|requiretty", fix.words)]
+    assert len(wanted) == 2, output
+    for fix in wanted:
+        w.pg1.run(["sh", "-ec", fix.words])
+    assert not re.search(
+        "KillExcl|requiretty", lab.monitor.failoverd("check", "--direct", check=False).stdout
+    )
+    w.wait(lambda: "logind would kill" not in json.dumps(w.status()), 90, "arming is allowed")
