@@ -39,6 +39,16 @@ KEPT_S = 5.0
 MOST = 400
 
 
+@dataclass(frozen=True, slots=True)
+class _Refusal:
+    """A refused SSH login, and the time until which it is not tried again."""
+
+    error: asyncssh.Error
+    paused_until: float
+    files: tuple[int, ...]
+    """The modification times of the key and the known hosts file that the login used."""
+
+
 class SshConnectionPool:
     """Limits the number of open SSH connections across all hosts of this process."""
 
@@ -46,6 +56,8 @@ class SshConnectionPool:
         self._monotonic = monotonic
         self._most = most
         self._used: OrderedDict[SshHost, Instant] = OrderedDict()
+        self.refusals: dict[tuple[object, ...], _Refusal] = {}
+        """The last refusal of each login. It is shared by clusters, and survives a reload."""
 
     def __len__(self) -> int:
         return len(self._used)
@@ -199,10 +211,7 @@ class SshHost(Host):
         self._max_calls = SESSIONS_AT_ONCE
         """The number of concurrent calls per connection that this host's sshd appears to allow."""
         self._attempt: asyncio.Task[_Line] | None = None
-        self._refusal: asyncssh.Error | None = None
-        """The error of the last refused login, until one succeeds."""
-        self._refused_files: tuple[int, ...] = ()
-        self._paused_until: float | None = None
+        self._refusals = {} if lines is None else lines.refusals
         self._sessions = asyncio.Semaphore(SESSIONS_AT_ONCE)
         self._ahead: dict[tuple[str, ...], _ShellAhead] = {}
 
@@ -344,18 +353,18 @@ class SshHost(Host):
 
         A change to the key or the known hosts file ends that pause.
         """
-        is_paused = self._paused_until is not None and self._monotonic() < self._paused_until
-        files = _modification_times(self._address.ssh)
-        if self._refusal and is_paused and files == self._refused_files:
-            raise self._refusal.with_traceback(None)
+        ssh = self._address.ssh
+        login = (self._address.host, ssh.port, ssh.user, ssh.key, ssh.host_keys)
+        last, files = self._refusals.get(login), _modification_times(ssh)
+        if last is not None and self._monotonic() < last.paused_until and files == last.files:
+            raise last.error.with_traceback(None)
         try:
             line = await self._connect()
         except (asyncssh.PermissionDenied, asyncssh.HostKeyNotVerifiable) as error:
-            if self._refusal is not None:
-                self._paused_until = self._monotonic() + PAUSE_AFTER_S[type(error)]
-            self._refusal, self._refused_files = error, files
+            pause_s = 0.0 if last is None else PAUSE_AFTER_S[type(error)]
+            self._refusals[login] = _Refusal(error, self._monotonic() + pause_s, files)
             raise
-        self._refusal = self._paused_until = None
+        self._refusals.pop(login, None)
         return line
 
     async def _connect(self) -> _Line:

@@ -279,8 +279,10 @@ async def test_refused_login_is_not_retried_faster_than_sshd_tolerates(sshd, key
     authorized = keys.authorized.read_text()
     keys.authorized.write_text("")
     now = [100.0]
-    host = ssh.SshHost("pg1", keys.address(sshd.port), lambda: now[0])
-    for _ in range(6):
+    pool = ssh.SshConnectionPool(lambda: now[0])
+    address = keys.address(sshd.port)
+    for _ in range(6):  # a reload replaces the host
+        host = ssh.SshHost("pg1", address, lambda: now[0], pool)
         assert "SSH login failed" in (await host.call("reach", REACH, timeout_s=10)).run.output
     keys.authorized.write_text(authorized)
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.MISCONFIGURED
