@@ -47,6 +47,7 @@ def send(source, target, name):
 def remove_old_wal(primary):
     """Write WAL until the primary no longer has any that a backup taken before needs."""
     oldest = "select min(name) from pg_ls_waldir() where name ~ '^[0-9A-F]{24}$'"
+    fill(primary, 1)  # A backup ends at a segment boundary, so begin the next segment.
     needed = primary.sql("select pg_walfile_name(pg_current_wal_lsn())")
     for _ in range(20):
         fill(primary, 1)

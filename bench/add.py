@@ -1,0 +1,137 @@
+"""Measure how long `failoverd add` takes, compared with a plain pg_basebackup of the same data.
+
+Both copy the same primary to the same empty host, in alternating order. `add` is timed from the
+start of the command until it exits, when the node streams. pg_basebackup only copies.
+Requires root.
+
+    python -m bench.add [--trials 3] [--megabytes 5120] [--write docs/performance.md]
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import statistics
+import sys
+import tempfile
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from failoverd.text import size
+from tests.lab.harness.growing import Growing
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.server import (
+    DATA_DIR,
+    REPLICATION_PASSWORD,
+    REPLICATION_ROLE,
+    DatabaseHost,
+)
+
+MOST_RATIO = 1.15
+LIMIT_S = 1800
+ROWS_PER_MEGABYTE = 128
+BEGIN, END = "<!-- add: begin -->", "<!-- add: end -->"
+HEAD = """\
+| data | trials | `pg_basebackup` | `failoverd add` | of that, before the copy | ratio |
+|---|---|---|---|---|---|"""
+
+
+@dataclass(frozen=True, slots=True)
+class Addition:
+    total_s: float
+    before_copy_s: float
+    """The time spent inspecting and preparing the host, until the daemon has the request."""
+
+
+def fill(primary: DatabaseHost, megabytes: int) -> None:
+    """Write a table with one uncompressed row per page, and flush it to disk."""
+    primary.sql("create table ballast (b text); alter table ballast alter b set storage plain")
+    count = megabytes * ROWS_PER_MEGABYTE
+    rows = f"select repeat(md5(n::text), 250) from generate_series(1, {count}) n"
+    primary.sql(f"insert into ballast {rows}", timeout_s=LIMIT_S)
+    primary.sql("vacuum freeze ballast; checkpoint", timeout_s=LIMIT_S)
+
+
+def empty(host: DatabaseHost) -> None:
+    """Remove the host's copy, and let the disk finish its pending writes before the next trial."""
+    host.run(["rm", "-rf", DATA_DIR], timeout_s=LIMIT_S)
+    os.sync()
+
+
+def time_base_backup(primary: DatabaseHost, host: DatabaseHost) -> float:
+    command = [f"{host.bin_dir}/pg_basebackup", "-D", DATA_DIR, "-X", "stream", "-c", "fast"]
+    command += ["-h", primary.address, "-U", REPLICATION_ROLE]
+    began = time.monotonic()
+    host.run(command, user="postgres", env={"PGPASSWORD": REPLICATION_PASSWORD}, timeout_s=LIMIT_S)
+    took_s = time.monotonic() - began
+    empty(host)
+    return took_s
+
+
+def time_add(operator: Growing, host: DatabaseHost) -> Addition:
+    began = time.monotonic()
+    command = operator.starts(f"failoverd add {host.name} --yes")
+    assert command.stdout is not None
+    lines = [(time.monotonic() - began, line) for line in command.stdout]
+    status, total_s = command.wait(), time.monotonic() - began
+    transcript = "".join(f"{at_s:6.2f} {line}" for at_s, line in lines)
+    assert status == 0, transcript
+    assert host.sql("select status from pg_stat_wal_receiver") == "streaming"
+    if os.environ.get("VERBOSE"):
+        sys.stderr.write(transcript)
+    before_copy_s = next(at_s for at_s, line in lines if "is being rebuilt" in line)
+    operator.runs(f"failoverd remove {host.name} --yes")
+    empty(host)
+    return Addition(total_s, before_copy_s)
+
+
+def measure(megabytes: int, trials: int) -> tuple[str, float]:
+    """Return the table's row, and the ratio of the median times."""
+    plain: list[float] = []
+    additions: list[Addition] = []
+    with (
+        tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
+        Lab.start(Path(directory)) as lab,
+    ):
+        operator = Growing(lab)
+        pg1, pg2 = lab.servers
+        fill(pg1, megabytes)
+        data_bytes = int(pg1.sql("select sum(pg_database_size(oid)) from pg_database"))
+        operator.sets_up("pg1")
+        empty(pg2)
+        for trial in range(trials):
+            if trial % 2:
+                additions.append(time_add(operator, pg2))
+            plain.append(time_base_backup(pg1, pg2))
+            if not trial % 2:
+                additions.append(time_add(operator, pg2))
+    totals = [addition.total_s for addition in additions]
+    before_s = statistics.median(addition.before_copy_s for addition in additions)
+    ratio = statistics.median(totals) / statistics.median(plain)
+    cells = (size(data_bytes), trials, _figures(plain), _figures(totals), f"{before_s:.1f}")
+    return f"| {' | '.join(map(str, cells))} | {ratio:.2f} |", ratio
+
+
+def _figures(seconds: list[float]) -> str:
+    return f"{statistics.median(seconds):.1f} / {max(seconds):.1f}"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--trials", type=int, default=3)
+    parser.add_argument("--megabytes", type=int, default=5120)
+    parser.add_argument("--write", type=Path)
+    options = parser.parse_args()
+    row, ratio = measure(options.megabytes, options.trials)
+    print(f"{HEAD}\n{row}")
+    print(f"The ratio is {'within' if ratio <= MOST_RATIO else 'ABOVE'} the goal of {MOST_RATIO}.")
+    if options.write is not None:
+        caption = "Times are in seconds, as median / maximum. Measured with `make bench-add`."
+        before, _, rest = options.write.read_text().partition(BEGIN)
+        table = f"{caption}\n\n{HEAD}\n{row}"
+        options.write.write_text(f"{before}{BEGIN}\n{table}\n{END}{rest.partition(END)[2]}")
+
+
+if __name__ == "__main__":
+    main()
