@@ -230,6 +230,12 @@ def survey_of(
         if is_predictable and not preview.obstacles and not is_arming
         else "",
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
+        rebuilding=frozenset(node for node, job in machine.jobs.items() if job.rebuild is not None),
+        failed_rebuilds={
+            node: result.sentence
+            for node, result in machine.rebuilds.items()
+            if node in machine.jobs and machine.jobs[node].said == result.sentence
+        },
         failed_rejoins={
             node: job.said
             for node, job in machine.jobs.items()

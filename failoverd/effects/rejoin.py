@@ -71,6 +71,7 @@ select exists (select from pg_stat_replication
 DOING = {
     "begun": "inspecting its data directory",
     "recovering": "running crash recovery",
+    "rehearsing": "testing whether pg_rewind would succeed",
     "rewinding": "running pg_rewind",
     "deleting": "deleting its old data",
     "restoring": "restoring a backup",
@@ -297,6 +298,8 @@ async def _wait_for_streaming(
     if status.number("seconds") is not None and _seconds(status) > limits.rejoin_s:
         why = f"its WAL replay did not finish within {limits.rejoin_s:.0f} s (limits.rejoin)"
         raise attempt.not_done(f"{effect.node} is not streaming yet: {why}")
+    if status.field("replay_position") and _seconds(status) > STREAMS_WITHIN_S:
+        await _require_login(attempt)
     lacks_wal = None if _seconds(status) < 1 else await missing_wal(attempt, effect.primary)
     if not has_stalled and lacks_wal is None:
         return _in_progress(attempt, effect, status)
@@ -311,6 +314,17 @@ async def _wait_for_streaming(
             f" {effect.primary}{why}"
         )
     return await _start(attempt, effect, again=True)
+
+
+async def _require_login(attempt: Attempt) -> None:
+    """Raise NotDone if the server refuses the daemon, which could then never see it streaming."""
+    look = (await attempt.select(RECEIVES)).look
+    if look.outcome in (Outcome.REFUSED, Outcome.MISCONFIGURED):
+        raise attempt.not_done(
+            f"{attempt.name} was started as a standby, but failoverd cannot connect to it"
+            f" ({look.detail or look.outcome.words}). Check its listen_addresses and pg_hba.conf,"
+            f" then: failoverd rejoin {shell_word(attempt.name)}"
+        )
 
 
 async def _both_ends_stream(attempt: Attempt, primary: NodeName) -> bool | None:
@@ -344,14 +358,14 @@ async def _finish(attempt: Attempt, effect: Rejoin) -> Rejoined:
 
 
 def rejoin_text(method: str, kept: str, note: str = "") -> str:
-    """Describe how a node was rejoined, and what was saved in the directory `kept`, if any.
+    """Describe how a node was rejoined, and what was saved in the directories `kept`, if any.
 
     `note` explains why the restore command was not used.
     """
     how = HOW.get(method, "it was started as a standby") + (note and f" ({note})")
     if not kept:
         return how
-    is_wal = kept.rpartition("/")[2].startswith("wal-")
+    is_wal = all(path.rpartition("/")[2].startswith("wal-") for path in kept.split(", "))
     what = "The WAL that only it had" if is_wal else "Its old data directory"
     return f"{how}. {what} is kept in {kept}; remove it when it is no longer needed"
 

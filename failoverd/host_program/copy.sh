@@ -219,6 +219,7 @@ copy_conninfo() { FD_source_conninfo=${FD_copy_conninfo:-$FD_source_conninfo} so
 finish_staging() {
 	COPY_ADOPTS=yes
 	[ ! -e "$PLACE/postgresql.auto.conf" ] || COPY_ADOPTS=
+	[ "$COPY_ADOPTS/$COPY_METHOD" != yes/restore ] || refresh_configuration
 	{
 		rm -rf "$STAGED/log" "$STAGED/pg_log" "$STAGED/recovery.signal" "$STAGED/failoverd.guard" "$STAGED/postmaster.pid" \
 			"$STAGED/postmaster.opts" "$STAGED/failoverd-start.log" "$STAGED/lost+found" "$STAGED/tablespace_map" &&
@@ -228,6 +229,18 @@ finish_staging() {
 	# pg_basebackup has synced its files, but a restore command may not have.
 	[ "$COPY_METHOD" != restore ] || each_volume sync_staging ! -type l || rejoin_failed "$VOLUME_AREA/new cannot be written to disk"
 	record_stage staged
+}
+
+# Replace a restored backup's configuration files with the primary's current ones, because the backup
+# may predate access rules or settings that a standby needs. If that fails, the backup's files stay.
+refresh_configuration() {
+	for name in postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf; do
+		{ [ -f "$STAGED/$name" ] && [ ! -L "$STAGED/$name" ]; } || continue
+		# shellcheck disable=SC2086 # split the command prefix into words
+		encoded=$(timeout -k 1 20 $FD_become "$FD_bin_dir/psql" -X -A -t -w -d "$(source_conninfo)" \
+			-c "select pg_catalog.encode(pg_catalog.pg_read_binary_file('$name'), 'base64')" 2>/dev/null) || continue
+		printf '%s\n' "$encoded" | base64 -d >"$STAGED/$name" || rejoin_failed "cannot write to $STAGED"
+	done
 }
 
 # Move the old data aside, and the copy into its place. Each step can be repeated after a crash.
@@ -248,8 +261,7 @@ replace_data() {
 	fi
 	each_volume move_volume_in || rejoin_failed "the copy in $VOLUME_AREA/new cannot be moved to $VOLUME_PATH"
 	each_volume link_volume || rejoin_failed "the link to $VOLUME_PATH cannot be created in $PLACE"
-	select_volume data
-	[ ! -d "$VOLUME_AREA/$COPY_OLD" ] || KEPT=$VOLUME_AREA/$COPY_OLD
+	each_volume list_old_data
 	enter replacing
 	rm -f "$WORK/spoiled" "$WORK/rewound" "$WORK/emptied"
 	record_stage installed

@@ -80,9 +80,13 @@ check_may_delete() {
 	if [ -z "$FORK" ]; then
 		[ "$CONTROL_TIMELINE" = "$FD_timeline" ] ||
 			rejoin_failed "its timeline $CONTROL_TIMELINE is not in the history of $FD_source. Its data may have commits that no other node has, $instead"
-		[ -e "$DATA/backup_label" ] || case $CONTROL_STATE in
-		*recovery) ;;
-		*) rejoin_failed "it was a primary on the timeline of $FD_source. Its data may have commits that no other node has, $instead" ;;
+		# A fenced primary that was started under our guard is in recovery too.
+		read_guard
+		[ "$COPY_STAGE" != installed ] || GUARD=foreign
+		case $GUARD/$CONTROL_STATE in
+		foreign/*recovery) ;;
+		*) { [ "$GUARD" = foreign ] && [ -e "$DATA/backup_label" ]; } ||
+			rejoin_failed "it may have been a primary on the timeline of $FD_source. Its data may have commits that no other node has, $instead" ;;
 		esac
 		return 0
 	fi

@@ -221,8 +221,18 @@ move_volume_in() {
 	each_entry "$VOLUME_AREA/new" move_entry_in && sync "$VOLUME_PATH" "$VOLUME_AREA/new"
 }
 
-# Whatever is still in the volume is the node's own, and takes precedence.
-move_entry_in() { [ -e "$VOLUME_PATH/${1##*/}" ] || [ -L "$VOLUME_PATH/${1##*/}" ] || mv "$1" "$VOLUME_PATH/"; }
+# Whatever is still in the volume is the node's own, and takes precedence. A tablespace's path comes
+# from the request, so only PostgreSQL's own subdirectory may be put there.
+move_entry_in() {
+	! is_number "$VOLUME" || is_replaced "$1" || return 0
+	[ -e "$VOLUME_PATH/${1##*/}" ] || [ -L "$VOLUME_PATH/${1##*/}" ] || mv "$1" "$VOLUME_PATH/"
+}
+
+# Add the current volume's old data to KEPT, which is a list for the operator.
+list_old_data() {
+	[ -d "$VOLUME_AREA/$COPY_OLD" ] || return 0
+	case "$KEPT, " in *"$VOLUME_AREA/$COPY_OLD, "*) ;; *) KEPT=$KEPT${KEPT:+, }$VOLUME_AREA/$COPY_OLD ;; esac
+}
 
 # A tablespace without a link is newer than the restored backup, and the WAL replay will create it.
 link_volume() {

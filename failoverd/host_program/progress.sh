@@ -38,7 +38,9 @@ watch_progress() {
 		"$measure"
 		read_now
 		[ "$ACTIVITY" = "$last_activity" ] || last_activity=$ACTIVITY active_at=$NOW
-		if [ "$DONE_KB" -gt "$counted_kb" ]; then
+		if [ "$counted_kb" = 0 ]; then
+			counted_kb=$DONE_KB counted_at=$NOW # the wait for the first data is not part of the rate
+		elif [ "$DONE_KB" -gt "$counted_kb" ]; then
 			latest_kb=$(((DONE_KB - counted_kb) * 100 / (NOW - counted_at + 1)))
 			if [ "$rate_kb" = 0 ]; then rate_kb=$latest_kb; else rate_kb=$(((rate_kb * 4 + latest_kb) / 5)); fi
 			counted_kb=$DONE_KB counted_at=$NOW

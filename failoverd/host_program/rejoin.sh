@@ -59,7 +59,7 @@ rejoin_runs() {
 
 say_progress() {
 	case $PHASE in
-	copying | restoring | rewinding)
+	copying | restoring | rehearsing | rewinding)
 		{ read -r done_kb total_kb rate_kb <"$WORK/progress"; } 2>/dev/null || done_kb=0 total_kb=$REJOIN_TOTAL rate_kb=0
 		say copied_kb "$done_kb" total_kb "$total_kb" rate_kb "$rate_kb"
 		;;

@@ -254,7 +254,7 @@ can_rewind() {
 rewind_or_copy() {
 	if ! can_rewind; then
 		make_full_copy
-	elif lock_and_check && exec 9<&- && run_rewind --dry-run && put_aside; then
+	elif lock_and_check && enter rehearsing && exec 9<&- && run_rewind --dry-run && put_aside; then
 		rewind
 	else
 		make_full_copy
@@ -279,10 +279,11 @@ source_conninfo() { printf "%s passfile='%s'" "$FD_source_conninfo" "$(printf '%
 # called with a file and the directory to save it in. Call find_fork first.
 keep_its_wal() {
 	is_number "$WAL_SEGMENT" || return 1
-	KEPT=$WORK/wal-$FD_epoch
-	mkdir -p "$KEPT" || return 1
+	kept_wal=$WORK/wal-$FD_epoch
+	mkdir -p "$kept_wal" || return 1
+	case "$KEPT, " in *"$kept_wal, "*) ;; *) KEPT=$KEPT${KEPT:+, }$kept_wal ;; esac
 	segment_name "$CONTROL_TIMELINE" "$((fork / WAL_SEGMENT))"
-	each_entry "$DATA/pg_wal" keep_segment "$@" && sync "$KEPT" "$WORK"
+	each_entry "$DATA/pg_wal" keep_segment "$@" && sync "$kept_wal" "$WORK"
 }
 
 # A server that crashed soon after its promotion has WAL of a later timeline than its control file.
@@ -291,7 +292,7 @@ keep_segment() {
 	name=${file##*/}
 	case $name in *[!0-9A-F]*) return 0 ;; ????????????????????????) ;; *) return 0 ;; esac
 	! { is_before "$name" "$SEGMENT" || is_before "${name#????????}" "${SEGMENT#????????}"; } || return 0
-	"$@" "$KEPT/" && sync "$KEPT/$name"
+	"$@" "$kept_wal/" && sync "$kept_wal/$name"
 }
 
 link_or_duplicate() { ln -f "$@" 2>/dev/null || cp -p "$@"; }

@@ -113,7 +113,8 @@ def request_rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now
     sentence = f"The rebuild of {node} was interrupted by another command"
     interrupted = RebuildResult(False, sentence, None if previous is None else previous.damaged)
     machine = with_result(with_epoch(machine), node, interrupted)
-    job = NodeJob(Job.REJOINING, machine.epoch, said=f"requested by {command.by}", rebuild=request)
+    said = f"{node} is being rebuilt: preparing the copy"
+    job = NodeJob(Job.REJOINING, machine.epoch, said=said, rebuild=request)
     return machine.with_job(node, job)
 
 

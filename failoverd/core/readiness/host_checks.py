@@ -375,6 +375,11 @@ def _fenced(survey: Survey, node: NodeName) -> Check:
             "a failover from this node is in progress: do not start it manually",
             here(survey.to_do or "leave it stopped: failoverd rejoins it or starts it again"),
         )
+    if node in survey.rebuilding:
+        return fails("it is being rebuilt", here("failoverd status --watch", "to follow the copy"))
+    if node in survey.failed_rebuilds:
+        fix = here(f"failoverd rebuild {shell_word(node)}", "after you have fixed the cause")
+        return fails(survey.failed_rebuilds[node], fix)
     if node in survey.failed_rejoins:
         return fails(
             f"it could not rejoin, and failoverd has stopped trying: {survey.failed_rejoins[node]}",

@@ -308,6 +308,9 @@ class Survey:
     """The nodes that we keep stopped. Starting them manually would do harm."""
     failed_rejoins: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """The nodes whose automatic rejoin was given up, each with the last error."""
+    rebuilding: frozenset[NodeName] = frozenset()
+    failed_rebuilds: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
+    """The nodes that are out of the cluster because their copy has failed, each with the error."""
     to_do: str = ""
     """The action that `failoverd status` asks for while a failover is blocked, if any."""
     by_hand: str = ""

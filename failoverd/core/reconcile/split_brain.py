@@ -66,6 +66,9 @@ def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
             continue
         if server is not None and server.in_recovery and server.timeline == other_timeline:
             continue  # It is a standby now, so its WAL on that timeline came from the other node.
+        is_rebuilt = node in machine.jobs and machine.jobs[node].rebuild is not None
+        if is_rebuilt and timeline_of(machine, node) == other_timeline:
+            continue  # It is a standby that was stopped to be rebuilt.
         previous = machine.divergences.get(node, DivergenceCount())
         unmeasured = previous.divergence is None or previous.divergence.against != against
         was_running = previous.divergence is not None and previous.divergence.running

@@ -29,7 +29,7 @@ class CopyProgress:
     """How far a copy, a restore or a rewind has come."""
 
     phase: str
-    """`copying`, `restoring` or `rewinding`."""
+    """`copying`, `restoring`, `rehearsing` (a dry run of pg_rewind) or `rewinding`."""
     done_bytes: int
     total_bytes: int
     """An estimate, because the databases may grow during the copy."""

@@ -77,14 +77,14 @@ def rebuild_in_terminal(w: Watched, node: str, *options: str) -> subprocess.Pope
     )
 
 
-def wait_for_progress(w: Watched, node: str) -> dict[str, Any]:
+def wait_for_progress(w: Watched, node: str, phase: str = "copying") -> dict[str, Any]:
     """Wait until the node's copy has a rate, and return its progress."""
 
     def progress() -> dict[str, Any] | None:
         found = w.status().get("nodes", {}).get(node, {}).get("progress")
-        return found if found and found["rate_bytes_s"] else None
+        return found if found and found["rate_bytes_s"] and found["phase"] == phase else None
 
-    return w.wait(progress, 60, f"{node} is being copied")
+    return w.wait(progress, 150, f"{node} is {phase}")
 
 
 def wait_for_result(w: Watched, node: str, timeout_s: float = 180) -> dict[str, Any]:

@@ -97,11 +97,12 @@ def test_new_node_on_mount_points_is_copied_from_a_standby_and_rebuilt_later(lab
 
     shell(pg3, f"echo \"work_mem = '7MB'\" >>{DATA_DIR}/postgresql.conf")
     wait_until_all_stream(w)
-    old = re.search(r"is kept in (\S+);", rebuilt(w, "pg3"))[1]
+    old, old_wal, old_space = re.search(r"is kept in (.+);", rebuilt(w, "pg3"))[1].split(", ")
     file = assert_layout()
     assert pg3.sql("show work_mem") == "7MB"
-    assert "/pgsql_tmp.failoverd/old-" in shell(pg3, f"readlink -e '{old}/{file}'")
-    assert shell(pg3, f"readlink {old}/pg_wal").startswith("/wal/pgsql_tmp.failoverd/old-")
+    assert old_space.startswith(f"{SPACE}/pgsql_tmp.failoverd/old-")
+    assert shell(pg3, f"readlink -f '{old}/{file}'").startswith(old_space)
+    assert shell(pg3, f"test -f '{old}/{file}'; readlink {old}/pg_wal") == old_wal
     shell(pg3, f"test -f {old}/standby.signal")
 
     refused = rebuild(w, "pg1", "--in-place")

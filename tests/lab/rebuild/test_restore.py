@@ -69,6 +69,7 @@ def test_new_node_is_restored_by_pgbackrest_with_a_restricted_key(lab):
     pg1.sql("create table orders tablespace more as select generate_series(1, 1000) n")
     shell(pg1, f"{PGBACKREST} stanza-create; {PGBACKREST} backup")
     pg1.sql("insert into orders values (0)")
+    pg1.configure({"work_mem": "7MB"})
     remove_old_wal(pg1)
     w = planned(lab, servers=(pg1, pg2), rate=5)
     pg3 = empty_host(lab)
@@ -89,6 +90,7 @@ def test_new_node_is_restored_by_pgbackrest_with_a_restricted_key(lab):
     assert disk_of(pg3, f"{DATA_DIR}/pg_wal/") == "/wal"
     assert pg3.sql("select max(pg_tablespace_location(oid)) from pg_tablespace") == SPACE
     pg3.wait_for_sql("show restore_command", "")
+    assert pg3.sql("show work_mem") == "7MB", "the configuration is as old as the backup"
 
     shell(pg3, f"rm -r {HOME}/repository/archive/main/*/0000*")
     output = rebuilt(w, "pg3")

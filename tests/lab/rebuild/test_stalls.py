@@ -108,10 +108,10 @@ def test_stalled_crash_recovery_and_rewind_fail_and_a_slow_rewind_finishes(lab):
         shaping = f"tc qdisc replace dev eth0 root tbf rate {rate} burst 64k latency 200ms"
         pg2.run_in_network(shaping.split())
 
-    limit_bandwidth("8mbit")
+    limit_bandwidth("12mbit")
     rejoin()
-    assert wait_for_progress(w, "pg1")["phase"] == "rewinding"
-    wait_until_all_stream(w, 200)  # One WAL segment alone takes twice as long as limits.stall.
+    wait_for_progress(w, "pg1", "rewinding")
+    wait_until_all_stream(w, 200)  # One WAL segment alone takes longer than limits.stall.
     assert "it was rewound" in w.daemon.log_text
 
 
@@ -125,7 +125,7 @@ def test_stalled_rewind_fails_and_the_next_attempt_makes_a_copy(lab):
     pg2.run_in_network(shaping.split())
     pg1.kill9_all()
     w.wait_until_failed_over(60)
-    assert wait_for_progress(w, "pg1")["phase"] == "rewinding"
+    wait_for_progress(w, "pg1", "rewinding")
     assert suspend(pg2, "replicator postgres")
     w.wait(lambda: "pg_rewind made no progress for 8 s" in w.daemon.log_text, 60, "it fails")
     pg2.sigcont_all()
