@@ -127,7 +127,7 @@ def main() -> None:
     print(f"{HEAD}\n{row}")
     print(f"The ratio is {'within' if ratio <= MOST_RATIO else 'ABOVE'} the goal of {MOST_RATIO}.")
     if options.write is not None:
-        caption = "Times are in seconds, as median / maximum. Measured with `make bench-add`."
+        caption = "Times are in seconds, as median / maximum. Measured with `python -m bench.add`."
         before, _, rest = options.write.read_text().partition(BEGIN)
         table = f"{caption}\n\n{HEAD}\n{row}"
         options.write.write_text(f"{before}{BEGIN}\n{table}\n{END}{rest.partition(END)[2]}")

@@ -198,6 +198,7 @@ find_end() {
 	END=$(echo 'select pg_last_wal_replay_lsn()' | FD_socket_dir=$room sql) END_IS=end
 	stop_recovery
 	rm -rf "$room"
+	fail_if_stopped "its crash recovery"
 	read_control
 	case $END in *[!0-9A-F/]* | '') rejoin_failed "the server did not report the end of its WAL: $(first_line "$END")" ;; esac
 	[ "$CONTROL_STATE" = 'shut down in recovery' ] || rejoin_failed "the server did not shut down cleanly ($CONTROL_STATE)"
@@ -206,7 +207,9 @@ find_end() {
 stop_recovery() {
 	{ [ -z "$STOPPED_FOR" ] && as_owner "$FD_bin_dir/pg_ctl" -D "$DATA" -m fast -w -t "$FD_stall" stop >/dev/null 2>&1 8<&-; } && return
 	scan
-	[ -z "$PROCESSES" ] || stop_immediately || kill_all_processes
+	[ -n "$PROCESSES" ] || return 0
+	STOPPED_FOR=${STOPPED_FOR:-stall}
+	stop_immediately || kill_all_processes
 }
 
 kill_all_processes() {

@@ -369,8 +369,9 @@ def starts_read_write(server):
         return not servers.in_recovery(server)
     except postgres.PostgresFailed:
         # The rejoin may have moved the server's configuration files aside.
-        why = "has invalid permissions|could not access the server configuration file|PG_VERSION"
-        assert re.search(why, server.log.read_text())
+        why = "has invalid permissions|could not access the server configuration file"
+        is_being_replaced = not (server.data_dir / "PG_VERSION").exists()
+        assert is_being_replaced or re.search(why, server.log.read_text())
         return False
     finally:
         postgres.kill(server)

@@ -75,6 +75,8 @@ def test_damaged_page_of_the_source_is_named_in_one_alert(lab):
         lambda: named in lab.monitor.failoverd("check", check=False).stdout, 30, "check names it"
     )
     assert named in rebuild(w, "pg1").stderr
+    w.wait(lambda: w.status()["nodes"]["pg3"]["job"] == "ok", 90, "pg3 follows pg2")
+    w.wait(lambda: w.status()["nodes"]["pg3"]["receiver"] == "streaming", 30, "pg3 streams")
     rebuilt(w, "pg1", "--from", "pg3")
     notices = (lab.monitor.state / "notices").read_text().splitlines()
     (alert,) = (notice for notice in notices if notice.startswith("damaged_page "))
