@@ -71,7 +71,7 @@ mutations: .venv/ready ## inject one defect at a time into the core; fails if on
 
 .PHONY: every-step
 every-step: .venv/ready ## kill the daemon at each external call and check that it recovers (root; EVERY_STEP_SECONDS=900)
-	$(BIN)/pytest -s -m campaign tests/lab/daemon/test_killed_at_every_step.py \
+	$(BIN)/pytest -s -m campaign tests/lab/daemon/test_killed_at_every_step.py tests/lab/nodes/test_interrupted_add_and_remove.py \
 	  tests/lab/rebuild/test_killed_during_rebuild.py
 
 .PHONY: installations

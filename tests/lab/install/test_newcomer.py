@@ -7,6 +7,7 @@ import re
 import pytest
 
 from tests.lab.harness.cluster import would_work
+from tests.lab.harness.growing import Growing
 from tests.lab.harness.newcomer import Newcomer, fixes, written
 from tests.lab.harness.service_monitor import ServiceMonitor
 from tests.support.written import blocks
@@ -24,12 +25,12 @@ def warned(output: str) -> set[str]:
 
 
 @pytest.mark.systemd
-def test_readme_leads_from_fresh_hosts_to_an_explained_failover(lab):
-    operator = Newcomer(lab, ServiceMonitor)
+def test_readme_leads_from_one_server_to_an_explained_failover(lab):
+    operator = Growing(lab, ServiceMonitor)
     outputs = {}
     for block in blocks("lab"):
         if block.how == "answers":
-            done = operator.answers(block.text, DIRECT, GO_ON)
+            done = operator.answers(block.text, DIRECT, GO_ON, GO_ON, GO_ON)
         else:
             done = operator.types(block.text, operator.host(block.how) if block.how else None)
         outputs[block.text.split()[1]] = done.stdout

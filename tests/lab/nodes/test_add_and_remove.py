@@ -126,6 +126,7 @@ def test_setup_creates_standby_in_place_of_default_cluster_only_after_a_question
     assert (our_files(pg1), pg1.postmaster) == ([], None)
     pg1.power_off(lab.network)
     pg1.power_on(lab.network)
+    pg1.wait_for_systemd()
     operator.sees(lambda: pg1.show("ActiveState", "lab.target") == "active", "pg1 has booted")
     assert pg1.show("ActiveState") == "inactive"
     assert "kept" not in operator.runs("failoverd setup --undo --yes")
@@ -152,8 +153,8 @@ def test_unsuitable_host_is_refused_with_every_reason_before_any_change(lab):
     assert "Install the same packages" in operator.runs("failoverd add pg2 --yes", 1)
     pg2.run(["umount", BIN_DIR])
     pg2.run([f"{BIN_DIR}/initdb", "-N", "-D", DATA_DIR], user="postgres")
-    pg2.run([f"{BIN_DIR}/postgres", "--single", "-D", DATA_DIR, "postgres"], user="postgres",
-            input="create table precious ()\n")  # fmt: skip
+    pg2.start()
+    pg2.sql("create table precious ()")
     pg2.run(["mkdir", f"{HOME}/space"])
     hidden = ("/usr/share/postgresql/15/extension", "/usr/lib/locale", f"{HOME}/space")
     for directory in hidden:
@@ -171,7 +172,9 @@ def test_unsuitable_host_is_refused_with_every_reason_before_any_change(lab):
         assert reason in refusal
     assert (operator.config.read_text(), our_files(pg2)) == (before, [])
 
+    pg2.pg_ctl_stop()
     pg2.run(["umount", *hidden])
+    assert "has been used" in operator.runs("failoverd add pg2 --yes --move-aside", 1)
     pg2.run(["mv", DATA_DIR, f"{DATA_DIR}.old"])
     assert "WARNING" in operator.runs("failoverd add pg2 --yes --allow-other-collation")
     assert pg2.sql("select answer from apart") == "42"

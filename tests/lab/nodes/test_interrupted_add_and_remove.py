@@ -1,6 +1,7 @@
 """Kill the command or the daemon at each step of `add` and `remove`. A rerun must finish the job.
 
-`make every-step` runs every step. `EVERY_STEP_FROM` and `EVERY_STEP_SECONDS` select a part.
+`make every-step` runs every step. `EVERY_STEP_FROM`, `EVERY_STEP_STRIDE` and `EVERY_STEP_SECONDS`
+select a part.
 """
 
 from __future__ import annotations
@@ -83,7 +84,8 @@ def test_rerun_finishes_add_and_remove_after_a_kill_at_every_step(lab, kind):
     before = [file.read_text() for file in files]
     ledger = lab.app.start_ledger([pg1, pg2], rate=5)
     until = time.monotonic() + float(os.environ.get("EVERY_STEP_SECONDS", "inf"))
-    for number in itertools.count(int(os.environ.get("EVERY_STEP_FROM", "0")) + 1):
+    first = int(os.environ.get("EVERY_STEP_FROM", "0")) + 1
+    for number in itertools.count(first, int(os.environ.get("EVERY_STEP_STRIDE", "1"))):
         in_add = interrupt(operator, ADD, number)
         operator.sees(operator.status, "the daemon answers")
         operator.runs(f"failoverd {ADD}")
