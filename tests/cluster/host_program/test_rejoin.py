@@ -414,6 +414,9 @@ PHASES = (
 async def test_killed_rejoin_leaves_the_node_unwritable_and_can_be_resumed(pair, phase, method):
     await killed_in(pair, phase, method)
     assert not starts_read_write(pair.old)
+    if phase == "replacing":
+        await resume_without_data_directory(pair)
+        return
     finished = await pair.rejoin()
     assert finished.field("method") in ("rewind", "copy")
 
@@ -444,8 +447,7 @@ async def test_copy_that_fails_halfway_into_place_is_completed_without_a_second_
     assert "cannot be moved" in (await pair.wait_until_finished()).field("failure")
     assert not starts_read_write(pair.old)
     obstacle.chmod(0o700)
-    finished = await pair.rejoin()
-    assert finished.field("method") == "copy"
+    await resume_without_data_directory(pair)
     assert [path.name for path in work.iterdir()] == ["old-7"]
     assert {"PG_VERSION", "base", "pg_serial", "pg_wal"} <= set(os.listdir(work / "old-7"))  # noqa: PTH208
 
@@ -506,6 +508,17 @@ def context_with_credentials(*members):
     replication = Replication(user=postgres.SUPERUSER, sslmode="disable")
     nodes = {name: replace(node, replication=replication) for name, node in context.nodes.items()}
     return replace(context, nodes=nodes)
+
+
+async def resume_without_data_directory(pair):
+    """Rejoin as the daemon does, because the test's own client needs a complete data directory."""
+    context = context_with_credentials(pair.new, pair.old)
+    rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7))
+    answer = await poll_until(
+        lambda: perform(rejoin, context), lambda answer: not isinstance(answer, Rejoining)
+    )
+    assert isinstance(answer, Rejoined), answer
+    assert "rebuilt from a base backup" in answer.evidence.sentence
 
 
 def behind_a_link(context, server):
