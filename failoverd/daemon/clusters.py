@@ -39,7 +39,7 @@ from failoverd.core.readiness.survey import Check, DaemonHostReadiness, Verdict
 from failoverd.core.reconcile.nodes import pending_thaws
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.reporting.sentences import state_sentence
-from failoverd.core.state.events import Command, OperatorRestarts, Order
+from failoverd.core.state.events import Command, OperatorRestarts, OperatorSwitchover, Order
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.restart import restore_machine
@@ -48,7 +48,7 @@ from failoverd.daemon.audit_log import Audit
 from failoverd.daemon.cluster_tasks import ClusterTasks, Work, start_times
 from failoverd.daemon.connections import nodes_of, read_targets, redirect_targets
 from failoverd.daemon.dead_man_renewal import RenewalResult
-from failoverd.daemon.dry_run import dry_run_document
+from failoverd.daemon.dry_run import dry_run_document, rejoin_warnings
 from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.leadership import LeadershipSetup, leadership_document
@@ -422,10 +422,17 @@ class Clusters:
     async def rehearsal(self, cluster: str, order: Order) -> Mapping[str, Any]:
         """Return what an operator's command would do now, without running it."""
         supervisor = self.supervisors[cluster]
-        inventory = await self.readiness[cluster].inventory_now()
-        return dry_run_document(
-            supervisor.machine, clock.now(), supervisor.policy, supervisor.nodes, order, inventory
+        monitor = self.readiness[cluster]
+        inventory, consumers = await asyncio.gather(
+            monitor.inventory_now(), supervisor.wal_consumers()
         )
+        machine, policy = supervisor.machine, supervisor.policy
+        plan = dry_run_document(
+            machine, clock.now(), policy, supervisor.nodes, order, inventory, consumers
+        )
+        if isinstance(order, OperatorSwitchover):
+            plan["warnings"] += rejoin_warnings(machine, monitor.checks)
+        return plan
 
     async def restart_plan(self, cluster: str, command: OperatorRestarts) -> RestartPlan:
         """Return what `failoverd restart` would do now, without running it."""

@@ -6,7 +6,7 @@ the current epoch (the number that increases with each incident).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
@@ -22,6 +22,8 @@ from failoverd.core.failover.preconditions import (
 )
 from failoverd.core.failover.redirection import close_effects
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.rehearsal_checks import rejoin_login
+from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.nodes import upstream_for
 from failoverd.core.state.events import Order, Trigger
 from failoverd.core.state.machine import Machine
@@ -30,7 +32,8 @@ from failoverd.effects.confirm_primary import DEFAULT_WRITE, LOCAL_WRITE, PRIMAR
 from failoverd.effects.context import Node
 from failoverd.effects.prepare_primary import CHECKPOINT, SETTING
 from failoverd.effects.promote import EXPIRES, GUARDED
-from failoverd.text import on_one_line
+from failoverd.effects.wal_consumers import Consumer, stall_warnings
+from failoverd.text import listed, on_one_line
 
 Step = dict[str, Any]
 
@@ -46,11 +49,13 @@ def dry_run_document(
     nodes: Mapping[NodeName, Node],
     order: Order,
     inventory: Inventory | None = None,
+    consumers: Sequence[Consumer] = (),
 ) -> dict[str, Any]:
     """Return the steps that a command would run, as a JSON document.
 
     `refused` is the reason why the command would be refused, or None. `inventory`, if given, is a
     fresh list of the primary's unreplicated data, which is used instead of the stored one.
+    `consumers` are the primary's WAL consumers.
     """
     refused = command_refusal(machine, order, policy)
     if machine.memory.primary is None:
@@ -59,9 +64,12 @@ def dry_run_document(
     election = trial_election(incident, machine, policy)
     inventory = inventory or machine.memory.inventory.with_slots(machine.memory.slots)
     affected = inventory.affected(has_all_wal=incident.trigger is Trigger.SWITCHOVER)
+    warnings = [*effects_of(affected)]
+    if incident.trigger is Trigger.SWITCHOVER:
+        warnings += stall_warnings(consumers)
     return {
         "refused": refused,
-        "warnings": effects_of(affected),
+        "warnings": warnings,
         "obstacles": list(preview_failover(machine, now, policy).obstacles),
         "election": {
             "candidate": election.candidate,
@@ -69,8 +77,18 @@ def dry_run_document(
             "loss": None if election.loss is None else qualified(election.loss.sentence, affected),
             "refused": dict(sorted(election.refused.items())),
         },
-        "steps": list(_steps(incident, machine, policy, nodes, election)),
+        "steps": list(_steps(incident, machine, policy, nodes, election, consumers)),
     }
+
+
+def rejoin_warnings(machine: Machine, checks: Sequence[Check]) -> list[str]:
+    """Return the reasons why the primary may be unable to log in to its successor."""
+    return [
+        f"on {check.node}, the last rehearsal found that {check.sentence}"
+        for check in checks
+        if (check.name, check.node) == (rejoin_login.__name__, machine.memory.primary)
+        and check.verdict is Verdict.WARN
+    ]
 
 
 def _steps(
@@ -79,6 +97,7 @@ def _steps(
     policy: Policy,
     nodes: Mapping[NodeName, Node],
     election: Election,
+    consumers: Sequence[Consumer],
 ) -> Iterator[Step]:
     old, new = machine.memory.primary, election.candidate
     assert old is not None
@@ -94,6 +113,9 @@ def _steps(
             yield _step("pause", old, does)
     ladder = [_rung(rung.name, nodes[old], incident) for rung in nodes[old].rungs]
     does = "is stopped, can then only start as a standby, and is probed to verify both"
+    if planned and consumers:
+        names = listed(map(str, consumers))
+        does += f". Its shutdown waits about a second at most for the WAL consumers {names}"
     yield _step("fence", old, does, *ladder)
     for standby in machine.standbys(policy):
         does = "is detached from the primary, so that the standbys can be compared"

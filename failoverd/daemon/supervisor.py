@@ -61,9 +61,10 @@ from failoverd.daemon.leadership import (
 from failoverd.daemon.poll_schedule import SharedResources
 from failoverd.daemon.polling import Polling, TargetLooks
 from failoverd.daemon.read_routing import Readers, ReadRouting
-from failoverd.effects.context import EffectContext, Node, RedirectTarget, WalOnDisk
+from failoverd.effects.context import Attempt, EffectContext, Node, RedirectTarget, WalOnDisk
 from failoverd.effects.planned_restart import read_next_starts
 from failoverd.effects.redirect.application import Application
+from failoverd.effects.wal_consumers import Consumer, find_consumers
 from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
 from failoverd.observability import log
@@ -170,6 +171,14 @@ class Supervisor:
     async def next_starts(self) -> Mapping[NodeName, NextStart]:
         """Ask every host what a restart of its server would change."""
         return await read_next_starts(self._effect_context())
+
+    async def wal_consumers(self) -> tuple[Consumer, ...]:
+        """Ask the primary which WAL consumers could hold up its shutdown."""
+        primary = self.machine.memory.primary
+        if primary is None or primary not in self.nodes or not self.machine.primary_report.writable:
+            return ()
+        attempt = Attempt(self._effect_context(), primary, "")
+        return await find_consumers(attempt, self.policy.timeout_s)
 
     def reload(self, setup: ClusterSetup) -> None:
         """Apply a new configuration, after any failover in progress has finished."""

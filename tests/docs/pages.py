@@ -9,8 +9,10 @@ from failoverd.core.diagnosis.diagnosis import ROWS
 from failoverd.core.readiness.checks import NAMES
 from failoverd.core.readiness.checks import ROWS as CHECKS
 from failoverd.core.readiness.recovery_time import MEANING
+from failoverd.core.readiness.rehearsals import REHEARSALS, Rehearsal
 from failoverd.core.readiness.server_checks import SETTINGS
 from failoverd.core.reporting.explanation import RULES
+from failoverd.core.state.effects import WANTED
 from failoverd.core.state.states import StateName
 from tests.docs.configuration_page import page as configuration
 from tests.docs.manual import completion, manual
@@ -48,6 +50,18 @@ def diagnoses() -> str:
     return "\n".join(lines)
 
 
+def rehearsals() -> str:
+    """Return a table of the actions, with their rehearsals and the checks that report them."""
+    actions: dict[Rehearsal, list[str]] = {}
+    for effect, rehearsal in REHEARSALS.items():
+        actions.setdefault(rehearsal, []).append(WANTED[effect].format(node="a node"))
+    lines = ["| action | rehearsal | checks |", "|---|---|---|"]
+    for rehearsal, names in actions.items():
+        checks = ", ".join(f"`{check}`" for check in rehearsal.checks)
+        lines.append(f"| {'; '.join(names)} | {rehearsal.how} | {checks} |")
+    return "\n".join(lines)
+
+
 def with_part(page: str, name: str, part: Callable[[], str]) -> str:
     """Return a written page with the part between the markers called `name` regenerated."""
     begin, end = f"<!-- {name}: begin -->", f"<!-- {name}: end -->"
@@ -73,6 +87,7 @@ without a daemon, and exits with 1 if a check fails. The daemon runs the same ch
 minutes (every 45 s while one fails) and right after a role change, but never during a failover; the
 result is `failoverd_ready`. A failure on a standby is only a warning if another standby could take
 over. `?` means that the result is unknown because something else failed first.
+Checks that [rehearse](rehearsals.md) the steps of a failover are repeated every hour.
 
 | check | passes if |
 |---|---|
@@ -102,6 +117,7 @@ PAGES: Mapping[str, Callable[[], str]] = {
     "detection.md": lambda: with_part("detection.md", "diagnoses", diagnoses),
     "configuration.md": configuration,
     "readiness.md": readiness,
+    "rehearsals.md": lambda: with_part("rehearsals.md", "rehearsals", rehearsals),
     "metrics.md": metrics,
     "../packaging/failoverd.8": manual,
     "../packaging/completions/failoverd.bash": lambda: completion("bash"),

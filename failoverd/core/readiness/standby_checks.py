@@ -120,7 +120,7 @@ def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | No
     """The primary retains the WAL that each standby needs.
 
     No unused replication slot retains too much WAL (over 10 GB, or over a quarter of the free
-    space).
+    space), or is named after a node that streams without it.
     """
     if node == survey.primary:
         return _unused_slots(survey, node)
@@ -184,10 +184,17 @@ def _unused_slots(survey: Survey, node: NodeName) -> Check | None:
     host = survey.found.hosts.get(node)
     free = None if host is None else host.wal_free_bytes
     limit_bytes = MUCH_WAL if free is None else min(MUCH_WAL, free // 4)
+    # A failover reserves a slot for the old primary, which may have been brought back without it.
+    standbys = {name: survey.view.server(name) for name in survey.standbys}
+    replaced = {
+        slot_name(name)
+        for name, standby in standbys.items()
+        if standby is not None and standby.receiver is not None and standby.receiver.streams
+    } - {standby.primary_slot_name for standby in standbys.values() if standby is not None}
     unused = [
         slot
         for slot in server.slots
-        if not slot.active and (slot.retained_bytes or 0) > limit_bytes
+        if not slot.active and ((slot.retained_bytes or 0) > limit_bytes or slot.name in replaced)
     ]
     if not unused:
         return passes("no unused replication slot is filling its disk")

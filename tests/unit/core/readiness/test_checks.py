@@ -279,6 +279,8 @@ BROKEN = [
     ("slots", slot(wal_status="lost"), FAIL, "it cannot catch up", "rejoin pg2"),
     ("slots", slot(wal_status="unreserved"), WARN, "about to remove", "max_slot_wal_keep_size"),
     ("slots", slot(active=False, retained_bytes=20 * GB), WARN, "20 GB", "pg_drop_"),
+    ("slots", lambda s: sees(PG2, primary_slot_name="")(slot(active=False)(s)), WARN,
+     "slot pg2 is unused", "pg_drop_"),
     ("slots", small_wal_disk, WARN, "retains 100 MB", "pg_drop_"),
     ("slots", without_slot, WARN, "wal_keep_size is 0", "primary_slot_name = 'pg2'"),
     ("collations", lambda s: sees(PG1, collations="153.14")(sees(PG2, collations="153.120")(s)),

@@ -1,0 +1,28 @@
+"""`check` reports a systemd unit that would kill the server during a long crash recovery."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+import pytest
+
+from tests.lab.harness.checks import becomes
+from tests.lab.harness.cluster import watched
+from tests.lab.harness.systemd_host import POSTGRES, UNIT, SystemdHost
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.systemd, pytest.mark.timeout(400)]
+
+IMPATIENT = POSTGRES.replace("[Service]\n", "[Service]\nType=notify\nTimeoutStartSec=30s\n")
+
+
+class ImpatientHost(SystemdHost):
+    units: ClassVar = {f"lib/systemd/system/{UNIT}.service": IMPATIENT}
+
+
+def test_start_timeout_is_reported_until_the_printed_fix_removes_it(lab):
+    named = {"pg1": {"postgres": {"service": UNIT}}}
+    w = watched(lab, synchronous=False, rate=20, kind=ImpatientHost, nodes=named)
+    result = becomes(lab, "warn", "server_start", "pg1")
+    assert f"{UNIT} has TimeoutStartSec=30s" in result["sentence"]
+    w.pg1.run(["sh", "-ec", result["fix"]])
+    becomes(lab, "pass", "server_start", "pg1")
