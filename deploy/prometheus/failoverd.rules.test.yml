@@ -181,7 +181,7 @@ tests:
           - exp_labels: {"severity": "critical", "cluster": "main", "trigger": "automatic", "outcome": "reverted"}
             exp_annotations:
               summary: "main: a failover did not complete (reverted)"
-              description: "A refused failover changed nothing. A reverted failover could not promote a standby and undid its changes. Run `failoverd report` for the reason."
+              description: "If the outcome is `refused`, the failover did not start. If it is `reverted`, no standby could be promoted, and the changes were undone. Run `failoverd report` for the reason."
               runbook_url: "docs/recovery.md#failoverdfailoverfailed"
   - name: a cluster that is not ready for six minutes
     interval: 10s

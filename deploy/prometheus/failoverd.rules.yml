@@ -79,8 +79,8 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }}: a failover did not complete ({{ $labels.outcome }})"
           description: >-
-            A refused failover changed nothing. A reverted failover could not promote a standby and
-            undid its changes. Run `failoverd report` for the reason.
+            If the outcome is `refused`, the failover did not start. If it is `reverted`, no standby
+            could be promoted, and the changes were undone. Run `failoverd report` for the reason.
           runbook_url: docs/recovery.md#failoverdfailoverfailed
 
       - alert: FailoverdNotReady

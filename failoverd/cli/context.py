@@ -52,7 +52,7 @@ class Context:
         except TimedOut as error:
             fail(str(error), EXIT_TIMED_OUT)
         if method == "POST" and isinstance(self.daemon, Remote) and status in NO_ACTS:
-            reason = "it does not accept commands over TCP, or does not know this command"
+            reason = "the daemon does not accept remote commands, or does not know this command"
             fail(f"refused by {self.daemon.url}: {reason}; see daemon.token_file")
         if status >= HTTP_FAILED:
             fail(f"the daemon failed to handle the request (HTTP {status}); see its log")

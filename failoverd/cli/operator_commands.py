@@ -113,7 +113,10 @@ def _overrule_fields(reason: str | None) -> dict[str, Any]:
     """Return the request fields for --overrule-synchronous, after warning about its effect."""
     if reason is None or not reason.strip(". "):
         fail("--overrule-synchronous needs a --reason that says why, in your own words", EXIT_USAGE)
-    click.echo("The synchronous guarantee will be overruled: acknowledged commits may be lost.")
+    click.echo(
+        "A standby may be promoted even if it lacks synchronous commits: acknowledged commits may"
+        " be lost."
+    )
     return {"overrule_synchronous": True, "reason": reason}
 
 
@@ -260,8 +263,8 @@ def adopt(obj: Context, node: str) -> None:
     """Accept the writable NODE as the primary, for example after a restore or an upgrade."""
     obj.confirm(
         f"About to adopt {node} as the primary of {obj.cluster}. Writes that exist only on another"
-        " server will be lost.\nIf it was reinitialized or upgraded, failoverd forgets the previous"
-        " cluster."
+        f" server will be lost.\nIf {node} was reinitialized or upgraded, failoverd stops"
+        " monitoring the previous cluster."
     )
     message = f"{node} is now the primary."
     _act_between_attempts(obj, "adopt", {"node": node}, message)
@@ -271,7 +274,7 @@ def adopt(obj: Context, node: str) -> None:
 @click.option("--to", help="Standby to promote.")
 @click.option("--accept-loss", help="Raise max_data_loss for this failover, such as 64MB.")
 @overrule_option
-@click.option("--reason", help="Why the synchronous guarantee is overruled.")
+@click.option("--reason", help="The reason for --overrule-synchronous.")
 @click.option("--dry-run", is_flag=True, help="Show each step and command without running it.")
 @follows(120.0)
 @yes_option
@@ -409,7 +412,11 @@ def drill(obj: Context, *, to: str | None) -> None:
     before, home = obj.with_primary()
     warn_of_unreplicated_data(obj)
     obj.confirm(f"About to switch {obj.cluster} over from {home}, and back again.")
-    obj.act("switchover", {"to": to, "drill": True}, f"Accepted: {home} will be the primary again.")
+    obj.act(
+        "switchover",
+        {"to": to, "drill": True},
+        f"Accepted: switching over, and then back to {home}.",
+    )
     after = obj.follow(lambda now: now["scheduled"] is None)
     for number in range(before["epoch"] + 1, after["epoch"] + 1):
         _print_figures(obj, number)
@@ -693,8 +700,8 @@ def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
         obj.act("accept", {"node": node})
         return
     obj.confirm(
-        f"About to adopt {node} as the primary of {obj.cluster} and forget the previous cluster."
-        " Do this only after an upgrade, or if the whole cluster was reinitialized."
+        f"About to adopt {node} as the primary of {obj.cluster} and stop monitoring the previous"
+        " cluster. Do this only after an upgrade, or if the whole cluster was reinitialized."
     )
     obj.act("adopt", {"node": node})
 

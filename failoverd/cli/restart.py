@@ -48,7 +48,7 @@ DAEMON_RETURNS_WITHIN_S = 60.0
               " login.")  # fmt: skip
 @click.option("--ssh-user", help="With --run: the user to log in as [the one that setup used].")
 @click.option("--dry-run", is_flag=True, help="Show the order and any obstacle; change nothing.")
-@click.option("--cancel", is_flag=True, help="Stop a rolling restart, or forget one that stopped.")
+@click.option("--cancel", is_flag=True, help="Stop a rolling restart, or discard one that failed.")
 @follows(0.0)
 @yes_option
 @click.pass_obj
@@ -72,7 +72,10 @@ def restart(
     if program is None and ssh_user is not None:
         fail("--ssh-user requires --run", EXIT_USAGE)
     if program is not None and not (obj.wait and not obj.timeout_s):
-        fail("--run needs this terminal to the end: omit --no-wait and --timeout", EXIT_USAGE)
+        fail(
+            "--run requires waiting until the restart is complete: omit --no-wait and --timeout",
+            EXIT_USAGE,
+        )
     if cancel:
         if node is not None or if_pending or program is not None or dry_run:
             fail("--cancel cannot be combined with NODE or with other options", EXIT_USAGE)
@@ -163,10 +166,12 @@ def _cancel(obj: Context) -> None:
     obj.act("restart-cancel", {})
     if rolling is None or not _is_active(rolling):
         click.echo(
-            "The stopped rolling restart is forgotten. The next one starts from the beginning."
+            "The stopped rolling restart was discarded. The next one starts from the beginning."
         )
         return
-    click.echo("Cancelled. A restart, program or switchover that has begun still finishes.")
+    click.echo(
+        "Cancelled. A restart, --run command or switchover that has begun will still finish."
+    )
 
 
 def _follow(obj: Context, program: Program | None) -> None:

@@ -65,7 +65,7 @@ class Program:
     def _run(self, node: str) -> str:
         """Run the program, and return why it failed or "" if it succeeded."""
         if node not in self.shells:
-            return "its restart became pending after the plan was shown"
+            return "this node was not in the plan that was shown, because it needed no restart then"
         variables = {"FAILOVERD_CLUSTER": self.obj.cluster, "FAILOVERD_NODE": node}
         words = ["env", *(f"{name}={value}" for name, value in variables.items()), "sh", "-c"]
         status = self.shells[node].stream(

@@ -28,12 +28,13 @@ END_S = 60
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--applications", type=click.Choice(["direct", "other"]), help="How applications"
               " find the primary: `direct` if they list all nodes when connecting.")  # fmt: skip
-@click.option("--auto-recovery/--no-auto-recovery", default=None, help="Add the dead-man switch and"
-              " the settings for recovery without an operator. With --yes, the default is to add"
-              " them only to a new configuration.")  # fmt: skip
-@click.option("--start-gate/--no-start-gate", default=None, help="Install the start gate. With"
-              " --yes, an existing installation gets it only with this option or"
-              " --auto-recovery.")  # fmt: skip
+@click.option("--auto-recovery/--no-auto-recovery", default=None, help="Add the settings for"
+              " recovery without an operator, including the dead-man switch, which stops an"
+              " isolated primary. With --yes, the default is to add them only to a new"
+              " configuration.")  # fmt: skip
+@click.option("--start-gate/--no-start-gate", default=None, help="Install the start gate, which"
+              " keeps a replaced primary from starting. With --yes, an existing installation gets"
+              " it only with this option or --auto-recovery.")  # fmt: skip
 @click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
               " Patroni-compatible health checks on this port of each host, usually 8008. This"
               " also installs the start gate.")  # fmt: skip
@@ -43,8 +44,8 @@ END_S = 60
               " of running them.")  # fmt: skip
 @click.option("--undo", is_flag=True, help="Remove what setup created, unless it was modified.")
 @click.option("--from", "before", type=click.Path(path_type=Path, exists=True, dir_okay=False),
-              multiple=True, metavar="FILE", help="Migrate from this repmgr.conf or Patroni YAML"
-              " file: read a host from it, and show how to hand over.")  # fmt: skip
+              multiple=True, metavar="FILE", help="Take a database host from this repmgr.conf or"
+              " Patroni YAML file, and show how to migrate from that tool.")  # fmt: skip
 @click.pass_obj
 def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
     """Find the PostgreSQL servers on HOST... and set up everything needed to monitor them.

@@ -36,8 +36,14 @@ def check_targets(name: str, cluster: models.Cluster) -> Iterator[Problem]:
         if target.pgbouncer is not None and target.pgbouncer.readers is not None:
             ports = {node_settings(cluster, node).postgres.port for node in cluster.nodes}
             if len(ports) > 1:
-                problem = "needs all nodes on one port, because a PgBouncer database has only one"
-                yield (*at, "pgbouncer", "readers"), f"{problem}; write it on another target"
+                problem = (
+                    "requires all nodes to use the same port, because a PgBouncer database entry"
+                    " has only one port"
+                )
+                yield (
+                    (*at, "pgbouncer", "readers"),
+                    f"{problem}; write readers under another redirect target",
+                )
 
 
 def _check_target_nodes(
@@ -169,8 +175,9 @@ def _check_fence_limit(
     minimum = clean + limits.stop_immediate + KILLING_S
     if limits.fence < minimum:
         message = (
-            f"is shorter than its steps: {clean:g} s for a clean stop, {limits.stop_immediate:g} s"
-            f" for stop_immediate and {KILLING_S:g} s for SIGKILL; write at least {minimum:g}s"
+            f"is shorter than the steps that it must cover: {clean:g} s for a clean stop,"
+            f" {limits.stop_immediate:g} s for stop_immediate and {KILLING_S:g} s for SIGKILL;"
+            f" write at least {minimum:g}s"
         )
         yield ("clusters", name, "limits", "fence"), message
 
@@ -190,7 +197,7 @@ def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
             message = "must be last in the list, because it is the slowest fencing method"
             yield at, f"{message}; write the other methods before it"
         if not any(other.stop is not None for other in ladder):
-            message = "cannot stop PostgreSQL on a reachable host (got a ladder without stop)"
+            message = "cannot stop PostgreSQL on a reachable host, and the ladder has no stop"
             yield at, f"{message}; write stop before it"
         candidates = [
             node for node, settings in cluster.nodes.items() if settings.priority != "never"
@@ -372,8 +379,8 @@ def _check_ttl(ttl_s: float) -> Iterator[Problem]:
         )
     elif ttl_s > LONGEST_TTL_S:
         message = (
-            f"is too long {got}: no daemon acts for this long after the leader dies;"
-            f" write at most {show(LONGEST_TTL_S)}"
+            f"is too long {got}: after the leader dies, no failover is possible until the lease"
+            f" expires; write at most {show(LONGEST_TTL_S)}"
         )
     elif ttl_s != round(ttl_s):
         message = (

@@ -77,7 +77,8 @@ def parse_connection_string(text: str) -> ConnectionString:
     wanted = values.get("target_session_attrs") or "any"
     if wanted not in ("any", "read-write", "primary"):
         raise ConnectionStringError(
-            "does not look for the primary", "target_session_attrs=read-write, or omit it"
+            "has a target_session_attrs that does not select the primary",
+            "target_session_attrs=read-write, or omit it",
         )
     if bool(values.get("sslcert")) != bool(values.get("sslkey")):
         raise ConnectionStringError("has only one of sslcert and sslkey", "both or neither")

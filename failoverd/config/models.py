@@ -374,7 +374,7 @@ DatabaseWords = Annotated[
     _matches(
         "[A-Za-z0-9_-]+",
         "contains characters other than letters, digits, _ and -",
-        "an alias, here and in PgBouncer, with the real name in dbname=...",
+        "a simpler name here and in PgBouncer, and pass the real name as dbname=...",
     ),
 ]
 
@@ -557,20 +557,20 @@ class Readers(Section):
     """The settings of read routing that all kinds of target share."""
 
     max_lag: Span = duration("5s")
-    """Replay lag above which a standby stops serving reads. It returns at half of this."""
+    """Replay lag above which a standby gets no reads, until its lag is down to half of this."""
     fallback: Literal["primary", "none"] = "primary"
-    """Where reads go while no standby is fit: `primary` or `none`."""
+    """Where reads go while no standby can serve them: `primary` or `none`."""
 
 
 class HaproxyReaders(Readers):
-    """Keeps a second backend pointed at the standbys that are fit for reads."""
+    """Keeps a second backend pointed at the standbys that can serve reads."""
 
     backend: Word | None = None
     """Backend for reads, with one server per node. Defaults to the write backend plus `_read`."""
 
 
 class PgBouncerReaders(Readers):
-    """Keeps a second set of databases pointed at the standbys that are fit for reads."""
+    """Keeps a second set of databases pointed at the standbys that can serve reads."""
 
     suffix: DatabaseWords = "_read"
     """Appended to the name of each of the target's `databases` to name its copy for reads."""
@@ -579,7 +579,7 @@ class PgBouncerReaders(Readers):
 
 
 class DnsReaders(Readers):
-    """Keeps a second name pointed at the standbys that are fit for reads."""
+    """Keeps a second name pointed at the standbys that can serve reads."""
 
     record: RecordName | None = None
     """Record name for reads. Defaults to the write record plus `-read`, or to `read` for `@`."""
@@ -1093,7 +1093,7 @@ class Detection(Section):
     timeout: Span = duration("1s")
     """Timeout for each probe."""
     failures: Annotated[int, Field(ge=2, le=1000)] = 3
-    """Consecutive failed rounds required to act on inconclusive evidence."""
+    """Consecutive failed rounds before a failover, unless the primary is proven to be dead."""
     write_check: bool = True
     """Test writes by committing a WAL message on the primary.
 
@@ -1102,7 +1102,7 @@ class Detection(Section):
     write_check_interval: Span = duration("10s")
     """Interval between periodic write checks."""
     fast_path: bool = True
-    """Act on conclusive evidence after two rounds, without waiting for `failures` rounds."""
+    """Fail over once two rounds prove the primary dead, without waiting for `failures` rounds."""
     busy_limit: Duration = duration("60s")
     """How long a running primary may refuse connections before an alert is raised."""
     recovery_limit: Duration = duration("5min")
@@ -1128,7 +1128,7 @@ class Failover(Section):
     `strict` waits for an operator. `prefer_restart` fails over anyway (docs/restarts.md).
     """
     max_unseen_writes: Duration | None = None
-    """Maximum time for which an unreachable primary may have accepted writes that are lost.
+    """Longest period of writes that may be lost if the primary keeps running while unreachable.
 
     If it is set, `max_data_loss` limits only the replication lag at the last contact. Otherwise
     those writes are estimated from the peak WAL rate and count against `max_data_loss`.
@@ -1214,7 +1214,7 @@ class DeadMan(Section):
     ttl: Span = duration("5s")
     """Time without a heartbeat from failoverd before the switch checks the standbys.
 
-    The range is 3s to 30s.
+    If none of them responds, it stops the primary. The range is 3s to 30s.
     """
     standbys: Annotated[list[NameOfNode], Field(min_length=1)] | None = None
     """Standbys that the switch checks. Defaults to all failover candidates."""
@@ -1273,7 +1273,8 @@ class Rung(OneOf):
 
 
 _REFUSED_RUNGS = {
-    "quorum": "is not supported: it would prove only that commits on the old primary wait"
+    "quorum": "is not supported: it would show that commits on the old primary hang, but not that"
+    " the server has stopped"
 }
 
 
@@ -1462,7 +1463,7 @@ class Application(Section):
     @classmethod
     def _in_bounds(cls, timeout: float) -> float:
         if timeout > LONGEST_APPLICATION_TIMEOUT_S:
-            raise WrongValueError("is too long", "at most 6s, and a quicker query")
+            raise WrongValueError("is too long", "at most 6s, and use a faster query if necessary")
         return timeout
 
     @model_validator(mode="after")
@@ -1521,7 +1522,7 @@ class Cluster(Section):
     None is needed if applications use target_session_attrs.
     """
     application: Application | None = None
-    """Tries the application's own login, before and after each change of roles."""
+    """Tests the application's own login, before and after each failover or switchover."""
     health_checks: HealthChecks | None = None
     """Serves /primary, /replica and similar paths to load balancers (docs/load-balancers.md)."""
 

@@ -8,8 +8,8 @@ from failoverd.config.document import ConfigurationErrors, read
 from failoverd.config.models import Configuration
 
 ZERO_PRIORITY = (
-    "0 is only the lowest priority, so this node can be promoted (in Patroni and repmgr it cannot);"
-    " write never to exclude it, or 1 to keep it as a candidate"
+    "0 is the lowest priority, but unlike in Patroni and repmgr, this node can still be promoted;"
+    " write `never` to exclude it, or 1 to keep it as a candidate"
 )
 
 

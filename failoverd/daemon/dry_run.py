@@ -107,12 +107,16 @@ def _steps(
     if planned:  # These steps run while the primary is serving, and can be undone until `promote`.
         yield _step("checkpoint", old, "runs a checkpoint to shorten its shutdown", CHECKPOINT)
         if any(slot.logical and slot.active for slot in machine.memory.slots):
-            yield _step("drain", old, "sends its connected logical consumers their backlog")
+            yield _step(
+                "drain",
+                old,
+                "sends the remaining changes to its connected logical replication clients",
+            )
         for effect in close_effects(old, machine, pausing=True):
             does = f"gets no more writes: connections are paused or refused ({effect.target})"
             yield _step("pause", old, does)
     ladder = [_rung(rung.name, nodes[old], incident) for rung in nodes[old].rungs]
-    does = "is stopped, can then only start as a standby, and is probed to verify both"
+    does = "is stopped and can then only start as a standby; failoverd verifies both"
     if planned and consumers:
         names = listed(map(str, consumers))
         does += f". Its shutdown waits about a second at most for the WAL consumers {names}"
@@ -184,7 +188,7 @@ def _repoint(standby: NodeName, upstream: NodeName, nodes: Mapping[NodeName, Nod
     return _step(
         "repoint",
         standby,
-        f"follows {upstream}, with its own user, password, name and slot",
+        f"replicates from {upstream}, and keeps its user, password, application_name and slot",
         f"on {upstream}, where it uses a slot: select pg_create_physical_replication_slot(...)",
         _written(f"primary_conninfo = 'host={host} port={port} ...'"),
         _written("primary_slot_name = (its original slot)"),

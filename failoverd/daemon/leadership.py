@@ -404,7 +404,9 @@ class EtcdLeadership(Leadership):
             stored = result.found.get(self._machine_key)
             changed = 0 if stored is None else stored.changed
             if changed == expected:
-                raise EtcdFailed("it rejected a write whose conditions were met")
+                raise EtcdFailed(
+                    "it rejected a conditional write, although the conditions were met"
+                )
             # Only this daemon can have written it: an earlier attempt succeeded after all.
             self._shared = replace(self._shared, changed=changed)
             if stored is not None and stored.value == text:

@@ -535,7 +535,7 @@ class RedirectTarget:
 
     async def close(self, _primary: NodeName, _attempt: RedirectAttempt) -> str:
         """Stop routing applications to the given primary."""
-        raise RedirectFailed("this target cannot block connections")
+        raise RedirectFailed("this kind of redirect target cannot block connections")
 
     async def disconnect(self) -> None:
         """Close any connections that are kept open to the target."""

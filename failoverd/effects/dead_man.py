@@ -44,7 +44,7 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
     if not answer.done or armed_for is None:
         reason = STALE_EPOCH if answer.exit_status == HostExit.STALE_EPOCH else ""
         raise attempt.not_done(failure_text(answer), reason)
-    sentence = f"The dead-man switch is watching process {armed_for.postmaster_pid}"
+    sentence = f"The dead-man switch is watching the postmaster, process {armed_for.postmaster_pid}"
     name, marked = answer.field("arming"), answer.field("marked") == "1"
     return DeadManArmed(name, armed_for, reading, attempt.evidence(sentence), marked)
 

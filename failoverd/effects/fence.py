@@ -179,7 +179,11 @@ def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
         return ""
     time_left_s = _time_before_dead_man_s(attempt)
     too_late = time_left_s is not None and time_left_s <= 0
-    return effect.keep_power_on or ("the dead-man switch must be tried now" if too_late else "")
+    return effect.keep_power_on or (
+        "no time is left for this method, because the dead-man switch must be checked now"
+        if too_late
+        else ""
+    )
 
 
 def _time_before_dead_man_s(attempt: Attempt) -> float | None:
@@ -201,7 +205,9 @@ async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> F
         async with asyncio.timeout(_time_before_dead_man_s(attempt) if is_slow else None):
             return await _try_rung(rung, effect, attempt)
     except TimeoutError:
-        raise NoProof("it was cancelled, to leave time to fence by the dead-man switch") from None
+        raise NoProof(
+            "this method was cancelled, to leave time to check the dead-man switch"
+        ) from None
 
 
 async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:
@@ -241,8 +247,8 @@ def _needs_probe_first(rung: AnyRung, effect: Fence) -> bool:
 # Fencing step `stop`.
 
 UNSEEN = (
-    "failoverd has never seen PostgreSQL running on that host, so it cannot verify that it has"
-    " stopped"
+    "failoverd has never seen PostgreSQL running on that host, so it cannot verify that the server"
+    " has stopped"
 )
 
 STREAM_GONE_S = 2.0
@@ -674,9 +680,14 @@ async def _check_markers(arming: Arming, attempt: Attempt) -> None:
         standby.runs.add(answer)
         if not replayed:
             why = "it is still replaying WAL" if answer.done else failure_text(answer)
-            return f"{standby.name} cannot show that the dead-man switch was running: {why}"
+            return (
+                f"could not check on {standby.name} that the dead-man switch was still armed: {why}"
+            )
         if answer.field("marked") != "1":
-            return f"{standby.name} shows that the dead-man switch had been disarmed"
+            return (
+                f"the WAL that {standby.name} received shows that the dead-man switch had been"
+                " disarmed"
+            )
         return ""
 
     for problem in await asyncio.gather(*map(check, map(attempt.at, sorted(arming.standbys)))):
@@ -715,7 +726,9 @@ async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName,
                 for name in arming.standbys
             }
         if context.boottime() >= deadline:
-            raise NoProof(f"{problem}, which may keep the dead-man switch from firing")
+            raise NoProof(
+                f"{problem}, which may keep the dead-man switch from stopping the old primary"
+            )
         await asyncio.sleep(LOOK_EVERY_S)
 
 
@@ -776,7 +789,9 @@ async def _expired(
     """Return the evidence that the dead-man switch has fired, after rechecking the standbys."""
     problem = await _undetached_standby(arming, attempt)
     if problem:
-        raise NoProof(f"{problem}, which may have kept the dead-man switch from firing")
+        raise NoProof(
+            f"{problem}, which may have kept the dead-man switch from stopping the old primary"
+        )
     now = attempt.context.boottime()
     if not expiry.holds(now):
         raise _void("its dead-man switch is about to disarm itself")

@@ -48,7 +48,7 @@ async def keep_down(effect: KeepDown, context: EffectContext) -> KeptDown:
     limit_s = context.limits.fence_s + SYSTEMCTL_S
     answer = attempt.done(await attempt.act("keep_down", await attempt.look(), limit_s))
     method, problem = answer.field("kept_down"), answer.field("reason")
-    how = method or f"by standby.signal only, because {problem}"
+    how = method or f"only by its standby.signal, because {problem}"
     return KeptDown(attempt.evidence(f"{effect.node} is kept down ({how})"))
 
 
@@ -112,7 +112,7 @@ async def _unguard(attempt: Attempt, limit_s: float, **extra: str) -> str:
     if facts.guard is not Guard.OURS:
         return f"{attempt.name} had no standby.signal from failoverd to remove"
     if facts.guard_epoch is not None and facts.guard_epoch > attempt.epoch:
-        raise attempt.not_done("a later failover has fenced it")
+        raise attempt.not_done("a later failover has restricted it to starting as a standby")
     # The guard records the incident that placed it, which may be older than the current epoch.
     incident = str(facts.guard_epoch or attempt.epoch)
     attempt.done(await attempt.act("unguard", facts, limit_s, incident=incident, **extra))

@@ -64,7 +64,8 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         f"inactive slots not created: {', '.join(unused)}" if unused else "",
         await drop_unused_slots(attempt, existing.row["own"], None),
         f"failover slots kept: {', '.join(kept)}" if kept else "",
-        f"their subscribers wait until standbys use {awaited} (synchronized_standby_slots)"
+        f"their subscribers get no changes until standbys connect to the slots {awaited}"
+        " (synchronized_standby_slots)"
         if kept and awaited
         else "",
         f"logical slots LOST with the old primary: {', '.join(lost)}" if lost else "",
@@ -110,7 +111,11 @@ async def _take_over_archive(
     )
     missing = answer.fields.get("missing", ()) if answer.done else segments
     if not missing:
-        return (f"it took over archiving {len(segments)} WAL files" if segments else ""), retention
+        return (
+            f"it took over archiving {len(segments)} WAL files that had been left unarchived"
+            if segments
+            else ""
+        ), retention
     named = ", ".join(missing[:MAX_LISTED_FILES]) + (
         " ..." if len(missing) > MAX_LISTED_FILES else ""
     )

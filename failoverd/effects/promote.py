@@ -128,7 +128,7 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
     attempt = Attempt(context, effect.candidate, "no_answer", effect.epoch)
     node, runs = attempt.node, attempt.runs
     if effect.proof.epoch != effect.epoch:
-        why = "the proof that the old primary is stopped belongs to another failover"
+        why = "the old primary was verified as stopped in another failover, but not in this one"
         raise attempt.not_done(why, "stale_proof")
     async with attempt.session(at_hand=True) as (opened, session):
         if session is None:

@@ -91,7 +91,10 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
         if lacking is not None:
             raise attempt.not_done(lacking, WAL_GONE, f"failoverd rejoin {node.name}")
     if current.field("frozen") == "yes" and effect.saved is None:
-        raise attempt.not_done("it is detached, and this failoverd has no saved settings for it")
+        raise attempt.not_done(
+            "an earlier failover detached it from the primary, and this daemon does not have its"
+            " original replication settings"
+        )
     slot = _own_setting(SLOT, effect.saved, current)
     try:
         conninfo = _conninfo(_own_setting(CONNINFO, effect.saved, current), upstream)
@@ -135,7 +138,9 @@ async def _follow(attempt: Attempt, conninfo: str, slot: str, saved: SavedSettin
 
 def _conninfo(own: str, upstream: Node) -> str:
     if not own.strip():
-        raise NotUnderstood("it has no known primary_conninfo to point at the new upstream")
+        raise NotUnderstood(
+            "its primary_conninfo is empty or unknown, so failoverd cannot change the host in it"
+        )
     return conninfo_to(own, upstream.upstream_host, upstream.address.port)
 
 

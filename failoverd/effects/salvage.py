@@ -77,7 +77,7 @@ async def salvage(
     effect: Salvage, context: EffectContext
 ) -> Salvaged | NotSalvaged | NotConfigured:
     """Copy all missing WAL, or report what is known about the gap. Safe to repeat."""
-    no_source = NotConfigured(Evidence("salvage: no source to copy WAL from"))
+    no_source = NotConfigured(Evidence("there is no source from which to copy missing WAL"))
     if effect.position is None:
         return no_source
     began = context.monotonic()

@@ -137,7 +137,7 @@ lock_dead_man() {
 }
 
 refuse_older_epoch() {
-	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "no epoch was given"
+	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "no incident number was given"
 	[ "$FD_epoch" -ge "$ARMED_EPOCH" ] ||
 		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has armed the dead-man switch (incident $ARMED_EPOCH; this is incident $FD_epoch)"
 }
@@ -148,7 +148,7 @@ refuse_older_epoch() {
 verb_dead_man_arm() {
 	need setsid mkfifo flock
 	for number in "$FD_sent" "$FD_ttl" "$FD_hold"; do
-		is_number "$number" || cannot "sent, ttl and hold must be numbers of centiseconds"
+		is_number "$number" || cannot "the arguments sent, ttl and hold must be numbers of centiseconds"
 	done
 	case $FD_nonce in '' | *[!0-9A-Za-z]*) cannot "the nonce is not a valid file name" ;; esac
 	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "the standby names or the program are missing"
@@ -190,7 +190,7 @@ take_over() {
 	read_arming || return 0
 	refuse_older_epoch
 	if [ -z "$ENDED" ] && ! claim "$ARMING" disarmed; then
-		not_done fired "the previously armed dead-man switch has just fired"
+		not_done fired "the previously armed dead-man switch has just fired, which stops the server"
 	fi
 	rm -f "$DEAD_MAN/beat.$ARMING" "$DEAD_MAN/fired"
 }
@@ -225,7 +225,7 @@ watches_in_session() { watcher_lives && [ "$HAS_SESSION" = yes ]; }
 # renewal. The renewal is reported as failed if the watcher is not working.
 verb_dead_man_renew() {
 	check_expiry
-	is_number "$FD_sent" || cannot "sent must be a number of centiseconds"
+	is_number "$FD_sent" || cannot "the argument sent must be a number of centiseconds"
 	{ find_dead_man && read_arming; } || not_done not_armed "the dead-man switch is not armed"
 	refuse_older_epoch
 	[ "$FD_arming" = "$ARMING" ] || not_done not_armed "the dead-man switch has since been armed by another request"
@@ -270,7 +270,7 @@ nothing_to_disarm() {
 }
 
 describe_lost_watcher() {
-	printf "%s%s" "the dead-man switch lost its state directory, but its process $LOST is still running: it fires" \
+	printf "%s%s" "the dead-man switch lost its state directory, but its process $LOST is still running: it stops the server" \
 		" if no standby responds, and otherwise exits a minute after its last renewal"
 }
 
@@ -318,7 +318,7 @@ count_markers() { printf "select count(*) from pg_class where relname = '%s%s'\n
 # On a frozen standby: report whether the marker of FD_arming exists once all WAL is replayed. The
 # startup process waits for this event only when it has found no more WAL. Changes nothing.
 verb_dead_man_marker() {
-	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "no valid arming was given" ;; esac
+	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "no valid ID of an armed dead-man switch was given" ;; esac
 	check_identity
 	query not_read "select 'replayed=' || (pg_is_in_recovery() and exists (select from pg_stat_activity
 		where backend_type = 'startup' and wait_event = 'RecoveryRetrieveRetryInterval'));

@@ -41,7 +41,7 @@ is_gate_attached() {
 	GATE_PROBLEM="the start gate is not installed"
 	[ "$GATE_STATE" != none ] || return 1
 	find_unit
-	GATE_PROBLEM="the running server was not started through the gate"
+	GATE_PROBLEM="the running server was started in a way that bypasses the start gate"
 	if [ -z "$FD_start_command" ] && [ -n "$UNIT" ]; then
 		! unit_calls_gate || return 0
 		GATE_PROBLEM="$UNIT does not run the start gate for this data directory"

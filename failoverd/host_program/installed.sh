@@ -138,7 +138,7 @@ $text
 END
 [ "$WHOLE" = yes ] || refuse "incomplete request"
 text=
-case " $VERBS " in *" ${FD_verb-} "*) ;; *) refuse "this verb is not allowed on this host" ;; esac
+case " $VERBS " in *" ${FD_verb-} "*) ;; *) refuse "this operation is not allowed on this host" ;; esac
 
 # Replace the pinned arguments with their installed values, and refuse a request that differs. The
 # port is exempt for `reach`, which probes another node, and for `virtual_ip`, which involves no

@@ -71,7 +71,7 @@ check_standby_limits() {
 # program if the daemon has died in the meantime.
 verb_stop_and_start() {
 	need setsid ln
-	is_number "$FD_since" || cannot "no restart was identified"
+	is_number "$FD_since" || cannot "the request does not say which restart it belongs to"
 	may_act scan
 	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
 	last_restart=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.restart

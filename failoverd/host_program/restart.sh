@@ -15,7 +15,7 @@ read_any_newer_timeline() {
 }
 
 check_standby_restart() {
-	[ "$GUARD" = foreign ] || refuse_restart "$DATA has no standby.signal of its own"
+	[ "$GUARD" = foreign ] || refuse_restart "$DATA has no standby.signal, or only one that failoverd created"
 	if may_be_set recovery_target; then
 		for setting in recovery_target recovery_target_lsn recovery_target_name recovery_target_time recovery_target_xid; do
 			[ -z "$(configured "$setting")" ] || refuse_restart "$setting is set, so it could promote itself"
@@ -39,7 +39,7 @@ check_primary_restart() {
 	required=$BYTES
 	[ "$required" -gt "$checkpoint" ] || return 0
 	FD_start=$FD_until
-	find_wal_end || refuse_restart "its WAL cannot be read up to $FD_until, which it had written ($UNREAD)"
+	find_wal_end || refuse_restart "it had written WAL up to $FD_until, but its WAL cannot be read that far ($UNREAD)"
 	name_position "$WAL_END"
 	[ "$WAL_END" -ge "$required" ] ||
 		refuse_restart "its WAL ends at $POSITION, but it had written up to $FD_until. It may have been restored from a snapshot"
@@ -48,7 +48,7 @@ check_primary_restart() {
 check_not_held_down() {
 	[ ! -e "$DATA/recovery.signal" ] || refuse_restart "$DATA contains recovery.signal, so a restore is in progress"
 	find_work
-	{ ! rejoin_runs && [ ! -e "$WORK/spoiled" ]; } || refuse_restart "a rewind or copy has not finished"
+	{ ! rejoin_runs && [ ! -e "$WORK/spoiled" ]; } || refuse_restart "pg_rewind or a base backup has not finished"
 	find_unit
 	[ -z "$UNIT" ] || [ "$(timeout -k 1 3 systemctl is-enabled "$UNIT" 2>/dev/null </dev/null 9<&-)" != masked ] ||
 		refuse_restart "$UNIT is masked"

@@ -102,7 +102,7 @@ wait_for_permit() {
 		fi
 		[ "$((NOW - began))" -lt "$WAIT_CS" ] || break
 	done
-	hold "not starting $DATA without a permit. failoverd will start it if it is still the primary."
+	hold "not starting $DATA without failoverd's permission. failoverd will start it if it is still the primary."
 }
 
 # After an override the server runs without a dead-man switch, but the standbys still show the old

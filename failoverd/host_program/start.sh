@@ -8,7 +8,7 @@ START_WAS_WAITING=no
 permit_or_finish() {
 	read_gate
 	! is_start_waiting || START_WAS_WAITING=yes
-	grant_permit || not_done not_started "cannot write a start permit to $GATE"
+	grant_permit || not_done not_started "cannot record in $GATE that the server may start"
 }
 
 # Start the server with this host's usual method, detached from the SSH session. If a start is

@@ -86,7 +86,7 @@ verb_stop() {
 say_stopped() {
 	facts
 	[ "$listener" = no ] || not_done not_stopped "a process is still listening on port $FD_port"
-	[ "$GUARD" = ours ] || not_done not_stopped "standby.signal or failoverd's marker was removed while the server was stopping"
+	[ "$GUARD" = ours ] || not_done not_stopped "standby.signal or failoverd.guard was removed while the server was stopping"
 	cat
 	finish 0 stopped ""
 }

@@ -16,8 +16,8 @@ from failoverd.journal.records import Replayed
 from failoverd.observability.incident_report import Number
 
 NOT_KEPT = (
-    "The inputs of this step are not stored here. Either another daemon made the decision and can"
-    " explain it, or an older version of this daemon did."
+    "The inputs of this step are not stored here. Either another daemon made the decision (run"
+    " `failoverd explain` there), or an older version of failoverd did."
 )
 
 

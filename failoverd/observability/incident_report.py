@@ -106,7 +106,10 @@ def _stale_nodes(records: Told) -> list[str]:
         ]
         text += [f"      {command}" for command in divergence.commands]
         text.append("")
-    return text or ["No divergence was measured: its host did not respond, or there is none."]
+    return text or [
+        "No data was found that only this node has: either there is none, or its host did not"
+        " respond."
+    ]
 
 
 def _rejoin_of(node: NodeName, records: Told) -> str:

@@ -591,8 +591,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_coverage_configured", "gauge", ("fault",),
-        "1 if the configuration is meant to cover this fault. If `failoverd_covered` is 0 then, the"
-        " coverage has lapsed.",
+        "1 if failoverd is configured to recover from this fault without an operator."
+        " `failoverd_covered` shows whether it could do so now.",
         lambda cluster: (((fault,), on) for fault, on in is_configured(cluster.policy).items()),
     ),
     Metric(
@@ -711,7 +711,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_node_job", "gauge", ("node", "job"),
-        "1 for the node's pending job (docs/recovery.md); `ok` if it has none.",
+        "1 for the action that is pending on the node, such as a rejoin (docs/recovery.md); `ok`"
+        " if there is none.",
         _jobs,
     ),
     Metric(
@@ -737,7 +738,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_fence_attempts_total", "counter", ("node", "rung", "outcome"),
-        "Fence attempts: `fenced` (proven), `still_alive` (refused), `failed`.",
+        "Attempts to fence a node: `fenced` (proven to be stopped), `still_alive` (it still"
+        " responded), `failed`.",
         lambda cluster: _counted(
             cluster.fences,
             cluster.policy.nodes,
@@ -782,17 +784,20 @@ METRICS = (
     ),
     Metric(
         "failoverd_redirects_total", "counter", ("target", "outcome"),
-        "Attempts to redirect applications to the primary: `led` (verified), `failed`.",
+        "Attempts to redirect applications to the primary: `led` (redirected and verified),"
+        " `failed`.",
         lambda cluster: _counted(cluster.redirects, cluster.policy.targets, ("led", "failed")),
     ),
     Metric(
         "failoverd_read_pool_member", "gauge", ("target", "node"),
-        "1 if the target routed reads to this node when it last answered; only with `readers`.",
+        "1 if the redirect target sent reads to this node at its last check. Present only if"
+        " `readers` is configured.",
         _read_pools,
     ),
     Metric(
         "failoverd_read_pool_failing", "gauge", ("target",),
-        "1 if the target's read pool cannot be probed or changed; only with `readers`.",
+        "1 if failoverd cannot check or change where the redirect target sends reads. Present only"
+        " if `readers` is configured.",
         lambda cluster: (((name,), bool(pool["error"])) for name, pool in cluster.readers.items()),
     ),
     # Readiness.

@@ -66,5 +66,8 @@ def explanation(settings: Settings) -> str:
             "    has promoted that standby by hand in the meantime, there are then two primaries.",
         ]
     if "cooldown_mode" in failover:
-        lines.append("  - The cooldown no longer blocks a failover when no restart is possible.")
+        lines.append(
+            "  - If the primary cannot be restarted, it is replaced even soon after another"
+            " failover."
+        )
     return "\n".join([*lines, "The settings:", *(f"  {line}" for line in as_lines(settings))])

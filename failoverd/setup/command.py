@@ -394,8 +394,9 @@ def _should_gate(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> boo
     if is_in_use or wanted.auto_recovery or wanted.health_port or not (draft.exists and wanted.yes):
         return True
     wanted.say(
-        "\nThe start gate is not installed, and --yes alone does not add it to an existing"
-        " installation (docs/start-gate.md). To install it:\n  failoverd setup --start-gate"
+        "\nThe start gate, which keeps a replaced primary from starting, is not installed. --yes"
+        " alone does not add it to an existing installation (docs/start-gate.md). To install it:\n"
+        "  failoverd setup --start-gate"
     )
     return False
 

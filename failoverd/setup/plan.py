@@ -147,8 +147,9 @@ def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> N
             )
         if not member.host.machine.seen_from:
             raise SetupError(
-                f"the login shell on {member.name} does not pass on SSH_CONNECTION, so setup cannot"
-                " tell which address to admit. Log in as another user. Nothing was changed."
+                f"the login shell on {member.name} does not pass on SSH_CONNECTION, so setup"
+                " cannot tell from which address failoverd connects. Log in as another user."
+                " Nothing was changed."
             )
         if member.server.sql["hba_errors"]:
             raise SetupError(

@@ -21,8 +21,8 @@ SYSTEM_FOLDER = "/usr/local/libexec"
 
 COST = """\
 The start gate keeps a replaced primary from accepting writes when its host boots again.
-Its cost: a primary that restarts while failoverd is unavailable waits for failoverd, or for the
-override command that the gate logs. A bare `pg_ctl start` bypasses the gate.
+Its cost: if the primary restarts while failoverd is unavailable, it waits until failoverd is back
+or you run the override command that the gate logs. A bare `pg_ctl start` bypasses the gate.
 See docs/start-gate.md."""
 
 

@@ -45,8 +45,8 @@ def detect_forks(
         return memory
     forks = {
         node: (
-            f"has replayed WAL up to {replay.position}, but {primary.name} was later at"
-            f" {server.written_lsn}, so {primary.name} was restored to an earlier state"
+            f"has replayed WAL up to {replay.position}, but {primary.name} later had WAL only up"
+            f" to {server.written_lsn}, so {primary.name} was restored to an earlier state"
         )
         for node, replay in memory.replay_stands.items()
         if replay.position > server.written_lsn
@@ -80,5 +80,6 @@ def forks_after_adopting(
 def fork_advice(node: NodeName) -> str:
     """Return advice on choosing between a restored primary's data and its standbys' data."""
     return (
-        f"choose a history (docs/data-loss.md). To discard that of {node}: failoverd rejoin {node}"
+        f"choose which server's data to keep (docs/data-loss.md). To discard what only {node} has:"
+        f" failoverd rejoin {node}"
     )

@@ -64,7 +64,8 @@ class Impostor:
     def sentence(self) -> str:
         return (
             f"another WAL receiver ({', '.join(self.addresses)}) uses the application_name"
-            f" {self.name}, so acknowledged commits may be on no standby"
+            f" {self.name}, so acknowledged commits may have reached that receiver instead of a"
+            " standby"
         )
 
 

@@ -118,7 +118,10 @@ def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
     recovery target was reached".
     """
     if server.recovery_target:
-        return "has a recovery target and would shut down if promoted (ALTER SYSTEM RESET it)"
+        return (
+            "has a recovery target and would shut down if promoted (remove the target with ALTER"
+            " SYSTEM RESET)"
+        )
     required = dict(memory.required)
     below = [
         f"{name} is {value}, but {required[name]} on the primary"
@@ -362,7 +365,7 @@ def _judge_loss(
 
 
 ACKNOWLEDGED_ARE_SAFE = "no commit that waited for synchronous replication is lost"
-OVERRULED = "acknowledged commits may be missing, since the synchronous guarantee was overruled"
+OVERRULED = "acknowledged commits may be missing, since an operator passed --overrule-synchronous"
 LOWERED = "acknowledged commits may be missing, since commits did not wait for enough standbys"
 
 
@@ -402,7 +405,10 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
     if unseen_s is not None and unseen_s <= terms.max_unseen_s:
         return None
     period = "an unknown time" if unseen_s is None else span(unseen_s)
-    return f"may lose the writes of {period}; max_unseen_writes is {span(terms.max_unseen_s)}"
+    return (
+        f"may lose what the primary wrote while it was out of contact for {period};"
+        f" max_unseen_writes is {span(terms.max_unseen_s)}"
+    )
 
 
 def _unseen_s(
@@ -457,11 +463,12 @@ class _GuaranteeHolders:
         if len(self.available) < self.needed:
             available = listed(sorted(self.available), "none")
             return (
-                f"{self.description}: {self.needed} of these must respond (available: {available})"
+                f"{self.description}: {self.needed} of these standbys must respond (available:"
+                f" {available})"
             )
         furthest = max(self.available.values())
         if position is not None and position < furthest:
-            return f"{self.description}: one of these has more WAL, up to {furthest}"
+            return f"{self.description}: one of these standbys has more WAL, up to {furthest}"
         return None
 
 
@@ -498,8 +505,8 @@ def _guarantee_holders(
     unknown = {name.lower() for name in named} - set(names.values()) - primary_names
     description = (
         "may lack acknowledged commits, since synchronous_standby_names ="
-        f" '{promise.standby_names}'"
-        f" guarantees each only on {requirement.count} of {listed(sorted({*promised, *unknown}))}"
+        f" '{promise.standby_names}' requires each commit to reach only {requirement.count} of"
+        f" {listed(sorted({*promised, *unknown}))}"
     )
     available = {node: positions[node] for node in promised if node in positions}
     total = len(promised) + len(unknown)
@@ -530,7 +537,10 @@ def wal_loss(
             sentence = "no data is lost: it has all that was written before the shutdown"
             return WalLoss(0, True, sentence)
         lost = 0 if checkpoint is None else max(1, checkpoint - position)
-        sentence = f"it lacks the last WAL before the shutdown (from {position} to {checkpoint})"
+        sentence = (
+            f"it lacks the last WAL that the old primary wrote before its shutdown (from {position}"
+            f" to {checkpoint})"
+        )
         return WalLoss(lost, False, sentence)
     if memory.primary_lsn is None:
         return WalLoss(0, False, f"{NOT_KNOWN}: the primary's WAL position was never seen")

@@ -135,7 +135,7 @@ def interruption(
 
 
 def fence_after_expiry(proof: FenceProof, machine: Machine, policy: Policy) -> Fencing:
-    why = f"{proof.node} was last verified as stopped more than 30 s ago"
+    why = f"more than 30 s have passed since failoverd verified that {proof.node} is stopped"
     return fence_again(proof.node, machine, policy, why)
 
 

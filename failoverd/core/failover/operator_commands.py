@@ -153,7 +153,7 @@ def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
     evidence = f"{command.by} confirmed that {command.node} is off: {command.reason}"
     if command.off_since is not None:
         seconds = machine.primary_report.began_at - command.off_since
-        evidence += f" (the loss estimate excludes the last {span(seconds)})"
+        evidence += f" (the loss estimate assumes that it has been off for {span(seconds)})"
     return FenceProof(
         kind=ProofKind.VOUCHED,
         node=command.node,
@@ -306,8 +306,8 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
     if is_new and others:
         return (
             f"{node} belongs to another cluster ({server.system_identifier}), and"
-            f" {they(others, 'still accepts', 'still accept')} writes for this one and must be"
-            " stopped first"
+            f" {they(others, 'still accepts', 'still accept')} writes for the monitored cluster"
+            " and must be stopped first"
         )
     return None
 
@@ -472,9 +472,9 @@ def _refuse_confirmation(
             return f"{node} or its host responds. To stop it: failoverd fence {node}"
         return None
     if _unproved_fence(machine) is None and not _may_confirm_before_fence(machine, policy):
-        return "no failover is waiting for a fence confirmation"
+        return "no failover is waiting for confirmation that a node is off"
     if node != machine.memory.primary:
-        return f"the failover needs a fence confirmation for {machine.memory.primary}, not {node}"
+        return f"the failover needs confirmation that {machine.memory.primary} is off, not {node}"
     if alive := _why_primary_may_run(machine, policy):
         return alive
     if machine.promotion_requested:
@@ -537,7 +537,8 @@ def _refuse_time(machine: Machine, command: events.OperatorVouches) -> str | Non
     if command.off_since is None or seen_at is None or seen_at - command.off_since < MINUTE_S:
         return None
     return (
-        f"{command.node} still accepted writes {span(seen_at - command.off_since)} after that time"
+        f"{command.node} still accepted writes {span(seen_at - command.off_since)} after the time"
+        " given with --off-since"
     )
 
 

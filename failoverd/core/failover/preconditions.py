@@ -98,7 +98,10 @@ def why_nobody_is_promoted(machine: Machine) -> tuple[str, str] | None:
     frozen = machine.frozen_elsewhere
     if frozen:
         subject = they(frozen, "was", "were")
-        why = f"{subject} detached by another failoverd, which may have requested a promotion"
+        why = (
+            f"{subject} detached from the primary by another failoverd, which may have begun a"
+            " promotion"
+        )
         return why, _THAW_BY_HAND
     return None
 
@@ -445,7 +448,7 @@ def _why_not_fenceable(machine: Machine, primary: NodeName, policy: Policy) -> t
     if armed or policy.fences_without_host:
         return ()
     if primary not in machine.memory.calibrations:
-        why = "failoverd has not yet seen the server running on its host"
+        why = "failoverd has not yet found its PostgreSQL processes on its host"
     elif machine.view.report(primary).host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
         why = "its host is unreachable"
     else:

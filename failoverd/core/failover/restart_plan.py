@@ -61,8 +61,9 @@ def plan_restart(
         plan = replace(plan, remaining=order, successors=candidates)
     if lowered and command.request.program_digest:
         return (
-            f"{primary} lowers {lowered}, so it must be restarted in place and before its standbys."
-            " Do that first, without --run: failoverd restart --if-pending"
+            f"the restart lowers {lowered} on {primary}, so {primary} must be restarted before its"
+            " standbys, without a switchover. Do that first, without --run: failoverd restart"
+            " --if-pending"
         )
     refusals = (_why_not_node(machine, command, node, policy) for node in plan.remaining)
     if refusal := next(filter(None, refusals), ""):
@@ -83,7 +84,9 @@ def _why_not_now(machine: Machine, request: RestartRequest, policy: Policy) -> s
     if request.node is not None and request.node not in policy.nodes:
         return no_such_node(request.node, policy)
     if current is not None and current.is_active:
-        lease = f" If its terminal is gone, it stops within {span(PROGRAM_LEASE_S)}."
+        lease = (
+            f" If the terminal that started it was closed, it stops within {span(PROGRAM_LEASE_S)}."
+        )
         return (
             f"a rolling restart by {current.by} is in progress."
             f"{lease if current.step is RollingStep.PROGRAM else ''}"
@@ -212,7 +215,10 @@ def _limit_conflicts(
 
 def _conflict_advice(plan: RollingRestart, restarted: NodeName) -> str:
     if plan.method_for(restarted) is RestartMethod.IN_PLACE:
-        return "Raise settings in one rolling restart of all nodes, and lower others in a second"
+        return (
+            "Use two rolling restarts of all nodes: one to raise settings, and one to lower"
+            " settings"
+        )
     return "Set the same value on every node, and restart all nodes with one command"
 
 
@@ -295,8 +301,8 @@ def refuse_program_report(
 ) -> str | None:
     plan = machine.rolling_restart
     if plan is None or (plan.id, plan.step) != (command.id, RollingStep.PROGRAM):
-        return f"no rolling restart is waiting for a program on {command.node}"
-    return None if plan.node == command.node else f"the program is due on {plan.node}"
+        return f"no rolling restart is waiting for its --run command on {command.node}"
+    return None if plan.node == command.node else f"the --run command must run on {plan.node} next"
 
 
 def record_program_report(

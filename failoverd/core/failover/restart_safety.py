@@ -92,7 +92,7 @@ def why_not_restart(machine: Machine, node: NodeName, policy: Policy) -> str:
         return restart.why
     is_primary = has_primary_role(machine, node)
     if facts.guard is not (Guard.NONE if is_primary else Guard.FOREIGN):
-        return f"{node} would not start in its old role"
+        return f"{node} would start in a different role than before"
     return why_not_restart_if_down(machine, node, policy, requested=cause is DownCause.REQUESTED)
 
 
@@ -209,7 +209,7 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
     if facts is None:
         return f"the host of {node} has not responded"
     if facts.start_gate is GateState.UNSUPPORTED:
-        return f"the host program on {node} is too old to restart it"
+        return f"failoverd's program on the host of {node} is too old to restart it"
     if node in machine.memory.maintenance:
         return f"{node} is in maintenance"
     if node in machine.powering_off:

@@ -150,7 +150,7 @@ def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
     if plan.home is None:
         if now.wall > plan.at + GRACE_S and machine.looked_at:
             reasons = "; ".join(obstacles(machine, plan.to, policy))
-            why = reasons or "failoverd was not running when it was due"
+            why = reasons or "failoverd was not running at the scheduled time"
             why = f"The switchover scheduled by {plan.by} did not run: {why}."
     elif machine.memory.primary == plan.home and is_calm and now.wall > plan.at:
         why = f"The drill is over: {plan.home} is the primary again."

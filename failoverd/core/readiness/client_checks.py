@@ -17,7 +17,10 @@ from failoverd.core.readiness.survey import (
     warns,
 )
 
-TARGET_FIX = here("correct the target or its endpoint (docs/redirect.md#verification)")
+TARGET_FIX = here(
+    "correct this entry of the `redirect` section, or its `endpoint`"
+    " (docs/redirect.md#verification)"
+)
 
 
 def _problems(survey: Survey, node: NodeName | None) -> list[tuple[TargetName, RedirectProblem]]:
@@ -54,7 +57,7 @@ def redirect_to_node(survey: Survey, node: NodeName) -> Check | None:
     if not survey.end_to_end.problems or survey.policy.nodes[node].never:
         return None
     problems = _problems(survey, node)
-    return _judge(problems) if problems else passes("no obstacle to a redirect was found")
+    return _judge(problems) if problems else passes("found no obstacle to routing clients to it")
 
 
 def application(survey: Survey) -> Check | None:

@@ -168,7 +168,10 @@ def dead_man(survey: Survey) -> Check | None:
     message = f"the dead-man switch is not armed: {survey.dead_man}"
     if _limits_prevent_arming(survey):
         return warns(message, *_loss_limit_fixes(survey))
-    return fails(message, here("remove that cause, and failoverd arms the switch again"))
+    return fails(
+        message,
+        here("fix that cause; failoverd then arms the switch, which stops an isolated primary"),
+    )
 
 
 def _cost_of_dead_man(survey: Survey) -> str:
@@ -343,7 +346,9 @@ def rto(survey: Survey) -> Check | None:
         return fails(
             f"an outage may last longer than failover.rto ({wanted:g} s): {listed(late)}", fix
         )
-    return passes(f"the worst-case outage of every covered fault is within {wanted:g} s")
+    return passes(
+        f"every fault that is handled automatically causes an outage of at most {wanted:g} s"
+    )
 
 
 def not_covered(survey: Survey) -> Check | None:

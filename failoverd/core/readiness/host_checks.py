@@ -97,8 +97,8 @@ def container(survey: Survey, node: NodeName, host: HostReadiness) -> Check | No
 
 _UTILITY_DEFECTS = {
     "flock": "its `flock` is missing or does not lock, so failoverd cannot act on this node",
-    "timeout": "its `timeout` does not end a command or report that, so a hung server can go"
-    " undetected",
+    "timeout": "its `timeout` program fails to enforce or to report a time limit, so a hung server"
+    " can go undetected",
     "sync": "its `sync` cannot write a file to disk, so failoverd cannot act on this node",
 }
 
@@ -238,8 +238,8 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
         return passes(f"systemd does not restart {host.unit} automatically")
     folder = shell_word(f"/etc/systemd/system/{host.unit.removesuffix('.service')}.service.d")
     return warns(
-        f"{host.unit} has Restart={host.restart}: during a failover systemd restarts it"
-        " read-only, which costs time",
+        f"{host.unit} has Restart={host.restart}: during a failover, systemd restarts the old"
+        " primary read-only, which delays the failover",
         as_root(
             node,
             f"mkdir -p {folder}; printf '[Service]\\nRestart=no\\n' > {folder}/failoverd.conf;"
@@ -251,11 +251,12 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 def host_program(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The installed host program, if any, is from this release."""
     if not host.program_outdated:
-        return passes("the host program is from this release")
+        return passes("failoverd's program on its host is from this release")
     name = shell_word(node)
     return warns(
-        "the host program is from another release: it works, but may lack newer features",
-        here("failoverd setup", f"updates it; by hand: failoverd host-program {name}"),
+        "failoverd's program on its host is from another release: it works, but may lack newer"
+        " features",
+        here("failoverd setup", f"updates it; to print it: failoverd host-program {name}"),
     )
 
 
@@ -300,8 +301,9 @@ def shared_memory(survey: Survey, node: NodeName, host: HostReadiness) -> Check 
         return passes("it keeps its shared memory when its owner logs out")
     owner = host.loses_memory_of
     return warns(
-        f"systemd removes its shared memory when {owner}'s last session ends (RemoveIPC), and"
-        " PostgreSQL then refuses new connections; failoverd keeps a login open to prevent this",
+        f"systemd removes PostgreSQL's shared memory when {owner}'s last session ends (RemoveIPC),"
+        " and PostgreSQL then refuses new connections; failoverd keeps a login open to prevent"
+        " this",
         as_root(node, f"loginctl enable-linger {shell_word(owner)}"),
     )
 
@@ -373,7 +375,10 @@ def _fenced(survey: Survey, node: NodeName) -> Check:
     if node == survey.primary:
         return fails(
             "a failover from this node is in progress: do not start it manually",
-            here(survey.to_do or "leave it stopped: failoverd rejoins it or starts it again"),
+            here(
+                survey.to_do
+                or "leave it stopped: failoverd will start it again, as a standby or as the primary"
+            ),
         )
     if node in survey.rebuilding:
         return fails("it is being rebuilt", here("failoverd status --watch", "to follow the copy"))
@@ -487,9 +492,12 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
         name = shell_word(node)
         reason = f" ({look.detail})" if look.detail else ""
         return fails(
-            f"the installed host program did not accept the request{reason}: it may have been"
+            f"failoverd's program on its host did not accept the request{reason}: it may have been"
             " generated for another server or other settings",
-            here("failoverd setup", f"regenerates it, as does failoverd host-program {name}"),
+            here(
+                "failoverd setup",
+                f"reinstalls that program; to print it instead: failoverd host-program {name}",
+            ),
         )
     message = _describe_failure("SSH", look)
     if look.outcome is Outcome.OUR_FAULT:
@@ -638,7 +646,8 @@ def node_address(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
     host = survey.found.hosts.get(node)
     if host is not None and host.address_secondary:
         return warns(
-            f"{configured.host} is a secondary address: a virtual IP may move to another host",
+            f"{configured.host} is a secondary address of its host, so it may be a virtual IP that"
+            " can move to another host",
             here(f"set the host of {node} to that host's main address"),
         )
     return passes("its address reaches PostgreSQL directly")

@@ -19,7 +19,10 @@ from failoverd.core.readiness.survey import (
 from failoverd.text import shell_word
 
 INSTALL_GATE = "failoverd setup --start-gate"
-_RISK = "if it is replaced while its host is down, it can accept writes again when the host boots"
+_RISK = (
+    "if this node is replaced as the primary while its host is down, it can accept writes again"
+    " when the host boots"
+)
 
 
 def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
@@ -28,21 +31,35 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     if gate is None:
         return not_known("its host did not report the state of the start gate")
     if gate.is_attached:
-        return passes("the unit or script that starts it runs the start gate")
-    install = here(INSTALL_GATE, "asks first; the cost, and installing by hand: docs/start-gate.md")
+        return passes(
+            "the unit or script that starts it runs the start gate, which keeps a replaced primary"
+            " from starting"
+        )
+    install = here(
+        INSTALL_GATE,
+        "asks for confirmation; see docs/start-gate.md for drawbacks and manual installation",
+    )
     if gate == GateStatus():
         return warns(
-            f"its host program is too old for the start gate and for restarts: {_RISK}", install
+            "failoverd's program on its host is too old to restart the server or to hold back its"
+            f" start: {_RISK}",
+            install,
         )
     message = f"{gate.problem}: {_RISK}"
     arguments = survey.found.run_by.get(node, {})
     if gate.state == "none" and host.user == "root" and not arguments.get("state_dir"):
         # The gate runs as the owner of the data directory, and cannot use root's home.
-        note = "a directory of the data directory's owner, because failoverd logs in as root"
+        note = (
+            "choose a directory that belongs to the data directory's owner; the default is in"
+            " root's home"
+        )
         state_dir = here("postgres: {host_state_dir: /var/lib/postgresql/.failoverd}", note)
         return warns(message, state_dir, install)
     if gate.state != "none" and (arguments.get("start_command") or not host.unit):
-        note = "prints the line for your start script; this passes after the script's next start"
+        note = (
+            "prints a line to add to your start script; this check passes once that script has"
+            " started the server"
+        )
         return warns(message, here(INSTALL_GATE, note))
     return warns(message, install)
 
@@ -52,7 +69,9 @@ def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     if survey.policy.dead_man is None:
         return None
     if not host.kills_processes_of:
-        return passes("the dead-man switch's watcher outlives failoverd's SSH session")
+        return passes(
+            "the dead-man switch's process keeps running after failoverd's SSH session ends"
+        )
     user, folder = host.kills_processes_of, "/etc/systemd/logind.conf.d"
     setting = shell_word(f"KillExcludeUsers=root {user}")
     return warns(
@@ -68,7 +87,7 @@ def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
 
 MISREPORTED_AS_OFF = {
     "fence_vmware_rest": "a suspended machine",
-    "fence_virsh": "a machine in a state that it does not know",
+    "fence_virsh": "a machine in an unrecognized state",
 }
 """What each agent reports as off although it can resume. Source: fence-agents 4.12 and 4.17."""
 
@@ -84,8 +103,8 @@ def fence_agent(survey: Survey) -> Check | None:
     for agent in agents:
         if agent in MISREPORTED_AS_OFF:
             return warns(
-                f"{agent} reports {MISREPORTED_AS_OFF[agent]} as off: a replaced primary that"
-                " resumes would accept writes, without passing the start gate",
+                f"{agent} reports {MISREPORTED_AS_OFF[agent]} as off: if such a machine resumes,"
+                " the replaced primary on it accepts writes again, even with a start gate",
                 here(
                     "never suspend these machines, or fence with a `command` that checks the"
                     " exact power state (docs/fencing.md)"

@@ -147,7 +147,10 @@ def _objective(fault: Fault, policy: Policy, means: FailoverTiming, backlog: Bac
         return Objective(fault, None, "", reason, chosen=True)
     tried = list(_rungs_tried(fault, means))
     if not tried or not tried[-1][2]:
-        why = "no step of fencing.ladder works without the host: add agent, command or dead_man"
+        why = (
+            "no method in fencing.ladder works while the host is unreachable: add agent, command or"
+            " dead_man"
+        )
         if means.dead_man_off:
             why = f"the dead-man switch is not armed: {means.dead_man_off}"
         elif means.power_off_refused:

@@ -169,7 +169,7 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
                 f"its restore_command fetches from {name}: if that host is lost, so is the archive",
                 here(f"keep the archive on another host, and change restore_command of {node}"),
             )
-    return passes("its restore_command names no other node")
+    return passes("its restore_command does not mention the host of another node")
 
 
 def _names_host(command: str, host: str) -> bool:
@@ -254,7 +254,12 @@ SETTINGS: tuple[tuple[str, str, str, str], ...] = (
     ("wal_receiver_status_interval", "the standby does not report its position", "`0`", "'10s'"),
     ("wal_receiver_timeout", "a standby does not notice that its primary is gone", "`0`", "'60s'"),
     ("wal_sender_timeout", "commits wait for a standby that is gone", "`0`", "'60s'"),
-    ("promote_trigger_file", "creating that file creates a second primary", SET, "''"),
+    (
+        "promote_trigger_file",
+        "anyone who creates that file promotes the standby to a second primary",
+        SET,
+        "''",
+    ),
     ("recovery_end_command", "every promotion waits for that command", SET, "''"),
 )
 """Settings that harm a failover and that only an operator can change.

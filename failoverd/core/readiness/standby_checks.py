@@ -40,7 +40,7 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
         return not_known("failoverd's role lacks pg_monitor")
     if server.primary_slot_name.startswith(FROZEN_SLOT):
         return fails(
-            "it has no upstream, because an earlier failover left it detached",
+            "it is not replicating, because an earlier failover left it detached from the primary",
             as_postgres(
                 node,
                 psql("alter system reset primary_slot_name", RELOAD),
@@ -84,9 +84,15 @@ def synchronous_identity(survey: Survey, node: NodeName) -> Check | None:
     if node != survey.primary:
         return None
     if guarantee is None or guarantee.impostor is None:
-        return passes("no foreign receiver was seen under a synchronous standby's name")
+        return passes(
+            "no other WAL receiver was seen using a synchronous standby's application_name"
+        )
     receivers = psql("select application_name, client_addr from pg_stat_replication")
-    fix = as_postgres(node, receivers, "then stop the foreign one, or give it another name")
+    fix = as_postgres(
+        node,
+        receivers,
+        "then stop the receiver that is not the standby, or change its application_name",
+    )
     return fails(guarantee.impostor.sentence, fix)
 
 
@@ -226,8 +232,8 @@ def logical_slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Ch
         return passes("synchronized_standby_slots names only slots of other nodes")
     unused = " and ".join(sorted(named - used))
     return warns(
-        f"synchronized_standby_slots names {unused}, which no other node uses: once it is the"
-        " primary, logical replication would wait forever",
+        f"synchronized_standby_slots names {unused}, which no other node uses: if this node became"
+        " the primary, logical replication would wait forever",
         alter_system(
             node, "synchronized_standby_slots", sql_literal(", ".join(sorted(used - {""})))
         ),
@@ -335,8 +341,8 @@ def synchronous(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     if len(matching) >= required.count:
         return passes(f"as the primary it would wait for {' or '.join(sorted(matching))}")
     return warns(
-        f"as the primary its commits would hang: they wait for {setting!r}, and too few of those"
-        " would be its standbys",
+        f"as the primary its commits would hang: synchronous_standby_names is {setting!r}, and too"
+        " few of its standbys would match",
         alter_system(
             node,
             "synchronous_standby_names",
@@ -357,8 +363,8 @@ def _check_primary_setting(survey: Survey, node: NodeName, setting: str) -> Chec
     ]
     if len(matching) < required.count:
         return warns(
-            f"commits hang: they wait for {required.count} of {setting!r}, but the number"
-            f" streaming is {len(matching)}",
+            f"commits hang: they wait for {required.count} of the standbys in {setting!r}, but the"
+            f" number of those that are streaming is {len(matching)}",
             alter_system(
                 node,
                 "synchronous_standby_names",

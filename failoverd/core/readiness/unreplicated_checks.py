@@ -20,7 +20,7 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
     if host is None:
         return not_known("its host did not respond over SSH")
     if host.inventory is None:
-        return not_known("the host program did not inspect its databases")
+        return not_known("failoverd's program on its host did not inspect its databases")
     if not host.inventory.objects:
         return passes("no unlogged table, logical slot or subscription is affected by a failover")
     return warns("; ".join(effects_of(host.inventory)), *_fixes(node, host.inventory))

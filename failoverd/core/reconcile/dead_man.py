@@ -171,7 +171,10 @@ def wanted_standbys(
         return rule
     gate = machine.gates.get(machine.primary_report.name)
     if gate is not None and not gate.holds:
-        return f"the start gate of {machine.memory.primary} is not closed yet"
+        return (
+            f"the start gate does not yet keep {machine.memory.primary} from starting as a primary"
+            " after a reboot"
+        )
     election = trial_election(None, machine, policy)
     if election.candidate is None:
         return election.sentence
@@ -192,11 +195,13 @@ def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) ->
         if lost <= limit:
             return ""
         quiet_s = RATE_HALVES_S * math.log2(lost / limit) if limit else 0.0
-        later = f"; it is armed again after {math.ceil(quiet_s / 60)} min of low write activity"
+        later = (
+            f"; the switch is armed again after {math.ceil(quiet_s / 60)} min of low write activity"
+        )
         return (
             f"at the recent peak WAL rate of {machine.memory.primary}, up to {size(lost)} could be"
-            f" lost before it stops itself, and max_data_loss is {size(limit)}"
-            f"{later if limit else ''}"
+            " lost before an isolated primary stops itself, and max_data_loss is"
+            f" {size(limit)}{later if limit else ''}"
         )
     if election.loss is not None and election.loss.proven:
         return ""
@@ -229,7 +234,7 @@ def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | No
     return election.loss.lost_bytes + int(machine.memory.peak_wal_rate * ends_within_s)
 
 
-_NO_STANDBY = "no standby streams from the primary with a unique application_name"
+_NO_STANDBY = "no standby with a unique application_name is streaming from the primary"
 
 
 def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
@@ -267,7 +272,7 @@ def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
 _ABOUT_TO_ARM = "it is about to be armed"
 _PHASES = {
     Phase.ASKED: "it is being armed ({why})",
-    Phase.LOST: "it was lost and will be armed again: {why}",
+    Phase.LOST: "it stopped working and will be armed again: {why}",
     Phase.DISARMING: "{why}",
 }
 
@@ -465,6 +470,6 @@ def dead_man_change_text(before: Machine, after: Machine) -> str:
         case Phase.INHERITED:
             return ""
         case Phase.LOST:
-            return f"The dead-man switch on {new.node} was lost: {new.why}."
+            return f"The dead-man switch on {new.node} stopped working: {new.why}."
         case Phase.DISARMING:
             return f"Disarming the dead-man switch on {new.node}: {new.why}."

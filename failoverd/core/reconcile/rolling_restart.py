@@ -187,7 +187,10 @@ def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy
         extended = replace(plan, until=WallTime(now.wall + STEP_LIMIT_S), progress=progress or "")
         return replace(machine, rolling_restart=extended)
     if plan.step is RollingStep.PROGRAM and not plan.program_succeeded:
-        silent = f"the terminal that runs the program was silent for {span(PROGRAM_LEASE_S)}"
+        silent = (
+            "the `failoverd restart --run` command stopped reporting to the daemon for"
+            f" {span(PROGRAM_LEASE_S)}"
+        )
         return _stop(machine, plan, silent, now)
     return _stop(machine, plan, plan.failure or f"it timed out while {waiting_for}", now)
 
@@ -257,7 +260,7 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     node = plan.node
     match plan.step:
         case RollingStep.PROGRAM if not plan.program_succeeded:
-            return f"the program is running on {node}"
+            return f"the --run command is running on {node}"
         case RollingStep.CHECKPOINT:
             return f"{node} is running a checkpoint"
         case RollingStep.PAUSING if plan.pausing:
@@ -307,7 +310,7 @@ def _why_not_drained(machine: Machine, plan: RollingRestart, policy: Policy) -> 
     if plan.step is RollingStep.DRAINING and machine.primary_report.began_at < plan.since + DRAIN_S:
         return f"{node} is being taken out of service"
     if arming is not None and arming.phase is Phase.ASKED and not arming.failed:
-        return f"the dead-man switch is being armed without {node}"
+        return f"the dead-man switch is being reconfigured so that it does not depend on {node}"
     return why_not_to_stop_yet(machine, node, policy)
 
 

@@ -145,7 +145,7 @@ _COMMAND_EFFECTS: Mapping[type, str] = {
     events.OperatorFailover: "lets a standby take over",
     events.OperatorMaintains: "lets that standby take over",
     events.OperatorUnfences: "restarts it as the primary",
-    events.OperatorFences: "stops it and keeps it fenced",
+    events.OperatorFences: "stops it and keeps it stopped",
     events.OperatorAdopts: "accepts it as the primary",
 }
 

@@ -43,19 +43,20 @@ RULES: Mapping[StateName, str] = {
     ),
     StateName.SUSPECT: (
         "A failover starts when two probes show that the primary is dead, or when it has not"
-        " responded for the threshold."
+        " responded for longer than the detection threshold."
     ),
     StateName.FENCING: "No standby is promoted until the old primary is proven to be stopped.",
     StateName.ELECTING: (
-        "The standby with the most WAL is elected. Replication is paused while they are compared."
+        "The standby with the most WAL is elected. Replication is paused while the standbys are"
+        " compared."
     ),
     StateName.SALVAGING: (
         "The candidate's missing WAL is copied from the old primary's disk. If that fails, the loss"
         " must be within `max_data_loss`."
     ),
     StateName.PROMOTING: (
-        "A promotion cannot be undone, so no other standby is promoted until this one is proven to"
-        " be stopped."
+        "A promotion cannot be undone, so no other standby is promoted until the chosen one is"
+        " proven to be stopped."
     ),
     StateName.CONFIRMING: (
         "Applications are redirected only after the new primary has committed a test write."

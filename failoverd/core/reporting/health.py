@@ -113,10 +113,10 @@ def _why_standby_fails(
         (check.kind is CheckKind.PRIMARY, "this node is a standby"),
         (node == machine.memory.primary, "this primary has started as a standby"),
         (job is not None and job.job is Job.DIVERGED, "this standby has diverged"),
-        (node in machine.memory.forked, "this standby has a different history"),
+        (node in machine.memory.forked, "this standby's WAL history differs from the primary's"),
         (server.position_unknown, "this standby has not streamed since it started"),
         (node in machine.memory.maintenance, "this standby is in maintenance"),
-        (check.tagged, "failoverd has no tags"),
+        (check.tagged, "the request asks for a Patroni tag, and failoverd does not support tags"),
         (
             (wants_sync or check.kind is CheckKind.ASYNC) and not _is_streaming(machine, server),
             "this standby is not streaming, or the primary does not answer",

@@ -119,7 +119,9 @@ def next_pool(
             if member is not None or node in unfit_at:
                 unfit_at[node] = now
         elif node in unfit_at and now - unfit_at[node] < REENTRY_S:
-            excluded[node] = f"this standby returns once it has been fit for {REENTRY_S:g} s"
+            excluded[node] = (
+                f"this standby gets reads again once it has been healthy for {REENTRY_S:g} s"
+            )
         else:
             standbys[node] = Member(now, now)
             unfit_at.pop(node, None)

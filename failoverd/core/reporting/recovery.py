@@ -96,13 +96,13 @@ def hold_text(node: str, hold: Hold, *, past: bool = False) -> str:
             )
         case Hold.START_GATE:
             return (
-                f"failoverd {stopped} {node} itself, but its start gate was last seen closed. The"
-                " gate keeps its service from starting it as a primary; a bare `pg_ctl start`"
-                " bypasses it."
+                f"failoverd {stopped} {node} itself, but its start gate was last seen closed,"
+                " which keeps its service from starting it as a primary. A bare `pg_ctl start`"
+                " bypasses the gate."
             )
         case Hold.NOTHING:
             return (
-                f"failoverd {stopped} {node} itself, and no start gate is known to be closed there,"
-                " so it can start as a second primary when its host boots. Keep PostgreSQL from"
+                f"failoverd {stopped} {node} itself, and nothing is known to block its start, so"
+                " it can start as a second primary when its host boots. Keep PostgreSQL from"
                 " starting there."
             )

@@ -73,7 +73,7 @@ def event_text(event: events.Event) -> str:
             return _command_text(event)
 
 
-_OVERRULED = "The synchronous guarantee is overruled"
+_OVERRULED = "A standby that lacks synchronous commits may be promoted"
 
 
 def _command_text(command: events.ClusterCommand) -> str:
@@ -161,7 +161,11 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
         case states.Suspect(diagnosis=diagnosis, would=would, overdue=overdue):
             primary = after.memory.primary or "the primary"
             text = f"{describe(primary, diagnosis)}{primary_message(after)}."
-            text += " It has refused connections for longer than busy_limit." if overdue else ""
+            text += (
+                " It has refused connections for longer than detection.busy_limit."
+                if overdue
+                else ""
+            )
             but = after.other_managers_text or "failover.mode is not automatic"
             return f"{text} failoverd would {would}, but {but}." if would else text
         case states.Fencing() as state:
@@ -338,14 +342,14 @@ def _electing(before: Machine, state: states.Electing) -> str:
         return reading if waits_for else "Comparing the standbys."
     if not waits_for or state.attempt == before.state.attempt:
         return ""
-    return f"Reading the WAL position of {listed(waits_for)} again, because it was the furthest."
+    return f"Reading the WAL position of {listed(waits_for)} again, because it had the most WAL."
 
 
 def _reverting(state: states.Reverting) -> str:
     if state.has_successor:
         return (
-            f"{state.primary} stays stopped, because a node that is now down was promoted by"
-            f" something else: {as_sentence(state.why)}"
+            f"{state.primary} stays stopped, because another node was promoted outside this daemon"
+            f" and is now down: {as_sentence(state.why)}"
         )
     if state.lacks_wal:
         return (
@@ -366,10 +370,10 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "version": "the server version",
     "seen_healthy": "that the primary was healthy",
     "highest_epoch": "the highest incident number on the hosts",
-    "calibrations": "that a host probe can see its server",
+    "calibrations": "that a server's processes are visible on its host",
     "standby_timelines": "a standby's timeline",
     "inventory": "which data is not replicated",
-    "forked": "which nodes have a different history",
+    "forked": "which nodes have WAL that conflicts with the primary's",
     "promise": "the synchronous replication guarantee",
     "upstreams": "which standbys are cascaded",
     "required": "the primary's settings that a standby must match or exceed",

@@ -373,7 +373,7 @@ WANTED: Mapping[type[Effect], str] = {
     MeasureDivergence: "count the commits that only {node} has",
     Rejoin: "rejoin {node} as a standby",
     Checkpoint: "run a checkpoint on {node}",
-    SetGate: "change the start gate of {node}",
+    SetGate: "change whether {node} needs failoverd's permission to start",
     Restart: "start {node}",
     StopAndStart: "restart {node}",
 }

@@ -46,7 +46,10 @@ def arrival(
             return Verification(Reach.FAILED, f"{subject} reaches no server: {result.error}")
         return Verification(Reach.UNVERIFIED, f"{subject} from failoverd's host: {result.error}")
     if not direct.ok:
-        detail = f"{subject} reaches a server, but {node} does not answer for comparison"
+        detail = (
+            f"{subject} reaches a server, but {node} does not answer directly, so it is unknown"
+            f" whether that server is {node}"
+        )
         return Verification(Reach.UNVERIFIED, detail)
     if result.started_us == direct.started_us:
         return Verification(Reach.VERIFIED, f"{subject} reaches {node}")

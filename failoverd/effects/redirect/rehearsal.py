@@ -93,8 +93,8 @@ def virtual_ip_problems(
         yield RedirectProblem(answer.field("reason"), (fix,), node)
     if answer.field("listens") == "no":
         yield RedirectProblem(
-            f"PostgreSQL on {node} would not answer at {address}: it listens only on those of its"
-            " listen_addresses that its host had when it started",
+            f"PostgreSQL on {node} would not answer at {address}: it listens only on addresses"
+            " that are in listen_addresses and existed on its host at startup",
             (alter_system(node, "listen_addresses", "'*'", restart=True),),
             node,
         )
@@ -105,7 +105,11 @@ def virtual_ip_problems(
         setting = shell_word(f"net/ipv4/conf/{interface}/promote_secondaries=1")
         file = "/etc/sysctl.d/90-failoverd.conf"
         can_restore = answer.field("can_restore") == "yes"
-        consequence = "they would be gone for a moment" if can_restore else "it would not be moved"
+        consequence = (
+            "a failover would remove those addresses briefly"
+            if can_restore
+            else "failoverd would not move the virtual IP"
+        )
         yield RedirectProblem(
             f"Linux would remove {listed(others)} from {interface} together with {address},"
             f" because promote_secondaries is off, so {consequence}",

@@ -109,7 +109,7 @@ async def connect_through(
         return Verification(Reach.FAILED, detail)
     verification = arrival(f"a connection to {shown(endpoint)}", result, direct, node, context)
     if result.started_us is None and result.outcome in SPOKE and len(logins) == 1:
-        hint = "an `application` section provides another login"
+        hint = "to test with another login, add an `application` section"
         return replace(verification, detail=f"{verification.detail} ({hint})")
     return verification
 

@@ -52,7 +52,7 @@ take_back() {
 		;;
 	esac
 	if [ -e "$drop_in" ]; then
-		is_our_drop_in || keep "$drop_in has changed since setup created it, and needs the script"
+		is_our_drop_in || keep "$drop_in has changed since setup created it, so it stays, with the start gate script that it may run"
 		rm "$drop_in"
 		rmdir "${drop_in%/*}" 2>/dev/null || :
 		systemctl daemon-reload

@@ -157,7 +157,7 @@ def test_failover_to_an_unknown_node_is_refused(running):
 def test_confirm_fenced_is_refused_if_no_failover_is_waiting(running):
     refused = running.failoverd("confirm-fenced", "pg1", "--reason", "because", "--yes")
     assert refused.returncode == 1
-    assert "no failover is waiting for a fence confirmation" in refused.stderr
+    assert "no failover is waiting for confirmation" in refused.stderr
 
 
 def test_reload_rejects_an_invalid_configuration_and_keeps_watching(running):

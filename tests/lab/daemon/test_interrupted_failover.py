@@ -191,7 +191,7 @@ def test_fence_proof_older_than_30_s_is_renewed(lab):
     assert w.pg2.in_recovery
     w.daemon.signal(signal.SIGCONT)
     w.wait_until_failed_over(60)
-    assert "more than 30 s ago" in assert_proved_again_before_the_promotion(lab)
+    assert "more than 30 s have passed" in assert_proved_again_before_the_promotion(lab)
     assert_nothing_lost_on(w, w.pg2)
 
 

@@ -23,8 +23,8 @@ def output_of(lab, *words):
 
 def test_standby_that_does_not_start_is_explained_with_its_own_log(lab):
     w = watched(lab, synchronous=False, rate=20, nodes={"pg2": {"priority": 0}})
-    assert "0 is only the lowest priority" in w.daemon.log_text
-    assert "0 is only the lowest priority" in output_of(lab, "check")
+    assert "0 is the lowest priority" in w.daemon.log_text
+    assert "0 is the lowest priority" in output_of(lab, "check")
 
     w.pg2.configure({"max_connections": "20"})
     w.pg2.kill9_all()

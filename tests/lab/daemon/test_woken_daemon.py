@@ -49,7 +49,7 @@ def test_resumed_daemon_follows_failover_finished_by_another_daemon(lab, step):
     # The other daemon notices the frozen standbys either before it starts or when it fails to
     # freeze them.
     refusals = (
-        "detached by another failoverd",
+        "by another failoverd",
         "another server accepts writes or may be taking over",
     )
     lab.monitor.wait_until(

@@ -113,7 +113,7 @@ def test_existing_installation_gets_gate_and_settings_only_on_request(lab):
     operator.types(f"sed -i 's/Pre=/Pre=-/' {drop_in}; systemctl daemon-reload", pg1)
     assert "warn  main/pg1: start_gate" in operator.types("failoverd check").stdout
     undone = operator.types("failoverd setup --undo --yes")
-    assert "has changed since setup created it, and needs the script" in undone.stdout
+    assert "has changed since setup created it, so it stays" in undone.stdout
     assert len(gate_files(pg1)) == 2
     assert operator.types(f"systemctl restart {pg1.service}", pg1).returncode == 0
 

@@ -105,7 +105,7 @@ def test_restart_that_would_do_harm_is_refused_before_anything_stops(lab):
     pg2.configure({"max_connections": "150"})
     assert "max_connections would be 100 on pg1 but 150 on its primary pg2" in refusal(w)
     set_everywhere(servers, max_connections="150", max_wal_senders="8")
-    assert "lower others in a second" in refusal(w)
+    assert "one to lower settings" in refusal(w)
     set_everywhere(servers, max_connections="100", max_wal_senders="10")
 
     rules = (pg2.data / "pg_hba.conf").read_text()

@@ -53,7 +53,7 @@ async def test_daemon_without_token_is_reported_as_not_accepting_commands(tmp_pa
     async with daemon(configured(tmp_path, TLS)) as port:
         status, output = await run_cli(port, "reload")
     assert status == 1
-    assert "does not accept commands over TCP" in output
+    assert "does not accept remote commands" in output
 
 
 async def test_token_is_not_sent_to_untrusted_daemon(tmp_path, authority):

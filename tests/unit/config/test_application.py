@@ -48,7 +48,7 @@ def test_keywords_and_uri_give_the_same_parameters(text):
         ("host=a,b,c port=1,2 user=app", "more or fewer ports"),
         ("host=db user=app sslmode=yes", "unknown sslmode"),
         ("host=db user=app sslcert=/a", "only one of sslcert and sslkey"),
-        ("host=db user=app target_session_attrs=standby", "does not look for the primary"),
+        ("host=db user=app target_session_attrs=standby", "does not select the primary"),
     ],
 )
 def test_bad_connection_string_is_explained_without_being_quoted(tmp_path, connection, message):

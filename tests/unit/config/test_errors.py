@@ -125,7 +125,7 @@ def ladder(rung):
          "ladder.1: must be exactly one fencing method (got a mapping); write stop, {agent:"),
         (SHORT + ladder("[{command: {argv: [/x]}}]"), "ladder.1: is not a fencing method (got"),
         (SHORT + ladder("3"), "ladder.1: is not a fencing method (got 3); write stop, {agent:"),
-        (SHORT + ladder("quorum"), "ladder.1: is not supported: it would prove only that"),
+        (SHORT + ladder("quorum"), "ladder.1: is not supported: it would show that"),
         (SHORT + ladder("{dead_man: {ttl: 1s}}"), "ttl: is too short (got '1s'); write 3s to"),
         (SHORT + ladder("{dead_man: {ttl: 1min}}"), "ttl: is too long (got '1min'); write 3s to"),
         (SHORT + ladder("{dead_man: {ttl: 5}}"),
@@ -429,7 +429,7 @@ def test_arbitrary_value_loads_or_reports_errors(value, place):
 )
 def test_fence_limit_must_cover_its_stop_timeouts(tmp_path, more, clean):
     (error,) = errors_of(tmp_path, SHORT + more)
-    assert f"is shorter than its steps: {clean} for a clean stop, 2 s for stop_immediate" in error
+    assert f"steps that it must cover: {clean} for a clean stop, 2 s for stop_immediate" in error
 
 
 def test_fence_limit_must_cover_stop_command_timeout(tmp_path):

@@ -30,7 +30,7 @@ def test_zero_priority_warns_with_its_line_and_keeps_its_meaning(tmp_path):
     file, configuration = written(tmp_path, 0)
     (warning,) = pitfalls(configuration, file)
     assert warning.startswith(f"{file}:7:")
-    assert "write never" in warning
+    assert "write `never`" in warning
     assert not to_policy(configuration.clusters["main"]).nodes["pg2"].never
 
 

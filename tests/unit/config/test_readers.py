@@ -67,4 +67,4 @@ def test_readers_that_would_overwrite_the_route_for_writes_are_refused(tmp_path,
 def test_pgbouncer_readers_are_refused_if_the_nodes_use_different_ports(tmp_path):
     text = SHORT.replace("192.0.2.12", "192.0.2.12, postgres: {port: 5433}")
     (message,) = told(configured(tmp_path, PGBOUNCER % "{}", text), check_files=False)
-    assert "needs all nodes on one port" in message
+    assert "requires all nodes to use the same port" in message

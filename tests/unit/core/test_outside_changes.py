@@ -153,7 +153,7 @@ def test_failover_is_blocked_if_another_daemon_froze_standby():
     for _ in range(4):
         daemon.sees(dead(), frozen_elsewhere)
     assert isinstance(daemon.state, Blocked)
-    assert "was detached by another failoverd" in daemon.state.why
+    assert "was detached from the primary by another failoverd" in daemon.state.why
     assert daemon.asked(Fence) == []
 
 

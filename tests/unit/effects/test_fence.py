@@ -86,7 +86,10 @@ def test_dead_man_rung_has_no_proof_while_named_standby_is_unreachable(monkeypat
     monkeypatch.setattr(fence, "FROZEN_WITHIN_S", 0.3)
     failure = answer(armed())
     assert failure.goes is AfterNoProof.ON
-    assert str(failure) == "pg2 is not responding, which may keep the dead-man switch from firing"
+    assert (
+        str(failure)
+        == "pg2 is not responding, which may keep the dead-man switch from stopping the old primary"
+    )
 
 
 def test_dead_man_rung_has_no_proof_if_named_standby_was_removed(monkeypatch):

@@ -43,7 +43,7 @@ def test_upgraded_cluster_is_accepted_only_through_its_primary():
     output, exit_code = cluster.types("failoverd accept pg2")
     assert (exit_code, "adopt its primary" in output) == (1, True)
     output, exit_code = cluster.types("failoverd accept pg1")
-    assert (exit_code, "forget the previous cluster" in output) == (0, True)
+    assert (exit_code, "stop monitoring the previous cluster" in output) == (0, True)
     cluster.daemon.sees(*upgraded)
     assert [entry["changed"] for entry in cluster.status["nodes"].values()] == [{}, {}]
     assert cluster.types("failoverd accept pg1")[1] == 1

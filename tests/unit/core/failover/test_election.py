@@ -332,7 +332,10 @@ def test_primarys_own_application_name_is_excluded_from_quorum():
     memory = replace(promised("ANY 1 (va, vb)"), application_names={PG1: "va", PG2: "vb"})
     assert elected(cut_off(), gone(), memory=memory).candidate == PG2
     unknown = replace(memory, application_names={PG2: "vb"})
-    assert "2 of these must respond" in elected(cut_off(), gone(), memory=unknown).refused[PG2]
+    assert (
+        "2 of these standbys must respond"
+        in elected(cut_off(), gone(), memory=unknown).refused[PG2]
+    )
 
 
 def test_tie_prefers_direct_standby_over_cascading_standby():

@@ -407,7 +407,7 @@ def test_unfence_is_refused_after_promotion_request():
 def test_adopt_is_refused_during_failover_or_for_foreign_cluster():
     assert "in progress" in (why_not(crashed(), OperatorAdopts("me", PG2)) or "")
     foreign = watching().sees(healthy(), of_another_cluster(healthy()))
-    assert "pg1 still accepts writes for this one" in (
+    assert "pg1 still accepts writes for the monitored cluster" in (
         why_not(foreign, OperatorAdopts("me", PG2)) or ""
     )
 

@@ -208,7 +208,7 @@ def test_preview_reports_uncalibrated_host():
     story = Story().all_well()
     memory = replace(story.machine.memory, calibrations={})
     story.machine = replace(story.machine, memory=memory)
-    assert "has not yet seen the server running on its host" in obstacles(story)
+    assert "has not yet found its PostgreSQL processes on its host" in obstacles(story)
 
 
 def test_preview_reports_unreachable_host():

@@ -80,7 +80,7 @@ REFUSED = Verification(Reach.FAILED, "it reaches no server")
 DEAF = RedirectProblem("it would not answer", (here("listen"),), PG2)
 BEHIND = RedirectProblem("ns2 is behind", (here("send NOTIFY"),), is_certain=False)
 NO_GATE = GateStatus("none", problem="the start gate is not installed")
-BYPASSED = GateStatus("closed", problem="the running server was not started through the gate")
+BYPASSED = GateStatus("closed", problem="the running server bypasses the start gate")
 
 
 def with_agent(path):
@@ -342,7 +342,7 @@ BROKEN = [
      "1 bytes",
      "enlarge"),
     ("host_program", of_host(PG1, program_outdated=True), WARN, "from another release",
-     "failoverd setup   # updates it; by hand: failoverd host-program pg1"),
+     "failoverd setup   # updates it; to print it: failoverd host-program pg1"),
     ("reload", finds(own=DaemonHostReadiness(not_in_force="/c was changed")), WARN, "was changed",
      "failoverd reload"),
     ("own_certificates", finds(own=DaemonHostReadiness(certificates=(certificate(1),))), FAIL,
@@ -350,20 +350,20 @@ BROKEN = [
     ("own_certificates",
      finds(own=DaemonHostReadiness(certificates=(certificate(-1, is_needed=False),))), WARN,
      "/etc/etcd.crt has expired", "replace that file"),
-    ("start_gate", of_host(PG1, start_gate=GateStatus()), WARN, "too old for the start gate",
+    ("start_gate", of_host(PG1, start_gate=GateStatus()), WARN, "too old to restart",
      "failoverd setup --start-gate"),
-    ("start_gate", of_host(PG2, start_gate=NO_GATE), WARN, "not installed: if it is replaced",
+    ("start_gate", of_host(PG2, start_gate=NO_GATE), WARN, "not installed: if this node is",
      "failoverd setup --start-gate"),
     ("start_gate", of_host(PG2, start_gate=NO_GATE, user="root"), WARN, "not installed",
      "host_state_dir"),
-    ("start_gate", of_host(PG1, start_gate=BYPASSED, unit=""), WARN, "not started through",
-     "the line for your start script"),
+    ("start_gate", of_host(PG1, start_gate=BYPASSED, unit=""), WARN, "bypasses the start",
+     "a line to add to your start script"),
     ("start_gate", of_host(PG1, start_gate=None), UNKNOWN, "did not report", ""),
     ("logind", of_host(PG2, kills_processes_of="pg"), WARN, "KillUserProcesses",
      "'KillExcludeUsers=root pg'"),
     ("fence_agent", with_agent("/usr/sbin/fence_vmware_rest"), WARN, "a suspended machine as off",
      "never suspend"),
-    ("fence_agent", with_agent("/sbin/fence_virsh"), WARN, "does not know as off", "never suspend"),
+    ("fence_agent", with_agent("/sbin/fence_virsh"), WARN, "unrecognized state", "never suspend"),
     ("rto", wants(3.0), FAIL, "crash", "failover.rto"),
     ("not_covered", needs_the_old_disk, WARN, "pg2 may lack commits", "synchronous_standby_names"),
     ("not_covered",

@@ -292,7 +292,7 @@ def test_rearmed_minutes_after_write_burst_as_announced():
         daemon.sees(well(lsn=HERE + (30 << 20)), streaming(-(30 << 20)))
     reason = why_not_armed(daemon.machine, daemon.now, daemon.policy)
     assert "up to 227 MB could be lost" in reason
-    assert "max_data_loss is 16 MB; it is armed again after 4 min of low write activity" in reason
+    assert "is 16 MB; the switch is armed again after 4 min of low write activity" in reason
     daemon.answered(DisarmDeadMan, DeadManDisarmed(WORDS))
     for _ in range(4):
         daemon.sees(well(lsn=HERE + (30 << 20)), streaming(-(30 << 20)), after=60.0)

@@ -198,7 +198,7 @@ def test_standby_being_added_counts_towards_quorum_immediately():
     assert asked(daemon) == [BOTH]
     election = elected(daemon, 10_000_000)
     assert election.candidate is None
-    assert "2 of these must respond" in election.refused[PG2]
+    assert "2 of these standbys must respond" in election.refused[PG2]
 
 
 def test_promotion_clears_names_only_if_managed():
