@@ -119,7 +119,7 @@ class ComparisonUpdater:
         now = clock.monotonic()
         interval_s = AFTER_PROBLEM_S if is_failing or self._was_incomplete else EVERY_S
         is_unchanged = self._fingerprint == _fingerprint(self._findings, machine)
-        if is_unchanged and now - self._described_at < interval_s:
+        if len(self._nodes) == 1 or (is_unchanged and now - self._described_at < interval_s):
             return
         until = Instant(now + HOST_S + SQL_S)
         results = await asyncio.gather(
@@ -141,7 +141,8 @@ class ComparisonUpdater:
         self._fingerprint, self._described_at = _fingerprint(self._findings, machine), described_at
         self._was_incomplete = any(
             description is None or description.host_problem not in ("", OUTDATED_PROGRAM)
-            for description in descriptions.values()
+            for name, description in descriptions.items()
+            if name in self._findings.servers  # The return of a server changes the fingerprint.
         )
 
 

@@ -130,7 +130,9 @@ def report(node: NodeName, differences: Sequence[Difference]) -> Check | None:
         return None
     named, more = differences[:MOST_NAMED], len(differences) - MOST_NAMED
     sentences = [item.sentence for item in named] + ([f"and {more} more"] if more > 0 else [])
-    fixes = dict.fromkeys(fix for item in named for fix in item.fixes)
+    fixes = dict.fromkeys(
+        replace(fix, command=visible(fix.command)) for item in named for fix in item.fixes
+    )
     show = here(
         f"failoverd diff {shell_word(node)}", "lists all differences, and how to accept one"
     )
