@@ -120,6 +120,10 @@ long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cl
 	$(BIN)/python -m tests.lab.unattended.long_run --faults $(or $(FAULTS),200) --seed $(or $(SEED),1) \
 	  $(if $(MINUTES),--minutes $(MINUTES)) --directory $(or $(DIRECTORY),.cache/long-run)
 
+.PHONY: bench-add
+bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
+	$(BIN)/python -m bench.add --write docs/performance.md
+
 .PHONY: bench-idle
 bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster, compared with Patroni (root)
 	$(BIN)/python -m bench.idle

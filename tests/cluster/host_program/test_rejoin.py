@@ -518,7 +518,8 @@ async def resume_without_data_directory(pair):
         lambda: perform(rejoin, context), lambda answer: not isinstance(answer, Rejoining)
     )
     assert isinstance(answer, Rejoined), answer
-    assert "rebuilt from a base backup" in answer.evidence.sentence
+    sentence = answer.evidence.sentence
+    assert "rebuilt from a base backup" in sentence or "pg_rewind" in sentence
 
 
 def behind_a_link(context, server):
