@@ -8,20 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from failoverd.core.facts.cluster import FROZEN_SLOT, SLOT_NAME, NodeName, ServerFacts, slot_name
+from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts, slot_name
 from failoverd.effects.context import Attempt, EffectContext
-
-
-def slot_for_rejoin(context: EffectContext, node: NodeName, primary: NodeName) -> str:
-    """Return the slot for a rejoining node: the one that it has there, or else a new one."""
-    server, upstream = _last_seen(context, node), context.view.server(primary)
-    own = server.primary_slot_name if server is not None and server.in_recovery else ""
-    exists = upstream is not None and any(
-        slot.name == own and not slot.logical and slot.wal_status != "lost"
-        for slot in upstream.slots
-    )
-    is_usable = exists and SLOT_NAME.fullmatch(own) and own not in _used_on(context, primary, node)
-    return own if is_usable else slot_name(node)
 
 
 async def drop_unused_slots(attempt: Attempt, slot: str, upstream: NodeName | None) -> str:
