@@ -72,7 +72,7 @@ mutations: .venv/ready ## inject one defect at a time into the core; fails if on
 .PHONY: every-step
 every-step: .venv/ready ## kill the daemon at each external call and check that it recovers (root; EVERY_STEP_SECONDS=900)
 	$(BIN)/pytest -s -m campaign tests/lab/daemon/test_killed_at_every_step.py tests/lab/nodes/test_interrupted_add_and_remove.py \
-	  tests/lab/rebuild/test_killed_during_rebuild.py
+	  tests/lab/rebuild/test_killed_during_rebuild.py tests/lab/daemon/test_rolling_restart_killed.py
 
 .PHONY: installations
 installations: .venv/ready ## test every pair of installation variants, or SEEDS random ones from FIRST for up to SECONDS (root)
