@@ -381,7 +381,7 @@ def _fenced(survey: Survey, node: NodeName) -> Check:
             ),
         )
     if node in survey.rebuilding:
-        return fails("it is being rebuilt", here("failoverd status --watch", "to follow the copy"))
+        return fails("it is being rebuilt", here("none is needed if the copy is making progress"))
     if node in survey.failed_rebuilds:
         fix = here(f"failoverd rebuild {shell_word(node)}", "after you have fixed the cause")
         return fails(survey.failed_rebuilds[node], fix)
