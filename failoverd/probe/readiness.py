@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from failoverd.config.certificates import CertificateFile, certificate_ends
-from failoverd.core.facts.cluster import Look, Outcome, WallTime
+from failoverd.core.facts.cluster import HOST_PROGRAM, Look, Outcome, WallTime
 from failoverd.core.readiness.server_checks import SETTINGS
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
@@ -46,6 +46,10 @@ async def look_at_host_readiness(
     """
     began, began_at = monotonic(), wall()
     answer = await host.call("readiness", arguments, timeout_s=timeout_s)
+    if answer.code == HOST_PROGRAM and arguments.get("address"):
+        # The installed program of release 0.1.0 refuses every address but a virtual IP.
+        began, began_at = monotonic(), wall()
+        answer = await host.call("readiness", {**arguments, "address": ""}, timeout_s=timeout_s)
     ended, ended_at = monotonic(), wall()
     if not answer.done:
         rejected = answer.outcome is Outcome.OK

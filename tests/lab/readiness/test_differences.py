@@ -118,7 +118,7 @@ def test_older_host_program_still_allows_comparing_the_running_settings(lab):
     pg2.reload()
     planned(lab, servers=servers, rate=20)
     output = failoverd(lab, "check").stdout
-    assert "FAIL  main/pg2: breaking_differences: timezone is CET, but UTC" in output
+    assert "FAIL  main/pg2: breaking_differences: timezone is CET, but UTC" in output, output
     (note,) = [line for line in output.splitlines() if line.startswith("note")]
     assert note.startswith("note  main/pg2: not compared: ")
     assert "pg_hba.conf" in note

@@ -339,8 +339,8 @@ def test_report_marks_redirect_done_only_if_all_targets_succeeded():
         entries.append(
             (daemon.now.wall, journal_entry(before, event, daemon.machine, WITH_TARGETS))
         )
-    step = ProcedureStep.REDIRECT
+    step, unverified = ProcedureStep.REDIRECT, "redirected (not verified end to end)"
     (line,) = [line for line in procedure(entries) if line[0] == step]
-    assert line[1:] == (False, "NOT YET: it cannot be reached / redirected")
+    assert line[1:] == (False, f"NOT YET: it cannot be reached / {unverified}")
     (line,) = [line for line in procedure(entries[:1]) if line[0] == step]
-    assert line[1:] == (True, "redirected")
+    assert line[1:] == (True, unverified)
