@@ -34,7 +34,7 @@ def test_host_program_of_previous_release_works_and_is_reported(lab):
     hardened(lab, package_before())
     w = planned(lab, servers=servers)
     output = lab.monitor.failoverd("check", check=False).stdout
-    assert "failoverd host-program pg1 > failoverd-host.pg1" in output
+    assert "warn  main/pg1: host_program: " in output
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     wait_until_all_stream(w)

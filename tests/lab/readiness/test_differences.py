@@ -114,13 +114,13 @@ def test_older_host_program_still_allows_comparing_the_running_settings(lab):
     file.chmod(0o755)
     keys = pg2.home / ".ssh/authorized_keys"
     keys.write_text(f'restrict,command="{HOME}/failoverd-host" {lab.monitor.public_key}')
-    pg2.configure({"timezone": "CET"})
+    pg2.configure({"work_mem": "7MB"})
     pg2.reload()
     planned(lab, servers=servers, rate=20)
+    assert "work_mem" in failoverd(lab, "diff").stdout
     output = failoverd(lab, "check").stdout
-    assert "FAIL  main/pg2: breaking_differences: timezone is CET, but UTC" in output, output
-    (note,) = [line for line in output.splitlines() if line.startswith("note")]
-    assert note.startswith("note  main/pg2: not compared: ")
+    (note,) = [line for line in output.splitlines() if "not compared: " in line]
+    assert note.startswith("note  main/pg2: ")
     assert "pg_hba.conf" in note
     assert "(on pg2, the installed host program is too old" in note
 
