@@ -42,7 +42,7 @@ def test_hung_consumers_are_named_and_the_shutdown_stays_clean(lab):
         signal_all(lab.app, program, signal.SIGSTOP)
     pg1.wait_for_sql(f"{OF_CONSUMERS} now() - coalesce(reply_time, backend_start) > '13 s'", "2")
     output = lab.monitor.failoverd("switchover", "--yes", timeout_s=150).stdout
-    report = lab.monitor.failoverd("report").stdout
+    report = lab.monitor.failoverd("report", "--full").stdout
     for program in CONSUMERS:
         assert f"WAL consumer {program} (from 192.0.2.2) has not responded" in output
     assert "which held up the shutdown" in report
