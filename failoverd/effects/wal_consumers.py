@@ -29,8 +29,8 @@ SENDERS = """
 select coalesce(json_agg(s order by pid), '[]')::text as senders
   from (select r.pid, r.application_name as name, coalesce(host(r.client_addr), '') as address,
                a.datname is not null and l.slot_type is distinct from 'physical' as is_logical,
-               (pg_current_wal_flush_lsn() - coalesce(r.write_lsn, r.sent_lsn))::int8
-                 as behind_bytes,
+               (pg_current_wal_flush_lsn()
+                - coalesce(r.write_lsn, l.confirmed_flush_lsn, r.sent_lsn))::int8 as behind_bytes,
                (pg_current_wal_flush_lsn() - r.sent_lsn)::int8 as unsent_bytes,
                extract(epoch from now() - coalesce(r.reply_time, r.backend_start))::float8
                  as silent_s
