@@ -159,6 +159,7 @@ async def test_daemon_with_outdated_nodes_leads_only_after_its_reload(store, tmp
         for member in (a, b):
             member.candidacy.use_nodes(PAIR)
         await until(lambda: len(list(tmp_path.glob("*/nodes-main.json"))) == 2, "both agree")
+        await until(lambda: a.leads or b.leads, "one of them leads")
         first, second = (a, b) if a.leads else (b, a)
         first.candidacy.use_nodes(TRIO)
         await until(lambda: "outdated" in second.candidacy.standing.sentence, "it notices")

@@ -54,7 +54,6 @@ class Daemon:
 
     def __init__(self, process: subprocess.Popen[bytes], host: Host, log: Path) -> None:
         self._process = process
-        self._host = host
         self.log = log
         pid_file = host.directory / "run" / "daemon.pid"
         wait_until(
@@ -65,6 +64,8 @@ class Daemon:
         )
         self.pid = int(pid_file.read_text())
         """The pid inside the monitor's PID namespace."""
+        # Listing the processes is too slow to suspend the daemon at a given step of a failover.
+        self._outer_pids = [p.outer_pid for p in host.processes() if p.pid == self.pid]
 
     @property
     def exit_status(self) -> int | None:
@@ -80,11 +81,12 @@ class Daemon:
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal to failoverd itself. It must be alive."""
-        processes = [process for process in self._host.processes() if process.pid == self.pid]
-        assert processes, f"failoverd has ended ({self.exit_status})\n{self.tail()}"
-        os.kill(processes[0].outer_pid, number)
+        alive = [pid for pid in self._outer_pids if Path(f"/proc/{pid}").exists()]
+        is_running = alive and self.exit_status is None
+        assert is_running, f"failoverd has ended ({self.exit_status})\n{self.tail()}"
+        os.kill(alive[0], number)
         if number is signal.SIGSTOP:
-            stat = Path(f"/proc/{processes[0].outer_pid}/stat")
+            stat = Path(f"/proc/{alive[0]}/stat")
             wait_until(
                 lambda: stat.read_text().rpartition(") ")[2][0] in "Tt",
                 20,

@@ -59,7 +59,7 @@ def test_new_node_on_mount_points_is_copied_from_a_standby_and_rebuilt_later(lab
 
     command = rebuild_in_terminal(w, "pg3", "--from", "pg2", "--max-rate", "2MB")
     progress = wait_for_progress(w, "pg3")
-    assert progress["rate_bytes_s"] < 3 << 20
+    assert progress["rate_bytes_s"] < 6 << 20, "the first reading may span two progress reports"
     assert w.status()["nodes"]["pg3"]["job"] == "rejoining"
     backups = "select count(*) from pg_stat_progress_basebackup"
     assert (pg1.sql(backups), pg2.sql(backups)) == ("0", "1")
