@@ -579,13 +579,31 @@ def left_behind(w: Watched) -> list[str]:
     """Return the slots and files that a completed failover should have cleaned up."""
     names = ", ".join(f"'{host.name}'" for host in w.lab.servers)
     slots = f"select slot_name from pg_replication_slots where slot_name not in ({names})"
-    # Log files are exempt: a server without another log keeps writing to one.
-    find = ["find", f"{HOME}/15/", "-maxdepth", "2", "-name", "*failoverd*", "!", "-name", "*.log"]
+    log = w.daemon.log_text()
     return [
         f"{host.name}: {name}"
         for host in w.lab.servers
-        for name in [*host.sql(slots).split(), *host.run(find).stdout.split()]
+        for name in [*host.sql(slots).split(), *unreported_files(host, log)]
     ]
+
+
+def unreported_files(host: DatabaseHost, daemon_log: str) -> list[str]:
+    """Return failoverd's files on the host, except the data that it has reported as kept.
+
+    A rejoin keeps diverged WAL and replaced data in its work directory, and logs their paths.
+    """
+    # Log files are exempt: a server without another log keeps writing to one.
+    find = ["find", f"{HOME}/15/", "-maxdepth", "2", "-name", "*failoverd*", "!", "-name", "*.log"]
+    unreported = []
+    for path in host.run(find).stdout.split():
+        entries = host.run(["find", path, "-mindepth", "1", "-maxdepth", "1"]).stdout.split()
+        unreported += [entry for entry in entries if not is_kept(entry, daemon_log)]
+        unreported += [] if entries else [path]
+    return unreported
+
+
+def is_kept(path: str, daemon_log: str) -> bool:
+    return Path(path).name.startswith(("wal-", "old-")) and path in daemon_log
 
 
 GIVEN_UP, GIVEN_UP_S = "could not rejoin", 10.0
