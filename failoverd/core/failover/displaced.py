@@ -14,14 +14,15 @@ from failoverd.text import they
 
 
 def is_displaced(machine: Machine) -> bool:
-    """Return whether another cluster is at the primary's address."""
+    """Return whether a server of a different cluster now answers at the primary's address."""
     return machine.looked_at and bool(other_cluster_at(machine.memory, machine.primary_report))
 
 
 def why_real_primary_may_run(machine: Machine, policy: Policy) -> str:
-    """Return evidence that the real primary runs elsewhere, or "" if there is none.
+    """Return a message if a standby still streams from the real primary, or "" if none does.
 
-    This matters when a server of a different cluster answers at the primary's address.
+    This matters when a server of a different cluster answers at the primary's address. A standby
+    that still streams shows that the real primary is running at another address.
     """
     primary = machine.primary_report.name
     streaming = [

@@ -78,11 +78,10 @@ SUSPENDED = frozenset("Tt")
 
 
 def postmaster_suspended(report: NodeReport) -> str | None:
-    """Return why a standby cannot be promoted if its postmaster is suspended, or else None.
+    """Return a message that rules out a standby whose postmaster is suspended, or else None.
 
-    An open session may still respond, but that is not enough.
-
-    Reloads and promotions are signals to the postmaster (SIGHUP, SIGUSR1). Source:
+    Such a standby may still answer on an open session. It cannot be promoted, however, because
+    reloads and promotions are signals to the postmaster (SIGHUP, SIGUSR1). Source:
     src/backend/postmaster/postmaster.c.
     """
     facts = report.host.facts if report.host_of_now else None
@@ -111,11 +110,12 @@ def _why_unfit(server: ServerFacts, report: NodeReport, memory: Memory) -> str |
 
 
 def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
-    """Return why a promotion would shut this server down, or None.
+    """Return why promoting this standby would shut it down, or None if it would not.
 
-    That happens if its settings are lower than the primary's or its recovery target has not been
-    reached. Source: src/backend/access/transam/xlogrecovery.c, "recovery ended before configured
-    recovery target was reached".
+    A promotion shuts a standby down if a setting such as `max_connections` is lower than on the
+    primary, or if its recovery target has not been reached. Source:
+    src/backend/access/transam/xlogrecovery.c, "recovery ended before configured recovery target was
+    reached".
     """
     if server.recovery_target:
         return (
@@ -157,9 +157,15 @@ class CandidateRank:
     position: Lsn
     delayed: bool
     promised: bool
-    """Whether the synchronous guarantee covers this standby. True if it covers no standby."""
+    """Whether `synchronous_standby_names` covers this standby.
+
+    If that setting covers no standby at all, this is true for every standby.
+    """
     sorts_alike: bool
-    """Whether its collations match the old primary's. If not, text indexes must be rebuilt."""
+    """Whether the standby has the same collation versions as the old primary.
+
+    If they differ, text indexes must be rebuilt after a promotion.
+    """
     backlog_bytes: int
     """WAL received but not yet replayed. A promotion must replay it first."""
     cascades: bool
@@ -258,29 +264,42 @@ class ElectionTerms:
     wanted: NodeName | None = None
     proof: FenceProof | None = None
     frozen: Mapping[NodeName, Frozen] | None = None
-    """The frozen standbys, which alone are eligible. None in a trial on current positions."""
+    """The WAL position of each standby that was detached from the old primary.
+
+    Only these standbys may be promoted. A failover preview passes None, and uses the last observed
+    positions instead.
+    """
     loss_accepted: bool = False
     """Whether an operator explicitly accepted a loss. This also covers a loss of unknown size."""
     given_up: tuple[NodeName, ...] = ()
-    """Standbys whose promotion was requested in this incident and that are now proved stopped."""
+    """Standbys that failed to promote earlier in this failover, and have since been stopped."""
     kept_out: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
-    """Excluded nodes, with the reason. They are not frozen, and no primary is fenced for them."""
+    """Nodes that must not be promoted, each with the reason to show to the operator."""
     curable: bool = False
-    """Whether salvage may be able to copy the candidate's missing WAL from the old primary."""
+    """Whether the WAL that the chosen standby lacks may be copied from the old primary's disk."""
     max_unseen_s: float | None = None
-    """If set, it limits the writes since the last contact, and `max_loss_bytes` only the lag."""
+    """The longest time that the old primary may have kept writing after it was last seen.
+
+    This is `max_unseen_writes`. If it is set, `max_loss_bytes` limits only the standby's lag at the
+    last contact with the primary.
+    """
     stops_within_s: float | None = None
-    """How long a dead-man switch lets the old primary accept writes that no standby receives."""
+    """The longest time that an isolated primary can write before its dead-man switch kills it."""
     fence_takes_s: float = 0.0
-    """How much longer the old primary may write, if it is yet to be powered off."""
+    """How much longer the old primary may keep writing until its host has been powered off."""
     unseen_accepted: bool = False
-    """Whether the writes since the last contact were judged before the host was powered off."""
+    """Whether to skip the `max_unseen_writes` check, because it passed before the power-off."""
     synchronous_overruled: bool = False
-    """Whether an operator has waived the synchronous guarantee."""
+    """Whether an operator passed `--overrule-synchronous`, which risks synchronous commits."""
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
-    """Choose the best standby that satisfies `max_data_loss` and the synchronous guarantee."""
+    """Choose the best standby to promote, and explain why each of the others was not chosen.
+
+    The chosen standby must stay within `max_data_loss`, and must have every commit that waited for
+    synchronous replication. A standby that does not may still be chosen if its missing WAL might be
+    copied from the old primary's disk.
+    """
     assert memory.primary is not None
     refused: dict[NodeName, str] = {}
     positions: dict[NodeName, Lsn] = {}
@@ -331,7 +350,7 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
 def _confirmed_positions(
     positions: Mapping[NodeName, Lsn], frozen: Mapping[NodeName, Frozen]
 ) -> Mapping[NodeName, Lsn]:
-    """Return the WAL position that each standby acknowledged, even if that WAL is now damaged."""
+    """Return how much WAL each standby reported as received, including WAL that is now damaged."""
     damaged = {name: standby.received for name, standby in frozen.items() if standby.received}
     return {name: max(usable, damaged.get(name, usable)) for name, usable in positions.items()}
 
@@ -339,7 +358,10 @@ def _confirmed_positions(
 def _judge_loss(
     position: Lsn, memory: Memory, terms: ElectionTerms, guarantees: list[_GuaranteeHolders]
 ) -> tuple[WalLoss, str | None]:
-    """Return the data loss of promoting at `position`, and the reason if it is not acceptable."""
+    """Return the WAL lost by promoting a standby at `position`, and why that is unacceptable.
+
+    The second value is None if the loss is acceptable.
+    """
     loss = wal_loss(position, memory, terms.proof, terms)
     reason = _why_loss_too_large(loss, position, memory, terms)
     if loss.nothing:
@@ -473,9 +495,10 @@ class _GuaranteeHolders:
 
 
 def _guarantees_to_hold(memory: Memory) -> list[SyncGuarantee]:
-    """Return each synchronous replication setting that a promotion must honor.
+    """Return each value of `synchronous_standby_names` that a promotion must honor.
 
-    While the setting is changing, commits may have been acknowledged under the old or the new one.
+    There can be more than one while the setting is changing, because a commit may have been
+    acknowledged under the old value or the new one.
     """
     current = memory.promise
     if current is None or current.void:

@@ -23,10 +23,10 @@ ASKED_OFTEN = 2
 def after_failed_promotion(
     state: Promoting, failed: EffectFailed, machine: Machine, now: Now, policy: Policy
 ) -> Blocked:
-    """Return the blocked state that follows a failed promotion and lasts until the next retry.
+    """Return the blocked state in which a failover waits after a promotion attempt has failed.
 
-    The retry may give up on this standby. If it was promoted and has stopped since, the operator is
-    advised to start it.
+    The state records whether the next retry tries the same standby again or abandons it. If the
+    standby was in fact promoted and has stopped since, the operator is advised to start it.
     """
     why = f"the promotion of {state.candidate} has not completed: {failed.evidence.sentence}"
     advice = failed.advice
@@ -39,7 +39,7 @@ def after_failed_promotion(
 
 
 def start_advice(node: NodeName) -> str:
-    """Return the advice for a promoted server that is down."""
+    """Return the message that tells an operator to start a promoted server that is down."""
     return f"start {node}; it may hold commits that no other node has"
 
 
@@ -96,9 +96,10 @@ def blocked_by_removed_node(
 
 
 def after_retirement(state: Fencing, node: NodeName, result: Result, now: Now) -> Fencing | Blocked:
-    """Return the next state after trying to stop a standby whose promotion failed.
+    """Return the failover's next state after trying to stop a standby that failed to promote.
 
-    If it was stopped, the old primary is fenced again and another standby is chosen.
+    If the standby was stopped, the old primary is fenced again and another standby is chosen.
+    Otherwise the failover is blocked until the next retry.
     """
     retry = replace(state, retires=None, attempt=state.attempt + 1)
     match result:

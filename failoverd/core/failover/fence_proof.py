@@ -50,9 +50,9 @@ from failoverd.text import they
 
 
 def is_valid(proof: FenceProof, state: Fencing, machine: Machine, now: Now) -> bool:
-    """Return whether the evidence of a fence is for this node and failover, and is recent.
+    """Return whether the evidence that a node is fenced can be used in the current failover.
 
-    It may be at most 30 s old.
+    The evidence must be for the old primary, come from this failover, and be at most 30 s old.
     """
     ours = proof.node == state.primary and proof.epoch == machine.epoch
     return ours and not is_expired(proof, now)
@@ -65,9 +65,10 @@ def is_expired(proof: FenceProof, now: Now) -> bool:
 def after_proof(
     state: Fencing, proof: FenceProof, machine: Machine, policy: Policy
 ) -> Electing | Promoting:
-    """Return the state that follows a successful fence, which normally chooses a standby.
+    """Return the state that a failover enters once the old primary has been fenced.
 
-    If a standby was already asked to promote, the failover continues with that one.
+    Normally the next step is to choose a standby. If a standby was already asked to promote, the
+    failover continues with that standby.
     """
     proof = with_wal_end(proof, proof.wal_end, machine.memory)
     requested = sorted(machine.promotion_requested)
@@ -83,11 +84,15 @@ def after_proof(
 
 
 UNFINISHED_BYTES = 1 << 20
-"""Allowance for a partly written last record, or WAL that was unflushed when the host died."""
+"""How far the WAL on a dead primary's disk may end before its last observed position.
+
+This allows for a partly written last record, and for WAL that had not been flushed when the host
+died. A larger gap means that WAL files are missing.
+"""
 
 
 def with_wal_end(proof: FenceProof, end: WalEnd | None, memory: Memory) -> FenceProof:
-    """Record in the fence proof where the old primary's WAL ends on its disk.
+    """Add the end position of the old primary's WAL to the evidence that it is fenced.
 
     The position is discarded if the node is known to have written past it. That happens if WAL
     files were deleted to free space, because PostgreSQL and its tools treat the first missing file
@@ -140,7 +145,10 @@ def fence_after_expiry(proof: FenceProof, machine: Machine, policy: Policy) -> F
 
 
 FREEZES = 2
-"""The maximum number of attempts to freeze a standby that is ahead of the frozen ones."""
+"""How many times to try to detach a standby from the old primary if it has the most WAL.
+
+After that, the failover continues with the standbys that could be detached.
+"""
 
 
 def more_advanced_standbys(
@@ -221,9 +229,9 @@ def may_fence_again(incident: Incident, machine: Machine, policy: Policy) -> boo
 
 
 def resolved_by_hand(incident: Incident, machine: Machine) -> bool:
-    """Return whether someone promoted the old primary again by hand.
+    """Return whether someone manually promoted the fenced old primary during a failover.
 
-    In that case it is the only writable node, and is on a later timeline.
+    That is assumed if it is the only writable node and is now on a later timeline.
     """
     server = machine.primary_report.server
     sole = machine.only_writer == machine.memory.primary
@@ -233,7 +241,10 @@ def resolved_by_hand(incident: Incident, machine: Machine) -> bool:
 def ended_by_others(
     incident: Incident, primary: NodeName, machine: Machine, diagnosis: Diagnosis
 ) -> Starting | Reverting | None:
-    """Return the next state if the failover is no longer needed, else None."""
+    """Return the state that ends a failover that is no longer needed, or None if it must go on.
+
+    For example, the old primary may have recovered, or someone may have promoted a node manually.
+    """
     if diagnosis is Diagnosis.DEMOTED and machine.only_writer in machine.promotion_requested:
         return Starting()  # The old primary follows the node whose promotion we requested.
     unnecessary = diagnosis in OVER and not machine.promotion_requested
@@ -261,9 +272,9 @@ def promoted_despite_failed_fence(fencing: Fencing, machine: Machine, since: Ins
 
 
 OVER = FINE | {Diagnosis.PARTITIONED, Diagnosis.DEMOTED, Diagnosis.SPLIT_BRAIN}
-"""Diagnoses that end an incident unless a promotion was requested.
+"""Diagnoses that cancel a failover, provided that no standby was asked to promote yet.
 
-The primary is alive, or the cluster was changed from outside.
+Each one means that the primary is alive, or that someone else has changed the cluster.
 """
 
 
@@ -302,7 +313,10 @@ def give_up_fence(fencing: Fencing, machine: Machine, by: str) -> Reverting:
 
 
 def go_back(proof: FenceProof, then: BlockReason, why: str, machine: Machine) -> Reverting:
-    """Revert to the old primary, unless another node was promoted outside this failover."""
+    """Return the state that undoes a failover and puts the fenced old primary back in service.
+
+    The old primary is not restarted if another node was promoted outside this failover.
+    """
     replaced, lacks = bool(machine.on_later_timeline), proof.lacks_wal
     return Reverting(proof.node, True, then, why, has_successor=replaced, lacks_wal=lacks)
 
@@ -317,7 +331,11 @@ def was_started_under_guard(machine: Machine) -> bool:
 def while_fence_is_pending(
     state: Blocked, fencing: Fencing, machine: Machine, policy: Policy, *, due: bool
 ) -> Blocked | Fencing | Starting | Reverting:
-    """Retry the fence when it is due, unless a newer probe shows that it is not needed."""
+    """Return the next state of a failover that is blocked because the primary was not fenced.
+
+    The fence is retried when its backoff has passed. The failover ends instead if a newer probe
+    shows that it is no longer needed.
+    """
     if machine.promoted_by_others:
         return Starting()
     if machine.primary_report.began_at < state.since:
@@ -335,7 +353,7 @@ def while_fence_is_pending(
     if machine.paused_by is not None:
         return give_up_fence(fencing, machine, machine.paused_by)
     if diagnosis is Diagnosis.UNCLEAR and not why_not_restart(machine, fencing.primary, policy):
-        # Without a start gate, a rebooted host proves no fence. The server is restarted instead.
+        # A host that has rebooted is not fenced unless it has a start gate, so restart its server.
         return Reverting(fencing.primary, False, None, f"the host of {fencing.primary} is back")
     # Skip the backoff once the host responds again, because it can now be fenced directly.
     due = due or (state.diagnosis is Diagnosis.UNREACHABLE and diagnosis in SEEN_DEAD)

@@ -77,7 +77,10 @@ READING_S = 300.0
 
 
 def size_to_accept(loss: WalLoss | None) -> int | None:
-    """Return the size to suggest for `--accept-loss`: the loss rounded up to 16, 32, 64 MB ..."""
+    """Return the size to suggest for `--accept-loss`, or None if no data would be lost.
+
+    The size is the estimated loss, rounded up to a power of two of at least 16 MB.
+    """
     if loss is None or loss.nothing:
         return None
     size = LEAST_SHOWN_BYTES
@@ -87,7 +90,7 @@ def size_to_accept(loss: WalLoss | None) -> int | None:
 
 
 def accept_loss(incident: Incident, accepted: int | None) -> Incident:
-    """Record an accepted loss in the incident. The largest size accepted so far applies."""
+    """Store the `--accept-loss` size in a failover's record, keeping the largest one so far."""
     sizes = [size for size in (incident.accept_loss_bytes, accepted) if size is not None]
     return replace(incident, accept_loss_bytes=max(sizes, default=None))
 
@@ -95,7 +98,10 @@ def accept_loss(incident: Incident, accepted: int | None) -> Incident:
 def confirmed_fence(
     machine: Machine, command: events.OperatorVouches, policy: Policy
 ) -> tuple[FenceProof, Election]:
-    """Return the result of `confirm-fenced`: the evidence of a fence and the chosen standby."""
+    """Evaluate an operator's `confirm-fenced` command, which states that the primary is off.
+
+    Return the statement as evidence of a fence, together with the standby that would be promoted.
+    """
     proof = _proof(machine, command)
     election = _elect(machine, command, proof, policy)
     accepted, shown_since = command.accept_loss_bytes, machine.unproved_since
@@ -125,10 +131,10 @@ def _elect(
 
 
 def _confirmed_incident(machine: Machine, command: events.OperatorVouches) -> Incident:
-    """Return the incident for a `confirm-fenced` command, creating one if there is none.
+    """Return the record of the failover that a `confirm-fenced` command continues or starts.
 
-    The incident records the data loss that the operator accepted, and any waiver of the synchronous
-    guarantee.
+    The command's `--accept-loss` size and its reason for `--overrule-synchronous` are added to the
+    record.
     """
     diagnosis = Diagnosis.MISCONFIGURED if is_displaced(machine) else Diagnosis.UNREACHABLE
     incident = machine.incident or new_incident(
@@ -313,7 +319,10 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
 
 
 def _pending_promotion(machine: Machine, node: NodeName) -> Fencing | None:
-    """Return the state to resume if a failover is blocked on this node's promotion, else None."""
+    """Return the state to retry if a failover is blocked because this node failed to promote.
+
+    Return None if no failover is blocked for that reason.
+    """
     fencing = machine.state.returns_to if isinstance(machine.state, Blocked) else None
     requested = node in machine.promotion_requested and not machine.view.report(node).writable
     return fencing if requested and isinstance(fencing, Fencing) else None
@@ -493,7 +502,7 @@ def _is_unfenced_former_primary(machine: Machine, node: NodeName, policy: Policy
 
 
 def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
-    """Return evidence that the primary is running although the operator says it is off, or ""."""
+    """Return why `confirm-fenced` is refused because the primary may still be running, or ""."""
     diagnosis = diagnose(machine.view, machine.memory, policy)
     report, displaced = machine.primary_report, is_displaced(machine)
     if (report.heard and not displaced) or diagnosis in _ALIVE_OR_BLIND:
@@ -562,11 +571,14 @@ def _refuse_loss(machine: Machine, command: events.OperatorVouches, policy: Poli
 
 
 _ALIVE_OR_BLIND = FINE | {Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG, Diagnosis.BLIND}
-"""Diagnoses under which confirm-fenced is refused: the primary is alive, or we see nothing."""
+"""Diagnoses that make failoverd refuse `confirm-fenced`.
+
+Each one means that the primary is alive, or that failoverd cannot observe the cluster.
+"""
 
 
 Applied = tuple[Machine, State]
-"""The machine after a command, and the state to enter."""
+"""The result of an operator's command: the updated cluster record and the state to enter."""
 
 
 def apply_command(machine: Machine, command: events.Command, now: Now, policy: Policy) -> Applied:
@@ -674,7 +686,11 @@ def _maintain(machine: Machine, command: events.OperatorMaintains, now: Now, _: 
 def _adopt_promoted(
     machine: Machine, by: str, node: NodeName, now: Now, policy: Policy
 ) -> Settling:
-    """Accept the operator's statement that the promoted, writable node is the primary."""
+    """Apply `failoverd adopt` to a promoted node whose test write has not succeeded.
+
+    The operator's command takes the place of the test write, so the failover goes on to redirect
+    applications.
+    """
     server = machine.view.server(node)
     assert server is not None
     evidence = Evidence(f"{by} adopted {node} as the primary")
@@ -684,7 +700,11 @@ def _adopt_promoted(
 
 
 def _pause_state(machine: Machine, by: str) -> State:
-    """Return the state after a pause request. A failover in progress finishes first."""
+    """Return the state to enter after `failoverd pause`.
+
+    A failover in progress finishes before the pause begins. A failover that is blocked because the
+    primary could not be fenced is undone, unless a standby was already asked to promote.
+    """
     pending = machine.state.returns_to if isinstance(machine.state, Blocked) else None
     if isinstance(pending, Fencing) and not machine.promotion_requested:
         return give_up_fence(pending, machine, by)
@@ -692,9 +712,9 @@ def _pause_state(machine: Machine, by: str) -> State:
 
 
 def _watch_again(machine: Machine, *, over: bool) -> State:
-    """Return the state that resumes monitoring once a pause or a blocked failover has ended.
+    """Return the normal monitoring state if `over` is true, or else the current state.
 
-    The argument `over` says whether it has ended. If not, the current state is returned.
+    `over` means that an operator's command has just ended a pause or cleared a blocked failover.
     """
     if not over:
         return machine.state
@@ -727,7 +747,7 @@ def _confirm_fence(
 def _give_up_requested(machine: Machine, node: NodeName, now: Now, policy: Policy) -> State:
     """Abandon the promotion of a node that the operator has confirmed to be off.
 
-    The next poll decides what follows.
+    The blocked failover is retried at the next poll.
     """
     state = machine.state
     if not isinstance(state, Blocked):

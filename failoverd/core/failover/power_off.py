@@ -16,14 +16,14 @@ from failoverd.core.state.recovery import PendingPowerOff
 from failoverd.core.state.states import Fencing, Incident, State
 
 POWER_RUNGS = frozenset({"agent", "command"})
-"""The steps of a fencing ladder that act on the host from outside."""
+"""The fencing methods that can power off a host: a fence agent and a custom command."""
 
 
 def why_not_power_off(incident: Incident | None, machine: Machine, policy: Policy) -> str:
     """Return why the primary's host must not be powered off now, or "" if it may be."""
     primary = machine.primary_report.name
     if machine.promotion_requested:
-        return ""  # The promotion cannot be revoked, so the old primary must go.
+        return ""  # The promotion cannot be canceled, so the old primary must stop.
     gate = machine.gates.get(primary)
     if gate is not None and not gate.holds:
         return f"the start gate of {primary} is open, so the server could boot as a primary again"

@@ -50,7 +50,7 @@ def new_incident(
 
 
 def incident_by_order(machine: Machine, command: Order, policy: Policy) -> Incident:
-    """Create the incident for an operator's failover or switchover command."""
+    """Create the record of the failover or switchover that an operator's command starts."""
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if isinstance(command, OperatorSwitchover):
         return new_incident(machine, Trigger.SWITCHOVER, diagnosis, command.by, command.to)
@@ -198,15 +198,19 @@ def block(
     again: Fencing | Confirming | None = None,
     attempt: int = 0,
 ) -> Blocked:
-    """Return a blocked state that is retried after a backoff of 1 s to 30 s.
+    """Return the state of a blocked failover, which is retried after a backoff of 1 s to 30 s.
 
-    `again` is the state in which the retry resumes.
+    `again` is the state in which the failover resumes when it is retried.
     """
     return Blocked(reason, why, now.monotonic, retry_at(now, attempt), advice, again)
 
 
 def stop_mode(incident: Incident) -> StopMode:
-    """Return how the fence may stop the server, given the diagnosis."""
+    """Return how to stop the old primary when fencing it, which depends on how it failed.
+
+    A dead server is only verified to be dead. A hung or unreachable one gets an immediate shutdown,
+    and any other a fast shutdown.
+    """
     match incident.diagnosis:
         case Diagnosis.CRASHED | Diagnosis.STOPPED:
             return StopMode.DEAD_ONLY
@@ -226,7 +230,8 @@ def election_terms(
     curable = policy.salvage and policy.disk_first and readable
     limit = policy.max_data_loss_bytes
     by_dead_man = proof is not None and proof.kind is ProofKind.DEAD_MAN_EXPIRED
-    # Only a fencing ladder lists its steps. An operator's confirmation is judged when it is given.
+    # Only an automatic fence lists the methods that it tried. The loss after `confirm-fenced` is
+    # checked when that command is given.
     by_ladder = proof is not None and bool(proof.evidence.rungs)
     terms = ElectionTerms(
         limit,
@@ -361,7 +366,10 @@ class FailoverPreview:
     why: str
     obstacles: tuple[str, ...]
     by_looks: tuple[str, ...] = ()
-    """The obstacles that come only from the latest probes, rather than from a rule."""
+    """The obstacles to a failover that the probes found, such as an unreachable standby.
+
+    Obstacles that come from a rule, such as the cooldown, are not included.
+    """
     candidate: NodeName | None = None
     """The standby that would be promoted, or None if there is none."""
     commands: tuple[str, ...] = ()

@@ -1,7 +1,8 @@
-"""Validate and apply `failoverd rebuild`.
+"""Validate and apply `failoverd rebuild`, which replaces a node's data with a full copy.
 
-A rebuild is a rejoin that always makes a full copy, on an operator's request. The request is stored
-in the node's job and ends with it, so no automatic retry can inherit `--in-place`.
+A rebuild runs as a rejoin that never uses pg_rewind. The operator's options are stored with that
+one rejoin and are discarded when it ends. A later automatic rejoin therefore cannot inherit
+`--in-place`, which deletes the old data first.
 """
 
 from __future__ import annotations
@@ -74,7 +75,10 @@ def _why_not_from(machine: Machine, command: events.OperatorRebuilds, policy: Po
 
 
 def _why_commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> str | None:
-    """Return a refusal if commits succeed now, but would hang once the node is stopped."""
+    """Return a refusal if stopping this standby for a rebuild would make commits hang.
+
+    That happens if the primary has just enough synchronous standbys, and this is one of them.
+    """
     server = machine.view.server(machine.memory.primary)
     required = None if server is None else parse_setting(server.synchronous_standby_names)
     if server is None or required is None or policy.synchronous_managed:
@@ -108,7 +112,7 @@ def request_rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now
         in_place=command.in_place,
         max_rate_bytes=command.max_rate_bytes,
     )
-    # This result stands if another command, such as `fence`, replaces the job.
+    # Record a failure in advance. It remains if another command, such as `fence`, ends the rebuild.
     previous = machine.rebuilds.get(node)
     sentence = f"The rebuild of {node} was interrupted by another command"
     interrupted = RebuildResult(False, sentence, None if previous is None else previous.damaged)
@@ -125,14 +129,18 @@ def with_result(machine: Machine, node: NodeName, result: RebuildResult | None) 
 
 
 def needs_full_copy(machine: Machine, node: NodeName) -> bool:
-    """Return whether the node's history differs from the primary's on the same timeline number."""
+    """Return whether the node's WAL differs from the primary's under the same timeline number.
+
+    pg_rewind cannot find where such histories diverge, so the node needs a full copy.
+    """
     return _shares_timeline_number(machine, node) or node in machine.memory.forked
 
 
 def _shares_timeline_number(machine: Machine, node: NodeName) -> bool:
-    """Return whether the node was promoted to the same timeline number as the primary.
+    """Return whether the node was promoted separately to the primary's timeline or a later one.
 
-    Its WAL then looks like the primary's own, and records of equal length might even line up.
+    With the same timeline number, the node's WAL cannot be told from the primary's by position,
+    although the two contain different commits.
     """
     measurement = machine.divergences.get(node)
     divergence = None if measurement is None else measurement.divergence

@@ -18,7 +18,11 @@ from failoverd.core.state.machine import Machine
 
 
 def redirect_effects(machine: Machine) -> tuple[Redirect, ...]:
-    """Return the redirects that are due. There are none until the primary is known and healthy."""
+    """Return the actions that point proxies and other redirect targets at the primary.
+
+    Only targets that need an update, and are not waiting to retry one, are included. The result is
+    empty while the primary is unknown or unhealthy.
+    """
     primary, watching = machine.memory.primary, isinstance(machine.state, states.Watching)
     if primary is None or (watching and machine.diagnosis not in FINE) or is_displaced(machine):
         return ()
@@ -46,9 +50,10 @@ def close_effects(
 
 
 def update_targets(machine: Machine) -> Machine:
-    """Schedule a redirect for each target that no longer points at the primary.
+    """Schedule an update for each proxy or other redirect target that has left the primary.
 
-    That happens when a target such as HAProxy is restarted or changed by someone else.
+    A target such as HAProxy stops pointing at the primary if it is restarted, or if someone else
+    changes it.
     """
     for name, job in machine.targets.items():
         report = machine.targets_seen.get(name)

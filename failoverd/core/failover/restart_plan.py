@@ -51,7 +51,7 @@ def plan_restart(
     primary, resumed = machine.primary_report.name, restart_to_resume(machine, command.request)
     nodes = _nodes_to_restart(machine, command, policy)
     done = () if resumed is None else tuple(node for node in resumed.done if node not in nodes)
-    # A standby that is down goes first, so that the others can be spared.
+    # A standby that is down is started first, so that commits need not wait for the others.
     standbys = sorted(nodes - {primary}, key=lambda n: (machine.view.report(n).heard, n))
     plan = RollingRestart(0, command.by, command.request, primary, tuple(standbys), done)
     lowered = _lowered_setting(machine, command) if primary in nodes else ""
@@ -72,7 +72,10 @@ def plan_restart(
 
 
 def restart_to_resume(machine: Machine, request: RestartRequest) -> RollingRestart | None:
-    """Return the stopped rolling restart that this request continues, if there is one."""
+    """Return the interrupted rolling restart that had the same options as this request, or None.
+
+    Repeating the command resumes that restart instead of starting a new one.
+    """
     earlier = machine.rolling_restart
     if earlier is None or earlier.step is not RollingStep.STOPPED:
         return None
@@ -111,7 +114,11 @@ def _why_not_now(machine: Machine, request: RestartRequest, policy: Policy) -> s
 def _nodes_to_restart(
     machine: Machine, command: OperatorRestarts, policy: Policy
 ) -> frozenset[NodeName]:
-    """Return the nodes that the command covers. A node that could not be asked may be pending."""
+    """Return the nodes that a `failoverd restart` command must restart.
+
+    With `--if-pending`, these are the nodes whose changed settings need a restart. A node whose
+    settings could not be read is included too.
+    """
     request, resumed = command.request, restart_to_resume(machine, command.request)
     named = frozenset(policy.nodes if request.node is None else {request.node})
     starts = {node: command.next_starts.get(node, NextStart()) for node in named}
@@ -138,7 +145,7 @@ def _why_not_node(
         return ""
     if not report.heard and not is_chosen:
         return f"{node} is not running. To start it: failoverd restart {word}"
-    # While a standby is down, the check has to wait until that standby is back.
+    # If the standby at which the restart stopped is still down, this check waits until it is back.
     all_run = resumed is None or machine.view.report(resumed.node).heard
     return why_commits_would_hang(machine, node, policy) if all_run else ""
 
@@ -158,7 +165,11 @@ def _running_limits(machine: Machine, node: NodeName) -> Limits:
 
 
 def _lowered_setting(machine: Machine, command: OperatorRestarts) -> str:
-    """Return a setting that the primary's restart lowers and that limits its standbys, or ""."""
+    """Return the name of a setting such as `max_connections` that a restart lowers on the primary.
+
+    Only the settings that a standby needs to have at least as high as its primary are considered.
+    Return "" if none of them is lowered.
+    """
     primary = machine.primary_report.name
     running, start = _running_limits(machine, primary), command.next_starts.get(primary)
     changed = () if start is None else start.limits
@@ -178,7 +189,11 @@ def _possible_successors(machine: Machine, policy: Policy) -> tuple[NodeName, ..
 def _with_safe_successors(
     machine: Machine, plan: RollingRestart, starts: Mapping[NodeName, NextStart], policy: Policy
 ) -> RollingRestart | str:
-    """Return the plan with only those successors that work, or why the plan cannot work."""
+    """Remove from a rolling restart's plan the standbys that could not take over as the primary.
+
+    If no standby is left, or a setting would stop a standby's WAL replay, return an error message
+    instead of the plan.
+    """
     if not plan.successors:
         return next(_limit_conflicts(machine, plan, plan.primary, starts, policy), "") or plan
     reasons = {
@@ -197,7 +212,11 @@ def _limit_conflicts(
     starts: Mapping[NodeName, NextStart],
     policy: Policy,
 ) -> Iterator[str]:
-    """Yield each moment of the plan at which a standby's setting would be below its primary's."""
+    """Yield an error message for each step of a rolling restart that would stop WAL replay.
+
+    A standby stops replaying if a setting such as `max_connections` is lower than on its primary.
+    The plan is simulated node by node, with the values that each node will have after its restart.
+    """
     limits = {node: _running_limits(machine, node) for node in policy.nodes}
     for node in plan.remaining:
         limits[node] = {**limits[node], **dict(starts.get(node, NextStart()).limits)}
@@ -284,7 +303,11 @@ def refuse_cancelling(machine: Machine, *_: object) -> str | None:
 def cancel_restart(
     machine: Machine, command: OperatorCancelsRestart, *_: object
 ) -> tuple[Machine, State]:
-    """Have a rolling restart stop as soon as that is safe, or forget one that has stopped."""
+    """Apply `failoverd restart --cancel`.
+
+    A rolling restart in progress stops as soon as that is safe. One that has already stopped is
+    discarded, so that it can no longer be resumed.
+    """
     plan = machine.rolling_restart
     assert plan is not None
     if plan.is_active:
@@ -308,7 +331,11 @@ def refuse_program_report(
 def record_program_report(
     machine: Machine, command: OperatorReportsProgram, now: Now, _: Policy
 ) -> tuple[Machine, State]:
-    """Record the result of the program of `--run`, or that it is still running."""
+    """Record the status of the operator's `failoverd restart --run` command on the current node.
+
+    The client reports that the command has succeeded, has failed or is still running. Each report
+    extends the time that the rolling restart waits for the client.
+    """
     plan = machine.rolling_restart
     assert plan is not None
     plan = replace(plan, until=WallTime(now.wall + PROGRAM_LEASE_S))

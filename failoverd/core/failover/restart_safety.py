@@ -26,7 +26,10 @@ from failoverd.core.state.recovery import RestartPhase
 from failoverd.text import listed, they
 
 PROMPTLY_S = 600.0
-"""With a standby unreachable, a primary is restarted only this soon after it was last seen."""
+"""How soon after it was last seen a primary may be restarted while a standby is unreachable.
+
+After that, the risk is too high that someone has promoted the unreachable standby.
+"""
 
 _JOBS_OF_A_RUNNING_SERVER = frozenset(
     {Job.OWED_UNGUARD, Job.EQUIPPING, Job.DETACHED, Job.REPOINTING, Job.OWED_THAW}
@@ -34,7 +37,7 @@ _JOBS_OF_A_RUNNING_SERVER = frozenset(
 
 
 class DownCause(enum.StrEnum):
-    """The reason why a stopped server should be running, worded to follow "because"."""
+    """Why a stopped server should be restarted. Each value completes "because ..." in a message."""
 
     REQUESTED = "its start is waiting for a permit"
     REBOOTED = "its host was rebooted"
@@ -42,7 +45,7 @@ class DownCause(enum.StrEnum):
 
 
 def down_facts(machine: Machine, node: NodeName) -> HostFacts | None:
-    """Return the facts from the node's host if it just showed no running server, else None."""
+    """Return the latest probe of the node's host if it shows that the server is down, else None."""
     report = machine.view.report(node)
     facts = _current_facts(report)
     if facts is None or facts.processes or facts.listener or report.heard:
@@ -99,7 +102,7 @@ def why_not_restart(machine: Machine, node: NodeName, policy: Policy) -> str:
 def why_not_restart_if_down(
     machine: Machine, node: NodeName, policy: Policy, *, requested: bool = False
 ) -> str:
-    """Return what would forbid a restart if the node were down, or "".
+    """Return why the node could not be restarted if it were down, or "" if it could be.
 
     `requested` means that something else, such as systemd, is starting the server and asks
     failoverd for permission. The settings for failoverd's own restarts do not apply then.
@@ -131,9 +134,10 @@ def why_not_restart_if_down(
 
 
 def _why_not_restart_promoted(machine: Machine, node: NodeName, policy: Policy) -> str:
-    """Return what forbids starting a node that went down between promotion and confirmation.
+    """Return why a newly promoted node that is down must not be started, or "" if it may be.
 
-    It may hold acknowledged commits, so no other node can take its place.
+    The node went down before failoverd had confirmed its promotion. It may hold acknowledged
+    commits, so it is started as the primary, provided that no other node could be one.
     """
     old = machine.primary_report
     facts, gate = _recent_facts(old), machine.gates.get(old.name)
@@ -146,7 +150,7 @@ def _why_not_restart_promoted(machine: Machine, node: NodeName, policy: Policy) 
 
 
 def unseen_nodes(machine: Machine, policy: Policy) -> list[NodeName]:
-    """Return the nodes, besides the primary, that are neither fenced nor seen to be standbys."""
+    """Return the other nodes that could be primaries: neither fenced nor seen to be standbys."""
 
     def is_standby(report: NodeReport) -> bool:
         facts = _recent_facts(report)

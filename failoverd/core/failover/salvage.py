@@ -21,11 +21,14 @@ from failoverd.core.state.states import BlockReason, Fencing, Promoting, Reverti
 from failoverd.text import size
 
 GONE = "gone"
-"""The reason why a loss can no longer be measured: the old disk is now on another timeline."""
+"""The error code for a data loss that cannot be measured, because the lost WAL is gone.
+
+The old primary's data directory is already on another timeline.
+"""
 
 
 ATTEMPTS = 3
-"""Maximum attempts per disk if a transfer is interrupted. Copied WAL is not copied again."""
+"""How many times to try copying WAL from one node. A retry skips WAL that was already copied."""
 
 
 def start_salvage(
@@ -41,7 +44,10 @@ def start_salvage(
 
 
 def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | None:
-    """Return the node to read WAL from: the fenced primary, else the most advanced standby."""
+    """Return the node from which to copy the chosen standby's missing WAL, or None.
+
+    The fenced old primary is tried first, and then the standby that has the most WAL.
+    """
     if not policy.salvage:
         return None
     if state.proof.kind is ProofKind.STOPPED and state.proof.node not in state.tried:
@@ -93,7 +99,7 @@ def after_salvage(
 
 
 def _elect_again(state: Salvaging, machine: Machine, policy: Policy) -> Salvaging | Reverting:
-    """Repeat the election, because the candidate has less usable WAL than it reported."""
+    """Choose a standby again, because the WAL of the first choice turned out to be damaged."""
     election = final_election(machine.incident, machine, policy, state.proof, machine.frozen)
     if election.candidate is None:
         return go_back(state.proof, BlockReason.NO_CANDIDATE, election.sentence, machine)
@@ -125,7 +131,7 @@ def promote_or_revert(
 ) -> Promoting | Reverting:
     """Promote the chosen standby if the remaining data loss is acceptable, or undo the failover.
 
-    `carried_to` is the position that the candidate's WAL now reaches.
+    `carried_to` is where the standby's WAL ends after missing WAL was copied to it, if any was.
     """
     terms = replace(election_terms(machine.incident, policy, state.proof, None), curable=False)
     if carried_to is None and state.loss.nothing:

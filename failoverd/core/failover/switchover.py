@@ -33,7 +33,7 @@ def no_such_node(name: str, policy: Policy) -> str:
 
 
 def obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[str, ...]:
-    """Return everything that prevents a switchover now. If there is nothing, it may start."""
+    """Return every reason why a switchover cannot start now. The result is empty if it can."""
     primary = machine.memory.primary
     if primary is None:
         return ("the primary is not known yet",)
@@ -227,7 +227,11 @@ def _end_failed_drill(before: Machine, after: Machine) -> Machine:
 
 
 def note_switchover(before: Machine, after: Machine, now: Now) -> Machine:
-    """Record when the old primary was asked to stop, and that a scheduled switchover began."""
+    """Update the cluster's record as a switchover progresses.
+
+    When the switchover begins, its schedule is cleared. When its preparation ends, the time at
+    which the old primary is asked to stop is recorded.
+    """
     after = _end_failed_drill(before, after)
     state = after.state
     if not isinstance(state, states.Fencing) or state.incident.trigger is not Trigger.SWITCHOVER:
