@@ -1,4 +1,4 @@
-"""Records who ran which command and whether it was granted, in the log and in `audit.log`."""
+"""Records each operator command in the log and in `audit.log`: who ran it, and any refusal."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ ACTS: Mapping[type[Command], str] = {
     events.OperatorCancelsRestart: "restart-cancel",
     events.OperatorReportsProgram: "restart-program",
 }
-"""The audit verb of each command, which is the `act` field in the log and in the audit log."""
+"""The name under which each type of command is recorded in the `act` field of both logs."""
 
 COMMAND_NAMES: Mapping[str, str] = {
     "vouches": "confirm-fenced",
@@ -49,7 +49,7 @@ COMMAND_NAMES: Mapping[str, str] = {
     "rejoins": "rejoin",
     "cancels": "cancel",
 }
-"""The command that an operator types, for each audit verb that differs from it."""
+"""Maps names in the audit log to the commands that an operator types, where the two differ."""
 
 
 class Audit:
@@ -76,7 +76,10 @@ class Audit:
         cluster: str | None = None,
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
-        """Log the action and queue its audit line, without waiting for the disk."""
+        """Write an operator's action to the log, and queue its line for `audit.log`.
+
+        A background thread writes the file, so this method does not wait for the disk.
+        """
         result = "granted" if refused is None else f"refused: {refused}"
         arguments = dict(arguments or {})
         command = COMMAND_NAMES.get(act, act)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass, field
 
 EXIT_STATUS = 71
-"""EX_OSERR. Source: sysexits(3)."""
+"""The exit status when memory runs out. It is EX_OSERR in sysexits(3)."""
 
 OUT_OF_MEMORY_MESSAGE = b"failoverd is out of memory and exits so that it can be restarted\n"
 
@@ -56,7 +56,7 @@ starting more clusters would make them compete for the resources they need to co
 """
 
 ARRIVES_WITHIN_S = 5.0
-"""Maximum time for which an unreachable cluster delays the start of the next one."""
+"""The longest time for which a cluster that is still starting keeps another one waiting."""
 
 Work = Callable[[], Coroutine[None, None, None]]
 
@@ -155,7 +155,7 @@ class ClusterTasks:
         return name in self._tasks and self._tasks[name].start.is_set()
 
     def hurry(self, name: str) -> None:
-        """Start monitoring this cluster now, without waiting for its turn."""
+        """Start monitoring this cluster now, even if its start was delayed to spread the load."""
         if name in self._tasks:
             self._tasks[name].start.set()
 

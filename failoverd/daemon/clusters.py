@@ -89,11 +89,14 @@ JOURNAL_STEP_S, JOURNAL_PAUSE_S = 0.05, 10.0
 
 STALLED_S = 30.0
 READINESS = "readiness"
-"""The `kind` of log lines about readiness. All other kinds come from journal entries."""
+"""The value of the `kind` field in log lines about readiness checks.
+
+Other log lines take their `kind` from the journal entry that they report.
+"""
 
 
 class Clusters:
-    """Owns the supervisors of all clusters and handles requests from the API and from signals."""
+    """Owns the monitoring of all clusters, and handles requests from the API and from signals."""
 
     def __init__(
         self, configuration: Configuration, path: Path, journal: Journal, metrics: Metrics
@@ -140,7 +143,10 @@ class Clusters:
         self._recent[supervisor.name] = RecentHours(clock.monotonic())
 
     def _supervise(self, name: str, section: Cluster) -> NewCluster:
-        """Create a supervisor from the cluster's journaled state. Raises JournalError."""
+        """Create the supervisor that monitors a cluster, resuming from the state in the journal.
+
+        Raises JournalError if that state cannot be read.
+        """
         journal, now = self._journal, clock.monotonic()
         latest, ago_s = journal.latest(name), journal.age_of_latest_s(name, clock.wall())
         machine = Machine(entered_at=now) if latest is None else restore_machine(latest, now, ago_s)
@@ -162,7 +168,7 @@ class Clusters:
             ),
             self._shared.pace,
         )
-        # The metrics of the cluster may not exist yet.
+        # The lambda defers the lookup, because the cluster's metrics may not exist yet.
         monitor.block_of = lambda machine: self._metrics.clusters[name].ongoing.block_of(machine)  # noqa: PLW0108
         return monitor
 
@@ -177,7 +183,7 @@ class Clusters:
         return self._configuration.clusters.get(name) or self._leaving[name]
 
     async def run(self) -> None:
-        """Run until every supervisor has stopped."""
+        """Monitor all clusters, and return when the monitoring of every one has stopped."""
         self._log_pitfalls()
         async with asyncio.TaskGroup() as group:
             background = [
@@ -210,7 +216,7 @@ class Clusters:
             self._tasks.begin(name, watch, readiness, self._balancer_checks(name), after_s)
 
     def _balancer_checks(self, name: str) -> Work:
-        """Return the task function that serves this cluster's agent checks and health checks."""
+        """Return a function that answers load balancers' agent and health checks for a cluster."""
         section, machine = self._section_of(name), functools.partial(self.machine_of, name)
 
         async def serve() -> None:
@@ -278,7 +284,7 @@ class Clusters:
         return any(supervisor.in_procedure for supervisor in self.supervisors.values())
 
     def alive(self) -> bool:
-        """Return whether every cluster's supervisor has run recently, for systemd's watchdog."""
+        """Return whether every cluster's monitoring loop ran recently, for systemd's watchdog."""
         oldest = clock.monotonic() - STALLED_S
         return all(
             supervisor.stepped_at > oldest
@@ -394,7 +400,7 @@ class Clusters:
         return {**document, "leadership": leadership_document(standing)}
 
     def told(self) -> list[str]:
-        """Return one status line per cluster.
+        """Return one status line per cluster, for display by `systemctl status`.
 
         If there are many clusters, those under normal monitoring are left out.
         """
@@ -514,7 +520,11 @@ class Clusters:
             log.logger().error(str(error), cluster=cluster)  # Keep monitoring the other clusters.
 
     def verified(self, cluster: str, change: ChangedResult) -> None:
-        """Log an end-to-end result, add it to its incident's report, and notify of a failure."""
+        """Handle a new result of the check that connects to the primary as an application does.
+
+        The result is logged. The leading daemon also adds it to the report of the related incident,
+        and sends a notification if the check failed.
+        """
         supervisor, has_failed = self.supervisors[cluster], change.result.reach is Reach.FAILED
         write_log = log.logger().warning if has_failed else log.logger().info
         write_log(change.sentence, cluster=cluster, kind=READINESS)
@@ -613,9 +623,9 @@ class ConfigurationFile:
     async def compare(self, cluster: str, own: DaemonHostReadiness) -> DaemonHostReadiness:
         """Check whether the configuration file has changes that are not in effect yet.
 
-        The parameter `own` holds the readiness facts of the daemon's host. Return those facts, with
-        a note added if the settings of this cluster or of the daemon have changed. The file is
-        parsed again only when it changes.
+        `own` holds the results of the readiness probes of the daemon's own host. Return those
+        results, with a note added if the settings of this cluster or of the daemon have changed.
+        The file is parsed again only when it changes.
         """
         async with self._reading:
             stamp = self._stamp()

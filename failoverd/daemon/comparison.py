@@ -1,8 +1,10 @@
-"""Collect the descriptions of a cluster's nodes, and compare each standby with the primary.
+"""Finds differences between each standby and the primary that would matter after a failover.
 
-Describing a node costs about as much as all of its other readiness probes, so the daemon repeats it
-only after a server has reloaded, restarted or changed its role, and otherwise rarely. All nodes are
-described together, because an old and a new description would differ for no real reason.
+A node's description lists its settings, access rules, certificates and installed libraries.
+Collecting it costs about as much as all other readiness probes of that node. The daemon therefore
+repeats it only after a server has reloaded, restarted or changed its role, and otherwise rarely.
+All nodes are described at the same time, because comparing an old description with a new one would
+show false differences.
 """
 
 from __future__ import annotations
@@ -23,9 +25,15 @@ from failoverd.effects.context import Node
 from failoverd.probe.description import describe_over_sql, description_from_host
 
 EVERY_S = 3600.0
-"""The longest time until a change that needs no reload, such as a removed library, is noticed."""
+"""The interval between routine comparisons of the standbys with the primary.
+
+It limits how long a change that needs no reload, such as a removed library, can go unnoticed.
+"""
 AFTER_PROBLEM_S = 300.0
-"""The interval while a difference fails a check, or after a node could not be described."""
+"""The shorter interval between comparisons of the standbys with the primary after a problem.
+
+It applies while a difference fails a readiness check, or if a node's settings could not be read.
+"""
 HOST_S, SQL_S = 8.0, 3.0
 RESERVED_FOR_SQL_S = 0.5
 
@@ -33,9 +41,11 @@ OUTDATED_PROGRAM = "the installed host program is too old: run failoverd setup"
 
 
 async def describe(node: Node, findings: Findings, until: Instant) -> Description | None:
-    """Describe a node through its host, or else over SQL. Returns None if the server is down.
+    """Collect a node's settings, access rules and libraries, to compare it with other nodes.
 
-    `findings` must contain the results of the node's other readiness probes.
+    They are read on the node's host if possible. Otherwise, only what SQL shows is collected.
+    Returns None if the server is down. `findings` must contain the results of the node's other
+    readiness probes.
     """
     if node.name not in findings.servers:
         return None
@@ -65,7 +75,10 @@ async def compare_nodes(
     findings: Findings,
     machine: Machine,
 ) -> dict[NodeName, Comparison]:
-    """Compare each described standby with the primary, if the primary was described too."""
+    """Compare the settings and files of each standby with those of the primary.
+
+    A standby whose description is None is skipped. If the primary's is None, the result is empty.
+    """
     described = {name: item for name, item in descriptions.items() if item is not None}
     primary = machine.memory.primary
     if primary is None or primary not in described:
@@ -106,7 +119,7 @@ def _addresses(
 
 
 class ComparisonUpdater:
-    """Keeps the comparisons in a cluster's readiness findings up to date."""
+    """Repeats the comparison of standbys with the primary, and stores it for readiness checks."""
 
     def __init__(self, findings: Findings, nodes: Mapping[NodeName, Node]) -> None:
         self._findings, self._nodes = findings, nodes
@@ -115,7 +128,7 @@ class ComparisonUpdater:
         self._was_incomplete = False
 
     async def update_if_due(self, machine: Machine, *, is_failing: bool) -> None:
-        """Describe and compare all nodes, if a server has changed or the last results are old."""
+        """Compare the standbys with the primary again if a server changed or the result is old."""
         now = clock.monotonic()
         interval_s = AFTER_PROBLEM_S if is_failing or self._was_incomplete else EVERY_S
         is_unchanged = self._fingerprint == _fingerprint(self._findings, machine)
@@ -133,7 +146,10 @@ class ComparisonUpdater:
         machine: Machine,
         described_at: Instant,
     ) -> None:
-        """Compare the nodes by these descriptions, unless newer ones have been compared."""
+        """Compare the standbys with the primary, using these descriptions, and store the result.
+
+        The result is discarded if the stored one is based on newer descriptions.
+        """
         comparisons = await compare_nodes(descriptions, self._nodes, self._findings, machine)
         if described_at < self._described_at:
             return
@@ -142,12 +158,18 @@ class ComparisonUpdater:
         self._was_incomplete = any(
             description is None or description.host_problem not in ("", OUTDATED_PROGRAM)
             for name, description in descriptions.items()
-            if name in self._findings.servers  # The return of a server changes the fingerprint.
+            # A server that is down needs no early retry, because its return changes the
+            # fingerprint.
+            if name in self._findings.servers
         )
 
 
 def _fingerprint(findings: Findings, machine: Machine) -> object:
-    """Return a value that changes when a comparison becomes outdated. This needs no probe."""
+    """Return a value that changes when the standbys must be compared with the primary again.
+
+    It covers which node is the primary, and when each server started and last reloaded its
+    settings. It is computed from existing probe results.
+    """
     return (
         machine.memory.primary,
         {name: server.started_us for name, server in findings.servers.items()},

@@ -56,7 +56,10 @@ _APPLICATION_NAMES = {
     Mode.MANUAL: "failoverd",
     Mode.OBSERVE: "failoverd observes",
 }
-"""The application_name prefix per mode. probe/readiness.py finds other active daemons by it."""
+"""The prefix of the application_name that failoverd's sessions use in each failover mode.
+
+probe/readiness.py looks for this prefix to detect other active daemons on the same server.
+"""
 
 
 def _node(
@@ -99,8 +102,8 @@ def _arguments(settings: NodeSettings, limits: Limits) -> dict[str, str]:
     postgres = settings.postgres
     # Sent only if set: a host program installed by an earlier version rejects this argument.
     unrelated = {"unrelated_managers": " ".join(postgres.unrelated_managers)}
-    # Until the host has reported its installation, send only explicit settings. A default could
-    # contradict what the host detects.
+    # Until the host has reported where PostgreSQL is installed, send only the settings that the
+    # operator configured. A default could contradict what the host detects.
     has_paths = postgres.data_dir is not None and postgres.bin_dir is not None
     to_send = {"port", "socket_dir"} if has_paths else postgres.model_fields_set
     return {
@@ -125,7 +128,7 @@ def _arguments(settings: NodeSettings, limits: Limits) -> dict[str, str]:
 
 
 def installed_program(cluster: Cluster, node: str) -> str:
-    """Return the script to install on a node's host, the only one the daemon's key may run."""
+    """Return the script to install on a node's host as the forced command of the SSH key."""
     settings = node_settings(cluster, node)
     vips = [target.virtual_ip for target in cluster.redirect if target.virtual_ip is not None]
     pinned = _arguments(settings, cluster.limits)

@@ -3,8 +3,9 @@
 The switch is a process that kills PostgreSQL if the primary becomes isolated. A renewal makes no
 decision, so it does not wait for a poll and is not journaled.
 
-Each renewal carries the time of the host's last reply. Renewals sent to a host that has stopped
-replying therefore do not extend the deadline, however late they arrive.
+Each renewal carries the time of the host's last reply, and the switch counts its timeout from that
+time. If the host's replies stop reaching the daemon, further renewals therefore do not postpone the
+kill, however late they arrive.
 """
 
 from __future__ import annotations

@@ -51,11 +51,12 @@ def dry_run_document(
     inventory: Inventory | None = None,
     consumers: Sequence[Consumer] = (),
 ) -> dict[str, Any]:
-    """Return the steps that a command would run, as a JSON document.
+    """Return the steps that a failover or switchover command would run, as a JSON document.
 
-    `refused` is the reason why the command would be refused, or None. `inventory`, if given, is a
-    fresh list of the primary's unreplicated data, which is used instead of the stored one.
-    `consumers` are the primary's WAL consumers.
+    The document's `refused` field is the reason why the command would be refused, or None.
+    `inventory`, if given, is a fresh list of the primary's unreplicated data, which is used instead
+    of the stored one. `consumers` are the clients other than standbys that stream WAL from the
+    primary.
     """
     refused = command_refusal(machine, order, policy)
     if machine.memory.primary is None:
@@ -82,7 +83,10 @@ def dry_run_document(
 
 
 def rejoin_warnings(machine: Machine, checks: Sequence[Check]) -> list[str]:
-    """Return the reasons why the primary may be unable to log in to its successor."""
+    """Return warnings that the primary may be unable to replicate after a switchover.
+
+    They come from the readiness check that tests the primary's login to the other nodes.
+    """
     return [
         f"on {check.node}, the last rehearsal found that {check.sentence}"
         for check in checks

@@ -37,7 +37,7 @@ class EffectRunner:
         self._queue_locks: dict[str, asyncio.Lock] = {}
         self._tasks: dict[asyncio.Task[None], tuple[int, Effect]] = {}
         self._ahead: dict[Effect, tuple[Instant, asyncio.Task[Result]]] = {}
-        """Effects that were started speculatively, with their start times."""
+        """Actions that were started before the state machine requested them, with start times."""
 
     def begin_ahead(self, group: asyncio.TaskGroup, likely: Collection[Effect]) -> None:
         """Start actions that the state machine will probably request soon, to save time.

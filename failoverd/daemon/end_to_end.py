@@ -1,8 +1,9 @@
-"""Verifies in the background that applications reach the primary.
+"""Verifies in the background that applications can reach the primary.
 
-Each redirect target and the `application` section has its own task, which connects as a client
-after every change of roles and then regularly. The tasks are cancelled when a failover begins, and
-their results never reach the state machine. Without a target or an application, no task runs.
+There is one task for each redirect target (a proxy, virtual IP or DNS name) and one for the
+`application` section of the configuration. Each task connects as a client after every change of
+primary, and then regularly. The tasks are cancelled when a failover begins, and their results never
+affect a failover decision. If neither is configured, no task runs.
 """
 
 from __future__ import annotations
@@ -37,24 +38,37 @@ from failoverd.observability.documents import EndToEndStatus, VerificationStatus
 from failoverd.text import as_sentence, on_one_line
 
 APPLICATION = TargetName("")
-"""Stands for the `application` section where a target's name is expected. No target has it."""
+"""The key under which results for the configuration's `application` section are stored.
+
+Results are keyed by the name of a redirect target, and no target can have an empty name.
+"""
 
 RETRY_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 3.0, 3.0)
 CONFIRM_WITHIN_S = 10.0
-"""A new bad result is retried for this long first. ARP and zone transfers take a moment."""
+"""How long a connection test that has begun to fail is retried before that is reported.
+
+After a redirect, ARP caches and secondary name servers need a moment to catch up.
+"""
 
 VERIFY_EVERY_S, VERIFY_AGAIN_S = 300.0, 15.0
 LONGEST_PAUSE_S = 3600.0
-"""Attempts that verify nothing become this rare, because rejected logins fill server logs."""
+"""The longest delay between connection tests whose result stays inconclusive.
+
+The delay grows to this value because each rejected login adds to the server's log.
+"""
 
 REHEARSE_EVERY_S, REHEARSE_AGAIN_S = 300.0, 45.0
 MOST_RECORDED = 6
-"""Maximum results per target in the report of one incident."""
+"""The maximum number of connection test results per redirect target in one incident report."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChangedResult:
-    """A new result for a redirect target or, if `target` is empty, for the application."""
+    """A changed result of the test that connects to the primary as an application does.
+
+    `target` is the proxy, virtual IP or DNS name that was tested. It is empty for the test of the
+    application's own login and query.
+    """
 
     target: TargetName
     result: Verification
@@ -78,16 +92,19 @@ class ChangedResult:
 
 @dataclass(slots=True)
 class _Subject:
-    """What is known about one redirect target, or about the application."""
+    """The state of the connection test for one redirect target, or for the application's login."""
 
     name: TargetName
     situation: object = None
-    """The facts that `result` depends on. If they change, the result is discarded."""
+    """The primary and the redirect status for which `result` was obtained.
+
+    If they change, the result is discarded.
+    """
     may_run: bool = False
     result: Verification | None = None
     records_left: int = 0
     pause_s: float = 0.0
-    """The last pause after an attempt that could neither verify nor refute anything."""
+    """The current delay between connection tests. It grows while their result is inconclusive."""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -98,7 +115,10 @@ def _promotable(policy: Policy, primary: NodeName) -> list[NodeName]:
 async def probe_end_to_end(
     machine: Machine, policy: Policy, application: Application | None, context: EffectContext
 ) -> EndToEndFindings:
-    """Try every redirect target and the application once, all at the same time."""
+    """Test client connections through every redirect target, and the application's login.
+
+    All tests run once and concurrently.
+    """
     primary = machine.memory.primary
     if primary is None:
         return EndToEndFindings()
@@ -124,7 +144,7 @@ async def probe_end_to_end(
 
 
 class EndToEnd:
-    """Keeps the end-to-end results of one cluster up to date."""
+    """Regularly tests that applications can reach one cluster's primary, and keeps the results."""
 
     def __init__(
         self,
@@ -132,7 +152,11 @@ class EndToEnd:
         context: Callable[[], EffectContext],
         on_result: Callable[[ChangedResult], None],
     ) -> None:
-        """`on_result` is called for each first result, and whenever a verdict changes."""
+        """Set up the connection tests of one cluster.
+
+        `on_result` is called with the first result of each test, and whenever the result changes
+        between verified, failed and inconclusive.
+        """
         self._watched = watched
         self._on_result = on_result
         self._context = context
@@ -142,14 +166,14 @@ class EndToEnd:
         self._login_errors: dict[NodeName, str] = {}
         self._incident: Epoch | None = None
         self.on_findings: Callable[[], None] = lambda: None
-        """Called when `findings` has changed."""
+        """A callback that runs whenever the results of the connection tests have changed."""
 
     def begin(
         self, group: asyncio.TaskGroup, application: Application | None
     ) -> list[asyncio.Task[None]]:
-        """Start the tasks, forgetting the results of an earlier configuration.
+        """Start the connection tests, and discard the results from an earlier configuration.
 
-        The caller must cancel the tasks.
+        The caller must cancel the returned tasks.
         """
         names = [*self._context().targets, *([APPLICATION] if application else [])]
         owed = {name: subject.records_left for name, subject in self._subjects.items()}
@@ -158,9 +182,10 @@ class EndToEnd:
         return [group.create_task(self._run(subject)) for subject in self._subjects.values()]
 
     def note_change_of_roles(self, machine: Machine) -> None:
-        """If a failover or switchover is ending, add the next results to its report.
+        """If a failover or switchover is ending, mark the next test results for its report.
 
-        This must see every step, because the state machine may pass that point without waiting.
+        The caller must call this after every state change, because the state machine may pass
+        through the redirect phase without waiting in it.
         """
         if machine.is_redirecting and machine.incident and machine.incident.epoch != self._incident:
             self._incident = machine.incident.epoch
@@ -168,7 +193,7 @@ class EndToEnd:
                 subject.records_left = MOST_RECORDED
 
     def stepped(self) -> None:
-        """Start or cancel verifications, according to the cluster's new state."""
+        """Start or cancel the connection tests after the cluster's state has changed."""
         if not self._subjects:
             return
         machine = self._watched.machine
@@ -188,7 +213,10 @@ class EndToEnd:
                 subject.changed.set()
 
     def _is_stuck(self, name: TargetName) -> bool:
-        """Return whether a target's redirect has failed, so that a rehearsal may explain why."""
+        """Return whether an attempt to point this redirect target at the primary has failed.
+
+        The target's configuration is then tested, which may reveal the cause.
+        """
         job = self._watched.machine.targets.get(name)
         return job is not None and job.failures > 0
 
@@ -199,7 +227,7 @@ class EndToEnd:
         return EndToEndFindings(results, self._problems, application, self._login_errors)
 
     def status(self) -> EndToEndStatus | None:
-        """Return the results as a JSON document, or None if there is nothing to verify."""
+        """Return the connection test results as JSON, or None if no test is configured."""
         if not self._subjects:
             return None
         results = {str(name): _status(item.result) for name, item in self._subjects.items()}
@@ -207,7 +235,10 @@ class EndToEnd:
         return {"targets": results, "application": application}
 
     async def look_now(self) -> None:
-        """Try everything once, as `failoverd check` requests, unless a failover is in progress."""
+        """Run all connection tests once, as `failoverd check` requests.
+
+        Nothing is tested during a failover or while the primary is unhealthy.
+        """
         machine, subjects = self._watched.machine, self._subjects
         if (
             not subjects
@@ -225,7 +256,8 @@ class EndToEnd:
         self._problems, self._login_errors = dict(findings.problems), dict(findings.login_errors)
         for name, result in {**findings.targets, APPLICATION: findings.application}.items():
             if result is not None and subjects[name].may_run and self._set(subjects[name], result):
-                subjects[name].changed.set()  # The interval until the next attempt differs now.
+                # Restart the task, because the interval between tests depends on the result.
+                subjects[name].changed.set()
 
     async def _run(self, subject: _Subject) -> None:
         while True:
@@ -247,7 +279,10 @@ class EndToEnd:
         subject: _Subject,
         primary: NodeName,
     ) -> None:
-        """Run `work` again after each delay that it returns. A bug must not stop monitoring."""
+        """Call `work` repeatedly, sleeping for the number of seconds that each call returns.
+
+        An exception is logged rather than raised, so that a bug in a test cannot stop monitoring.
+        """
         while True:
             try:
                 delay_s = await work(subject, primary)
@@ -287,7 +322,10 @@ class EndToEnd:
         return await verify_target(name, primary, self._application, self._context())
 
     def _set(self, subject: _Subject, result: Verification) -> bool:
-        """Store a result and pass it on. Return whether its verdict differs from the last one."""
+        """Store and report a connection test's result. Return whether the outcome has changed.
+
+        The outcome is one of verified, failed and inconclusive.
+        """
         before, subject.result = subject.result, result
         is_new = before is None or before.reach is not result.reach
         if is_new:
@@ -301,7 +339,10 @@ class EndToEnd:
         return is_new
 
     async def _rehearse(self, subject: _Subject, primary: NodeName) -> float:
-        """Check that clients could reach each candidate. Return the delay until the next check."""
+        """Check that clients could reach each standby if it were promoted.
+
+        Return the number of seconds until the next check.
+        """
         nodes, before = _promotable(self._watched.policy, primary), self.findings
         if subject.name == APPLICATION and self._application is not None:
             self._login_errors = await login_errors(self._application, nodes, self._context())

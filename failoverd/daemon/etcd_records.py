@@ -32,7 +32,10 @@ from failoverd.transport.etcd import ExtraWrites, KeyValue
 
 LONGEST_NAME = 200
 HIGHEST = 2**53
-"""Upper bound for epochs, visits and terms. No daemon writes a value this large."""
+"""The upper bound for counters read from etcd, such as incident and leadership numbers.
+
+No daemon writes a value this large, so a record that contains one is invalid.
+"""
 
 Count = Annotated[int, Field(strict=True, ge=0, lt=HIGHEST)]
 Number = Annotated[float, Field(strict=True, ge=0, allow_inf_nan=False)]
@@ -68,7 +71,7 @@ class _PeerReport(BaseModel):
 
 class _Entry(_Versioned):
     at: Annotated[Number, Field(lt=253_402_300_800.0)]
-    """Unix time. It must be before the year 10000, which cannot be formatted."""
+    """When the entry was written, in Unix time. Years after 9999 cannot be formatted."""
     epoch: Count
     entry: Any
 
@@ -81,15 +84,15 @@ class TermRecord:
 
 @dataclass(frozen=True, slots=True)
 class SharedMachine:
-    """The cluster state as stored in etcd.
-
-    It comes with its etcd revision, and with the number from which leadership terms are counted.
-    """
+    """The cluster state as stored in etcd, with the etcd revision at which it was written."""
 
     changed: int = 0
     """The etcd revision of the last write, or 0 if it was never written."""
     held: TermRecord | None = None
-    """The daemon group, and the base from which its terms are counted."""
+    """The ID shared by the cooperating daemons, and the offset of their leadership terms.
+
+    A term, which numbers one period of leadership, is this offset plus an etcd revision.
+    """
     machine: Machine | None = None
     text: str = ""
 
@@ -150,9 +153,9 @@ def read_peer_report(value: str, after: Instant) -> DaemonReport | None:
 
 
 REPORT_EVERY_S = 10.0
-"""Interval for repeating an unchanged report.
+"""How often a daemon writes its report on the primary to etcd while nothing changes.
 
-If any daemon is in doubt, every probe is reported.
+If any daemon cannot reach the primary, a report is written after every probe instead.
 """
 
 
@@ -231,10 +234,13 @@ class ReportSchedule:
 
 
 LONGEST = 200_000
-"""Maximum length of one step's record. A longer one is stored without command output and logs."""
+"""The maximum length of one entry in the incident log that the leader keeps in etcd.
+
+A longer entry is stored without its command output and server log lines.
+"""
 
 MOST = 1000
-"""Maximum number of records in one series of the incident log."""
+"""The maximum number of entries in etcd's incident log. After that, a new log replaces it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -289,7 +295,7 @@ class SharedIncidentLog:
         return RecordPosition(last.series, last.number + 1, record.epoch)
 
     def written(self) -> None:
-        """Record that etcd has committed the writes that the `beside` method last returned."""
+        """Advance the position in the shared incident log, after etcd has stored the last entry."""
         self._last = self._next or self._last
 
     def take_up(self, keys: Mapping[str, KeyValue]) -> Sequence[ForeignEntry]:

@@ -43,15 +43,18 @@ from failoverd.journal.records import Basis, Record
 JOURNAL_RETRY_S = 1.0
 
 CLOCK_WAS_SET_S = 1.0
-"""Smallest wall clock jump between turns that counts as a clock change, rather than slewing."""
+"""The smallest jump of the wall clock that is treated as someone having set the clock.
+
+Smaller differences from the monotonic clock are attributed to gradual adjustment by NTP.
+"""
 
 
 def effect_queue(effect: Effect) -> str | None:
     """Return the name of the queue in which this action must wait, or None if it needs none.
 
-    Actions in one queue run in order. So a standby is never reattached to its upstream before it
-    was detached, a redirect target is never reopened before it was closed, and the later of two
-    setting changes wins.
+    Actions in one queue run in order. This prevents, for example, that the action which reattaches
+    a standby to its primary overtakes the earlier action which detaches it. Likewise, a proxy is
+    not reopened before it was closed, and the later of two setting changes wins.
     """
     match effect:
         case ReadSettings(node=node) | Freeze(node=node) | Thaw(node=node) | Repoint(node=node):
@@ -104,14 +107,18 @@ class EffectsToStart:
 
 
 Turn = Generator[tuple[Record, ...] | StepDone | EffectsToStart, JournalWritten | None, bool]
-"""The generator of one turn. Yielded records must be durable before it is resumed.
+"""A generator that processes one event, yielding records to journal and actions to start.
 
-It returns False if nothing was done because the journal failed or this daemon is not the leader.
+The caller must write yielded records durably before it resumes the generator. The generator returns
+False if nothing was done because the journal failed or this daemon is not the leader.
 """
 
 
 MOST_STEPS = 20
-"""Maximum steps in one turn. A turn blocks the other clusters while it decides."""
+"""The maximum number of state transitions that are decided at once for one event.
+
+The limit exists because the event loop serves no other cluster in the meantime.
+"""
 
 
 class JournaledMachine:
@@ -140,7 +147,7 @@ class JournaledMachine:
         """
         self._journal_retry_at = Instant(0.0)
         self._wall_ahead_s: float | None = None
-        """Offset of the wall clock from the monotonic clock in the last turn."""
+        """The wall clock minus the monotonic clock at the last event, to detect clock changes."""
         self._started: set[tuple[int, Effect]] = set()
         self._unanswered: set[tuple[int, Effect]] = set()
         self._queued: set[Effect] = set()
@@ -185,11 +192,11 @@ class JournaledMachine:
     def turn(self, event: Event, now: Now, policy: Policy) -> Turn:
         """Process an event: decide what to do, write that to the journal, and only then act.
 
-        If the clock has changed, that is processed first.
+        If the system clock was set since the last event, the state machine is told so first.
         """
         if isinstance(event, Replied):
-            # Remove it only now. Until its reply is processed the effect is still wanted, and would
-            # be started a second time.
+            # Remove the action from the queued set only now. Until its reply is processed, the
+            # state machine still requests it, and it would be started a second time.
             self._queued.discard(event.effect)
         previous_s, ahead_s = self._wall_ahead_s, now.wall - now.monotonic
         set_by_s = 0.0 if previous_s is None else ahead_s - previous_s
@@ -266,7 +273,7 @@ class JournaledMachine:
                 yield Record(self.cluster, now.wall, number, done.entry, done.after, basis)
 
     def cut_off(self, effects: Collection[tuple[int, Effect]]) -> None:
-        """Forget actions that will never deliver a result, so that they restart if still needed."""
+        """Forget cancelled actions, so that they are started again if they are still needed."""
         self._started.difference_update(effects)
         self._unanswered.difference_update(effects)
         self._queued.difference_update(effect for _, effect in effects)

@@ -106,15 +106,15 @@ class LeadershipGained:
     """Announces that this daemon is now the leader, with the cluster state to continue from."""
 
     machine: Machine | None
-    """The machine that the previous leader journaled last, or None if there is none."""
+    """The cluster state that the previous leader last wrote, or None if there is none."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeadershipLost:
-    """This daemon is not the leader."""
+    """Announces that this daemon is not the leader, and so must not act on the cluster."""
 
     machine: Machine | None
-    """The machine that the current leader journaled, or None if it has not changed."""
+    """The cluster state that the current leader wrote, or None if it has not changed."""
 
 
 LeadershipChange = LeadershipGained | LeadershipLost
@@ -148,7 +148,8 @@ class Leadership:
     def __init__(self, journal: Journal, cluster: str) -> None:
         self._journal = journal
         held = Terms(journal.directory).of(cluster)
-        # Use a later term than any from a former group, to take over what the group owned.
+        # If this daemon used etcd before, continue with a higher term, so that the hosts accept it
+        # as the successor of that leader.
         last = TermRecord(journal.identity, Term(0)) if held is None else held
         self._owner = owner(last.group, Term(last.term + 1) if last.term else Term(0))
 
@@ -255,7 +256,7 @@ LOOK_LIMIT_S = 1.0
 APPEND_LIMIT_S = 2.0
 STANDS_BACK_S = 10.0
 IN_DOUBT_S = 0.25
-"""Interval for reading the other daemons' reports while the primary does not answer us."""
+"""How often the other daemons' reports are read while this daemon cannot reach the primary."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,12 +298,12 @@ class EtcdLeadership(Leadership):
         self._leader_revision = 0
         """The etcd revision at which this daemon created the leader key, or 0 if it has not."""
         self._leader_lease = 0
-        """The lease to which that key is attached."""
+        """The ID of the etcd lease to which this daemon's leader key is attached."""
         self._group: TermRecord | None = None
         self._offered = False
-        """Whether the supervisor was offered leadership."""
+        """Whether this daemon won the election and has announced that to its monitoring loop."""
         self._active = False
-        """Whether the supervisor accepted it. Only then does this daemon journal and act."""
+        """Whether the monitoring loop has taken up leadership. Only then may this daemon act."""
         self._on_change: Callable[[LeadershipChange], None] = lambda _: None
         self._leader = ("", "")
         self._failing = "etcd has not been contacted yet"
@@ -407,7 +408,8 @@ class EtcdLeadership(Leadership):
                 raise EtcdFailed(
                     "it rejected a conditional write, although the conditions were met"
                 )
-            # Only this daemon can have written it: an earlier attempt succeeded after all.
+            # Only the leader can have changed the key, so an earlier write that timed out has
+            # succeeded.
             self._shared = replace(self._shared, changed=changed)
             if stored is not None and stored.value == text:
                 return
@@ -469,7 +471,7 @@ class EtcdLeadership(Leadership):
                 await self._step_down(leader)
                 return
         elif leader is None and self._lease.id and not self._lease.failing:
-            # Raises if we cannot parse it, so that we do not claim leadership.
+            # This raises if the stored cluster state cannot be parsed, which prevents the claim.
             read_shared(keys.get(self._machine_key))
             value = json.dumps({"name": self._identity.name, "address": self._identity.address})
             await self._client.claim(self._leader_key, value, self._lease.id, LOOK_LIMIT_S)
@@ -519,10 +521,7 @@ class EtcdLeadership(Leadership):
             await asyncio.to_thread(self._known_nodes.keep, wanted)
 
     async def _read(self) -> Mapping[str, KeyValue]:
-        """Read the etcd keys that are polled every second.
-
-        The long incident log is not among them.
-        """
+        """Read the cluster's keys from etcd, except for the incident log, which can be long."""
         return await self._client.read(self._prefix, LOOK_LIMIT_S, before=self._incident_log.below)
 
     def _defers_to_others(self) -> bool:

@@ -30,15 +30,19 @@ class _Published(BaseModel):
 
 @dataclass(frozen=True, slots=True)
 class NodeList:
-    """The cluster's nodes, as a leader has published them."""
+    """The list of a cluster's nodes that the leading daemon has published in etcd."""
 
     number: int
-    """A counter that increases with every change, so that a restored list differs from its past."""
-    nodes: Mapping[str, str]
-    """The host of each node. It is empty for the nodes of the first list.
+    """The version of the node list, which increases with every change.
 
-    Daemons may reach those by different addresses. The host of a later node is compared, because
-    it may have taken over the name of a node that was removed.
+    It distinguishes a list that was changed back from the earlier list with the same nodes.
+    """
+    nodes: Mapping[str, str]
+    """Maps each node's name to its host, or to "" if the host is not to be compared.
+
+    The nodes in the first published list have "", because daemons may reach them at different
+    addresses. A node that was added later has its host recorded, because it may reuse the name of a
+    node that was removed.
     """
 
     @property
@@ -46,13 +50,16 @@ class NodeList:
         return json.dumps({"number": self.number, "nodes": dict(self.nodes)}, sort_keys=True)
 
     def matches(self, own: Mapping[str, str]) -> bool:
-        """Return whether a daemon's own nodes, given with their hosts, are those of this list."""
+        """Return whether a daemon's configured nodes and hosts (`own`) agree with this list."""
         same_names = own.keys() == self.nodes.keys()
         return same_names and all(host in ("", own[name]) for name, host in self.nodes.items())
 
 
 def read_node_list(stored: KeyValue | None) -> NodeList | None:
-    """Parse the list in etcd, or return None if there is none. Raises RecordError."""
+    """Parse the list of nodes stored in etcd, or return None if there is none.
+
+    Raises RecordError if the list is invalid.
+    """
     if stored is None:
         return None
     try:
@@ -63,7 +70,10 @@ def read_node_list(stored: KeyValue | None) -> NodeList | None:
 
 
 def next_node_list(published: NodeList | None, own: Mapping[str, str]) -> NodeList:
-    """Return the list that a leader with these nodes must have published."""
+    """Return the node list that the leader should publish, given its configured nodes (`own`).
+
+    If the published list already agrees with them, it is returned unchanged.
+    """
     if published is None:
         return NodeList(1, dict.fromkeys(own, ""))
     if published.matches(own):
@@ -73,7 +83,10 @@ def next_node_list(published: NodeList | None, own: Mapping[str, str]) -> NodeLi
 
 
 class KnownNodeList:
-    """Remembers on disk the last published list that this daemon's configuration matched."""
+    """Stores on disk the last node list from etcd that agreed with this daemon's configuration.
+
+    If the configuration later differs from that same list, it was edited since and is not outdated.
+    """
 
     def __init__(self, directory: Path, cluster: str) -> None:
         self._file = directory / f"nodes-{cluster}.json"
@@ -86,7 +99,10 @@ class KnownNodeList:
         return published.text == self._text
 
     def keep(self, published: NodeList) -> None:
-        """Record durably that the configuration matches this list. Raises JournalFailed."""
+        """Record on disk that this daemon's configuration agrees with the published node list.
+
+        Raises JournalFailed if the file cannot be written.
+        """
         try:
             write_file(self._file, published.text)
         except OSError as error:
@@ -94,7 +110,7 @@ class KnownNodeList:
         self._text = published.text
 
     def why_outdated(self, published: NodeList | None, own: Mapping[str, str]) -> str:
-        """Return why a daemon with these nodes must not lead, or "" if it may."""
+        """Return why this daemon's list of nodes is too old for it to lead, or "" if it is not."""
         if published is None or published.matches(own) or self.is_known(published):
             return ""
         nodes = sorted(published.nodes.items())

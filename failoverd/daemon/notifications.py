@@ -105,13 +105,17 @@ class NoticeKind(enum.StrEnum):
     """The failover has stopped and is waiting for proof of fencing or for an operator."""
     SPLIT_BRAIN = "split_brain"
     RESTARTED = "restarted"
-    """The primary was restarted in place, and serves again."""
+    """The primary was restarted on the same node and accepts writes again."""
     RESTART_FAILED = "restart_failed"
     """A server does not start, and failoverd has stopped trying."""
     COMMITS_AT_RISK = "commits_at_risk"
-    """The primary was restored to an earlier state, or a synchronous standby has an impostor."""
+    """Acknowledged commits could be lost.
+
+    Either the primary was restored to an earlier state, or an unknown replication client uses the
+    application_name of a synchronous standby.
+    """
     DAMAGED_PAGE = "damaged_page"
-    """A copy failed because its source has a page with a wrong checksum."""
+    """Copying a data directory failed because a page on the source has a wrong checksum."""
     END_TO_END_FAILED = "end_to_end_failed"
     """A connection through a redirect target, or the application's login or query, fails."""
 
@@ -132,7 +136,8 @@ def notice(
     kind = _kind(before, after, entry)
     if kind is None:
         return None
-    # A confirmed failover has the same loss as its report. Before that, use the promotion's.
+    # Prefer the data loss in the journal entry, which the incident report also shows. If it has
+    # none, use the loss that was calculated at the promotion.
     loss = "" if entry.loss is None else entry.loss.sentence
     if not loss and isinstance(before.state, Confirming):
         loss = qualified(before.state.loss.sentence, before.left_behind)
@@ -322,7 +327,10 @@ class Notifications:
     async def _deliver_next(
         self, name: str, receiver: Notify, refused: dict[Path, _Refusals], *, first_try: bool
     ) -> bool:
-        """Wait for a notification and deliver it. Return False to back off before retrying."""
+        """Wait for a notification and try to deliver it.
+
+        Return False if the attempt failed and the caller should wait before the next one.
+        """
         self._new[name].clear()
         now = clock.monotonic()
         later = {
@@ -355,7 +363,7 @@ class Notifications:
 
 
 HOLDS_UP = 3
-"""Number of rejections after which later notifications are delivered first."""
+"""How often a receiver may reject a notification before later ones are sent ahead of it."""
 
 
 @dataclass(slots=True)

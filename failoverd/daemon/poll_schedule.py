@@ -30,7 +30,7 @@ from failoverd.transport.ssh import SshConnectionPool
 HOST_LOOK_EVERY_S = 10.0
 
 SURVEY_EVERY_S, SURVEY_AGAIN_S = 300.0, 45.0
-"""Interval between readiness probes, which are expensive: normally, and while a check fails."""
+"""Seconds between readiness probes of a node: while all checks pass, and while one fails."""
 
 HOST_LOOKS_A_SECOND = 10.0
 SURVEYS_A_SECOND = 5.0
@@ -51,9 +51,9 @@ def next_beat(now: Instant, interval_s: float, phase_s: float = 0.0) -> Instant:
 
 
 async def sleep_until_beat(interval_s: float) -> Instant:
-    """Sleep until the next multiple of the interval, and return that time.
+    """Sleep until the monotonic clock reaches the next multiple of the interval. Return that time.
 
-    Periodic tasks that use this share one wakeup.
+    Periodic tasks that sleep this way wake up together, which saves CPU time.
     """
     now = clock.monotonic()
     beat = next_beat(now, interval_s)
@@ -62,7 +62,7 @@ async def sleep_until_beat(interval_s: float) -> Instant:
 
 
 class PollBudget:
-    """Limits the rate of logins across all clusters."""
+    """Limits the rate of SSH logins for routine probes, across all clusters."""
 
     def __init__(self, nodes: int = 0) -> None:
         self.nodes = nodes
@@ -170,9 +170,9 @@ DOWN_HOST_EVERY_S = 2.0
 
 
 def _may_be_down(machine: Machine, name: NodeName) -> bool:
-    """Return whether the node is unexpectedly silent, so that its host should be probed.
+    """Return whether a server has unexpectedly stopped responding, so its host needs a probe.
 
-    Silence is expected from a node in maintenance, and from a fenced server whose host is
+    No response is expected from a node in maintenance, or from a fenced server whose host is
     reachable.
     """
     report = machine.view.report(name)
@@ -183,7 +183,8 @@ def _may_be_down(machine: Machine, name: NodeName) -> bool:
 def _is_back(machine: Machine, name: NodeName) -> bool:
     """Return whether a fenced node is streaming from a primary again.
 
-    Its host must then be checked for the files with which failoverd made it start as a standby.
+    Its host must then be probed, to see whether the standby.signal and marker file that failoverd
+    wrote during fencing are still there.
     """
     server, job = machine.view.server(name), machine.jobs.get(name)
     streams = server is not None and server.receiver is not None and server.receiver.streams
@@ -208,20 +209,19 @@ def next_look_at(machine: Machine, policy: Policy) -> Instant | None:
     report = machine.primary_report
     if state.diagnosis is Diagnosis.UNCLEAR and report.began_at < state.since + policy.interval_s:
         is_gone = report.host.facts is not None and not report.host.facts.processes
-        # If the processes are gone, only a standby has yet to notice. The next probe may then count
-        # as the second one.
+        # If the server's processes are gone, the crash is unconfirmed only because a standby has
+        # not noticed it yet. Wait long enough for the next probe to count as the confirming one.
         return Instant(report.began_at + (TWO_LOOKS_APART_S if is_gone else ENDS_WITHIN_S))
     return None
 
 
 def keeps_beat(cause: Cause, *, is_primary: bool) -> bool:
-    """Return whether the next regular poll stays on schedule after an extra poll.
+    """Return whether the next regular poll keeps its scheduled time after an extra poll.
 
-    It stays on schedule only for the primary, because regular polls measure how long the primary
-    has been silent.
-
-    The exception is the extra poll that confirms a failure of the primary. A failover may start
-    right after it, so the next regular poll is postponed to keep it out of the failover's way.
+    For a standby, the next regular poll is postponed. For the primary it is not, because regular
+    polls measure how long the primary has been unresponsive. The exception is an extra poll that
+    confirms the primary's failure: a failover may start right after it, and a regular poll would
+    slow it down.
     """
     return is_primary and cause is not Cause.SECOND_LOOK
 

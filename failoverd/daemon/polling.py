@@ -38,7 +38,7 @@ from failoverd.transport.postgres import SqlSession
 LOOK_EVERY_S = 30.0
 
 TOGETHER_S = 0.02
-"""How long a healthy cluster's reports are batched, so that one step handles them all."""
+"""How long the probe results of healthy nodes are collected before they are processed together."""
 
 
 class WatchedCluster(Protocol):
@@ -55,7 +55,7 @@ class WatchedCluster(Protocol):
 
 
 class TargetLooks:
-    """Polls every redirect target, each in its own task."""
+    """Checks regularly where each proxy, virtual IP or DNS name points, in one task for each."""
 
     def __init__(self, context: Callable[[], EffectContext]) -> None:
         self._context = context
@@ -63,7 +63,7 @@ class TargetLooks:
         self.seen: Mapping[TargetName, TargetReport] = {}
 
     def begin(self, group: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
-        """Start a task for each target. The caller must cancel them."""
+        """Start one polling task for each redirect target. The caller must cancel the tasks."""
         names = self._context().targets
         self.seen = {name: report for name, report in self.seen.items() if name in names}
         self._hurry = {name: asyncio.Event() for name in names}
@@ -96,7 +96,7 @@ class _Watch:
     cause: Cause = Cause.BEAT
     """The reason for the next poll."""
     died_at: Instant | None = None
-    """When the loss of its open session last triggered a poll."""
+    """When this node was last polled early because failoverd's session on it had closed."""
 
 
 class Polling:
@@ -130,7 +130,7 @@ class Polling:
         self._hastened: Instant | None = None
 
     def begin(self, group: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
-        """Start a task for each node. The caller must cancel them before `close`."""
+        """Start one polling task for each node. The caller must cancel them before `close`."""
         self._reports = {n: r for n, r in self._reports.items() if n in self._watched.nodes}
         for name, node in self._watched.nodes.items():
             probe = NodeProbe(
@@ -154,7 +154,7 @@ class Polling:
         await asyncio.gather(*(watch.probe.close() for watch in watches.values()))
 
     def held(self, name: NodeName) -> SqlSession | None:
-        """Return the open session to a node, or None."""
+        """Return failoverd's persistent SQL session on a node, or None if none is open."""
         watch = self._watches.get(name)
         return None if watch is None else watch.probe.held
 
@@ -163,7 +163,7 @@ class Polling:
             self._hurry(name, Cause.NEW_PRIMARY)
 
     def hasten(self) -> None:
-        """Schedule an early probe of a suspect primary.
+        """Schedule an early probe of a primary that may have failed.
 
         The probe either confirms a clear failure or checks whether a crashing server has exited.
         """

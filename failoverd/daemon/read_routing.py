@@ -40,14 +40,20 @@ class _Route:
     target: ReadTarget
     policy: ReadPolicy
     pool: ReadPool | None = None
-    """The latest decision, or None while this daemon may not or cannot decide."""
+    """The nodes that were last chosen to serve reads, and why the others were excluded.
+
+    It is None while this daemon may not route reads or lacks the information to choose.
+    """
     earlier_pool: ReadPool | None = None
-    """The last decision before a reload, until the first decision after it."""
+    """The nodes that were chosen to serve reads before a reload.
+
+    It is kept until the next choice.
+    """
     routed: Routed | None = None
-    """The target's last answer, or None if it has never answered."""
+    """Where the proxy or DNS record last reported that it sends reads, or None if it never has."""
     is_probed: bool = False
     applied: frozenset[NodeName] | None = None
-    """The nodes that this daemon last routed reads to, unless an attempt has failed since."""
+    """The nodes to which this daemon last routed reads, or None if a later attempt failed."""
     error: str = ""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -62,9 +68,10 @@ class _Route:
 
 
 def _reloaded(route: _Route, earlier: _Route | None) -> _Route:
-    """Return a route with new settings that remembers what its predecessor knew.
+    """Copy the history of read routing from before a configuration reload into a new route.
 
-    A reload must not make a standby return to the pool early, or leave a removed node in it.
+    Without it, a reload would let an excluded standby serve reads again too early, or would leave a
+    removed node receiving reads.
     """
     if earlier is None:
         return route
@@ -75,7 +82,7 @@ def _reloaded(route: _Route, earlier: _Route | None) -> _Route:
 
 
 class ReadRouting:
-    """Routes the reads of one cluster. Without `readers` in the configuration, it runs no task."""
+    """Routes one cluster's read-only traffic. It is idle unless `readers` is configured."""
 
     def __init__(self, watched: WatchedCluster, context: Callable[[], EffectContext]) -> None:
         self._watched = watched
@@ -85,7 +92,7 @@ class ReadRouting:
         self._stepped = asyncio.Event()
 
     def begin(self, group: asyncio.TaskGroup, readers: Readers) -> list[asyncio.Task[None]]:
-        """Start the tasks. The caller must cancel them."""
+        """Start the tasks that route read-only traffic. The caller must cancel them."""
         self._routes = {
             name: _reloaded(_Route(*settings), self._routes.get(name))
             for name, settings in readers.items()
@@ -101,7 +108,7 @@ class ReadRouting:
             await route.target.disconnect()
 
     def status(self) -> dict[str, ReadersStatus]:
-        """Return where each target routes reads."""
+        """Return the nodes to which each proxy or DNS record sends read-only traffic."""
         primary = self._watched.machine.memory.primary
         return {name: _status(route, primary) for name, route in self._routes.items()}
 
@@ -133,9 +140,9 @@ class ReadRouting:
             route.changed.set()
 
     async def _maintain(self, name: TargetName, route: _Route) -> None:
-        """Keep one target's read-only traffic routed to the chosen nodes, until cancelled.
+        """Keep one proxy or DNS record sending reads to the chosen nodes, until cancelled.
 
-        The target is also checked regularly, in case it was restarted.
+        Its routing is also checked regularly, because a restart may have reset it.
         """
         while True:
             route.changed.clear()
@@ -157,9 +164,9 @@ class ReadRouting:
         nodes: frozenset[NodeName] | None,
         answer: Routed | str,
     ) -> None:
-        """Store and log a target's answer about where it routes read-only traffic.
+        """Store and log where a proxy or DNS record reports that it sends read-only traffic.
 
-        `nodes` are the nodes that it was told to use, or None if it was only queried.
+        `nodes` are the nodes that it was asked to use, or None if it was only queried.
         """
         cluster, before, earlier_error = self._context().cluster, route.routed, route.error
         route.is_probed, route.error = True, answer if isinstance(answer, str) else ""

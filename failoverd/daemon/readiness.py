@@ -59,14 +59,20 @@ from failoverd.transport.fence_agent import PowerState, power
 
 SQL_S, HOST_S = 3.0, 8.0
 INVENTORY_S = 5.0
-"""Deadline for the inventory of a dry run. The command line waits 10 s for the whole answer."""
+"""The timeout for listing the primary's unreplicated data, such as unlogged tables, in a dry run.
+
+It must be well below the 10 s that the command line waits for the daemon's whole reply.
+"""
 
 LOOK_AGAIN_S = 2.0
 ASKED_S, BY_ITSELF_S = 7.0, 60.0
-"""Deadline for all probes of one node, when requested by an operator and in the background."""
+"""The timeout for all readiness probes of one node: on an operator's request, and otherwise."""
 
 TRIES, TRIES_IN_SILENCE = 2, 3
-"""Attempts per probe, and attempts if there is no answer. One glitch must not fail a check."""
+"""How often a failing readiness probe is attempted: normally, and if it gets no response.
+
+Probes are retried so that a single transient error does not fail a check.
+"""
 
 SILENCE = frozenset({Outcome.TIMED_OUT, Outcome.OUR_FAULT, Outcome.LOST, Outcome.UNKNOWN})
 AnyReadiness = TypeVar("AnyReadiness", ServerReadiness, HostReadiness)
@@ -83,10 +89,11 @@ class ReadinessFindings(Findings):
         *,
         describing: bool = False,
     ) -> Description | None:
-        """Probe the node's server and host concurrently.
+        """Run the readiness probes on a node's server and host concurrently.
 
-        If the nodes of its `cluster` are given, the host then also rehearses a failover's steps.
-        With `describing`, return the node's description for a comparison with the other nodes.
+        If `cluster` (all nodes) is given, the host also tests the steps of a failover without
+        performing them. If `describing` is true, return the node's settings for a comparison with
+        other nodes.
         """
         self.run_by[node.name] = node.arguments
         until = Instant(clock.monotonic() + within_s)
@@ -208,7 +215,8 @@ def survey_of(
         timing = replace(timing, dead_man_off=why_not_to_count_on(machine, now, policy))
     preview = preview_failover(machine, now, policy)
     host_loss = coverage(machine, now, policy).host_loss
-    # Without a daemon the dead-man switch is never armed, so its coverage says nothing.
+    # Without a running daemon the dead-man switch is never armed, so the response to a lost host
+    # cannot be predicted.
     is_predictable = findings.own.in_daemon or policy.dead_man is None
     is_arming = _is_arming_pending(machine, now, policy)
     survey = Survey(
@@ -253,7 +261,8 @@ def survey_of(
 def _is_arming_pending(machine: Machine, now: Now, policy: Policy) -> bool:
     """Return whether the dead-man switch is not armed yet but is about to be.
 
-    Either arming is in progress, or it only waits for the primary's start gate to close.
+    Either arming is in progress, or it waits only for the primary's start gate, the script that
+    prevents an unauthorized start, to be closed.
     """
     if policy.dead_man is None or not why_not_armed(machine, now, policy):
         return False
@@ -305,15 +314,15 @@ def objectives_now(
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """The roles and reachable nodes at the time of the readiness probes.
+    """A snapshot of the cluster's roles and reachable nodes, taken when the readiness probes ran.
 
-    If these change, the probe results may be out of date.
+    If the cluster later differs from the snapshot, the probe results may be out of date.
     """
 
     roles: tuple[object, ...] = ()
-    """The primary, the work in progress and what operators have requested."""
+    """Which node is the primary, and which incidents, pauses and repairs are in progress."""
     there: frozenset[NodeName] = frozenset()
-    """The nodes whose server answers and has been matched with its host."""
+    """The nodes whose server responds and whose processes have been identified on their host."""
 
     def is_still(self, now: Situation) -> bool:
         """Return whether earlier probe results are still valid.
@@ -344,16 +353,22 @@ def situation_of(machine: Machine, now: Now, policy: Policy) -> Situation:
 AGAIN_AFTER_FAULT_S = 45.0
 RUNGS_EVERY_S = 300.0
 REHEARSE_EVERY_S = 3600.0
-"""How often a node rehearses while nothing changes and its last rehearsal found no problem."""
+"""The interval between rehearsals, which test a failover's steps on a host without effect.
+
+A node is tested sooner if the cluster changes or its last rehearsal found a problem.
+"""
 JUDGE_EVERY_S = 60.0
 AGAIN_AFTER_CHANGE_S = 3.0
-"""Minimum delay before probing after a change, so that a burst of changes causes one round."""
+"""The minimum time between two rounds of readiness probes when the cluster changes.
+
+It makes a burst of changes cause only one round.
+"""
 PAUSED_S = 1.0
 AGAIN_S = 0.2
 
 
 def _may_recover_soon(machine: Machine) -> Iterator[NodeName]:
-    """Yield the nodes whose failed check may pass after the next probe.
+    """Yield the nodes with a problem that is likely to be gone after the next probe.
 
     Such a server has either just started or did not complete its latest test write.
     """
@@ -389,17 +404,23 @@ class ReadinessMonitor:
         self._rehearsed_at: dict[NodeName, Instant] = {}
         self._requested_run: asyncio.Task[None] | None = None
         self.checks: tuple[Check, ...] = ()
-        """The most recent results. Empty until the first probes have finished."""
+        """The latest results of the readiness checks.
+
+        Empty until the first probes have finished.
+        """
         self.objectives: tuple[Objective, ...] = ()
         self.judged_at: Instant | None = None
         self._judged = Situation()
         self._outdated = asyncio.Event()
         self.accepted_differences: Callable[[], Collection[str]] = tuple
-        """Returns the patterns in `accept_differences`."""
+        """A callback that returns the `accept_differences` patterns from the configuration.
+
+        They name the differences between a standby and the primary that the operator has accepted.
+        """
         self.end_to_end: Callable[[], EndToEndFindings] = EndToEndFindings
-        """Returns the latest results of connecting as an application does."""
+        """A callback that returns the latest results of connecting as an application does."""
         self.block_of: Callable[[Machine], Blocked | None] = lambda _: None
-        """Returns what blocks the failover, even while the blocked step is being retried."""
+        """A callback that returns why a failover is blocked, even while it is being retried."""
 
     @property
     def is_of_now(self) -> bool:
@@ -408,13 +429,19 @@ class ReadinessMonitor:
         return as_configured and self._judged.is_still(self._situation())
 
     def inventory(self) -> Inventory | None:
-        """Return the primary's unreplicated data as last surveyed, or None if it is not known."""
+        """Return the primary's unreplicated data, such as unlogged tables, or None if unknown.
+
+        The list comes from the latest readiness probe.
+        """
         primary = self._watched.machine.memory.primary
         host = None if primary is None else self._findings.hosts.get(primary)
         return None if host is None else host.inventory
 
     async def inventory_now(self) -> Inventory | None:
-        """Collect the primary's unreplicated data now. Return None if that is not possible."""
+        """Ask the primary's host for its unreplicated data, such as unlogged tables.
+
+        Return None if the primary is unreachable or an incident is in progress.
+        """
         machine = self._watched.machine
         if not machine.looked_at or self._must_wait():
             return None
@@ -481,9 +508,9 @@ class ReadinessMonitor:
                 await self._try_rungs(BY_ITSELF_S)
 
     async def _rest(self, seconds: float) -> None:
-        """Wait until the timeout expires or the cluster changes.
+        """Wait for the given number of seconds, or until the cluster changes.
 
-        Meanwhile, keep rerunning the checks that need no login.
+        Meanwhile, regularly evaluate the readiness checks that need no login to a node.
         """
         rests = math.ceil(seconds / JUDGE_EVERY_S)
         for left in reversed(range(rests)):
@@ -524,7 +551,10 @@ class ReadinessMonitor:
             self._rehearsed_at.clear()
 
     def _take_rehearsal_turn(self, node: NodeName) -> bool:
-        """Return whether the node's next probe should include a rehearsal, and count it if so."""
+        """Return whether the node's next probe should also test the steps of a failover.
+
+        If so, the current time is recorded as the time of that test.
+        """
         now, last = clock.monotonic(), self._rehearsed_at.get(node, -math.inf)
         has_passed = all(
             check.verdict is Verdict.PASS
@@ -544,11 +574,12 @@ class ReadinessMonitor:
         again_if_outdated: bool = False,
         describing: bool = False,
     ) -> None:
-        """Probe the nodes and evaluate the checks.
+        """Run the readiness probes on the given nodes, and evaluate the checks.
 
-        `again_if_outdated` repeats the probes once if the cluster changed while they ran, so that
-        a fault that has ended is not logged as a failed check. `describing` compares the nodes even
-        if that is not due, and requires that `nodes` are all of them.
+        With `again_if_outdated`, the probes are repeated once if the cluster changed while they
+        ran, so that a fault that has ended is not logged as a failed check. With `describing`, the
+        standbys are compared with the primary even if that is not due yet; `nodes` must then be all
+        nodes.
         """
         findings, probed, situation = self._findings, asyncio.Event(), self._situation()
         comparisons, began_at = self._comparisons, clock.monotonic()
@@ -577,15 +608,16 @@ class ReadinessMonitor:
         self.judge()
 
     async def _wait_until_stable(self, probed: asyncio.Event) -> None:
-        """Wait until the reasons that would prevent a failover have cleared or proved lasting.
+        """Wait until any obstacle to a failover has either disappeared or lasted for a while.
 
-        A single late probe can produce such a reason briefly, and that should not be reported.
+        A single late probe can briefly look like an obstacle, and that should not be reported.
         """
         since: Instant | None = None
         while not self._must_wait():
             watched, now = self._watched, clock.now()
             preview = preview_failover(watched.machine, now, watched.policy)
-            if watched.machine.memory.primary is None:  # Its first probe may have been too slow.
+            # The primary may be unknown only because its first probe was slow.
+            if watched.machine.memory.primary is None:
                 preview = replace(preview, by_looks=preview.obstacles)
             preview = replace(
                 preview, by_looks=(*preview.by_looks, *_may_recover_soon(watched.machine))
@@ -598,7 +630,10 @@ class ReadinessMonitor:
             await asyncio.sleep(AGAIN_S)
 
     async def _try_rungs(self, within_s: float, *, then_judge: bool = True) -> None:
-        """Test the fencing methods. Pass `then_judge=False` while other probes are running."""
+        """Test the configured fencing methods of all nodes, and then evaluate the checks.
+
+        Pass `then_judge=False` to skip the evaluation while other probes are still running.
+        """
         self._rungs_at = clock.monotonic()
         async with asyncio.TaskGroup() as group:
             for node in self._nodes.values():
@@ -607,7 +642,10 @@ class ReadinessMonitor:
             self.judge()
 
     def judge_again(self) -> None:
-        """Evaluate the checks again with new end-to-end results, unless a probe is due anyway."""
+        """Evaluate the readiness checks again after an application connection test has finished.
+
+        This does nothing if the nodes are about to be probed again anyway.
+        """
         if self.checks and self.is_of_now and not self._must_wait():
             self.judge()
 

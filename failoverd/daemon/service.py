@@ -37,9 +37,9 @@ LISTEN_AGAIN_S = 5.0
 STATUS_EVERY_S = 1.0
 
 COLLECT_AFTER = 20_000
-"""Allocations between garbage collections.
+"""The number of allocations between two runs of Python's garbage collector.
 
-With Python's default of 700, each second's reports reach the oldest generation and trigger a full
+With the default of 700, each second's probe results reach the oldest generation and trigger a full
 collection every few seconds. With 200 clusters that is a tenth of the CPU time, in pauses of 0.1 s.
 """
 

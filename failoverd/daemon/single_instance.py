@@ -15,7 +15,11 @@ import socket
 from failoverd.api.server import peer_of
 
 LAST_SYSTEM_USER = 999
-"""Highest system user ID on any distribution. An ordinary user must not block a service."""
+"""The highest user ID that distributions assign to system users.
+
+A cluster lock held by another user with a higher ID is ignored, so that an ordinary user cannot
+keep the daemon from running.
+"""
 
 
 class WatchedAlready(Exception):  # noqa: N818  # The name states what happened.

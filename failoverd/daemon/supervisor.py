@@ -71,7 +71,10 @@ from failoverd.observability import log
 from failoverd.text import span
 
 LET_GO_WITHIN_S = 5.0
-"""How long shutdown waits for the dead-man switch to be disarmed. It disarms itself later."""
+"""How long a stopping daemon waits for the dead-man switch to be disarmed.
+
+If that time runs out, the switch later disarms itself.
+"""
 
 WATCHED_NO_MORE = "the cluster is no longer monitored; nothing was done"
 
@@ -148,7 +151,7 @@ class Supervisor:
         )
         self._wal: dict[NodeName, WalOnDisk] = {}
         self.surveyed_inventory: Callable[[], Inventory | None] = lambda: None
-        """Returns the primary's unreplicated data according to the last readiness survey."""
+        """A callback that returns the primary's unreplicated data from the last readiness probe."""
         self._stopping = False
         self._stopped = False
         self._pending_setup: ClusterSetup | None = None
@@ -173,7 +176,7 @@ class Supervisor:
         return await read_next_starts(self._effect_context())
 
     async def wal_consumers(self) -> tuple[Consumer, ...]:
-        """Ask the primary which WAL consumers could hold up its shutdown."""
+        """Ask the primary which replication clients other than standbys could delay its stop."""
         primary = self.machine.memory.primary
         if primary is None or primary not in self.nodes or not self.machine.primary_report.writable:
             return ()
@@ -263,7 +266,10 @@ class Supervisor:
                     await self._step_or_retry(event, group)
 
     async def _report_end_to_end(self, change: ChangedResult) -> None:
-        """Add an end-to-end result to its incident's report. The state machine does not see it."""
+        """Journal the result of an application connection test for its incident's report.
+
+        The result is not passed to the state machine, so it cannot affect a decision.
+        """
         machine = self.machine
         if change.incident is not None and self._journaled.leads and machine.incident is None:
             entry = change.entry(machine)
@@ -332,7 +338,9 @@ class Supervisor:
         After a failed attempt to disarm it, this is False.
         """
         armed = self.machine.dead_man
-        if armed is None or armed.marker:  # The next daemon can use a switch that has a marker.
+        # A switch with a marker (a replicated view that shows it is running) stays armed for the
+        # next daemon.
+        if armed is None or armed.marker:
             return False
         return not (armed.phase is Phase.DISARMING and armed.failed)
 

@@ -25,7 +25,10 @@ IDENTITY = """
 select pg_catalog.pg_is_in_recovery() as in_recovery,
        (extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000000)::int8 as started_us
 """
-"""Any role may run this. The start time in microseconds distinguishes servers from each other."""
+"""A query that identifies the server, and that any role may run.
+
+The postmaster's start time, in microseconds, distinguishes one server from another.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +39,10 @@ class ClientLogin:
     database: str
     password: Callable[[], str | None] = field(repr=False)
     certificate_name: str
-    """The host name that `verify-full` expects, whichever address the client connects to."""
+    """The host name that the server's certificate must have under sslmode `verify-full`.
+
+    It applies whichever address the client connects to.
+    """
     sslmode: str = "prefer"
     sslrootcert: Path | None = None
     sslcert: Path | None = None
@@ -118,7 +124,7 @@ async def visit(
             )
             ((in_recovery, started_us),) = await connection.fetch(IDENTITY)
             if query:
-                # This discards the rows and, unlike execute(), refuses a second statement.
+                # executemany() discards the rows and, unlike execute(), refuses a second statement.
                 await connection.executemany(query, [()])
             await connection.execute("rollback")
             await connection.close()

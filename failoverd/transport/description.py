@@ -1,4 +1,7 @@
-"""Parse the description of a server from the reply of the host program (describe.sh)."""
+"""Parses a server's settings, access rules and installed files from the output of describe.sh.
+
+The result is used to compare each standby with the primary.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +36,17 @@ _TEXT_SEARCH_SUFFIXES = {
     "stopwords": "stop", "dictfile": "dict", "afffile": "affix", "synonyms": "syn",
     "rules": "rules",
 }  # fmt: skip
-"""The file that each option of a dictionary names. Source: PostgreSQL manual, "Dictionaries"."""
+"""Maps each option of a text search dictionary to the suffix of the file that it names.
+
+Source: PostgreSQL manual, "Dictionaries".
+"""
 
 
 def parse_description(fields: Fields) -> Description | None:
-    """Parse a host's reply. Returns None if it has no settings. Other parts may be missing."""
+    """Parse a server's settings, access rules and installed files from its host's reply.
+
+    Returns None if the reply has no settings. Any other part that is missing is left empty.
+    """
     settings = _optional(_settings, fields)
     if settings is None:
         return None
@@ -69,7 +78,7 @@ def _optional(parse: Callable[[Fields], Part], fields: Fields) -> Part | None:
 
 
 def _decode(line: str) -> str:
-    # Latin-1 keeps different bytes different, whatever the encoding of the server's files is.
+    # Bytes that are not valid UTF-8 are read as Latin-1, so that different bytes stay different.
     raw = bytes.fromhex(line)
     try:
         return raw.decode()
@@ -165,7 +174,10 @@ _IDENT_WORD = re.compile(r'(?:"[^"]*"|[^\s"#])+|#.*')
 
 
 def _user_maps(fields: Fields) -> frozenset[tuple[str, str, str]]:
-    """Parse pg_ident_file_mappings, or the file itself before PostgreSQL 15 added that view."""
+    """Parse the user name maps of pg_ident.conf.
+
+    They come from the pg_ident_file_mappings view, or from the file itself before PostgreSQL 15.
+    """
     if "secret_user_maps" in fields:
         rows = _json(fields, "user_maps")
     else:

@@ -84,7 +84,7 @@ def _failures(dns: Any) -> Iterator[None]:
 
 
 async def _records(zone: Dns, name: str, kind: str) -> list[Any]:
-    """Return the records of one name and type, according to `zone.server`."""
+    """Query the name server `zone.server` for the DNS records of one name and type."""
     dns = _modules()
     with _failures(dns):
         answer = await _send(zone, dns.message.make_query(name, kind))
@@ -95,28 +95,31 @@ async def _records(zone: Dns, name: str, kind: str) -> list[Any]:
 
 
 async def addresses(zone: Dns) -> list[str]:
-    """Return the record's addresses according to the zone's own name server."""
+    """Return the IP addresses of the configured DNS record, as `zone.server` reports them."""
     name = zone.zone if zone.record == APEX else f"{zone.record}.{zone.zone}"
     records = [*await _records(zone, name, "A"), *await _records(zone, name, "AAAA")]
     return sorted(record.address for record in records)
 
 
 async def serial(zone: Dns) -> int:
-    """Return the version number of the zone that `zone.server` has."""
+    """Return the zone's SOA serial number, as the name server `zone.server` reports it."""
     for record in await _records(zone, zone.zone, "SOA"):
         return int(record.serial)
     raise DnsFailed(f"the name server does not have the zone {zone.zone}")
 
 
 def is_older(first: int, second: int) -> bool:
-    """Compare two version numbers of a zone, which wrap around. Source: RFC 1982."""
+    """Return whether the first SOA serial number is older than the second.
+
+    Serial numbers wrap around at 2**32. Source: RFC 1982.
+    """
     return 0 < (second - first) % 2**32 < 2**31
 
 
 async def name_servers(zone: Dns) -> list[NameServer]:
-    """Return the server that takes updates, followed by the zone's other name servers.
+    """Return the name server that accepts updates, followed by the zone's other name servers.
 
-    Those are `zone.name_servers` or, by default, the servers in the zone's NS records.
+    The others are those configured in `zone.name_servers` or, by default, those in the NS records.
     """
     names = zone.name_servers
     if names is None:
@@ -140,7 +143,11 @@ def _of_one_family(ips: list[str]) -> list[str]:
 
 
 async def _locate(name: str, zone: Dns) -> list[str]:
-    """Return a name server's addresses. The zone itself is asked first, as it may be private."""
+    """Return a name server's IP addresses, or an empty list if they cannot be found.
+
+    If its name is inside the zone, the zone's own server is asked before the system resolver,
+    because the zone may be private.
+    """
     suffix = f".{zone.zone}".lower()
     with contextlib.suppress(DnsFailed, OSError):
         if name.lower().endswith(suffix):
@@ -165,10 +172,11 @@ async def lead(zone: Dns, *ips: str) -> None:
 
 
 async def update_refusal(zone: Dns) -> str:
-    """Return why the name server would refuse to update the record, or "" if it would not.
+    """Return why the name server would refuse to update the record, or "" if it would accept.
 
-    It sends an update that deletes an address which the record does not have. The server checks the
-    key and its permissions, and changes nothing. Raises DnsFailed if the server does not answer.
+    This sends an update that deletes an address which the record does not have. The server checks
+    the key and its permissions, and changes nothing. Raises DnsFailed if the server does not
+    answer.
     """
     dns = _modules()
     try:

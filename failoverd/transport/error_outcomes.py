@@ -34,7 +34,7 @@ class Failure(NamedTuple):
     outcome: Outcome
     words: str
     code: str = ""
-    """An SQLSTATE, or HOST_KEY."""
+    """The error's SQLSTATE, or HOST_KEY if an SSH host key could not be verified."""
 
 
 _BY_SQLSTATE: tuple[tuple[str, Outcome], ...] = (
@@ -80,7 +80,10 @@ _STRONGEST_FIRST = (
     Outcome.UNKNOWN,
     Outcome.OUR_FAULT,
 )
-"""Precedence when a host name has several addresses: a refusal tells more than a missing route."""
+"""The order in which errors are preferred when a host name has several addresses and all fail.
+
+For example, a refused connection reveals more about the server than a missing route does.
+"""
 
 _SSH_MISCONFIGURED = (
     asyncssh.PermissionDenied,

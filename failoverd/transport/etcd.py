@@ -27,15 +27,21 @@ ATTEMPT_S = 0.8
 """Timeout for one etcd member, after which the next one is tried."""
 
 AUTHENTICATION_S = 2.0
-"""Timeout when a login is needed, which is slow by design. Source: etcd's --bcrypt-cost."""
+"""The timeout for a request that must first log in to etcd.
+
+It is longer than usual because password hashing is slow by design. Source: etcd's --bcrypt-cost.
+"""
 
 LONGEST_ANSWER = 16 * 1024 * 1024
 UNAUTHENTICATED = 16
-"""A gRPC status code. Source: grpc.github.io, "Status codes and their use in gRPC"."""
+"""The gRPC status code for a request without valid credentials.
+
+Source: grpc.github.io, "Status codes and their use in gRPC".
+"""
 
 INVALID_ARGUMENT, NOT_FOUND, PERMISSION_DENIED = 3, 5, 7
 PERMANENT = frozenset({INVALID_ARGUMENT, NOT_FOUND, PERMISSION_DENIED})
-"""Errors that every member would return, so trying another is pointless."""
+"""The gRPC errors that every etcd member would return, so that trying another is pointless."""
 
 
 class EtcdFailed(Exception):  # noqa: N818  # named after the outcome
@@ -75,7 +81,7 @@ class KeyValue:
 
 
 class _Answer(BaseModel):
-    """The response to any request, or any nested part of one."""
+    """etcd's JSON response to any request. The same model also parses its nested responses."""
 
     id: Number = Field(default=0, alias="ID")
     ttl: Number = Field(default=0, alias="TTL")
@@ -109,7 +115,7 @@ class ExtraWrites:
     """Further changes that are applied atomically with a conditional write."""
 
     puts: tuple[tuple[str, str], ...] = ()
-    """Keys and values to write. None of the keys may be in the range `gone`."""
+    """The keys and values to write. None of the keys may lie in the range that is deleted."""
     gone: tuple[str, str] | None = None
     """A key range to delete, including the first key and excluding the second."""
 
@@ -178,11 +184,11 @@ class EtcdClient:
         beside: ExtraWrites,
         limit_s: float,
     ) -> int | Refused:
-        """Write a value if two conditions hold. Return its new revision, or Refused.
+        """Write a value in one etcd transaction, provided that two keys are at expected revisions.
 
-        The parameter `holds` is a key and the revision at which that key must have been created.
-        The parameter `known` is the key to write and the revision at which it must have last
-        changed, or 0 if it must not exist.
+        `holds` is a lock key and the revision at which it must have been created. `known` is the
+        key to write and the revision at which it must have last changed, or 0 if it must not exist.
+        Return the new revision, or Refused if either condition is false.
         """
         (holder, created), (key, changed) = holds, known
         compare = [
@@ -270,7 +276,7 @@ class EtcdClient:
 
 
 class _Unavailable(Exception):  # noqa: N818  # named after the outcome
-    """Raised when this member cannot serve the request right now."""
+    """Raised when one etcd member cannot serve the request now, so the next one is tried."""
 
 
 class _Unauthenticated(_Unavailable):

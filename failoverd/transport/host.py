@@ -63,15 +63,21 @@ class HostExit(enum.IntEnum):
     ALIVE = 13
     """A server is running, and the action requires that none is."""
     STALE_EPOCH = 14
-    """Another daemon has acted on the host with this epoch or a later one, or none was given."""
+    """The action was refused because its epoch (incident number) is missing or outdated.
+
+    It is outdated if another daemon has already acted on the host with the same or a higher epoch.
+    """
     EXPIRED = 15
     """The action arrived after its expiry time or after a reboot, or had no expiry time."""
     CANNOT = 16
     """The host lacks something that the program needs, such as a tool or a permission."""
     FOREIGN_GUARD = 17
-    """The server is a genuine standby, or its guard belongs to another failover."""
+    """The server's standby.signal was not removed, because this failover did not create it.
+
+    Either the server is a genuine standby, or another failover wrote the file to fence it.
+    """
     OTHER_MANAGER = 18
-    """Another tool also manages the server."""
+    """Another failover tool, such as Patroni or Pacemaker, also manages the server."""
     NO_SEGMENT = 19
     """The WAL segment that the data should be appended to does not exist."""
 
@@ -159,7 +165,9 @@ async def _forward_to_verdict(stdout: Reader, take: Take) -> bytes:
 
     Returns empty bytes if that line is missing, which means that the output was cut off.
     """
-    held = b""  # The verdict may begin in the last full block, so that block is passed on late.
+    # The `verdict=` line may begin in the last full block, so each block is held back until the
+    # next one has arrived.
+    held = b""
     try:
         while True:
             block = await stdout.readexactly(BLOCK)
@@ -185,12 +193,15 @@ async def write_stream(
         while len(output) <= LINES_LIMIT and (line := await stdout.readline()):
             if b"begin=" in line:  # a login shell may have printed part of a line before it
                 begun.set()
-            if not line.startswith(b"received="):  # These grow with the size of the transfer.
+            # Progress lines are not kept, because their number grows with the size of the transfer.
+            if not line.startswith(b"received="):
                 output += line.decode(errors="replace")
             hear(line.decode(errors="replace").rstrip("\n"))
         return output
     finally:
-        feeding.cancel()  # the reply reports what arrived, whatever happened to this task
+        # The program's reply states how much data arrived, so the sending task's result is not
+        # needed.
+        feeding.cancel()
         await asyncio.gather(feeding, return_exceptions=True)
 
 
@@ -216,7 +227,7 @@ async def _feed(
 OUTPUT_LIMIT = 4096
 DIGITS = 18
 LONGEST_S = 1e10
-"""An upper bound on any plausible uptime."""
+"""The largest number of seconds that is accepted in a host's reply. It exceeds any real uptime."""
 
 _QUOTED = "line_b64="
 _SECRET = ("restore_", "saved_", "secret_")
@@ -236,7 +247,10 @@ class HostAnswer:
     fields: Mapping[str, tuple[str, ...]] = dataclasses.field(repr=False)
     run: CommandRun
     code: str = ""
-    """A machine-readable cause of the failure, such as HOST_KEY or BECOME. Usually empty."""
+    """A machine-readable cause of the failure, which is usually empty.
+
+    For example, HOST_KEY means an unverified SSH host key, and BECOME means that sudo refused.
+    """
 
     def field(self, name: str) -> str:
         """Return the value of the reply's first `name=value` line, or "" if there is none."""
@@ -256,12 +270,12 @@ class HostAnswer:
 
     @property
     def done(self) -> bool:
-        """Whether the program's complete reply arrived and its exit status was 0."""
+        """Whether the script on the host exited with status 0 and its whole reply arrived."""
         return self.outcome is Outcome.OK and self.exit_status == 0
 
 
 class Host(abc.ABC):
-    """A host on which a shell runs the host program, which is sent with every call.
+    """A host on which failoverd can run its shell program, which is sent with every call.
 
     Every call ends within its timeout, whatever the host does.
     """
@@ -332,7 +346,10 @@ class Host(abc.ABC):
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call of the host program. Its secret arguments are never displayed."""
+    """One request to run an operation of failoverd's shell program on a database host.
+
+    Arguments that hold secrets are never displayed.
+    """
 
     node: NodeName
     verb: str
@@ -414,7 +431,7 @@ _CUT_OFF: Mapping[int | None, Outcome] = {
     REFUSED: Outcome.MISCONFIGURED,
     127: Outcome.MISCONFIGURED,
 }
-"""Outcomes by exit status for a program that did not finish. Source: timeout(1), sh(1)."""
+"""Maps the exit statuses of timeout(1) and sh(1) to the outcome of a call that did not finish."""
 
 
 def _is_hidden(line: str) -> bool:

@@ -1,7 +1,7 @@
-"""Parse the inventory of unreplicated data from the reply of the host program.
+"""Parses a host's list of data that standbys do not receive, such as unlogged tables.
 
-The host program collects it (host_program/inventory.sh), because pg_hba.conf usually admits the
-monitoring role to only one database.
+A script on the host collects the list (host_program/inventory.sh), because pg_hba.conf usually
+admits the monitoring role to only one database.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 
 MOST_TABLES = 50
-"""Maximum unlogged tables that an inventory lists. The others are only counted."""
+"""The maximum number of unlogged tables that are listed by name. The others are only counted."""
 
 
 def parse_inventory(fields: Mapping[str, Sequence[str]]) -> Inventory | None:
@@ -46,9 +46,10 @@ def parse_inventory(fields: Mapping[str, Sequence[str]]) -> Inventory | None:
 
 
 def _unlogged_tables(line: str) -> tuple[str, tuple[list[str], int]] | None:
-    """Parse one database's unlogged tables: the first few, and the total for all of them.
+    """Parse the line that reports one database's unlogged tables.
 
-    Returns None if the input is malformed.
+    Return the database's name, the names of the first few tables and the number of all of them, or
+    None if the line is malformed.
     """
     try:
         database, names, count = json.loads(line)

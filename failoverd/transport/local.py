@@ -20,16 +20,26 @@ OUTPUT_LIMIT = 4096
 """Maximum characters of output that are reported from an operator's program."""
 
 SHORTEST_SECRET = 3
-"""Shorter secrets are not masked, because replacing them would make the output unreadable."""
+"""The minimum length of a secret that is masked in a program's output.
+
+Masking a shorter one would replace ordinary letters and make the output unreadable.
+"""
 
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8", "HOME": "/"}
-"""A clean environment. Ours could break fence agents that use the system's Python."""
+"""The environment in which the operator's programs run.
+
+The daemon's own environment is not passed on, because it could break fence agents that use the
+system's Python.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class FinishedProgram:
     exit_status: int | None
-    """Negative if a signal ended the program. None if it timed out or could not be started."""
+    """The program's exit status, which is negative if a signal ended it.
+
+    It is None if the program timed out or could not be started.
+    """
     output: str
 
     @property
@@ -122,9 +132,9 @@ async def _kill_session(process: asyncio.subprocess.Process) -> None:
 
 
 def _session_pids(leader: int) -> list[int]:
-    """Return all process IDs in a session. Source: proc(5), stat.
+    """Return the IDs of all processes in a Unix session, by reading /proc/PID/stat.
 
-    The process group is not enough, because each timeout(1) creates its own.
+    The process group would not cover them all, because timeout(1) creates a group of its own.
     """
     pids = [leader]
     for entry in Path("/proc").iterdir():

@@ -44,16 +44,21 @@ SETTINGS = {
 }
 """The settings of every failoverd session, which override those of the role and database.
 
-With another search_path, an ordinary user's function could run with our privileges. A standby
-rejects serializable transactions. A statement that PostgreSQL cancels while it waits for a
-synchronous standby counts as committed. `default_transaction_read_only` is left alone because the
-probe reports it.
+- search_path is fixed, because otherwise an ordinary user's function could run with our privileges.
+- The isolation level is fixed, because a standby rejects serializable transactions.
+- Timeouts are off, because a commit that is cancelled while it waits for a synchronous standby
+  still reports success.
+
+`default_transaction_read_only` is left alone because the probe reports it.
 """
 
 LONGEST_ERROR = 1 << 20
 
 LONGEST_MESSAGE = 16 << 20
-"""Maximum size of a message. None of our queries returns more, so a longer one aborts."""
+"""The maximum size in bytes of a protocol message from the server.
+
+None of failoverd's queries returns more, so a longer message aborts the connection.
+"""
 
 
 class _Protocol(asyncpg.protocol.Protocol):
@@ -65,7 +70,7 @@ class _Protocol(asyncpg.protocol.Protocol):
 
     _rest = b""
     _ahead = 0
-    """The remaining bytes of a message whose beginning has already been forwarded."""
+    """How many bytes are still to come of a message whose beginning was passed on to asyncpg."""
     _is_first_message = True
 
     def data_received(self, data: bytes) -> None:  # type: ignore[override]
@@ -111,7 +116,7 @@ def _is_fork_failure(data: bytes) -> bool:
 
 
 LONGEST_FORK_FAILURE = 1000
-"""The size of the postmaster's buffer for that message."""
+"""The maximum length of the postmaster's "could not fork" error, which is its buffer's size."""
 
 
 def _as_error_response(text: bytes) -> bytes:
@@ -314,7 +319,8 @@ class SqlSession:
                 self.terminate()
             return SqlAnswer(_failed(failure, began, self._monotonic()))
         except asyncio.CancelledError:
-            if begun and self._is_borrowed:  # the owner must not receive this query's result
+            # The session's owner must not receive the result of this cancelled query.
+            if begun and self._is_borrowed:
                 self.terminate()
             raise
         finally:
@@ -339,7 +345,10 @@ class SqlSession:
 
 
 _MAYBE_TLS_MISMATCH = {(Outcome.MISCONFIGURED, code) for code in ("", "28000")}
-"""Rejections due to missing TLS, an untrusted certificate or a pg_hba.conf rule."""
+"""The login failures that a retry with different TLS settings might avoid.
+
+They are caused by missing TLS, an untrusted certificate or a pg_hba.conf rule.
+"""
 
 _NOT_PREPARED_HERE = (
     asyncpg.InvalidSQLStatementNameError,

@@ -35,7 +35,10 @@ _SYNONYMS = {
 }
 _SESSION_SOURCES = frozenset({"client", "session", "user", "database", "database user", "global"})
 _MAY_BE_SECRET = re.compile(r"\.|command|conninfo|passw|secret|token")
-"""Matches the names of text settings that may hold a secret, which includes all of extensions."""
+"""Matches the names of string settings that may hold a secret.
+
+This includes every extension's settings, whose names contain a dot.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +56,10 @@ class _Row:
 
 @dataclass(frozen=True, slots=True)
 class _Entry:
-    """A row of pg_file_settings. `current` is the running value, for a name with a dot."""
+    """A row of pg_file_settings.
+
+    For an extension's setting, whose name contains a dot, `current` holds the value in effect.
+    """
 
     name: str | None
     value: str | None
@@ -75,10 +81,10 @@ def running_settings(rows: Iterable[Sequence[Any]]) -> dict[str, Setting]:
 def settings_with_files(
     rows: Iterable[Sequence[Any]], file_rows: Iterable[Sequence[Any]], overridden: Iterable[str]
 ) -> dict[str, Setting]:
-    """Parse pg_settings and pg_file_settings.
+    """Combine pg_settings and pg_file_settings into each setting's value now and after a restart.
 
-    `overridden` names the settings that the session's role or database sets. The files are the only
-    source for the server-wide values of those.
+    `overridden` names the settings that are set for the session's role or database. pg_settings
+    hides their server-wide values, so those are taken from the configuration files.
     """
     entries = [_Entry(*values) for values in file_rows]
     # After a syntax error or an unknown name, PostgreSQL does not evaluate the files.
@@ -144,7 +150,7 @@ def _hash(value: str) -> str:
 
 
 def canonical(name: str, value: str, value_type: str, unit: str) -> str:
-    """Return one spelling for all values of a setting that mean the same.
+    """Normalize a setting's value, so that equivalent spellings such as `1GB` and `1024MB` match.
 
     A value that PostgreSQL would reject is returned unchanged.
     """

@@ -2,10 +2,10 @@
 
 If the connection dies, a command has no exit status and raises nothing. Its outcome is then
 unknown, never success. After a timeout, the next call opens a new connection, because a hung sshd
-would swallow that call too. Calls in progress keep the old connection until they end.
+would not answer that call either. Calls in progress keep the old connection until they end.
 
-The number of idle connections is limited across all clusters. No call waits for room: the
-connection it needs is opened, and the least recently used one is closed.
+The number of idle connections is limited across all clusters. A call never waits because of that
+limit: its connection is opened, and the least recently used one is closed.
 
 This module also fetches host keys and maintains the known hosts file.
 """
@@ -34,7 +34,7 @@ from failoverd.transport.host import Exchange, Host, HostAnswer, Reader, Writer,
 from failoverd.transport.postgres import Monotonic
 
 KEPT_S = 5.0
-"""A connection that was used this recently is not closed to make room for another."""
+"""An SSH connection that was used within this many seconds is not closed to make room."""
 
 MOST = 400
 
@@ -57,7 +57,10 @@ class SshConnectionPool:
         self._most = most
         self._used: OrderedDict[SshHost, Instant] = OrderedDict()
         self.refusals: dict[tuple[object, ...], _Refusal] = {}
-        """The last refusal of each login. It is shared by clusters, and survives a reload."""
+        """The last refusal of each SSH login, which delays the next attempt.
+
+        All clusters share these records, and they survive a configuration reload.
+        """
 
     def __len__(self) -> int:
         return len(self._used)
@@ -98,10 +101,11 @@ If a host allows fewer than this, more connections are opened.
 CLOSE_GRACE_S = 1.0
 
 PAUSE_AFTER_S = {asyncssh.PermissionDenied: 10.0, asyncssh.HostKeyNotVerifiable: 2.0}
-"""How long to wait before the next login, once two in a row have failed with this error.
+"""How long to wait before the next SSH login, after two in a row have failed with this error.
 
-OpenSSH 9.8 and later reject every connection from an address, including the operator's, once its
-penalties add up to 15 s. A refused key costs 5 s, and leaving before the login 1 s. Source:
+The wait avoids a lockout. OpenSSH 9.8 and later give the client's address a penalty for each
+failure: 5 s for a refused key, and 1 s for disconnecting before the login. Once the penalties add
+up to 15 s, sshd rejects every connection from that address, including the operator's. Source:
 sshd_config(5), PerSourcePenalties.
 """
 
@@ -150,7 +154,10 @@ class _Line:
 
 
 WAITS_S = 0.8
-"""How long a shell opened in advance waits for its call. Its own timeout has 1 s to spare."""
+"""How long a shell that was opened in advance waits to be used before it exits.
+
+This must stay below 1 s, the margin by which the shell's timeout on the host exceeds the call's.
+"""
 
 
 class _ShellAhead:
@@ -349,9 +356,11 @@ class SshHost(Host):
             self._attempt = None
 
     async def _connect_unless_paused(self) -> _Line:
-        """Log in, or raise the last refusal again while another attempt would be penalized.
+        """Log in over SSH, unless recent attempts were refused.
 
-        A change to the key or the known hosts file ends that pause.
+        After repeated refusals, the last error is raised again for a few seconds without contacting
+        the host, so that sshd does not block this address. A change to the key or the known hosts
+        file ends that pause.
         """
         ssh = self._address.ssh
         login = (self._address.host, ssh.port, ssh.user, ssh.key, ssh.host_keys)
