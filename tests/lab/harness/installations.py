@@ -579,7 +579,7 @@ def left_behind(w: Watched) -> list[str]:
     """Return the slots and files that a completed failover should have cleaned up."""
     names = ", ".join(f"'{host.name}'" for host in w.lab.servers)
     slots = f"select slot_name from pg_replication_slots where slot_name not in ({names})"
-    log = w.daemon.log_text()
+    log = w.daemon.log_text
     return [
         f"{host.name}: {name}"
         for host in w.lab.servers
