@@ -62,7 +62,7 @@ def remember(machine: Machine, event: events.Event, now: Now, policy: Policy) ->
 
 
 def update_duties(machine: Machine, event: events.Event, now: Now, policy: Policy) -> Machine:
-    """Update the background jobs for expired timers and new observations."""
+    """Update background work, such as rejoins and restarts, after a probe or an expired timer."""
     machine = adapt(machine, now, policy)
     machine = resume_due(machine, now)
     if isinstance(event, events.Observed):

@@ -1,7 +1,7 @@
 """The state machine that handles a primary failure. Start reading here.
 
 Each state has one function. Its return type lists the states that may follow, so the type checker
-rejects any other transition. wanted_effects.py lists the effects that each state runs, and step.py
+rejects any other transition. wanted_effects.py lists the actions that each state runs, and step.py
 connects the two.
 """
 
@@ -90,13 +90,13 @@ TWO_LOOKS_APART_S = 0.15
 """Minimum time between the starts of the two probes that confirm a crash.
 
 This is long enough to see systemd restart the server (RestartSec= defaults to 100 ms). A later
-restart is caught by the fence, which checks again before it places its guard.
+restart is caught by the fence, which checks the server again before it writes standby.signal.
 """
 
 REVERTS = 3
-"""Maximum retries to undo a failover.
+"""The maximum number of attempts to undo a failover.
 
-Whatever remains is left to background jobs or an operator.
+Any step that still fails is then retried in the background, or left to an operator.
 """
 
 
@@ -148,7 +148,7 @@ def later_primary_missing(machine: Machine) -> str | None:
 def watching(
     state: Watching, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Watching | Suspect | Fencing | Starting | Paused | Blocked:
-    """Diagnose the primary, and leave this state if something is wrong or a switchover is due."""
+    """Monitor the primary, and change state if it is unhealthy or a scheduled switchover is due."""
     report = machine.primary_report
     if report.began_at <= machine.memory.primary_since or is_primary_down_on_purpose(machine):
         return state
@@ -179,7 +179,7 @@ def suspect(
     """
     successor = watching(Watching(), machine, event, now, policy)
     if not isinstance(successor, Suspect):
-        # Being blind says nothing about the primary, so the suspicion remains.
+        # If failoverd cannot observe the cluster, it has learned nothing: stay suspicious.
         return (
             state
             if diagnose(machine.view, machine.memory, policy) is Diagnosis.BLIND
@@ -208,7 +208,8 @@ def _is_failover_due(state: Suspect, machine: Machine, now: Now, policy: Policy)
         return True
     if ROW_OF[state.diagnosis].fails_over is not FailsOver.AFTER_TWO_LOOKS or not policy.fast_path:
         return False
-    # Use the same sum that schedules the next probe. A difference could round to just below.
+    # Use the same sum that schedules the next probe. Subtracting the two times instead could give a
+    # result just below the limit, because of rounding.
     return machine.primary_report.began_at >= state.looked_at + TWO_LOOKS_APART_S
 
 
@@ -319,7 +320,10 @@ def salvaging(
 def promoting(
     state: Promoting, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Promoting | Confirming | Fencing | Blocked:
-    """Promote the candidate. The request cannot be revoked, so no other standby is tried yet."""
+    """Wait for the result of promoting the chosen standby, and return the next state.
+
+    A promotion request cannot be canceled, so a failure does not lead straight to another standby.
+    """
     match event:
         case Replied(effect=effects.Promote(), result=results.Promoted()):
             return Confirming(state.proof, state.candidate, state.loss, end=state.end)
@@ -338,7 +342,10 @@ def promoting(
 def confirming(
     state: Confirming, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Confirming | Settling | Fencing | Starting | Blocked:
-    """Verify a new timeline and a committed write before applications are redirected."""
+    """Wait until the promoted standby has committed a test write on a new timeline.
+
+    Applications are redirected to it only after that.
+    """
     if machine.promoted_by_others:
         return Starting()
     interrupted = interrupted_by_writable(state.proof, machine, policy, state.attempt + 1)
@@ -377,7 +384,7 @@ def settling(
 def reverting(
     state: Reverting, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Reverting | Watching | Starting | Blocked:
-    """Undo the failover, then return to watching or report why the cluster is blocked."""
+    """Undo the failover, then return to normal monitoring or report why the cluster is blocked."""
     if machine.promoted_by_others:
         return Starting()
     if not state.restart and state.guard_owed and was_started_under_guard(machine):
@@ -509,7 +516,7 @@ def blocked_before_fence(
 
 
 _OBSERVED_REASONS = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
-"""Block reasons that come directly from observation, and end when they are no longer observed."""
+"""The reasons for the blocked state that end by themselves once probes no longer show them."""
 
 
 def blocked_by_split_brain(machine: Machine, now: Now) -> Blocked:

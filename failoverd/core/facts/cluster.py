@@ -105,7 +105,11 @@ WallTime = NewType("WallTime", float)
 Timeline = NewType("Timeline", int)
 SystemIdentifier = NewType("SystemIdentifier", str)
 Epoch = NewType("Epoch", int)
-"""The number of an incident. It is sent with every action on a host."""
+"""The number of a failover, which is sent with every action on a host.
+
+It increases with each failover. A host refuses an action whose number is lower than one that it has
+already seen.
+"""
 
 
 class Outcome(enum.StrEnum):
@@ -143,7 +147,10 @@ BECOME = "become"
 """Failure code: the command that switches user, such as sudo, was refused."""
 
 HOST_PROGRAM = "host_program"
-"""Failure code: the host program, installed as the SSH key's forced command, refused the call."""
+"""Failure code: failoverd's program on the host refused an SSH call.
+
+This happens only if that program is installed as the forced command of the daemon's SSH key.
+"""
 
 CANNOT_FORK = "53F00"
 """Failure code: the postmaster could not start a process for the connection.
@@ -209,9 +216,9 @@ class ServerFacts:
     written_lsn: Lsn | None
     """`pg_current_wal_lsn()` on a primary."""
     received_lsn: Lsn | None
-    """On a standby, the greater of the received and replayed LSN.
+    """On a standby, the received LSN or the replayed LSN, whichever is greater.
 
-    A promotion keeps at least this.
+    A promotion preserves at least the WAL up to this position.
     """
     replayed_lsn: Lsn | None
     replay_paused: bool = False
@@ -219,12 +226,18 @@ class ServerFacts:
     limits: tuple[tuple[str, int], ...] = ()
     """Settings that must not be lower on a standby than on its primary."""
     position_unknown: bool = False
-    """Whether a standby has had no receiver since startup, so its disk may hold more WAL."""
+    """Whether the standby may have more WAL on its disk than it reports.
+
+    That is the case if its WAL receiver has not run since the server started.
+    """
     read_only: bool = False
     """`default_transaction_read_only` on a server that is not in recovery."""
     receiver: Receiver | None = None
     receiver_readable: bool = True
-    """False if our role lacks pg_monitor, in which case a missing receiver means nothing."""
+    """Whether our role may read `pg_stat_wal_receiver`, which needs pg_monitor.
+
+    If it may not, a standby that shows no WAL receiver may still be streaming.
+    """
     senders: tuple[Sender, ...] = ()
     slots: tuple[Slot, ...] = ()
     synchronous_standby_names: str = ""
@@ -271,7 +284,7 @@ class Guard(enum.StrEnum):
     NONE = "none"
     OURS = "ours"
     FOREIGN = "foreign"
-    """A `standby.signal` without our marker: a real standby, or a guard placed by someone else."""
+    """A `standby.signal` that failoverd did not write, such as that of a normal standby."""
 
 
 class GateState(enum.StrEnum):
@@ -280,7 +293,7 @@ class GateState(enum.StrEnum):
     UNSUPPORTED = ""
     """The installed host program is too old to know about start gates and restarts."""
     NONE = "none"
-    """No gate is installed for this data directory."""
+    """No start gate script is installed for this data directory."""
     OPEN = "open"
     CLOSED = "closed"
 
@@ -308,7 +321,7 @@ class HostFacts:
     guard: Guard
     guard_epoch: Epoch | None
     epoch: Epoch
-    """The highest epoch that this host has seen, or 0 if there is none."""
+    """The highest failover number (epoch) that this host has seen, or 0 if it has seen none."""
     recovering: str = ""
     """The WAL file that the startup process is reading, if the server is in recovery."""
     dead_man: str = ""
@@ -319,7 +332,10 @@ class HostFacts:
     """The status in postmaster.pid (starting, stopping, ready or standby), or empty if unknown."""
     start_gate: GateState = GateState.UNSUPPORTED
     start_requested: bool = False
-    """Whether the gate has held a start since the host booted, and the server is still down."""
+    """Whether the server is down because it tried to start and the start gate held it back.
+
+    Only attempts since the host's last boot count.
+    """
     unit_crashed: bool = False
     """Whether a standby is down and systemd saw its postmaster being killed or failing."""
     last_error: str = ""
@@ -335,7 +351,7 @@ class HostFacts:
 class HostReport:
     look: Look = NOT_TRIED
     facts: HostFacts | None = None
-    """The facts from this probe, never from an earlier one."""
+    """What this probe of the host found, or None if it failed. Older results are not kept here."""
     local_socket: Look = NOT_TRIED
     """A connection attempt on the server's Unix socket, made from its own host."""
 
@@ -376,16 +392,16 @@ class NodeReport:
 
     name: NodeName
     round: int = 0
-    """The number of the round for this node. A failure is counted once per round."""
+    """How many rounds of probes this node has had. A failure is counted once per round."""
     began_at: Instant = Instant(0.0)
     held: Look = NOT_TRIED
     fresh: Look = NOT_TRIED
     server: ServerFacts | None = None
-    """The server's facts from this round only."""
+    """What the server reported over SQL in this round of probes, or None if it did not answer."""
     last_server: ServerFacts | None = None
-    """The most recent facts from any round, with their own `seen_at`."""
+    """What the server last reported over SQL, in this round of probes or an earlier one."""
     write: Look = NOT_TRIED
-    """The latest write check, which is a local commit."""
+    """The result of the latest test write, which commits without waiting for standbys."""
     host: HostReport = field(default_factory=HostReport)
     reach_primary: Look = NOT_TRIED
     """An attempt to connect to the primary from this node's host."""
@@ -397,7 +413,10 @@ class NodeReport:
 
     @property
     def host_of_now(self) -> bool:
-        """Return whether the host was probed in this round. Earlier probes prove nothing."""
+        """Return whether the node's host was probed in the same round as its server.
+
+        The result of an earlier probe of the host is too old to prove anything.
+        """
         return self.host.look.began_at >= self.began_at
 
     @property
@@ -450,7 +469,10 @@ class DaemonReport:
     heard: bool
     """Whether PostgreSQL answered the daemon's new connection."""
     looked_at: Instant
-    """The time of that probe on our clock, estimated so that any error makes it later."""
+    """When the other daemon probed the primary, converted to this daemon's clock.
+
+    The conversion is an estimate that may be too late, but is never too early.
+    """
     blind: bool = False
     """Whether the daemon cannot reach any node, or cannot write its journal."""
 
@@ -504,7 +526,7 @@ class Evidence:
     sentence: str
     runs: tuple[CommandRun, ...] = ()
     rungs: tuple[RungTried, ...] = ()
-    """For a fence, the methods of the ladder that were tried, in order."""
+    """If the action was a fence, the fencing methods that were tried, in order."""
 
 
 class ProofKind(enum.StrEnum):
@@ -520,9 +542,12 @@ class WalEnd:
 
     timeline: Timeline
     last_record: Lsn
-    """Where that record begins."""
+    """The LSN at which the last complete WAL record begins."""
     end: Lsn
-    """Where that record ends. A standby with all of this WAL starts its new timeline here."""
+    """The LSN at which the last complete WAL record ends.
+
+    A promoted standby that has all of this WAL starts its new timeline at this position.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -538,7 +563,10 @@ class FenceProof:
     proved_at: Instant
     control_state: ControlState
     shutdown_checkpoint: Lsn | None
-    """After a clean shutdown, its checkpoint. A candidate that is past it has lost nothing."""
+    """The LSN of the shutdown checkpoint, if the fenced node was shut down cleanly.
+
+    A standby that has received WAL past this position has lost nothing.
+    """
     evidence: Evidence
     wal_end: WalEnd | None = None
     """The end of the WAL on the fenced node's disk, or None if it is unreadable or incomplete."""
@@ -550,13 +578,22 @@ class FenceProof:
 
 PROOF_LIFETIME_S = 30.0
 FROZEN_SLOT = "failoverd_frozen_"
-"""The prefix of a frozen standby's `primary_slot_name`. The epoch follows it."""
+"""The prefix of the `primary_slot_name` that marks a standby as detached for a failover.
+
+The rest of the name is the number of that failover (its epoch).
+"""
 
 TRIAL_LOGIN_NAME = "failoverd rehearsal"
-"""The application_name with which a node tries its replication login to another one."""
+"""The `application_name` of the test connection that checks a replication login.
+
+During a rehearsal, one node makes such a connection to another.
+"""
 
 SLOT_NAME = re.compile(r"[a-z0-9_]{1,63}")
-"""Source: PostgreSQL documentation, "Querying and Manipulating Replication Slots"."""
+"""Matches a valid name of a replication slot.
+
+Source: PostgreSQL documentation, "Querying and Manipulating Replication Slots".
+"""
 
 
 def slot_name(node: str) -> str:
@@ -586,7 +623,10 @@ class Frozen:
     timeline: Timeline
     saved: SavedSettings
     received: Lsn | None = None
-    """The position that it had confirmed to the primary, if its WAL is damaged at `position`."""
+    """The WAL position that the standby had acknowledged, if its WAL turned out to be damaged.
+
+    In that case `position` is where the readable WAL ends, which is earlier.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -601,7 +641,10 @@ class WalLoss:
     """Whether the true end of the old primary's WAL is known. If not, the loss is an estimate."""
     sentence: str
     synchronous_only: bool = False
-    """Whether only synchronous commits are known to be safe. The old primary's WAL was not read."""
+    """Whether only the commits that waited for synchronous replication are known to be safe.
+
+    Other commits may be lost, because the old primary's WAL could not be read.
+    """
 
     @property
     def nothing(self) -> bool:

@@ -42,19 +42,32 @@ FIRES_WITHIN_S = 3.0
 """The time that the switch needs to fire: 1 s to query, 1 s to kill and 1 s of margin."""
 
 FROZEN_WITHIN_S = 5.0
-"""The time allowed for freezing the standbys, concurrently with the earlier fencing methods."""
+"""The time allowed for detaching the standbys from the primary.
+
+That is done while the fencing methods that come before the dead-man switch are being tried.
+"""
 
 ASKS_BYTES_S = 1024.0
-"""The WAL rate that the switch's own queries add: five per second, of 100 to 200 bytes each."""
+"""The WAL in bytes per second that the dead-man switch writes while it polls the standbys.
+
+It makes five queries per second, and each writes 100 to 200 bytes.
+"""
 
 FIRED = "fired"
 """The status that a host reports after the switch has stopped its server."""
 
 SHORTEST_TTL_S = 3.0
-"""The minimum TTL. A renewal's timestamp can be two seconds old before the next one arrives."""
+"""The shortest TTL that may be configured for the dead-man switch.
+
+A renewal's timestamp can be two seconds old before the next renewal arrives, so a shorter TTL could
+expire on a healthy host.
+"""
 
 LONGEST_TTL_S = 30.0
-"""The maximum TTL. A longer one leaves almost no time between firing and self-disarming."""
+"""The longest TTL that may be configured for the dead-man switch.
+
+With a longer one, the switch would have almost no time to fire before it disarms itself.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,11 +86,15 @@ class DeadMan:
     arming: Arming
     armed_for: ServerRun
     sent_at: Instant
-    """An upper bound on the timestamp of any renewal sent. The arming counts as the first one."""
+    """The latest time from which the switch may be counting its TTL.
+
+    It is an upper bound on the timestamp of every renewal that was sent. Arming the switch counts
+    as the first renewal.
+    """
     acknowledged_at: Instant
     """A lower bound on the timestamp of the last acknowledged renewal."""
     latest: HostClockReading
-    """The clock reading that the next renewal uses as its timestamp."""
+    """The last reading of the host's clock. The next renewal is sent with this timestamp."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,9 +138,10 @@ def window(
 def marked_window(
     arming: Arming, renewed_until: Instant, frozen: Mapping[NodeName, Instant]
 ) -> ExpiryWindow | None:
-    """Return the period in which a dead-man switch with a marker provably has fired, or None.
+    """Return the period in which an earlier daemon's dead-man switch must have fired, or None.
 
-    The marker is a replicated catalog row that shows that the switch was running. Because of it,
+    This needs the switch's marker, a replicated catalog row which shows that the switch was still
+    running when the standbys were detached. The switch therefore cannot have disarmed itself, and
     the period has no end.
     """
     if not arming.marker or not arming.standbys or not arming.standbys <= frozen.keys():
@@ -160,15 +178,19 @@ class Phase(enum.StrEnum):
     ASKED = "asked"
     """Arming was requested by this or an earlier process. The switch may or may not be running."""
     ARMED = "armed"
-    """The host acknowledged the arming to this process.
+    """The host has confirmed to this daemon process that the switch is armed.
 
-    The switch is renewed and can prove a fence.
+    The daemon renews the switch, and can rely on it to stop an isolated primary.
     """
     LOST = "lost"
-    """The switch can no longer prove a fence. It may or may not still be running."""
+    """The daemon can no longer rely on the switch to stop the primary. It may still be running."""
     DISARMING = "disarming"
     INHERITED = "inherited"
-    """An earlier process armed it with a marker. It is not renewed, but can prove a fence."""
+    """An earlier daemon process armed the switch, and this process does not renew it.
+
+    The daemon can still rely on it, because a replicated catalog row (the marker) shows whether it
+    is running.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,12 +202,12 @@ class Arming:
 
     node: NodeName
     standbys: frozenset[NodeName]
-    """The standbys that the switch queries. An answer from any of them keeps it from firing."""
+    """The standbys that the dead-man switch polls. It does not fire while any of them answers."""
     ttl_s: float
     epoch: Epoch
     phase: Phase
     number: int
-    """A sequence number that makes each request a distinct effect."""
+    """A sequence number, so that a repeated request to arm or disarm runs as a new action."""
     failed: int = 0
     """The number of consecutive failed requests."""
     retry_at: Instant | None = None
@@ -197,11 +219,20 @@ class Arming:
     reading: HostClockReading | None = None
     """The timestamp that was sent with the arming, which counts as the first renewal."""
     gated: bool = False
-    """Whether the node's start gate was closed when the arming was requested."""
+    """Whether the node's start gate was closed when the daemon asked to arm the switch.
+
+    A closed gate keeps a server that the switch has killed from starting again as a primary.
+    """
     marker: str = ""
-    """The name of the arming while it has a marker. It is cleared before the server may start."""
+    """The name of the replicated view that shows that the switch is running, or "" if none.
+
+    The name is cleared before the server is allowed to start again.
+    """
     inherited_at: Instant | None = None
-    """When this process took over. No renewal can have been sent later."""
+    """When this daemon process took over the switch from an earlier process.
+
+    The earlier process cannot have renewed the switch after this time.
+    """
 
     @property
     def can_prove(self) -> bool:
@@ -232,7 +263,7 @@ def provable_dead_man(dead_man: DeadMan | None, arming: Arming | None) -> DeadMa
 def after_request(dead_man: DeadMan) -> DeadMan:
     """Record that a renewal of the dead-man switch was sent.
 
-    It may postpone the switch even if the host never acknowledges it.
+    The renewal may delay the firing of the switch even if the host never acknowledges it.
     """
     return replace(dead_man, sent_at=max(dead_man.sent_at, dead_man.latest.answered_at))
 

@@ -33,7 +33,7 @@ class Divergence:
     node: NodeName
     against: NodeName
     timeline: Timeline
-    """The last timeline on which `node` wrote."""
+    """The last timeline on which the diverged server wrote WAL."""
     fork: Lsn
     commits: int
     wal_bytes: int
@@ -42,10 +42,13 @@ class Divergence:
     running: bool
     """Whether the node may have accepted writes during the count, so there may be more now."""
     commands: tuple[str, ...]
-    """Commands that show the transactions. Run them on the host as the data directory's owner."""
+    """Shell commands that list the diverged transactions.
+
+    An operator runs them on the node's host, as the owner of the data directory.
+    """
     first_commit: str = ""
     last_commit: str = ""
-    """The commit time by the node's clock, as pg_waldump prints it. Empty if there is no commit."""
+    """The time of the last diverged commit as pg_waldump prints it, or "" if there is none."""
 
     @property
     def sentence(self) -> str:

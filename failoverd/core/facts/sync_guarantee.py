@@ -75,19 +75,36 @@ class SyncGuarantee:
 
     standby_names: str
     synchronous: frozenset[str]
-    """Application names that were sync or quorum members when last seen."""
+    """The `application_name` of each standby whose `sync_state` was last seen as sync or quorum."""
     in_force: bool = False
-    """Whether enough standbys have flushed past `since`, so that every commit is covered."""
+    """Whether the synchronous standbys are known to have every acknowledged commit.
+
+    That is so once enough of them have flushed the WAL that was written before the current
+    `synchronous_standby_names` took effect.
+    """
     earlier: SyncGuarantee | None = None
-    """The previous guarantee, which applies until this one is in force."""
+    """The guarantee of the previous `synchronous_standby_names`.
+
+    It still applies until the standbys in the new setting have caught up.
+    """
     since: Lsn | None = None
-    """Where the primary's WAL ended when these names were first seen there."""
+    """The primary's WAL position when this value of `synchronous_standby_names` was first seen."""
     pending: str = ""
-    """Names that are being set, and may take effect before a probe sees them."""
+    """A new value of `synchronous_standby_names` that failoverd is setting.
+
+    It may take effect on the primary before a probe sees it.
+    """
     void: bool = False
-    """Whether the journal records that this guarantee is being lowered, so it no longer applies."""
+    """Whether failoverd has decided to weaken `synchronous_standby_names`.
+
+    From then on, the named standbys may lack acknowledged commits, so a failover must not rely on
+    them.
+    """
     impostor: Impostor | None = None
-    """While it is set, the guarantee is not in force."""
+    """An unknown WAL receiver that uses a synchronous standby's `application_name`, if any.
+
+    It may acknowledge commits in the standby's place, so the standby is not sure to have them.
+    """
 
     @property
     def kept(self) -> SyncGuarantee | None:
@@ -154,6 +171,9 @@ class ManagedStandbys:
 class SyncChange:
     names: str
     lowers: bool
-    """Whether the change weakens the guarantee. The old one is voided in the journal first."""
+    """Whether the new `synchronous_standby_names` protects commits less than the old value.
+
+    If so, the journal first records that the old guarantee no longer applies.
+    """
     attempt: int = 0
     retry_at: Instant | None = None

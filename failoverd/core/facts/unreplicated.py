@@ -19,7 +19,7 @@ class UnreplicatedKind(enum.StrEnum):
     LOGICAL_SLOT = "logical_slot"
     """A permanent logical slot that is not a failover slot."""
     SUBSCRIPTION = "subscription"
-    """A subscription that confirms changes before a standby has them."""
+    """A logical subscription that confirms changes to its publisher before a standby has them."""
     UNINSPECTED_DATABASE = "uninspected_database"
     """A database that could not be searched for unlogged tables."""
 

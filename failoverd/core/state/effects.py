@@ -48,9 +48,15 @@ class Fence:
     epoch: Epoch
     attempt: int = 0
     wal_from: Lsn | None = None
-    """The likely candidate's WAL position. If it is set, the reply includes where the WAL ends."""
+    """The WAL position of the standby that is likely to be promoted.
+
+    If it is set, the fence also reads the old primary's WAL from there, and reports where it ends.
+    """
     keep_power_on: str = ""
-    """If it is set, the reason to skip the ladder's fence agents and commands."""
+    """The reason why this fence must not power the host off, or "" if it may.
+
+    If it is set, fence agents and custom fencing commands are skipped.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +69,7 @@ class OnNode:
 
 @dataclass(frozen=True, slots=True)
 class UntilDone(OnNode):
-    """Base class for effects on a node that are retried until they succeed."""
+    """Base class for actions on one node that are retried until they succeed."""
 
     attempt: int = 0
 
@@ -97,17 +103,17 @@ class Salvage:
     source: NodeName | None = None
     """The node whose disk is read: the fenced primary, or a standby that has received more WAL."""
     position: Lsn | None = None
-    """The position up to which the candidate has received WAL."""
+    """The position up to which the standby that will be promoted has received WAL."""
     timeline: Timeline = Timeline(0)
     epoch: Epoch = Epoch(0)
     known_end: WalEnd | None = None
-    """The end of the source's WAL, if already read. It cannot change once the source is fenced."""
+    """Where the source node's WAL ends, if that was already read while it was being fenced."""
     attempt: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class MeasureLoss:
-    """Read the old primary's disk to measure how much an earlier failover lost."""
+    """Read the old primary's WAL to measure how much data an earlier failover lost."""
 
     node: NodeName
     incident: Epoch
@@ -133,7 +139,10 @@ class Promote:
 
 @dataclass(frozen=True, slots=True)
 class Confirm:
-    """Verify that the candidate is the primary: identity, a higher timeline, a committed write."""
+    """Verify that a promoted standby now works as the primary.
+
+    It must have the cluster's system identifier, be on a higher timeline, and commit a test write.
+    """
 
     candidate: NodeName
     old_timeline: Timeline
@@ -141,18 +150,18 @@ class Confirm:
 
 @dataclass(frozen=True, slots=True)
 class Redirect:
-    """Point one redirect target at the primary, unless it already points there."""
+    """Point one redirect target, such as HAProxy, at the primary if it points elsewhere."""
 
     primary: NodeName
     target: TargetName = TargetName("")
-    """The target's name. Empty means that none is configured, which the reply then reports."""
+    """The name of the proxy or other redirect target, or "" if none is configured."""
     epoch: Epoch = Epoch(0)
     attempt: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class CloseTarget:
-    """Block access to the primary through this target until a `Redirect` reopens it.
+    """Block application traffic to the primary at one proxy, until a `Redirect` allows it again.
 
     HAProxy refuses connections and ends sessions. PgBouncer lets running transactions finish, then
     holds the clients without disconnecting them.
@@ -192,7 +201,7 @@ class Repoint:
     upstream: NodeName
     epoch: Epoch
     saved: SavedSettings | None
-    """The standby's settings from before the freeze, or None if it is not frozen."""
+    """The standby's settings from before it was detached, or None if it was not detached."""
     attempt: int = 0
 
 
@@ -211,7 +220,10 @@ class Retire(OnNode):
     """Stop a standby whose promotion failed, so that another one can be promoted."""
 
     timeline: Timeline
-    """The old timeline. A later one on the standby's disk means that it was promoted after all."""
+    """The cluster's timeline before the promotion attempt.
+
+    If the standby's disk shows a later timeline, the promotion has succeeded after all.
+    """
     attempt: int = 0
 
 
@@ -223,10 +235,16 @@ class Rejoin:
     primary: NodeName
     epoch: Epoch
     begun: bool = False
-    """Whether the rejoin has started, so that any progress on the host belongs to this attempt."""
+    """Whether this rejoin has already been started on the host.
+
+    If not, any progress that the host reports is left over from an earlier rejoin.
+    """
     attempt: int = 0
     copied: bool = False
-    """Whether a full copy is needed: on request, or because pg_rewind cannot see the fork."""
+    """Whether to replace the node's data with a full copy instead of running pg_rewind.
+
+    That is needed if an operator asked for it, or if pg_rewind cannot find where the WAL diverged.
+    """
     rebuild: RebuildRequest | None = None
 
 
@@ -298,15 +316,24 @@ class Restart(OnNode):
     timeline: Timeline
     as_primary: bool = False
     required_position: Lsn | None = None
-    """A position that the primary's WAL must reach."""
+    """The position that a primary's WAL on disk must reach, or else it is not started.
+
+    If its WAL ends earlier, it has lost part of its history.
+    """
     fenced: frozenset[NodeName] = frozenset()
     """Nodes that the journal records as fenced."""
     unreachable: frozenset[NodeName] = frozenset()
-    """Nodes that need not respond. Every other node must show that it is a standby."""
+    """Unreachable nodes that do not prevent the primary from being started.
+
+    Every other node that is not fenced must respond and show that it is a standby.
+    """
     frozen: frozenset[NodeName] = frozenset()
     """Standbys that this daemon has detached."""
     off_timeline: frozenset[NodeName] = frozenset()
-    """Standbys that may hold WAL of an earlier primary, so that their position means nothing."""
+    """Standbys that may hold WAL from an earlier primary.
+
+    Their WAL positions cannot be compared with that of the primary being started.
+    """
     attempt: int = 0
 
 
@@ -381,7 +408,7 @@ WANTED: Mapping[type[Effect], str] = {
 
 
 def node_of(effect: Effect) -> NodeName:
-    """Return the node that an effect acts on."""
+    """Return the name of the node on which an action is performed."""
     match effect:
         case Promote(candidate=node) | Confirm(candidate=node) | Salvage(candidate=node):
             return node

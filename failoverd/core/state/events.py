@@ -75,7 +75,7 @@ class Observed:
     )
     """The latest probe result of each redirect target."""
     inventory: Inventory | None = None
-    """The primary's unreplicated data, if the readiness survey has found a change."""
+    """The primary's unreplicated objects, such as unlogged tables, or None if unchanged."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,10 @@ class ClockSet:
 @dataclass(frozen=True, slots=True)
 class Replied:
     visit: int
-    """The value of `Machine.visit` when the effect was requested, used to detect stale replies."""
+    """The value of the counter `Machine.visit` when the action was requested.
+
+    The counter increases with each state change, so it shows whether this reply is stale.
+    """
     effect: Effect
     result: Result
 
@@ -116,7 +119,7 @@ class DaemonStops:
 
 @dataclass(frozen=True, slots=True)
 class Progressed:
-    """A progress report from an effect that is still running."""
+    """A report of how many bytes a running action, such as a WAL copy, has transferred."""
 
     visit: int
     done_bytes: int
@@ -135,7 +138,10 @@ class OperatorFailover:
     to: NodeName | None = None
     accept_loss_bytes: int | None = None
     overrule_synchronous: str = ""
-    """If it is set, the reason to promote a standby that may lack acknowledged commits."""
+    """The operator's reason for `--overrule-synchronous`, or "" if that option was not given.
+
+    The option allows the promotion of a standby that may lack acknowledged commits.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +211,10 @@ class OperatorRestarts(ByOperator):
 
     request: RestartRequest
     next_starts: Mapping[NodeName, NextStart] = field(default_factory=dict[NodeName, NextStart])
-    """What a restart would change on each node. The daemon asks the hosts before it decides."""
+    """What a restart would change on each node, such as pending settings or a new version.
+
+    The daemon collects this from the hosts before it evaluates the command.
+    """
 
 
 class OperatorCancelsRestart(ByOperator):
@@ -214,7 +223,11 @@ class OperatorCancelsRestart(ByOperator):
 
 @dataclass(frozen=True, slots=True)
 class OperatorReportsProgram(OnNode):
-    """The terminal of `failoverd restart --run` reports on the program that it runs on a node."""
+    """A status report from a `failoverd restart --run` client about the operator's command.
+
+    The client runs that command on each node's host, and reports whether it is still running, has
+    succeeded or has failed.
+    """
 
     id: int
     """The ID of the rolling restart."""

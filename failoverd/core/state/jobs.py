@@ -45,16 +45,19 @@ class TargetReport:
 @dataclass(frozen=True, slots=True)
 class TargetJob:
     points_at: NodeName | None = None
-    """The last verified destination, or None if it is unknown or failoverd closed the target."""
+    """The node that this redirect target was last verified to point at.
+
+    It is None if that is unknown, or if failoverd has made the target block connections.
+    """
     closes: bool = False
     pauses: bool = False
     attempt: int = 0
-    """A counter that makes each retry a distinct effect."""
+    """The number of the attempt, so that each retry of the redirect runs as a new action."""
     failures: int = 0
     """The number of consecutive failures."""
     retry_at: Instant | None = None
     since: Instant = Instant(0.0)
-    """When `points_at` was verified. Probes that began earlier are ignored."""
+    """When the redirect target's destination was verified. Older probe results are ignored."""
 
 
 Targets = Mapping[TargetName, TargetJob]
@@ -73,7 +76,7 @@ def restart_job(job: TargetJob) -> TargetJob:
 
 
 def leads_to_primary(job: TargetJob, report: TargetReport | None, primary: NodeName | None) -> bool:
-    """Return whether the target was last seen pointing at the primary and at no other node."""
+    """Return whether a redirect target, such as HAProxy, was last seen using only the primary."""
     if primary is None or job.points_at != primary:
         return False
     outdated = report is None or report.look.began_at <= job.since
@@ -101,7 +104,10 @@ class Job(enum.StrEnum):
     OWED_FENCE = "owed_fence"
     """An operator has requested that the node be fenced."""
     OWED_GUARD = "owed_guard"
-    """The node was fenced without a guard. It is guarded and stopped once its host answers."""
+    """The node was fenced from outside, for example by a power-off, and has no standby.signal.
+
+    As soon as its host answers, failoverd writes that file and stops the server.
+    """
     QUARANTINED = "quarantined"
     """The node is fenced and has been replaced. It must not come back as a primary."""
     SUPERSEDED = "superseded"
@@ -109,7 +115,10 @@ class Job(enum.StrEnum):
     REJOINING = "rejoining"
     """The node is rejoining, and can only start as a standby."""
     DETACHED = "frozen"
-    """The standby is frozen and not yet repointed. Only older journals contain this value."""
+    """The standby was detached from the old primary and does not follow the new one yet.
+
+    Only journals of older releases contain this value.
+    """
     REPOINTING = "repointing"
     """The standby must replicate from the current primary, and has not been seen doing so yet."""
     DIVERGED = "diverged"
@@ -121,20 +130,23 @@ class Job(enum.StrEnum):
     EQUIPPING = "equipping"
     """The node is the new primary, and still needs the old primary's slots and a checkpoint."""
     OWED_THAW = "owed_thaw"
-    """The settings that a freeze changed have not been restored yet."""
+    """The standby was detached for a failover, and its settings must still be restored."""
 
 
 KEPT_OUT = frozenset({Job.OWED_FENCE, Job.OWED_GUARD, Job.QUARANTINED, Job.REJOINING})
 RECORDED = KEPT_OUT | {Job.SUPERSEDED}
-"""Jobs that mark a node as fenced or replaced, so that its writes no longer count."""
+"""The kinds of background work that mark a node as fenced or as a replaced primary."""
 
 TO_FOLLOW = frozenset({Job.DETACHED, Job.REPOINTING, Job.DIVERGED})
-"""Jobs of standbys that must follow the current primary, and never get their old upstream back."""
+"""The kinds of background work that make a standby follow the current primary.
+
+Such a standby never has its previous `primary_conninfo` restored.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeJob:
-    """A pending job for one node.
+    """A piece of background work that is pending for one node, such as a fence or a rejoin.
 
     All kinds share one class because they are retried, displayed and journaled alike. Fields that a
     kind does not use keep their defaults.
@@ -145,9 +157,10 @@ class NodeJob:
     attempt: int = 0
     retry_at: Instant | None = None
     told: bool = False
-    """Whether the action has been carried out, so that only its result remains to be observed.
+    """Whether the job's action has been carried out, and only its result remains to be observed.
 
-    For `OWED_GUARD`, it means that an operator has confirmed that the node is off and stays off.
+    For a fenced node that still needs a standby.signal (`OWED_GUARD`), it means instead that an
+    operator has confirmed that the node is off and will stay off.
     """
     keep_down_at: Instant | None = None
     """When to retry a failed attempt to keep the node's service stopped."""
@@ -160,7 +173,7 @@ class NodeJob:
     rejoin_at: Instant | None = None
     """When the node rejoins automatically."""
     said: str = ""
-    """A message with the job's progress or the reason for its failure."""
+    """A message for operators with the progress of this work, or the reason why it failed."""
     rebuild: RebuildRequest | None = None
     """The operator's request, if this rejoin must replace the node's data with a full copy."""
     progress: CopyProgress | None = None

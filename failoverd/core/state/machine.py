@@ -91,29 +91,39 @@ class Machine:
     saved: Mapping[NodeName, SavedSettings] = field(default_factory=dict[NodeName, SavedSettings])
     frozen: Mapping[NodeName, Frozen] = field(default_factory=dict[NodeName, Frozen])
     freezes_from: int = 0
-    """The first visit whose freeze and thaw replies count. Earlier ones may have been reversed."""
+    """The value of the counter `visit` from which replies about detaching standbys are trusted.
+
+    An older reply that a standby was detached or reattached is ignored, because the action may have
+    been reversed since.
+    """
     promotion_requested: frozenset[NodeName] = frozenset()
-    """The nodes that may have received a promotion request in this incident."""
+    """The nodes that may have received a promotion request during the current failover."""
     requested_position: Lsn | None = None
     requested_loss: WalLoss | None = None
-    """The data loss at the promotion request. It holds while the old primary stays guarded."""
+    """The data loss that was calculated when the promotion was requested.
+
+    It remains valid as long as failoverd's standby.signal keeps the old primary from writing.
+    """
     requested_wal_end: WalEnd | None = None
     """The end of the old primary's WAL, if it was known at the promotion request."""
     frozen_by_others: frozenset[NodeName] = frozenset()
-    """Standbys that another daemon has frozen, and may have asked to promote."""
+    """Standbys that another daemon has detached from the primary, and may have asked to promote."""
     jobs: Mapping[NodeName, NodeJob] = field(default_factory=dict[NodeName, NodeJob])
     dead_man: Arming | None = None
     """The dead-man switch that is or may be armed, or None."""
     dead_man_number: int = 0
-    """The sequence number of the last request to arm or disarm."""
+    """The sequence number of the last request to arm or disarm the dead-man switch."""
     dead_man_unlike_since: Instant | None = None
-    """Since when the armed switch has differed from the desired one. This is not journaled."""
+    """Since when the armed dead-man switch has needed to be armed again with other parameters.
+
+    For example, the set of streaming standbys may have changed. This is not journaled.
+    """
     divergences: Mapping[NodeName, DivergenceCount] = field(
         default_factory=dict[NodeName, DivergenceCount]
     )
-    """For each stale node, the WAL that only it has."""
+    """For each former primary or diverged standby, a measurement of the WAL that only it has."""
     split_brain: Epoch = Epoch(0)
-    """The number of the current split brain, or 0 if there is none."""
+    """The number that identifies the current split-brain incident, or 0 if there is none."""
     paused_by: str | None = None
     paused_until: WallTime | None = None
     last_confirmed: WallTime | None = None
@@ -126,32 +136,38 @@ class Machine:
     unmeasured: LossToMeasure | None = None
     """The last failover, if its data loss is still only an estimate."""
     diagnosis: Diagnosis | None = None
-    """The diagnosis of the primary in the latest view."""
+    """The primary's health according to the latest probes, or None if it has not been probed."""
     scheduled: Scheduled | None = None
     plan_ended: str = ""
-    """How the last scheduled switchover ended, unless it simply started as planned."""
+    """A message on how the last scheduled switchover or drill ended.
+
+    It is empty if a scheduled switchover simply started as planned.
+    """
     stopping_since: Instant | None = None
     """In a switchover, the earliest time at which the old primary stopped accepting writes."""
     unproved_since: Instant | None = None
-    """When this incident first blocked for lack of a fence proof.
+    """When the current failover was first blocked because the old primary could not be fenced.
 
     From then on, `failoverd status` asks the operator to confirm that the old primary is off, and
-    shows how much may be lost.
+    shows how much data may be lost.
     """
     targets: Targets = field(default_factory=dict[TargetName, TargetJob])
-    """Where each redirect target points, and its pending work."""
+    """For each redirect target, such as HAProxy, the node that it points at and its retry state."""
     targets_seen: Mapping[TargetName, TargetReport] = field(
         default_factory=dict[TargetName, TargetReport]
     )
     gates: Mapping[NodeName, Gate] = field(default_factory=dict[NodeName, Gate])
-    """The wanted state of each start gate that is installed."""
+    """For each node that has a start gate script, whether that gate should be open or closed."""
     restarts: Mapping[NodeName, ServerRestart] = field(
         default_factory=dict[NodeName, ServerRestart]
     )
     powering_off: Mapping[NodeName, PendingPowerOff] = field(
         default_factory=dict[NodeName, PendingPowerOff]
     )
-    """Nodes that must not be restarted or rejoined yet, because they may still lose power."""
+    """Nodes for which a power-off was requested and may still take effect.
+
+    Until then, they must not be restarted or rejoined.
+    """
     rebuilds: Mapping[NodeName, RebuildResult] = field(
         default_factory=dict[NodeName, RebuildResult]
     )
@@ -260,9 +276,10 @@ class Machine:
 
     @property
     def on_later_timeline(self) -> list[NodeName]:
-        """Return the standbys on a later timeline than expected, which shows an outside promotion.
+        """Return the standbys that are on a later timeline than the known primary.
 
-        The promoted node itself may be down by now.
+        Such a standby shows that someone else has promoted a node, even if that node is down by
+        now.
         """
         timelines = {node: frozen.timeline for node, frozen in self.frozen.items()}
         for report in self.view.nodes.values():
@@ -550,7 +567,10 @@ def incident_over(machine: Machine) -> Machine:
 
 
 def without_known_loss(machine: Machine) -> Machine:
-    """Forget the measured data loss, because the old primary may have written more since."""
+    """Discard the data loss that was recorded with the promotion request.
+
+    The figure is outdated once the old primary may have written more.
+    """
     if machine.requested_loss is None:
         return machine
     return replace(machine, requested_loss=None, requested_wal_end=None)

@@ -12,7 +12,7 @@ class RebuildRequest:
     """An operator's request to replace a node's data with a new copy of the cluster."""
 
     number: int
-    """Identifies this request on the host, where files of earlier requests may remain."""
+    """A number that identifies this rebuild on the host, where files of earlier ones may remain."""
     source: NodeName | None = None
     """The standby to copy from, or None for whichever node is the primary."""
     may_restore: bool = True
@@ -20,7 +20,7 @@ class RebuildRequest:
     in_place: bool = False
     """Whether to delete the node's old data first, instead of keeping it."""
     max_rate_bytes: int | None = None
-    """The limit in bytes per second, 0 for no limit, or None for the configured one."""
+    """The copy's rate limit in bytes per second: 0 for no limit, None for the configured limit."""
     cancelled: bool = False
 
 
@@ -32,12 +32,12 @@ class CopyProgress:
     """`copying`, `restoring`, `rehearsing` (a dry run of pg_rewind) or `rewinding`."""
     done_bytes: int
     total_bytes: int
-    """An estimate, because the databases may grow during the copy."""
+    """The estimated size of the whole copy. The databases may grow while they are being copied."""
     rate_bytes_s: int
 
     @property
     def remaining_s(self) -> float | None:
-        """The estimated time until the end, or None while there is no rate to estimate it from."""
+        """The estimated seconds until the copy finishes, or None if its rate is not known yet."""
         if not self.rate_bytes_s:
             return None
         return max(0, self.total_bytes - self.done_bytes) / self.rate_bytes_s
@@ -49,12 +49,15 @@ class DamagedFile:
 
     node: NodeName
     path: str
-    """The path relative to the node's data directory or tablespace."""
+    """The damaged file's path, relative to the node's data directory or tablespace."""
 
 
 @dataclass(frozen=True, slots=True)
 class RebuildResult:
-    """How a node's last rebuild ended, or a rejoin that found its source damaged."""
+    """The result of a node's last rebuild.
+
+    It also records a rejoin that failed because the server being copied has a damaged file.
+    """
 
     succeeded: bool
     sentence: str

@@ -10,27 +10,36 @@ from failoverd.core.state.effects import Restart
 
 MAX_FAILED_STARTS = 3
 FAILED_STARTS_WINDOW_S = 600.0
-"""failoverd stops trying after MAX_FAILED_STARTS failed starts within this time."""
+"""The period within which MAX_FAILED_STARTS failed starts make failoverd stop restarting."""
 
 STABLE_AFTER_S = 5.0
-"""A start counts as failed unless the server stays up this long."""
+"""A restarted server must stay up for this long, or else the start counts as failed."""
 
 
 class RestartPhase(enum.StrEnum):
     """The progress of restarting one server."""
 
     REQUESTED = "requested"
-    """The start is journaled, and its result is not known yet."""
+    """failoverd has decided to start the server, and the result is not known yet."""
     STARTED = "started"
     """The server was started, and has not been up for STABLE_AFTER_S yet."""
     FAILED = "failed"
     """The start failed, and will be retried."""
     REFUSED = "refused"
-    """A check showed that starting is not safe, or the host did not respond. It is retried."""
+    """The server was not started, because that was unsafe or its host did not respond.
+
+    The restart will be tried again.
+    """
     GAVE_UP = "gave_up"
-    """Too many starts failed. Nothing is tried until the server runs, or until `failoverd ack`."""
+    """The server failed to start too often, so failoverd has stopped trying.
+
+    That lasts until the server is seen running, or an operator runs `failoverd ack`.
+    """
     RUNNING = "running"
-    """The server is up. The record is kept only until its failed starts have expired."""
+    """The server is running again.
+
+    Its record is kept only so that its recent failed starts still count toward the limit.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,16 +51,19 @@ class ServerRestart:
     why: str
     """The reason for the restart, or else the reason why it failed or was refused."""
     number: int = 0
-    """A sequence number that makes each attempt a distinct effect."""
+    """A sequence number, so that each attempt to start the server runs as a new action."""
     failed_starts: tuple[WallTime, ...] = ()
-    """The times of recent failed starts. An attempt is listed here until it has succeeded."""
+    """The times of recent failed starts. A start in progress counts as failed until it succeeds."""
     since: Instant = Instant(0.0)
-    """When this phase began. Probes that started earlier say nothing about it."""
+    """When the restart entered its current phase. Probes that began earlier are ignored."""
     retry_at: Instant | None = None
     last_error: str = ""
     """The last fatal error in the server's own log."""
     request: Restart | None = None
-    """The effect to run, in the phase REQUESTED. A restarted daemon decides on it again."""
+    """The start action that is pending while the phase is REQUESTED.
+
+    A restarted daemon discards it, and decides again whether to start the server.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,10 +75,10 @@ class Gate:
 
     closed: bool
     confirmed: bool = False
-    """Whether the host has reported that this state is on its disk."""
+    """Whether the host has confirmed that it has stored the start gate's wanted state on disk."""
     attempt: int = 0
     since: Instant = Instant(0.0)
-    """When the state was last requested or confirmed. Earlier probes say nothing about it."""
+    """When the gate's state was last requested or confirmed. Older probe results are ignored."""
     retry_at: Instant | None = None
 
     @property

@@ -136,7 +136,7 @@ def follower_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
 
 
 SEEN_FROM_HERE = frozenset(OF_ONE_PROCESS) - {"primary_lsn", "primary_lsn_at"}
-"""The fields of `Memory` for which a follower keeps its own observations."""
+"""The fields of `Memory` that a non-leader daemon takes from its own probes, not the leader's."""
 
 
 def _with_own_clock(state: State, since: Instant) -> State:
@@ -176,7 +176,10 @@ def _last_diagnosis(machine: Machine) -> Diagnosis | None:
 
 
 def _restored_rolling_restart(machine: Machine, now: Instant) -> RollingRestart | None:
-    """Return the rolling restart with its timers reset. A call in progress has to be repeated."""
+    """Return the record of a rolling restart with its timers reset, after the daemon restarted.
+
+    If a server was being restarted, the request is sent to its host again.
+    """
     plan = machine.rolling_restart
     if plan is None:
         return None

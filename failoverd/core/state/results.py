@@ -1,4 +1,4 @@
-"""The results that effects can return."""
+"""The results that actions on servers, hosts and proxies return to the state machine."""
 
 from __future__ import annotations
 
@@ -44,7 +44,10 @@ class Rejoined(Answer):
 @dataclass(frozen=True, slots=True)
 class Checkpointed(Answer):
     inventory: Inventory | None = None
-    """The primary's unreplicated data at the start of the switchover, if its host reported it."""
+    """The primary's unreplicated objects, such as unlogged tables, when the switchover began.
+
+    It is None if the primary's host did not report them.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +55,10 @@ class Salvaged:
     """The result of a complete WAL copy: the chosen standby has all of the source node's WAL."""
 
     loss: WalLoss
-    """The loss relative to the source, which is zero."""
+    """The data loss compared with the node that the WAL was copied from. It is always zero."""
     evidence: Evidence
     end: WalEnd | None = None
-    """The end of the source's WAL, and now also of the candidate's."""
+    """Where the source node's WAL ends. After the copy, the standby's WAL ends there too."""
     carried_bytes: int = 0
 
 
@@ -65,13 +68,19 @@ class NotSalvaged:
 
     evidence: Evidence
     end: WalEnd | None = None
-    """The end of the source's WAL if it could be read, in which case the loss is known."""
+    """Where the source node's WAL ends, or None if unknown. It gives the exact data loss."""
     may_retry: bool = False
     """Whether the copy was interrupted. The WAL that arrived is kept, and a retry may finish it."""
     damaged_at: Lsn | None = None
-    """Where the candidate's own WAL becomes unreadable, if that is before its received position."""
+    """The position at which the standby's own WAL is unreadable, or None if it is intact.
+
+    The standby then has less usable WAL than it reported as received.
+    """
     timed_out: bool = False
-    """Whether `limits.salvage` ended the copy. The evidence then says how far it got."""
+    """Whether the WAL copy was stopped by the timeout `limits.salvage`.
+
+    The result's message then says how much was copied.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +144,7 @@ class Redirected(Answer): ...
 
 
 class TargetClosed(Answer):
-    """Applications can no longer reach the old primary through this target."""
+    """The result that a proxy or other redirect target now blocks access to the old primary."""
 
 
 class Unguarded(Answer): ...
@@ -155,7 +164,7 @@ class DivergenceMeasured:
 
 
 class KeptDown(Answer):
-    """The fenced server is stopped. The evidence says what keeps its service from restarting it."""
+    """The result that a fenced server's service was stopped and will not restart by itself."""
 
 
 class Repointed(Answer):
@@ -175,7 +184,10 @@ class DeadManArmed:
     """The host clock reading that was sent with the arming request."""
     evidence: Evidence
     marked: bool = False
-    """Whether the watcher holds a marker, with which a later daemon can prove the fence."""
+    """Whether the switch has created its marker, a replicated view that shows it is running.
+
+    With the marker, the switch can be relied on even after the daemon has restarted.
+    """
 
 
 class SynchronousSet(Answer):
@@ -190,7 +202,10 @@ class Retired(Answer):
 
 
 class PrimaryPrepared(Answer):
-    """All slots that could be created exist on the new primary, and a checkpoint was requested."""
+    """The result that the new primary has its replication slots and was asked to checkpoint.
+
+    Slots that could not be created are left out.
+    """
 
 
 class DeadManDisarmed(Answer): ...
@@ -213,37 +228,46 @@ NOT_STARTED = "not_started"
 """The failure reason when a start was attempted and the server did not come up."""
 
 STALE_EPOCH = "stale_epoch"
-"""A fence was refused because the host has acted for another daemon or a later incident."""
+"""Failure code: a host refused a fence because it has seen a higher failover number.
+
+Another daemon, or a later failover, has acted on that host.
+"""
 
 DEAD_MAN_VOID = "dead_man_void"
-"""A fence failed because the dead-man switch can no longer prove anything, even after waiting."""
+"""Failure code: the dead-man switch cannot show that the primary has stopped.
+
+Waiting longer would not change that.
+"""
 
 REPLAYING = "replaying"
-"""The candidate is still in recovery because it is replaying WAL, and is making progress."""
+"""Failure code: the server is not ready yet, but its WAL replay is making progress."""
 
 WAL_GONE = "wal_gone"
-"""A standby was not repointed because the WAL that it needs is no longer available."""
+"""Failure code: a standby cannot follow the new primary, because WAL that it needs is gone."""
 
 REJOIN_FAILED = "rejoin_failed"
-"""A rejoin was attempted and cannot succeed as things are. Any other failure is retried."""
+"""Failure code: a rejoin failed, and repeating it at once would fail in the same way.
+
+A rejoin that fails with any other code is simply retried.
+"""
 
 REBUILD_REFUSED = "rebuild_refused"
-"""A rebuild failed before it had stopped the node's server or changed its files."""
+"""Failure code: a rebuild failed before it stopped the node's server or changed its files."""
 
 FROZEN_ALREADY = "frozen_already"
-"""The settings were not read because another daemon froze the standby and may be promoting it."""
+"""Failure code: another daemon has already detached the standby, and may be promoting it."""
 
 
 @dataclass(frozen=True, slots=True)
 class EffectFailed:
-    """The effect failed, or its outcome is unknown. In both cases it is retried."""
+    """The result of an action that failed or whose outcome is unknown. Either way it is retried."""
 
     reason: str
     evidence: Evidence
     advice: str = ""
-    """The exact command that an operator can run."""
+    """A command or instruction with which an operator can fix the failure."""
     damaged: DamagedFile | None = None
-    """The damaged file of the source, if that is why a copy failed."""
+    """The damaged file on the server being copied, if that is why a copy failed."""
 
 
 Result = (
@@ -311,4 +335,7 @@ ANSWERS: Mapping[type[Result], str] = {
     Restarted: "Restarted",
     EffectFailed: "EffectFailed",
 }
-"""The `answer` stored in journal entries for each result. It must not change on a class rename."""
+"""The name under which each result class is stored in the `answer` field of journal entries.
+
+The stored names must stay the same when a class is renamed.
+"""

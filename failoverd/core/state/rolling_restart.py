@@ -8,21 +8,24 @@ from dataclasses import dataclass
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, TargetName, WallTime
 
 PROGRAM_LEASE_S = 60.0
-"""A rolling restart stops if the terminal that runs `--run` sends no report for this long."""
+"""How long a rolling restart waits for a report from the `failoverd restart --run` client.
+
+If the client is silent for longer, the rolling restart stops.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class NextStart:
-    """How a server would differ if it started now, according to the files on its host."""
+    """What would change if a server were restarted now, according to the files on its host."""
 
     pending: tuple[str, ...] = ()
-    """The settings that would change."""
+    """The names of the settings whose values a restart would change."""
     version: str = ""
     """The installed version of PostgreSQL, if it is not the one that is running."""
     limits: tuple[tuple[str, int], ...] = ()
     """The new values of the settings that must not be lower on a standby than on its primary."""
     problem: str = ""
-    """Why the server would not start, or why its host could not be asked."""
+    """Why the server would fail to start or its host could not be checked, or "" if neither."""
 
     @property
     def needs_restart(self) -> bool:
@@ -40,14 +43,17 @@ class RestartMethod(enum.StrEnum):
 
 
 class RollingStep(enum.StrEnum):
-    """What a rolling restart is doing with its current node."""
+    """The step that a rolling restart has reached for the node that it is restarting."""
 
     WAITING = "waiting"
-    """Nothing has been changed yet, because the cluster cannot spare the node."""
+    """The rolling restart is waiting until the node can be stopped without harming the cluster."""
     DRAINING = "draining"
-    """The node is being taken out of synchronous replication and the dead-man switch."""
+    """The node is being removed from `synchronous_standby_names` before it is stopped.
+
+    It is also removed from the standbys that the dead-man switch polls.
+    """
     PROGRAM = "program"
-    """The operator's terminal is running the program of `--run` on the node's host."""
+    """The `failoverd restart --run` client is running the operator's command on the node's host."""
     CHECKPOINT = "checkpoint"
     PAUSING = "pausing"
     """The redirect targets that can hold clients, such as PgBouncer, are being paused."""
@@ -61,7 +67,7 @@ class RollingStep(enum.StrEnum):
 
 
 class ProgramOutcome(enum.StrEnum):
-    """What the operator's terminal reports about the program of `--run`."""
+    """The status of the operator's `failoverd restart --run` command on one node."""
 
     RUNNING = "running"
     SUCCEEDED = "succeeded"
@@ -70,12 +76,15 @@ class ProgramOutcome(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RestartRequest:
-    """The arguments of `failoverd restart`. The same request resumes a restart that stopped."""
+    """The options of a `failoverd restart` command.
+
+    Repeating the command with the same options resumes a rolling restart that has stopped.
+    """
 
     node: NodeName | None = None
     if_pending: bool = False
     program_digest: str = ""
-    """A hash of the program of `--run`. The daemon never learns the program itself."""
+    """A hash of the operator's `--run` command. The command itself is never sent to the daemon."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,36 +92,45 @@ class RollingRestart:
     """A rolling restart that is in progress, or has recently ended."""
 
     id: int
-    """When it was started or resumed, in milliseconds of Unix time."""
+    """The ID of the rolling restart: when it was started or resumed, in Unix milliseconds."""
     by: str
     request: RestartRequest
     primary: NodeName
-    """The primary at the time of the command."""
+    """The node that was the primary when the operator ran `failoverd restart`."""
     remaining: tuple[NodeName, ...]
     """The nodes that are still to be restarted, in order. The first is the current node."""
     done: tuple[NodeName, ...] = ()
     successors: tuple[NodeName, ...] = ()
-    """The standbys that may replace the primary. If there are none, it is restarted in place."""
+    """The standbys to which the primary may be switched over before it is restarted.
+
+    If there are none, it is stopped and started again as the primary.
+    """
     step: RollingStep = RollingStep.WAITING
     since: Instant = Instant(0.0)
-    """When this step began. Probes that started earlier say nothing about it."""
+    """When the current step began. Probes that began earlier are ignored."""
     until: WallTime = WallTime(0.0)
-    """When this step times out or, after the end, when this record is dropped."""
+    """When the current step times out.
+
+    Once the rolling restart has ended, this is instead when its record is discarded.
+    """
     attempt: int = 0
     retry_at: Instant | None = None
-    """When to send the restart to the host again. It is None while a call is in progress."""
+    """When to ask the host again to restart its server, or None while a request is in progress."""
     program_succeeded: bool = False
     pausing: frozenset[TargetName] = frozenset()
-    """The redirect targets that have not yet answered the request to pause their clients."""
+    """The proxies, such as PgBouncer, that were asked to pause clients and have not replied yet."""
     paused: frozenset[TargetName] = frozenset()
-    """The redirect targets that may still be holding clients."""
+    """The proxies, such as PgBouncer, that may still be pausing clients and must be resumed."""
     goal: Lsn | None = None
-    """The primary's WAL position after the restart, which the standbys must reach."""
+    """The primary's WAL position after a node's restart. The standbys must catch up with it."""
     progress: str = ""
-    """How far replay had got when the timeout was last set."""
+    """How far the restarted server's WAL replay had got when the step's timeout was last set.
+
+    The timeout is extended whenever replay advances.
+    """
     cancelled_by: str = ""
     failure: str = ""
-    """Why it stopped or, while a restart is being retried, why the last call failed."""
+    """Why the rolling restart stopped, or why the last attempt failed if it is still retrying."""
 
     @property
     def is_active(self) -> bool:
@@ -120,7 +138,7 @@ class RollingRestart:
 
     @property
     def node(self) -> NodeName:
-        """The node that is being restarted. There is none after the last one has finished."""
+        """The node that is being restarted now. It is an error to ask once all nodes are done."""
         return self.remaining[0]
 
     def method_for(self, node: NodeName) -> RestartMethod:
@@ -133,5 +151,5 @@ class RollingRestart:
         return self.method_for(self.node)
 
     def is_at(self, method: RestartMethod, *steps: RollingStep) -> bool:
-        """Return whether the current node is restarted by this method and is at one of `steps`."""
+        """Return whether the rolling restart uses `method` now and is at one of `steps`."""
         return self.step in steps and self.method is method

@@ -1,4 +1,4 @@
-"""The states that a cluster can be in. Each is an immutable class with what is known then.
+"""The states of the failover state machine, each an immutable class that holds its own data.
 
 For example, `Promoting` requires evidence that the old primary is fenced (`FenceProof`), so a
 promotion without that evidence cannot be expressed. Deadlines use this process's monotonic clock,
@@ -48,22 +48,31 @@ class Incident:
     """One failover, from the decision until it is confirmed or undone."""
 
     epoch: Epoch
-    """The incident's number, which is sent with every action on a host."""
+    """The number of this failover. It is sent with every action, so hosts can refuse stale ones."""
     trigger: Trigger
     diagnosis: Diagnosis
     by: str = ""
     wanted: NodeName | None = None
     accept_loss_bytes: int | None = None
     timeline: Timeline = Timeline(0)
-    """The primary's timeline when the incident began. A writer on a later one is a successor."""
+    """The primary's timeline when the failover began.
+
+    A writable node on a later timeline must have been promoted since then.
+    """
     given_up: tuple[NodeName, ...] = ()
     """Standbys whose promotion failed. Each is proved stopped before another one is promoted."""
     not_salvaged: tuple[NodeName, ...] = ()
-    """Nodes whose disks were just tried without success, for so long that the proof expired."""
+    """Nodes from which copying WAL failed, and which the next attempt skips.
+
+    They are recorded if the copy took so long that the old primary had to be fenced again.
+    """
     keep_power_on: str = ""
     """If it is set, the reason why the current fencing attempt must not power the host off."""
     overrule_synchronous: str = ""
-    """If it is set, an operator's reason to waive the synchronous guarantee in this incident."""
+    """The operator's reason for `--overrule-synchronous`, or "" if that option was not given.
+
+    The option allows this failover to promote a standby that may lack synchronous commits.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +80,7 @@ class Starting:
     """The initial state, in which every node is probed once before any decision is made."""
 
     resuming: bool = False
-    """Whether an interrupted incident must be resumed, starting with a new fence proof."""
+    """Whether a daemon restart interrupted a failover, which must resume by fencing again."""
     settling: Settling | None = None
     """A confirmed failover that was interrupted before applications were redirected."""
 
@@ -86,11 +95,17 @@ class Suspect:
     diagnosis: Diagnosis
     since: Instant
     looked_at: Instant
-    """When the first of two conclusive probes began. For other diagnoses, the same as `since`."""
+    """When the probe that first showed the current diagnosis began.
+
+    A crash is confirmed by a second probe that begins at least 150 ms later.
+    """
     would: str = ""
     """What failoverd would do if the mode were automatic. Empty until a failover is due."""
     counted: bool = False
-    """Whether an earlier diagnosis of the same failure has already called for a failover."""
+    """Whether this outage was already counted as one that calls for a failover.
+
+    This keeps it from being counted twice if its diagnosis changes while failover is not automatic.
+    """
     overdue: bool = False
     """Whether the primary has refused sessions for over `busy_limit`, and needs an operator."""
 
@@ -113,16 +128,23 @@ class Fencing:
     why: str
     attempt: int = 0
     refused_by_epoch: bool = False
-    """Whether the host refused the fence because another daemon is acting. We then thaw for it."""
+    """Whether the host refused the fence because another daemon has begun a later failover.
+
+    This daemon then reattaches the standbys that it had detached, so that the other one can
+    proceed.
+    """
     retires: NodeName | None = None
     """A standby whose promotion failed. It is stopped first, so that another can be promoted."""
     wal_from: Lsn | None = None
-    """The position up to which the likely candidate had received WAL."""
+    """The WAL position of the standby that is likely to be promoted."""
     preparation: Preparation = Preparation.DONE
     paused: frozenset[TargetName] = frozenset()
-    """The targets that have replied to the request to pause clients."""
+    """In a switchover, the proxies that have replied to the request to pause their clients."""
     confirmed: FenceProof | None = None
-    """An operator's confirmation that began this failover. The fencing ladder is then not used."""
+    """An operator's statement that the primary is off, if `confirm-fenced` began this failover.
+
+    In that case, none of the configured fencing methods is tried.
+    """
 
     @property
     def closes_targets(self) -> bool:
@@ -140,7 +162,7 @@ class Electing:
     frozen: Mapping[NodeName, Frozen] = field(default_factory=dict[NodeName, Frozen])
     failed: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     attempt: int = 0
-    """Increases when a standby that failed to freeze is retried because it has the most WAL."""
+    """The number of retries to detach a standby that has more WAL than the detached ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,11 +171,11 @@ class Salvaging:
     candidate: NodeName
     position: Lsn
     loss: WalLoss
-    """The data loss as currently known. Salvage either proves or reduces it."""
+    """The data loss as known so far. Copying the missing WAL reduces it or makes it exact."""
     source: NodeName | None = None
-    """The node whose disk is being read, or None."""
+    """The node from whose disk the missing WAL is being copied, or None if there is none."""
     tried: tuple[NodeName, ...] = ()
-    """The nodes whose disks were tried without success."""
+    """The nodes from which copying the missing WAL has already failed."""
     done_bytes: int = 0
     of_bytes: int = 0
     """The total number of bytes to copy, or 0 if copying has not started."""
@@ -168,7 +190,10 @@ class Promoting:
     loss: WalLoss
     attempt: int = 0
     asked_before: bool = False
-    """Whether an earlier visit requested promotion. A refusal now says nothing about that one."""
+    """Whether this standby was already asked to promote in an earlier attempt.
+
+    If so, that request may still take effect, even if the current attempt is refused.
+    """
     end: WalEnd | None = None
     """The end of the old primary's WAL, if it was read."""
 
@@ -180,7 +205,10 @@ class Confirming:
     loss: WalLoss
     attempt: int = 0
     end: WalEnd | None = None
-    """The end of the old primary's WAL, if it was read. It is compared with the switch point."""
+    """Where the old primary's WAL ends, or None if it was not read.
+
+    Its distance from the start of the new timeline is the exact data loss.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,9 +218,9 @@ class Settling:
     primary: NodeName
     confirmed: Confirmed
     done: frozenset[str] = frozenset()
-    """The targets that already point at the new primary."""
+    """The redirect targets, such as HAProxy, that already point at the new primary."""
     until: Instant = Instant(0.0)
-    """When watching resumes.
+    """When to stop waiting for the redirects and return to normal monitoring.
 
     Redirects that are still pending are then retried in the background.
     """
@@ -215,7 +243,10 @@ class Reverting:
     attempt: int = 0
     retry_at: Instant | None = None
     has_successor: bool = False
-    """Whether another node was promoted externally and is now down. The old primary stays down."""
+    """Whether someone else has promoted another node, which is now down.
+
+    That node may have newer commits, so the old primary is not started.
+    """
     lacks_wal: bool = False
     """Whether WAL is missing from the old primary's disk. Starting it would lose that WAL."""
     start_error: str = ""
@@ -239,7 +270,10 @@ class Blocked:
     retry_at: Instant
     advice: str = ""
     returns_to: Fencing | Confirming | None = None
-    """The state to retry at `retry_at`, or None if nothing has been changed yet."""
+    """The state in which the failover resumes at `retry_at`.
+
+    It is None if the failover was blocked before it changed anything.
+    """
     diagnosis: Diagnosis | None = None
     diagnosed_at: Instant = Instant(0.0)
     """When `diagnosis` was first seen. Time spent in an earlier diagnosis does not count."""
