@@ -1,6 +1,6 @@
-"""Record the results of effects, and schedule retries for the jobs that are still pending.
+"""Record the results of actions, and schedule retries for background work that is unfinished.
 
-Every reply passes through `record_answer` first. If the current state requested the effect,
+Every reply passes through `record_answer` first. If the current state requested the action,
 transitions.py then chooses the next state from the updated cluster state.
 """
 
@@ -43,20 +43,26 @@ from failoverd.core.state.recovery import Gate
 RETRY_S = 10.0
 
 CONTACT_RETRY_S = 2.0
-"""Retry delay for urgent jobs: guarding an old primary, and setting synchronous standbys.
+"""The delay before retrying urgent work, such as stopping an old primary whose host was off.
 
-An old primary whose host was off may accept writes once it boots. Commits may hang until the
-synchronous standbys are set.
+Such a primary may accept writes as soon as it boots. Setting the synchronous standbys is urgent
+too, because commits may hang until it is done.
 """
 
 FOLLOWS_WITHIN_S = 12.0
-"""Time a repointed standby gets to stream: twice the default wal_retrieve_retry_interval + 2 s."""
+"""How long a standby is given to start streaming after it was pointed at a new primary.
+
+This is twice the default `wal_retrieve_retry_interval`, plus 2 s.
+"""
 
 LONGEST_LOSS_RETRY_S = 600.0
 LONGEST_DIVERGENCE_RETRY_S = 300.0
 
 GIVEN_UP_AFTER = 7
-"""Maximum attempts to disarm. By then the dead-man switch has disarmed itself or has fired."""
+"""The maximum number of attempts to disarm a dead-man switch.
+
+By the last attempt, the switch has either disarmed itself or fired.
+"""
 
 
 def record_answer(machine: Machine, reply: Replied, now: Now) -> Machine:
@@ -145,7 +151,10 @@ def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
 
 
 def _may_have_been_asked(machine: Machine) -> bool:
-    """Return whether an earlier attempt may have requested promotion, which cannot be revoked."""
+    """Return whether an earlier attempt may already have asked the standby to promote.
+
+    Such a request cannot be canceled, so it must be remembered even if this attempt sent none.
+    """
     return not isinstance(machine.state, states.Promoting) or machine.state.asked_before
 
 
@@ -259,9 +268,10 @@ def _record_fence(machine: Machine, reply: Replied, effect: effects.Fence, now: 
 
 
 def _record_freeze(machine: Machine, reply: Replied, effect: effects.Freeze, _: Now) -> Machine:
-    """Schedule reattaching a standby if the reply to detaching it arrives after a state change.
+    """Make sure that a standby is reattached if it was detached after the failover moved on.
 
-    This applies whether or not the standby was successfully detached.
+    When the reply arrives late, the standby's saved settings are kept so that they are restored.
+    This applies whether or not detaching it succeeded.
     """
     late = reply.visit != machine.visit
     saved = {effect.node: effect.saved, **machine.saved}
@@ -328,7 +338,7 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
 
 
 def _with_retry(job: NodeJob, now: Now, seconds: float = RETRY_S) -> NodeJob:
-    """Return the job with a retry scheduled `seconds` from now."""
+    """Return a node's background job with its next attempt scheduled `seconds` from now."""
     return replace(job, attempt=job.attempt + 1, retry_at=in_seconds(now, seconds), told=False)
 
 
@@ -378,7 +388,7 @@ JOB_BEHIND: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now], Machine
     effects.Restart: record_restart,
     effects.Rejoin: record_rejoin,
 }
-"""The function that records the result of each type of effect in the job that requested it."""
+"""For each type of action, the function that records its result in the cluster state."""
 
 # Pending work that has a `retry_at` field.
 Retried = TypeVar("Retried", TargetJob, DivergenceCount, SyncChange, LossToMeasure, Arming, Gate)
@@ -435,7 +445,7 @@ def _retry_times(machine: Machine) -> list[Instant]:
 
 
 def resume_due(machine: Machine, now: Now) -> Machine:
-    """Clear the retry timers that have expired, so that their effects are requested again."""
+    """Clear the retry timers that have expired, so that the failed actions run again."""
     if not any(at <= now.monotonic for at in _retry_times(machine)):
         return machine
     return replace(

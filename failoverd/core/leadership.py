@@ -18,14 +18,14 @@ from typing import NewType
 from failoverd.core.facts.cluster import FROZEN_SLOT, DaemonReport, Epoch, Instant
 
 Term = NewType("Term", int)
-"""The number of one period of leadership, higher than all earlier ones. 0 means no leadership.
+"""The number of one daemon's period as the leader, or 0 if there is no leader election.
 
-The term cannot serve as the epoch: a store that is recreated counts from 1 again, which is below
-what the hosts have seen.
+Each new leader gets a higher term. The term cannot replace the failover number (epoch), because a
+recreated etcd counts from 1 again, which is below what the hosts have seen.
 """
 
 ACTS_EXPIRE_S = 2.0
-"""How long an action may still start on its host after the probe that led to it."""
+"""How long after the probe that justified an action a host still agrees to start it."""
 
 BEAT_S = 1.0
 """Interval between lease renewals, and between checks of which daemon is the leader."""
@@ -40,7 +40,10 @@ class Lease:
 
     term: Term
     renewed_at: Instant
-    """When the last successful renewal was *sent*, on a clock that keeps running during suspend."""
+    """When the last successful renewal of the lease was sent, rather than answered.
+
+    The time comes from a clock that keeps running while the machine is suspended.
+    """
     ttl_s: float
 
     @property
@@ -71,9 +74,10 @@ def should_step_down(
 
 
 def owner(group: str, term: Term) -> str:
-    """Return the name under which a daemon acts on the hosts. `group` must match `[0-9A-Za-z]+`.
+    """Return the name that identifies a daemon to the hosts: its group and its leadership term.
 
-    A group is either a standalone daemon (term 0) or all daemons that share a store.
+    A group is either a standalone daemon (term 0) or all daemons that share one etcd. The group's
+    name must match `[0-9A-Za-z]+`.
     """
     return f"{group}.{term}" if term else group
 
@@ -85,9 +89,10 @@ def split_owner(name: str) -> tuple[str, Term]:
 
 
 def frozen_slot(epoch: Epoch, name: str) -> str:
-    """Return the slot name that marks a standby as detached by the daemon named `owner`.
+    """Return the `primary_slot_name` that marks a standby as detached by this failover and leader.
 
-    The name is checked before the standby is promoted.
+    `name` identifies the daemon, as returned by `owner`. A standby is promoted only if it still has
+    this slot name.
     """
     _, term = split_owner(name)
     return f"{FROZEN_SLOT}{epoch}_{term}" if term else f"{FROZEN_SLOT}{epoch}"
@@ -108,7 +113,10 @@ class LeadershipStatus:
     """Why this daemon cannot take part in the election, or empty if it can."""
     others: tuple[str, ...] = ()
     state_unreadable: bool = False
-    """Whether `failing` is about the state stored in etcd, rather than about reaching etcd."""
+    """Whether this daemon cannot lead because the state stored in etcd is unreadable.
+
+    If this is false, any problem that `failing` describes is about reaching etcd.
+    """
 
     @property
     def sentence(self) -> str:

@@ -62,7 +62,10 @@ class NodePolicy:
     never: bool = False
     """Whether the node is excluded from promotion."""
     has_service: bool = False
-    """Whether systemd or pg_ctlcluster starts the server, and must be told to keep it down."""
+    """Whether systemd or pg_ctlcluster manages the server.
+
+    If so, a fence must also keep that service manager from restarting it.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,9 +73,9 @@ class TargetPolicy:
     """What a redirect target, such as HAProxy, can do besides pointing at another node."""
 
     closes: bool = False
-    """Whether it can immediately cut connections to a primary that is being fenced."""
+    """Whether the redirect target can cut existing connections to a primary being fenced."""
     pauses: bool = False
-    """Whether it can pause clients, so that their sessions survive a switchover."""
+    """Whether the redirect target can pause clients, so that they survive a switchover."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +84,7 @@ class DeadManPolicy:
 
     ttl_s: float
     standbys: frozenset[NodeName] | None = None
-    """The standbys that the switch may rely on, or None for all failover candidates."""
+    """The standbys that the dead-man switch may poll, or None for all that can be promoted."""
 
 
 NO_LIMIT_S = 366 * 86400.0
@@ -137,9 +140,9 @@ class Policy:
     max_per_day: int = 3
     salvage: bool = True
     disk_first: bool = True
-    """Whether the first method in the fencing ladder can read the old primary's disk."""
+    """Whether the first configured fencing method keeps the old primary's disk readable."""
     fences_without_host: bool = False
-    """Whether the fencing ladder has a method (agent or command) that works without the host."""
+    """Whether a fence agent or command is configured, which can fence an unreachable host."""
     synchronous_managed: bool = False
     synchronous_count: int = 1
     """The number of standbys that a commit waits for, if that many are available."""
@@ -161,9 +164,13 @@ class Policy:
     on_crash: OnCrash = OnCrash.FAILOVER
     cooldown_mode: CooldownMode = CooldownMode.STRICT
     max_unseen_writes_s: float | None = None
-    """If set, it limits the writes since the last contact, and `max_data_loss` only the lag."""
+    """The longest time that the old primary may have kept writing after it was last seen.
+
+    If it is set, `max_data_loss` limits only the standby's lag at the last contact with the
+    primary.
+    """
     power_off_s: float = 0.0
-    """The sum of the timeouts of the ladder's fence agents and commands."""
+    """The longest time that a power-off can take: the timeouts of all fence agents and commands."""
 
     @property
     def threshold_s(self) -> float:

@@ -32,7 +32,7 @@ from failoverd.core.state.machine import Machine, mode_of
 
 
 def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...]:
-    """Return the effects to run now, limited to nodes that are in the configuration.
+    """Return all the actions that the daemon should be running now, on configured nodes only.
 
     In observe mode, the daemon only disarms the dead-man switch, opens the start gates and measures
     the WAL that a split brain left on only one node.
@@ -148,7 +148,7 @@ def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...
 
 
 def upkeep_effects(machine: Machine) -> Iterator[effects.Effect]:
-    """Yield the effects of the background jobs that are due."""
+    """Yield the background actions that are due, such as rejoining or repointing a node."""
     yield from node_job_effects(machine)
     primary, change, loss = machine.memory.primary, machine.synchronous, machine.unmeasured
     if primary is not None and change is not None and change.retry_at is None:

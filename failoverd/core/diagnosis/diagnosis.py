@@ -64,9 +64,9 @@ class PrimaryView:
 
     @functools.cached_property
     def host(self) -> HostFacts | None:
-        """Return this round's facts from the primary's host, or None if they cannot be trusted.
+        """Return what this round's probe found on the primary's host, or None if unreliable.
 
-        They are trusted only if the host probe has seen this server running before (rule 3).
+        A host probe is trusted only if it has seen this server running before (rule 3).
         """
         return calibrated_host(self.memory, self.primary)
 
@@ -258,7 +258,7 @@ def unreachable(view: PrimaryView) -> bool:
 
 
 WAL_RECEIVER_TIMEOUT_S = 60.0
-"""PostgreSQL's default. After this long, a standby that hears nothing drops its connection."""
+"""PostgreSQL's default `wal_receiver_timeout`, after which a standby drops a silent connection."""
 
 
 class Diagnosis(enum.StrEnum):
@@ -303,7 +303,7 @@ class Row:
     predicate: Predicate
     fails_over: FailsOver
     summary: str
-    """The finding, worded to follow the primary's name: "has crashed"."""
+    """The diagnosis in words, phrased to follow the primary's name, as in "has crashed"."""
     detail: str = ""
     """An optional explanation, which is shown after a colon."""
 
@@ -389,7 +389,7 @@ def diagnose(view: ClusterView, memory: Memory, policy: Policy) -> Diagnosis:
 
 _latest: tuple[tuple[ClusterView, Memory, Policy] | tuple[None, None, None], Diagnosis]
 _latest = ((None, None, None), Diagnosis.UNCLEAR)
-"""The arguments and result of the last `diagnose` call, which each step repeats several times."""
+"""A cache of the last call to `diagnose`, which runs several times for each event."""
 
 FINE = frozenset({Diagnosis.HEALTHY, Diagnosis.READ_ONLY, Diagnosis.SYNC_BLOCKED})
 """Diagnoses in which the primary is up and not suspected of having failed."""
@@ -402,9 +402,10 @@ GONE = SEEN_DEAD | {Diagnosis.HUNG, Diagnosis.UNREACHABLE}
 OVERRIDABLE = (
     FINE | GONE | {Diagnosis.UNWRITABLE, Diagnosis.BUSY, Diagnosis.RECOVERING, Diagnosis.HALF_HUNG}
 )
-"""Diagnoses that allow a manual failover.
+"""The diagnoses of the primary under which an operator may start a failover.
 
-It is never allowed when partitioned (rule 4) or blind.
+That is never allowed if others can still reach the primary while failoverd cannot (rule 4), or if
+failoverd cannot observe the cluster at all.
 """
 
 
@@ -421,7 +422,11 @@ def past_threshold(memory: Memory, policy: Policy, now: Instant) -> bool:
 
 
 HEARD_BETWEEN_LOOKS = 0.95
-"""A fraction of the interval. A sign of life within it is newer than our last successful probe."""
+"""The fraction of a probe interval within which a sign of life counts as recent.
+
+If the primary's last sign of life came this shortly before the first failed probe, it is newer than
+the last successful probe. A standby or another observer must have provided it.
+"""
 
 
 def stopped_long_enough_at(memory: Memory, policy: Policy) -> Instant | None:
@@ -448,10 +453,10 @@ def stopped_long_enough_at(memory: Memory, policy: Policy) -> Instant | None:
 def calls_for_failover(
     diagnosis: Diagnosis, memory: Memory, policy: Policy, suspect_since: Instant, now: Instant
 ) -> bool:
-    """Return whether a diagnosis that has held since `suspect_since` calls for a failover now.
+    """Return whether the primary's diagnosis has lasted long enough to start a failover.
 
-    Some diagnoses (AFTER_TWO_LOOKS) also trigger a failover as soon as two rounds of probes agree.
-    The caller checks that case.
+    The diagnosis has held since `suspect_since`. A crash also starts a failover as soon as two
+    rounds of probes agree, but the caller checks that case.
     """
     lasted = now - max(suspect_since, memory.seen_since)
     match ROW_OF[diagnosis].fails_over:

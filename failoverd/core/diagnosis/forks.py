@@ -15,7 +15,7 @@ from failoverd.core.facts.cluster import ClusterView, NodeName
 from failoverd.core.policy import Policy
 
 UNFLUSHED_BYTES = 16 << 20
-"""A power cut can lose this much written WAL. PostgreSQL flushes each segment when it is full."""
+"""The most WAL that a power cut can lose, because PostgreSQL flushes every full segment."""
 
 
 def rewound_bytes(before: Memory, after: Memory) -> int:
@@ -35,7 +35,8 @@ def detect_forks(
 ) -> Memory:
     """Record each standby that has replayed WAL which the primary no longer has.
 
-    `busy` nodes have a pending job, and may still hold WAL of an earlier primary.
+    That shows that the primary was restored to an earlier state. The nodes in `busy` are skipped:
+    they are still being repointed or rejoined, and may hold WAL of an earlier primary.
     """
     primary = None if memory.primary is None else view.report(memory.primary)
     server = None if primary is None else primary.server

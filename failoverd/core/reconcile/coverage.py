@@ -25,16 +25,16 @@ class Action(enum.StrEnum):
     FAILOVER = "failover"
     RESTART = "restart"
     WAIT = "wait"
-    """Writes would stay down until the primary returns or an operator acts."""
+    """failoverd would do nothing, so writes stay down until the primary or an operator fixes it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Response:
     action: Action
     node: NodeName | None = None
-    """The node that would be the primary afterwards."""
+    """The node that would be the primary once failoverd has responded to the failure."""
     why: str = ""
-    """Why there would be no failover."""
+    """Why failoverd would not fail over, or "" if it would."""
 
     @property
     def is_covered(self) -> bool:

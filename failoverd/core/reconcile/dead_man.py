@@ -45,7 +45,10 @@ from failoverd.core.state.states import (
 from failoverd.text import listed, size, span
 
 STEADY_S = 5.0
-"""How long the wanted arming must differ from the current one before it is changed."""
+"""How long a change in the cluster must last before the dead-man switch is adapted to it.
+
+This keeps a standby that disconnects briefly from causing the switch to be armed again.
+"""
 
 LOST_RETRY_S = 5.0
 
@@ -132,10 +135,10 @@ def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]
 def standbys_to_name(
     machine: Machine, dead_man: DeadManPolicy, policy: Policy
 ) -> frozenset[NodeName]:
-    """Return the standbys that stream from the primary and that this daemon can reach.
+    """Return the standbys that the dead-man switch can poll: reachable and streaming ones.
 
     A standby is excluded if another client uses the same application name. That client could keep
-    the dead-man switch alive, and it cannot be detached.
+    the dead-man switch from firing, and it cannot be detached.
     """
     server = machine.primary_report.server
     if server is None:
@@ -228,7 +231,7 @@ def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | No
         return 0
     if policy.max_unseen_writes_s is not None:
         return election.loss.lost_bytes  # This is the lag. The later writes have their own limit.
-    # This is the time from the loss of the connection until the expiry is proved.
+    # This is the time from losing the primary until the switch has certainly stopped it.
     ttl_s = TTL_S if policy.dead_man is None else policy.dead_man.ttl_s
     ends_within_s = max(policy.threshold_s, ttl_s) + FIRES_WITHIN_S
     return election.loss.lost_bytes + int(machine.memory.peak_wal_rate * ends_within_s)
@@ -450,7 +453,7 @@ def is_same_server_run(armed_for: ServerRun, server: ServerFacts | None) -> bool
 
 # Messages.
 def dead_man_change_text(before: Machine, after: Machine) -> str:
-    """Describe how this step changed the dead-man switch, or return "" if it did not."""
+    """Describe how the dead-man switch changed between two cluster states, or return ""."""
     old, new = before.dead_man, after.dead_man
     if new is None:
         return "" if old is None else f"The dead-man switch on {old.node} is disarmed."

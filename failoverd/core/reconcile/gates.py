@@ -80,7 +80,7 @@ def _may_be_open(machine: Machine, node: NodeName, policy: Policy) -> bool:
     if job is not None and job.job in RECORDED:
         return False
     if arming is not None and arming.node == node and arming.marker:
-        return False  # The marker proves a fence only while the gate is closed.
+        return False  # Without a closed gate, the killed server could have restarted as a primary.
     if mode_of(machine, policy) is Mode.OBSERVE:
         return True
     is_replaced = bool(machine.other_writers or machine.on_later_timeline)

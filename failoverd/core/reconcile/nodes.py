@@ -40,14 +40,14 @@ from failoverd.core.state.states import Watching
 
 
 def node_job_effects(machine: Machine) -> tuple[effects.Effect, ...]:
-    """Return the effects of all node jobs that are due."""
+    """Return the actions that are due for the nodes' background work, such as repointing."""
     due = ((n, job) for n, job in sorted(machine.jobs.items()) if job.retry_at is None)
     wanted = (_effect_for_job(job, node, machine) for node, job in due)
     return tuple(effect for effect in wanted if effect is not None)
 
 
 def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.Effect | None:
-    """Return the effect that carries out a job, or None if the job must wait."""
+    """Return the next action for a node's background work, or None if that work must wait."""
     match job.job:
         case Job.OWED_UNGUARD if not machine.other_writers:
             if _runs_under_our_guard(machine, node):
@@ -164,7 +164,10 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
 # Replication topology.
 WAITING = "waiting"
 CASCADE_ATTEMPTS = 2
-"""Attempts to point a standby at its cascading upstream before falling back to the primary."""
+"""How many times a cascading standby is pointed at its upstream standby.
+
+If it still does not stream, it is pointed at the primary instead.
+"""
 
 
 def upstream_for(node: NodeName, machine: Machine, attempt: int) -> NodeName:
@@ -250,7 +253,7 @@ TRIES = 3
 """The number of automatic rejoin attempts before an operator must step in."""
 
 LEFT_OUT = frozenset({Job.QUARANTINED, Job.DIVERGED, Job.SUPERSEDED})
-"""The jobs of nodes that can rejoin, automatically or on command."""
+"""The statuses of a node that is out of the cluster and can rejoin it as a standby."""
 
 
 def has_given_up_rejoining(job: NodeJob, policy: Policy) -> bool:
@@ -275,7 +278,10 @@ def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
 
 
 def _must_wait(machine: Machine, node: NodeName) -> bool:
-    """Return whether a rebuild must not stop the node yet, because commits still wait for it."""
+    """Return whether a rebuild must wait for the node to leave `synchronous_standby_names`.
+
+    Stopping the node earlier could make commits hang. This applies only to `synchronous: managed`.
+    """
     job, server = machine.jobs[node], machine.view.server(machine.memory.primary)
     if job.rebuild is None or job.rebuild.cancelled or job.begun or server is None:
         return False

@@ -17,7 +17,7 @@ POLL_S = 1.0
 """Polling interval for a rejoin in progress."""
 
 LAST_POLL_S = 0.2
-"""Polling interval for a copy that is about to end."""
+"""The shorter polling interval that is used when a rejoin's copy is about to finish."""
 
 RETRY_S = 10.0
 
@@ -65,7 +65,10 @@ def _poll_s(progress: CopyProgress | None) -> float:
 def _after_failure(
     machine: Machine, node: NodeName, job: NodeJob, failure: results.EffectFailed
 ) -> Machine:
-    """Keep the node out of the cluster, unless it is a standby that the rebuild never touched."""
+    """Record a failed rejoin or rebuild, and mark the node as fenced.
+
+    A running standby is not marked if the rebuild was refused before it changed anything.
+    """
     if job.rebuild is not None or failure.damaged is not None:
         machine = with_result(machine, node, RebuildResult(False, job.said, failure.damaged))
     report = machine.view.report(node)
@@ -74,7 +77,8 @@ def _after_failure(
         return machine.without_job(node)
     # Another automatic copy would only read the whole cluster again and fail on the same page.
     failures = TRIES if failure.damaged and job.rebuild is None else job.failures + 1
-    # Only the service of a fenced server is kept down. A standby or an empty node has no guard.
+    # Only a fenced server's service must be kept stopped. A standby or an empty node was never
+    # fenced, and has no standby.signal of ours.
     is_harmless = job.rebuild is not None and not report.has_our_guard
     fenced = NodeJob(
         Job.QUARANTINED, machine.epoch, told=is_harmless, failures=failures, said=job.said
@@ -83,14 +87,14 @@ def _after_failure(
 
 
 def forget_old_results(machine: Machine, policy: Policy) -> Machine:
-    """Drop the results of nodes that are no longer configured."""
+    """Discard the rebuild results of nodes that are no longer in the configuration."""
     for node in machine.rebuilds.keys() - policy.nodes.keys():
         machine = with_result(machine, node, None)
     return machine
 
 
 def finds_new_damage(before: Machine, after: Machine) -> bool:
-    """Return whether this step has found a damaged file that was not known before."""
+    """Return whether a copy has just found a damaged data file that was not known before."""
     if after.rebuilds is before.rebuilds:
         return False
     known = {None, *(result.damaged for result in before.rebuilds.values())}

@@ -54,7 +54,10 @@ def update_restarts(machine: Machine, now: Now, policy: Policy) -> Machine:
 
 
 def restart_effects(machine: Machine) -> Iterator[effects.Restart]:
-    """Yield the requested restarts. A primary waits until its dead-man switch is disarmed."""
+    """Yield the actions that start servers which are down and have been chosen for a restart.
+
+    A primary is not started until its dead-man switch has been disarmed.
+    """
     for node, restart in sorted(machine.restarts.items()):
         armed = machine.dead_man is not None and machine.dead_man.node == node
         if restart.request is not None and _state_allows(machine, node) and not armed:
@@ -90,7 +93,7 @@ def record_restart(machine: Machine, reply: Replied, effect: effects.Restart, no
 
 
 def restart_change_text(before: Machine, after: Machine) -> str:
-    """Describe the restarts that this step requested or gave up, or return ""."""
+    """Describe the server restarts that failoverd has just requested or given up, or return ""."""
     sentences: list[str] = []
     for node, restart in sorted(after.restarts.items()):
         old = before.restarts.get(node)

@@ -1,4 +1,4 @@
-"""Handle two writable nodes: find the stale one, fence it, and measure what only it has.
+"""Handle a split brain: find the stale primary, fence it, and measure the WAL that only it has.
 
 failoverd automatically fences only a node that the journal records as fenced or replaced, never a
 node merely because its timeline number is lower. The stale node's divergent WAL is measured in

@@ -53,7 +53,7 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
 
 
 def _requirement(setting: str) -> tuple[int, frozenset[str]]:
-    """Return the required number of standbys and their names, ignoring order."""
+    """Parse `synchronous_standby_names` into the required count and an unordered set of names."""
     parsed = parse_setting(setting)
     return (0, frozenset()) if parsed is None else (parsed.count, frozenset(parsed.names))
 
@@ -89,7 +89,7 @@ def _keeps_up(
         for s in primary.senders
         if s.application_name.lower() == name.lower() and s.streams
     ]
-    # Of the standbys that share a name, only as many are connected as there are rows.
+    # If standbys share a name, count only as many as connected as pg_stat_replication has rows.
     same_name = sorted(
         n for n in others if machine.memory.name_on_primary(n).lower() == name.lower()
     )
