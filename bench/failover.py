@@ -43,7 +43,7 @@ class Fault:
 
     means: str
     kind: str
-    """The name of its recovery time objective in docs/readiness.md."""
+    """The fault's name in the table of worst-case outages in docs/readiness.md."""
     strike: Callable[[Lab, DatabaseHost], None]
     watch: Callable[[Lab], Watched]
     compared: bool = False
@@ -55,7 +55,7 @@ def plain(lab: Lab) -> Watched:
 
 
 def with_agent(lab: Lab) -> Watched:
-    """`fence_ipmilan` on a simulated controller, as in tests/lab/fencing/test_fence_agent.py."""
+    """Fence with `fence_ipmilan`, which powers the host off through a simulated IPMI controller."""
     lab.monitor  # noqa: B018 - create the monitor first: the hosts must authorize its key
 
     def prepare(lab: Lab) -> None:
@@ -223,7 +223,7 @@ def _outages(trials: Sequence[Trial]) -> list[float]:
 
 
 def _against(ours: Sequence[Trial], others: Sequence[Trial] | None) -> str:
-    """Format the ratio of our median to the other median, followed by the other median."""
+    """Format the ratio of failoverd's median outage to that of `others`, and then their median."""
     if not others:
         return "-"
     other = statistics.median(_outages(others))

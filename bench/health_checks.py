@@ -29,7 +29,7 @@ CHECKS = (
     (0, "/primary"), (1, "/replica"), (1, "/replica?lag=16MB"), (1, "/replica?lag=5s"),
     (1, "/async"),
 )  # fmt: skip
-"""Each path, after the index of the server that is asked. Other paths do the same work as these."""
+"""The server index and URL path of each measured check. The other paths do the same work."""
 
 BASELINE_S = 10
 BEGIN, END = "<!-- health: begin -->", "<!-- health: end -->"
@@ -97,7 +97,7 @@ def rows(responder: str, hosts: Sequence[Host], seconds: int) -> Iterator[str]:
         time.sleep(0.5)
         cpu_before, began = total_cpu_s(server), time.monotonic()
         answers = send_checks(client, server.address, path, count=seconds, per_s=1)
-        time.sleep(0.3)  # The last check may still be renewing its results.
+        time.sleep(0.3)  # The responder may still be refreshing its cached results.
         used_s = total_cpu_s(server) - cpu_before - idle[index] * (time.monotonic() - began)
         assert {status for status, _ in answers} == {200}, (path, answers)
         times_ms = [duration_s * 1000 for _, duration_s in answers]

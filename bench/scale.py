@@ -170,7 +170,10 @@ def helper_process(module: str, *arguments: object) -> Iterator[None]:
 
 
 def configuration(bed: Testbed, load: Load, port: int) -> Path:
-    """Write a configuration that spreads the clusters over the pairs and ends with the victim."""
+    """Write a configuration that spreads the simulated clusters over the real pairs of servers.
+
+    The last cluster is the one in which a failover is provoked.
+    """
     place = Path(tempfile.mkdtemp(prefix="run-", dir=bed.place))
     clusters = {
         f"c{number:04}": cluster(bed, bed.pairs[number % len(bed.pairs)], number, load)

@@ -211,9 +211,10 @@ class Soak:
 
 
 def soak(minutes: float, seed: int, interval: str) -> list[str]:
-    """Run the soak test and return the figures that have grown.
+    """Run the soak test, and return the measurements that have grown past their limits.
 
-    Restarts happen only in the first third, so that the rest measures a single process.
+    The daemon is restarted only in the first third of the run, so that the rest measures a single
+    process.
     """
     chance = random.Random(seed)
     with demo_pair() as (place, pair, config, port):

@@ -30,7 +30,7 @@ from tests.lab.unattended.scenarios import SCENARIOS, Outcome, Scenario, Wait, m
 FAILOVERD, PATRONI = "failoverd", "Patroni"
 SETTINGS = {"rejoin_delay": "5s"}
 POLL_PERIOD_S = {FAILOVERD: 1, PATRONI: 10}
-"""A fault comes at a random moment within the manager's polling period."""
+"""The manager's polling period. Each fault is injected at a random moment within it."""
 AFTERMATH_S = 5
 """How long the clients keep running after the application can write again."""
 BEGIN, END = "<!-- unattended: begin -->", "<!-- unattended: end -->"

@@ -236,7 +236,8 @@ def test_swapped_data_directories_are_detected(checked):
         checked.config.write_text(checked.config.read_text().replace("OTHER", pg2_dir))
         findings = checked.checks()
         assert findings["identity", "pg1"]["verdict"] == "fail"
-        assert findings["fence_rungs", "pg1"]["verdict"] == "unknown"  # identity prints the fix
+        # The fix is printed by the `identity` check, so `fence_rungs` does not fail as well.
+        assert findings["fence_rungs", "pg1"]["verdict"] == "unknown"
         assert pg1_dir in findings["identity", "pg1"]["fix"]
     finally:
         checked.config.write_text(before)

@@ -1,4 +1,7 @@
-"""Checks an effect against the machine that requests it. The simulator uses this too."""
+"""Checks that the daemon requests an action (effect) only in a state that allows it.
+
+Both the explorer and the simulator use these checks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Maps each effect to its change to the explorer's world and to its result."""
+"""Models each action (effect) of the daemon: how it changes the cluster, and what it returns."""
 
 from __future__ import annotations
 

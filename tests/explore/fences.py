@@ -63,7 +63,10 @@ def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
 
 
 def powered_off(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
-    """Power the host off. It has no guard, so only its gate keeps it from booting as a primary."""
+    """Power the host off, as a fence agent does.
+
+    No standby.signal is written, so only its start gate keeps the server from booting as a primary.
+    """
     if effect.keep_power_on:
         return world, FAILED
     off = replace(world[effect.node], process=DEAD)
@@ -75,7 +78,11 @@ def powered_off(world: World, effect: Fence, now: Instant) -> tuple[World, Resul
 
 
 def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[World, Result]:
-    """Wait for the dead-man switch, which fires once every named standby is frozen."""
+    """Wait for the dead-man switch, which stops the primary once none of its standbys responds.
+
+    Freezing a standby disconnects it, so the switch fires when all standbys that it names are
+    frozen.
+    """
     counts = armed.can_prove and armed.node == effect.node
     if not counts:
         return world, EffectFailed(DEAD_MAN_VOID, EVIDENCE)
@@ -93,7 +100,7 @@ def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[W
 
 
 def half_fenced(world: World, effect: Fence) -> World:
-    """Lay the guard without stopping the server."""
+    """Write the guard (the standby.signal file), but leave the server running."""
     server = world[effect.node]
     if not server.host or effect.epoch < server.epoch:
         return world

@@ -169,7 +169,10 @@ def power(node: Node) -> Iterator[tuple[str, Node]]:
 
 
 def expiries(node: Node) -> Iterator[tuple[str, Node]]:
-    """Fire a dead-man switch that is neither renewed nor answered, which can happen any time."""
+    """Yield a move for each dead-man switch that may fire now.
+
+    A switch may fire at any time while the daemon does not renew it and no standby responds to it.
+    """
     for name in node.world.names:
         server = node.world[name]
         kept = arming_to_renew(node.machine)
@@ -204,7 +207,8 @@ def orders(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
         left = node.budget.orders - {word}
         spent = replace(node, budget=replace(node.budget, orders=left))
         if word == "vouch":
-            # A confirmation is always true here, because no daemon could detect a false one.
+            # The modeled operator never confirms a fence falsely, because no daemon could detect
+            # that.
             if primary is None or node.world[primary].writable:
                 continue
             spent = replace(spent, vouched=True)

@@ -72,7 +72,7 @@ class Node:
     """The world as it was at the last probe of the primary."""
     seen_at: float
     under_way: tuple[tuple[int, Effect, float], ...]
-    """The pending effects, each with its visit and the time when it was requested."""
+    """The pending effects, each with the number of the state visit and the time of its request."""
     answered: tuple[tuple[int, Effect], ...]
     now: float
     budget: Budget

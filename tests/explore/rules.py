@@ -28,7 +28,7 @@ from tests.explore.world import FREEZE, HUNG, UP
 PROCEDURE = (Fencing, Electing, Salvaging, Promoting, Confirming)
 
 
-class Broken(AssertionError):  # noqa: N818  # reads better without the suffix
+class Broken(AssertionError):  # noqa: N818  # The name reads better without "Error".
     """An invariant was violated. The message lists the events that led there."""
 
 
@@ -56,7 +56,7 @@ def invariants(before: Node, after: Node) -> None:
 
 
 def asked_for(effect: Effect, node: Node) -> None:
-    """Check an effect at the moment when it is requested."""
+    """Check the invariants that must hold at the moment when the daemon requests an action."""
     m = node.machine
     wrong = effect_violation(m, effect, node.now)
     assert wrong is None, wrong

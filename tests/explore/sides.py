@@ -44,14 +44,18 @@ class Numbers(Generic[T]):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Side:
-    """One daemon's state. The world, budget and excuses in `node` are replaced before use."""
+    """One daemon's part of a state of the search.
+
+    The cluster, the fault budget and the exemptions in `node` are placeholders. They are replaced
+    by the shared values before use.
+    """
 
     node: Node
     number: int
     same: int
-    """The number shared by all equivalent sides."""
+    """An identifier that is the same for all equivalent daemon states."""
     mirrored: int
-    """The same number for this side with the two daemons' names swapped."""
+    """The identifier that this state would have if the two daemons' names were swapped."""
     late: bool
     """Whether time has passed since the daemon's last probe."""
     waits: bool
@@ -116,7 +120,7 @@ class Sides:
         return known
 
     def later(self, side: Side, passed_s: float) -> Side:
-        """Return the side after the other daemon's move has advanced the clock."""
+        """Return one daemon's state after the other daemon's move has advanced the clock."""
         if not passed_s:
             return side
         at = (side.number, round(passed_s, 3))

@@ -55,7 +55,8 @@ def test_invariants_hold_and_repaired_cluster_recovers(name):
             case Paused():
                 pass
             case Blocked(reason=BlockReason.DEMOTED):
-                # Somebody started it under our guard just as that was taken back.
+                # An operator started the old primary as a standby just before failoverd removed its
+                # guard.
                 assert not end.world.writable()
             case _:
                 assert by_hand or scenario.mode is not Mode.AUTOMATIC, end

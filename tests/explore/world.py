@@ -38,9 +38,9 @@ class Server:
     host: bool = True
     recovery: bool = True
     guard: int = 0
-    """The epoch of failoverd's guard, or 0 if there is none."""
+    """The epoch (failover number) in which failoverd wrote standby.signal here, or 0."""
     frozen: int = 0
-    """The epoch of the freeze, or 0 if the standby is not frozen."""
+    """The epoch (failover number) in which the standby's replication was frozen, or 0."""
     epoch: int = 0
     """The highest epoch that its host has seen."""
     owner: int = 0
@@ -57,9 +57,9 @@ class Server:
     off: bool = False
     """Whether the host has lost power."""
     start_requested: bool = False
-    """Whether the gate is holding a start."""
+    """Whether the start gate is keeping a start of the server waiting."""
     marker: bool = False
-    """Whether the catalog has the marker of the most recent dead-man switch."""
+    """Whether the server has the marker, a temporary view, of the latest dead-man switch."""
 
     @property
     def answers(self) -> bool:
@@ -91,7 +91,7 @@ class World:
         return NAMES[: len(self.servers)]
 
     def fires(self, name: NodeName) -> World:
-        """Return the world after the node's dead-man switch has guarded and killed it."""
+        """Return the cluster after the dead-man switch has killed the node and set its guard."""
         server = self[name]
         guard = server.guard or server.dead_man
         process = DEAD if server.process in (UP, HUNG) else server.process
@@ -100,7 +100,7 @@ class World:
         )
 
     def with_marker(self, name: NodeName, *, marker: bool) -> World:
-        """Create or drop the marker on a running primary and on the standbys that stream."""
+        """Create or drop the dead-man switch's marker on a primary and its streaming standbys."""
         world = self
         for other in self.names if self.upstream() == name else ():
             if other == name or self.streams(other):

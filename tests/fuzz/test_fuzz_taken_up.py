@@ -1,7 +1,7 @@
-"""A daemon never promotes a standby on the strength of the shared machine alone.
+"""A daemon never promotes a standby merely because the state that it reads from etcd says so.
 
-Anyone with write access to etcd can store a well-formed machine. A fence proof in it must not be
-trusted, and values that do not match the configuration must not crash the daemon.
+Anyone with write access to etcd can store a well-formed state. The daemon must not trust a fence
+proof in that state, and values that do not match the configuration must not crash it.
 """
 
 from __future__ import annotations

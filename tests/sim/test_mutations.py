@@ -57,7 +57,7 @@ def test_score_fails_when_a_survivor_is_not_explained(capsys):
 
 def rerun_with(mutation, run):
     plant(mutation)
-    from tests.sim import hunt  # noqa: PLC0415 - with the defect
+    from tests.sim import hunt  # noqa: PLC0415 - must be imported after the defect is planted
 
     return hunt.simulated([run])
 

@@ -1,4 +1,4 @@
-"""Nodes for tests of a dry run."""
+"""Build the nodes that tests of `failoverd failover --dry-run` describe but never contact."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A survey of a pair that passes every readiness check, and functions that modify it."""
+"""The facts (survey) of a pair that passes every readiness check, and ways to modify them."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def host() -> HostReadiness:
 
 
 def rehearsal(node, *others) -> NodeRehearsal:
-    """Return a rehearsal in which every step worked. PG1 is the primary."""
+    """Return a node's results for a rehearsal in which every trial worked. PG1 is the primary."""
     own = [
         (LoginPurpose.RECONNECT if other == PG1 else LoginPurpose.FOLLOW, other)
         for other in (() if node == PG1 else others)
@@ -324,7 +324,7 @@ def target(outcome, *points_at):
 
 
 def stop_alone(change):
-    """Apply a change to a survey whose fencing ladder has only the `stop` rung."""
+    """Apply a change to a survey of a cluster whose only fencing method is `stop`."""
     alone = whole(means=FailoverTiming((RungTiming("stop"),)))
     return lambda s: change(finds(rungs={})(alone(s)))
 

@@ -1,4 +1,4 @@
-"""A cluster as `setup` leaves it, with everything that the daemon reports about it."""
+"""A scripted cluster, configured as by `setup`, with its status, metrics and reports."""
 
 from __future__ import annotations
 

@@ -37,7 +37,10 @@ def unreachable(name, at):
 
 
 def behind(policy=PAIR, lag=50 * MEGABYTE):
-    """Return a daemon after a crash. By default the standby lags by more than max_data_loss."""
+    """Return a daemon whose primary has crashed.
+
+    By default the standby lags beyond max_data_loss.
+    """
     daemon = Daemon(policy)
     third = [streaming(lag=2 * lag)] if PG3 in policy.nodes else []
     for _ in range(3):

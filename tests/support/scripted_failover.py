@@ -152,7 +152,7 @@ def dead(name: NodeName, number: int, at: float) -> NodeReport:
 
 @dataclass
 class Story:
-    """Runs steps and records the journal entry that the daemon would write for each."""
+    """Runs the state machine step by step, and records the journal entry for each step."""
 
     machine: Machine = field(default_factory=Machine)
     policy: Policy = POLICY

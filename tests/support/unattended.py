@@ -1,4 +1,4 @@
-"""Builders for clusters as `setup` leaves them: with start gates and a marked dead-man switch."""
+"""Builders for clusters as `setup` configures them, with start gates and a dead-man switch."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ UNATTENDED = replace(
 
 
 def on_host(node, gate=GateState.CLOSED, **facts):
-    """Return the same node, on a host whose program knows about gates and restarts."""
+    """Wrap a node builder so that its host reports this start gate state and these other facts."""
 
     def build(name, at):
         report = node(name, at)
@@ -53,7 +53,7 @@ def down_standby(gate=GateState.CLOSED, control=ControlState.IN_ARCHIVE_RECOVERY
 
 
 class Cluster(Daemon):
-    """A daemon that, like the real probes, remembers what each server last reported."""
+    """A test daemon that, like the real probes, remembers what each server last reported."""
 
     def sees(self, first, second, third=None, after=1.0):
         def remembering(node):
@@ -81,7 +81,7 @@ class Cluster(Daemon):
 
 
 def healthy_cluster(policy=UNATTENDED, gate=GateState.CLOSED):
-    """Return a daemon that has closed the gates and, if configured, armed a marked switch."""
+    """Return a daemon that has closed the start gates and armed any configured dead-man switch."""
     cluster = Cluster(policy)
     for _ in range(3):
         cluster.sees(primary(gate), standby(gate)).set_gates()

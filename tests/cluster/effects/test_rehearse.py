@@ -1,4 +1,4 @@
-"""Rehearsals on real servers: each predicts what a real login, write or start would do."""
+"""Rehearsals (harmless trial runs) predict the result of a real login, write or server start."""
 
 from __future__ import annotations
 
@@ -199,7 +199,8 @@ async def test_predicted_start_failure_really_happens(cluster, file, text, probl
         problems = (await rehearsal_of(cluster, "pg2")).start_problems
         assert postgres.postmaster_pid(pg2) == postmaster
         postgres.stop(pg2)
-        with contextlib.suppress(PostgresFailed):  # pg_ctl 18 may exit with 0 all the same.
+        # pg_ctl 18 may exit with 0 even if the start fails.
+        with contextlib.suppress(PostgresFailed):
             servers.start(pg2)
         assert postgres.postmaster_pid(pg2) is None
     servers.start(pg2)

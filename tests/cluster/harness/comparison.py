@@ -21,7 +21,10 @@ async def comparison_of(primary, standby) -> Comparison:
 
 
 def unexpected(comparison: Comparison) -> dict[str, str]:
-    """Return the consequence of each difference by its key, marking those after a restart."""
+    """Return the consequence of each unexpected difference between the servers, by its key.
+
+    The key ends in " after restart" if the difference only takes effect after a restart.
+    """
     return {
         item.key + " after restart" * item.after_restart: item.consequence
         for item in comparison.differences

@@ -1,4 +1,4 @@
-"""Build the context in which effects run against real local servers."""
+"""Build the context that runs the daemon's actions (effects) against real local servers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.cluster.harness.servers import host_client, monotonic
 
 
 def effect_context(*servers: Server, role: str = postgres.SUPERUSER) -> EffectContext:
-    """Return a context with the first server as primary. Effects connect as `role`."""
+    """Return an effect context whose primary is the first server. SQL sessions log in as `role`."""
     nodes = {}
     for server in servers:
         client = host_client(server)

@@ -1,4 +1,7 @@
-"""A start gate for a server on this machine, and a start script that calls it."""
+"""Install a start gate for a local server, with a start script that calls it.
+
+The start gate is the script that keeps a primary from starting until failoverd allows it.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ class InstalledGate:
 
 
 def install_gate(server: Server) -> InstalledGate:
-    """Install and register the gate, with the state directory that `ask_about` uses."""
+    """Install the server's start gate, and register it in the host program's state directory."""
     program, script = server.directory / "failoverd-start-gate", server.directory / "start"
     state = server.directory / "host-state"
     state.mkdir(exist_ok=True)

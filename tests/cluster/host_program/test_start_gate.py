@@ -28,7 +28,10 @@ async def closed_gate(server):
 
 
 def is_held(gate):
-    """Run the gate, and cancel it as soon as it waits."""
+    """Run the start gate and return whether it holds the start back.
+
+    A waiting gate is cancelled.
+    """
     with gate.spawn() as start:
         wait_until(lambda: gate.has_request() or start.poll() is not None, "the gate decides")
         waits = start.poll() is None and gate.has_request()
@@ -77,7 +80,7 @@ async def test_override_drops_the_marker_that_a_crash_left_behind(primary):
         postgres.sql(primary, "checkpoint;")
         postgres.stop(primary, "immediate")
     with (primary.data_dir / "postgresql.auto.conf").open("a") as settings:
-        settings.write("autovacuum = off\n")  # it would drop the orphaned view too
+        settings.write("autovacuum = off\n")  # Autovacuum would drop the orphaned view too.
     assert gate.run("--override") == 0
     subprocess.run([gate.start_script], check=True)
     wait_until(lambda: postgres.sql(primary, MARKERS) == "0", "the marker is gone")

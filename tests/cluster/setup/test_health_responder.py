@@ -17,11 +17,11 @@ from tests.support.health_checks import request, status_of
 
 PATHS = ("/primary", "/replica", "/read-only", "/sync", "/async", "/read-only-sync", "/health")
 OWN_GROUP = Path("/proc/self/cgroup").read_text().splitlines()[-1].rpartition("/")[2]
-"""The servers of a test run in its control group, which stands in for their unit."""
+"""The control group of this test process. It stands in for the systemd unit of its servers."""
 
 
 def answer(server, path, **variables):
-    """Return the status and the reason."""
+    """Send a health check for `path`, and return the HTTP status and the reason in the response."""
     response = respond(server, request(path), **variables)
     return status_of(response), json.loads(response.partition(b"\r\n\r\n")[2])["reason"]
 

@@ -42,7 +42,10 @@ MATTER_MOST = (
     (SWITCHOVER, Point(Way.OLD_SSH, "stop", Fate.AFTER)),
     (SWITCHOVER, Point(Way.NEW_SQL, PROMOTE, Fate.BEFORE)),
 )
-"""The fence runs without the daemon, a reply is lost, or a decision is not journaled."""
+"""The kill points that matter most.
+
+At these, the fence continues without the daemon, a reply is lost, or a decision is not journaled.
+"""
 
 SLEPT_THROUGH = (
     (FAILOVER, Point(Way.OLD_SSH, "stop", Fate.SLEEPS)),
@@ -64,7 +67,7 @@ DURING_SALVAGE = tuple(
 )
 """The points at which salvaged WAL leaves the old primary or reaches the new one."""
 WRITES = 40
-"""More journal writes than any procedure makes. The series ends at the first one not reached."""
+"""An upper bound on a procedure's journal writes. The test stops at the first unreached one."""
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(7200)]
 

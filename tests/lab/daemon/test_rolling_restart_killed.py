@@ -169,7 +169,7 @@ def _killed_at(s: Stage, point: Point, max_connections: str, *, in_place: bool) 
         w.restart()
         w.lab.monitor.wait_ready(60)
 
-    # Without the operator, it must end in a state in which a failover works.
+    # Even if the command is not repeated, the cluster must end up ready for a failover.
     ended = (None, "finished", "stopped")
     w.wait(lambda: rolling(w).get("step") in ended, ROLLS_WITHIN_S, "it has ended by itself")
     ready(s)

@@ -68,7 +68,7 @@ def files_for_people(lab):
 
 
 @pytest.mark.campaign
-@pytest.mark.timeout(300)  # it runs each command
+@pytest.mark.timeout(300)  # The test runs every failoverd command.
 def test_no_secret_is_in_any_output(lab):
     lab.monitor.private_file("hook-secret", HOOK_SECRET + "\n")
     lab.monitor.private_file("hook", f"http://127.0.0.1:9/{HOOK_TOKEN}\n")

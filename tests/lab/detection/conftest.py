@@ -12,7 +12,7 @@ from tests.lab.harness.lab import Lab, make_synchronous
 from tests.lab.harness.replaying import every_decision_comes_out_the_same
 
 COMMITS_A_SECOND = 50
-"""Enough to show that the primary accepts writes, without loading the machine."""
+"""A commit rate that shows that the primary accepts writes, without loading the machine."""
 
 
 class Pairs:

@@ -11,7 +11,7 @@ from tests.lab.harness.cluster import Watched
 from tests.support.waiting import wait_until
 
 COMMITS = 300
-"""At the application's 50 commits per second, these take twice the threshold."""
+"""The number of commits that the application makes, at 50 a second, in two failure thresholds."""
 
 
 def sleep_and_wake(w: Watched) -> None:

@@ -11,7 +11,10 @@ FILL = f"{STATE_DIR}/fill"
 
 
 def small_state_directory(lab: Lab) -> None:
-    """Mount it in the monitor's mount namespace, so that it disappears with the host."""
+    """Mount a small file system on the daemon's state directory.
+
+    It is in the monitor's mount namespace, so that it disappears with the host.
+    """
     options = f"size=8m,mode=750,uid={UNPRIVILEGED_ID},gid={UNPRIVILEGED_ID}"
     lab.monitor.run(["mount", "-t", "tmpfs", "-o", options, "state", STATE_DIR])
 

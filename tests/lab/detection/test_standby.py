@@ -9,7 +9,7 @@ from tests.lab.harness.cluster import watched, would_work
 pytestmark = [pytest.mark.lab, pytest.mark.campaign]
 
 COMMITS = 450
-"""At 50 commits per second, these take three thresholds."""
+"""The number of commits that the application makes, at 50 a second, in three failure thresholds."""
 
 
 def hold(w, diagnosis):

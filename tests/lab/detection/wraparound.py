@@ -13,9 +13,9 @@ from tests.lab.harness.lab import Lab
 from tests.lab.harness.server import BIN_DIR, DATA_DIR, DatabaseHost
 
 IDS_LEFT = 20_000
-"""The ids left before the condition begins, enough for minutes of the test's own writes."""
+"""The transaction ids that are left at the start. They last for minutes of the test's writes."""
 KEPT_BACK = 3_000_000
-"""The ids before the wraparound that PostgreSQL never assigns."""
+"""The number of transaction ids before the wraparound that PostgreSQL refuses to assign."""
 HALF_OF_ALL = 2**31 - 1
 IDS_A_SEGMENT = 2**20
 SEGMENT_BYTES = 2**18

@@ -30,7 +30,7 @@ def assert_nothing_lost(w: Watched) -> None:
 
 
 def salvage_has_progressed(w: Watched) -> bool:
-    return "may lack (" in w.status()["sentence"]  # The parentheses hold the progress.
+    return "may lack (" in w.status()["sentence"]  # The progress follows in parentheses.
 
 
 def test_salvage_resumes_after_daemon_is_killed(lab):

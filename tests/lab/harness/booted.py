@@ -33,7 +33,7 @@ class BootedHost(Host):
     shown: ClassVar[Mapping[str, Path]] = {}
     """Additional read-only directories, keyed by their path in the host."""
     service = ""
-    """The unit under test."""
+    """The name of the systemd unit under test."""
     wants = ""
     """The units that start at boot."""
 

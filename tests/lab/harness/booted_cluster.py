@@ -57,7 +57,7 @@ HAS_SYNCHRONOUS_STANDBY = (
     "select count(*) > 0 from pg_stat_replication where sync_state in ('sync', 'quorum')"
 )
 PROMOTE_REQUEST = re.compile(r"^(\S+ \S+) UTC .*received promote request", re.MULTILINE)
-# Each call writes a tenth of a second's WAL, without growing any table.
+# Each iteration writes a tenth of a second's WAL, without growing any table.
 WAL_LOAD = """
 do $$ declare due timestamptz := clock_timestamp(); begin loop
   perform pg_logical_emit_message(true, 'load', repeat('x', {bytes})::bytea);
@@ -320,7 +320,10 @@ class Site:
         return [commit for commit in commits if commit.id not in stored]
 
     def unusable_s(self, start: float, end: float) -> float:
-        """Return how long in that period the monitor or every database host had no power."""
+        """Return the seconds from `start` to `end` in which no failover manager could have helped.
+
+        That is the time in which the monitor, or every database host, had no power.
+        """
         changes = [*self._unusable, (end, False)]
         return sum(
             max(0.0, min(end, until) - max(start, since))
@@ -425,7 +428,8 @@ class FailoverdSite(Site):
         def is_protected() -> bool:
             status = self.status()
             switch = status["dead_man"]
-            # A switch that lacks a standby is about to be replaced, and proves nothing meanwhile.
+            # The dead-man switch must name every standby. Otherwise the daemon is about to arm a
+            # new one, and cannot use the switch as a fence in the meantime.
             standbys = [server.name for server in self.standbys if server in self.surviving]
             return (
                 status["state"] == "watching"
@@ -449,7 +453,10 @@ class FailoverdSite(Site):
         return [json.loads(line) for line in lines if line[:1] == "{" and line[-1] == "}"]
 
     def promotions(self) -> list[tuple[float, str]]:
-        """Date each request back to when the daemon decided on it, which is earlier."""
+        """Return the time and node of each promotion request.
+
+        The time is that of the daemon's decision, which is earlier than the server's log line.
+        """
         decisions = [
             datetime.fromisoformat(record["timestamp"]).timestamp()
             for record in self.log_records()

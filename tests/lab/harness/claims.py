@@ -92,7 +92,10 @@ def _commits(lab: Lab) -> list[list[Commit]]:
 
 
 def _false_hold(report: Report, old: DatabaseHost) -> Iterator[str]:
-    """Check "stopped and guarded", unless a file was created or removed there after the fence."""
+    """Yield an error if a report falsely says that the old primary is "stopped and guarded".
+
+    The check is skipped if a file was created or removed in its data directory after the fence.
+    """
     entries = report["entries"]
     fenced_at = next((_time(e["at"]) for e in entries if e["to_state"] == "electing"), None)
     if fenced_at is None or all(e.get("old_primary_hold") != "standby_signal" for e in entries):
@@ -109,7 +112,10 @@ def _false_hold(report: Report, old: DatabaseHost) -> Iterator[str]:
 
 
 def _false_result(report: Report, new: DatabaseHost, runs: list[list[Commit]]) -> Iterator[str]:
-    """Check "succeeded" and "no data was lost" on the new primary, if it still answers."""
+    """Yield an error if the new primary contradicts "succeeded" or "no data was lost" in a report.
+
+    The check is skipped if that server no longer responds.
+    """
     timeline = _query(
         new,
         "select case when pg_is_in_recovery() then '0'"
@@ -149,7 +155,7 @@ def _promoted_at(host: DatabaseHost) -> float | None:
 
 
 def _false_minimum(report: Report, commits: list[Commit]) -> Iterator[str]:
-    """Check that the application's gap between the two primaries is not below the range."""
+    """Yield an error if the application's outage was shorter than the reported minimum."""
     least, nodes = report.get("outage_min_s"), (report["old_primary"], report["new_primary"])
     began, ended = _time(report["began"]), _time(report["ended"])
     switches = [pair for pair in itertools.pairwise(commits) if pair[0].node != pair[1].node]

@@ -35,7 +35,7 @@ class Deviation:
 
     description: str
     noun: str
-    """The text by which `check` would name it."""
+    """The text that `failoverd check` must print if it reports this difference."""
     undo: Callable[[], object]
     before_failover: Callable[[], object] = lambda: None
 
@@ -248,7 +248,8 @@ def complaints(w: Watched) -> list[str]:
         checks[:] = json.loads(output)["clusters"][CLUSTER]["checks"]
         return all(c["verdict"] != "unknown" for c in checks if "differences" in c["check"])
 
-    with contextlib.suppress(AssertionError):  # Other checks may say why it cannot be compared.
+    # If pg2 is never compared, the results of the other checks may explain why.
+    with contextlib.suppress(AssertionError):
         wait_until(has_compared, 30, "pg2 is compared")
     return [
         f"{check['verdict']} {check['node']}: {check['check']}: {check['sentence']}"

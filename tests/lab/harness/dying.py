@@ -83,7 +83,10 @@ def kind_of(way: Way, what: str) -> Kind:
 
 
 def comes_by_in_calm(point: Point) -> bool:
-    """Return whether routine polls make this call too. If so, arm the gate after the start."""
+    """Return whether routine polls make this call too.
+
+    Such a call must be intercepted only after the procedure has started.
+    """
     writes = "pg_logical_emit_message" in point.what and "'confirm'" not in point.what
     return writes or kind_of(point.way, point.what) is Kind.LOOKS
 
@@ -97,7 +100,7 @@ class Procedure(enum.StrEnum):
 
 @dataclass(slots=True)
 class Stage:
-    """A monitored pair of servers with a gate on each channel."""
+    """A monitored pair of servers on which the daemon's SSH and SQL calls can be intercepted."""
 
     w: Watched
     ssh: dict[str, Gate]

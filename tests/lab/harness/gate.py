@@ -67,7 +67,7 @@ class Gate:
 
 
 def ssh_gate(host: DatabaseHost) -> Gate:
-    """Put a gate in front of every SSH command on `host`, starting with the next connection."""
+    """Let a test hold any SSH command on `host`. This applies from the next connection on."""
     folder = host.home / "gate"
     folder.mkdir()
     give_to_postgres(folder)
@@ -79,7 +79,7 @@ def ssh_gate(host: DatabaseHost) -> Gate:
 
 
 class SqlGate(Gate):
-    """A gate in front of every SQL statement that the daemon sends to a lab server."""
+    """A proxy that lets a test hold any SQL statement that the daemon sends to a lab server."""
 
     def __init__(self, monitor: Monitor) -> None:
         super().__init__(monitor.directory / "gate")

@@ -21,7 +21,7 @@ grep -ls failoverd /var/lib/postgresql/.ssh/authorized_keys /etc/postgresql/*/*/
 
 
 class Growing(Newcomer):
-    """An operator with the primary pg1, and `empty` further hosts that run no server."""
+    """An operator who has the primary pg1 and a number (`empty`) of hosts without a server."""
 
     def __init__(
         self,

@@ -346,7 +346,8 @@ EXPLAINED = {
 }
 DEAD_MAN = {
     "fencing": {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
-    # An autovacuum just before the cut can push the estimated loss beyond the default limit.
+    # An autovacuum just before the host is lost can push the estimated loss beyond the default
+    # limit.
     "failover": {"max_data_loss": "1GB"},
 }
 PATRONI = """
@@ -459,7 +460,8 @@ DIMENSIONS: Mapping[str, Mapping[str, Value]] = {
     "start": {"quick": PLAIN, "slow": Value(prepare=slow_to_start)},
     "userland": {name: Value(sections=userland.sections) for name, userland in USERLANDS.items()},
     "configuration": {"whole": PLAIN, "short": Value(found_out=True)},
-    # The rest of the installation is the seed for the choice within each kind of difference.
+    # This selects the kind of difference. The values of the other dimensions seed the random choice
+    # within that kind.
     "difference": dict.fromkeys(("none", *KINDS), PLAIN),
 }
 Installation = Mapping[str, str]
@@ -643,7 +645,7 @@ def holds(lab: Lab, installation: Installation) -> None:
     w.ledger.wait_for(50, EACH_S)
     if trial is not None:
         trial.assert_application_works(w, of(w, w.status()["primary"]))
-    for _ in range(2):  # to the other node and back
+    for _ in range(2):  # Switch over to the other node and back.
         is_switched_over(w)
         wait_until_all_are_back(w)
         w.ledger.wait_for(50, EACH_S)

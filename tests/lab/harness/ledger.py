@@ -75,7 +75,10 @@ class Account:
 
 
 class Ledger:
-    """One run of the application. `directory` is its home as seen from outside the host."""
+    """One run of the test application, with its log of acknowledged commits.
+
+    `directory` is the application's home directory as seen from outside its host.
+    """
 
     def __init__(self, host: Host, directory: Path, number: int, settings: Settings) -> None:
         self.notices_within_s = settings.write_timeout_s + settings.connect_timeout_s

@@ -55,7 +55,8 @@ def own_directory(kind: str) -> Path:
     directory = Path(tempfile.mkdtemp(prefix=prefix))
     lock = os.open(directory / "new", os.O_CREAT)
     fcntl.flock(lock, fcntl.LOCK_EX)
-    (directory / "new").rename(directory / "held")  # other processes can see it from now on
+    # The directory gets the name that other processes look for only once it is locked.
+    (directory / "new").rename(directory / "held")
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
     return directory
 

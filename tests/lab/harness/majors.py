@@ -20,7 +20,7 @@ RELEASES = {13: "bullseye", 17: "trixie", 18: "forky", 19: "sid"}
 OF_THE_LAB = 15
 MAJORS = (13, 14, OF_THE_LAB, 16, 17, 18, 19)
 BEFORE_ITS_RELEASE = {19: "experimental"}
-"""The Debian suite that has each version that is not in a release yet."""
+"""For each PostgreSQL version that no Debian release has yet, the suite that provides it."""
 KEPT = Path(__file__).parents[3] / ".cache" / "lab"
 """The cache of root directories. Each takes a minute or two to fetch, and 300 MB."""
 PACKAGES = "openssh-server,iproute2,sudo,python3-minimal"

@@ -89,7 +89,8 @@ class PgdgHost(SystemdHost):
         root, unpacked = self._root, programs() / "usr"
         folders = {
             f"lib/postgresql/{MAJOR}": f"usr/pgsql-{MAJOR}",
-            f"share/postgresql/{MAJOR}": f"usr/share/postgresql/{MAJOR}",  # compiled in
+            # This path is compiled into the programs.
+            f"share/postgresql/{MAJOR}": f"usr/share/postgresql/{MAJOR}",
         }
         unneeded = shutil.ignore_patterns("bitcode", "llvmjit*", "man")
         for source, target in folders.items():

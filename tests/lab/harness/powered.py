@@ -103,7 +103,7 @@ class PoweredHost(BootedHost):
         cut_power(network, self)
 
     def power_on(self, network: Network) -> None:
-        """Start the boot. This does not wait for any unit, since a start may be held."""
+        """Start the boot without waiting for any unit, because the start gate may hold one back."""
         assert not self.is_on, f"{self.name} is already on"
         self._network = network
         self._start_booting()
@@ -174,7 +174,7 @@ class PoweredServer(PoweredHost, FreshHost, SystemdHost):
         run(["umount", "-q", "-l", self.home], check=False)
 
     def finish_installation(self) -> None:
-        """Do what must wait until the standbys have been cloned."""
+        """Finish the installation with the steps that must follow the cloning of the standbys."""
 
     def start_at_boot(self, *, enabled: bool) -> None:
         self.systemctl("enable" if enabled else "disable", "--quiet", self.service)

@@ -34,7 +34,7 @@ def _replay(journal: Journal, cluster: str, *, all_of_its_own: bool) -> int:
     for number in (*journal.incidents(cluster), *doubts):
         for replayed in map(replay, journal.decided(cluster, number)):
             entry = replayed.record.entry
-            if is_result(entry):  # It is part of the report, but it is not a decision.
+            if is_result(entry):  # A result belongs to the report and is not a decision.
                 continue
             assert not replayed.differs, (
                 f"{cluster}, incident {number}: {entry.from_state} -> {entry.to_state}"

@@ -38,7 +38,7 @@ def restart_in_background(
 ) -> subprocess.Popen[str]:
     """Start `failoverd restart --yes`. Its output and errors go to one pipe."""
     monitor = w.lab.monitor
-    # A test run in the background would pass on its ignored SIGINT.
+    # If pytest runs in the background it ignores SIGINT, and the command would inherit that.
     command = [
         "env",
         "--default-signal=INT",

@@ -24,9 +24,9 @@ from tests.lab.harness.pgdg import MAJOR, PGDG_DATA, UNIT, PgdgHost
 from tests.lab.harness.server import HOME, DatabaseHost
 
 ORIGINALS = "/var/lib/originals"
-"""Holds the programs that stand-ins call, and the `setpriv` that the lab itself needs."""
+"""The directory of the real programs that the stand-ins call, and of the lab's own `setpriv`."""
 FULL_SYNCS = "/var/tmp/full-syncs"
-"""Lists the users who made the stand-in for an old `sync` flush every file system."""
+"""The file in which the stand-in for an old `sync` logs each user who flushed all file systems."""
 
 _WRITABLE = f"""
 mkdir -p {ORIGINALS} /run/usr/upper /run/usr/work; cp /usr/bin/setpriv /usr/bin/flock {ORIGINALS}
@@ -98,7 +98,7 @@ class Userland:
     sections: Mapping[str, Any] = field(default_factory=dict[str, Any])
     """Sections that a configuration needs if `failoverd setup` does not write it."""
     requires: Mapping[str, str] = field(default_factory=dict[str, str])
-    """Values of other dimensions of an installation that this userland dictates."""
+    """The values that this userland requires in other dimensions (see installations.py)."""
 
     def host(self, major: int = OF_THE_LAB) -> type[DatabaseHost]:
         """Return a host class with this userland."""

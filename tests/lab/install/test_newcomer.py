@@ -16,7 +16,10 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 
 DIRECT, GO_ON = "1", "y"
 EXPECTED_WARNINGS = {"start_gate", "login_shell"}
-"""These hosts have no unit that could run the gate, and logins are slow on a busy machine."""
+"""The checks that are expected to warn.
+
+The hosts have no systemd unit that could run the start gate, and logins are slow on a busy machine.
+"""
 TURNS = 6
 
 

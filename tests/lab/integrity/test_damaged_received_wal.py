@@ -43,7 +43,8 @@ def test_no_acknowledged_commit_is_lost_to_damaged_wal_on_a_standby(lab, standby
     pg2.sql("select pg_wal_replay_pause()")
     pg2.wait_for_sql("select pg_get_wal_replay_pause_state()", "paused")
     fill(pg1, 40)
-    pg1.sql("insert into ledger select generate_series(1, 100)")  # waits for pg2
+    # This commit waits until pg2 has flushed all earlier WAL.
+    pg1.sql("insert into ledger select generate_series(1, 100)")
     end = pg1.sql("select pg_current_wal_flush_lsn()")
     for standby in (pg2, *others):
         standby.wait_for_sql(f"select pg_last_wal_receive_lsn() >= '{end}'", "t")

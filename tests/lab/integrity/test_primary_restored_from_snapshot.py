@@ -56,7 +56,7 @@ def test_standby_with_undone_history_is_not_promoted_after_crash(lab):
 def test_documented_procedure_keeps_history_of_standby(lab):
     """Follow "To keep the standby's history" in docs/data-loss.md."""
     w = with_restored_primary(lab)
-    assert w.pg1.sql(ERAS) == "since|100"  # The export.
+    assert w.pg1.sql(ERAS) == "since|100"  # This stands in for exporting pg1's new rows.
     lab.monitor.failoverd("pause")
     w.pg1.pg_ctl_stop()
     w.pg2.pg_ctl("promote")

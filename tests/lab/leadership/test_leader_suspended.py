@@ -58,7 +58,7 @@ def resume_and_assert_no_action(w, leader, next_leader, sleeper):
 
 @dataclass(slots=True)
 class Gates:
-    """Gates on every database host's SSH and on every daemon's SQL connections."""
+    """Lets a test hold any SSH command or SQL statement that a daemon sends to a database host."""
 
     lab: Lab
     ssh: dict[str, Gate] = field(default_factory=dict)

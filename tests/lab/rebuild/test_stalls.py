@@ -24,7 +24,8 @@ from tests.lab.harness.server import DATA_DIR, HOME, START_LOG
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(700)]
 
 SEGMENTS = 8
-# Instead of gigabytes to replay, each segment takes 6 s for each timeline on which it is sought.
+# This restore_command makes replay slow without gigabytes of WAL. It takes 6 s for each segment, on
+# each timeline that the server tries.
 SLOWLY = f"case %f in *.history) ;; *) echo %f >>{HOME}/replayed; sleep 6;; esac; false"
 
 

@@ -32,7 +32,7 @@ def set_access_rules(host, rules):
 
 
 def test_virtual_ip_not_listened_on(lab):
-    """A server listens only on those of its listen_addresses that its host had at its start."""
+    """PostgreSQL binds only those listen_addresses that existed on its host when it started."""
 
     def prepare(lab):
         pg1, pg2 = lab.servers
@@ -111,7 +111,7 @@ def addresses(host):
     ["ip", *(pytest.param(name, marks=pytest.mark.campaign) for name in ("sysctl", "neither"))],
 )
 def test_secondary_addresses(lab, rights):
-    """Linux removes the later addresses of a subnet together with the first, by default."""
+    """By default, removing a subnet's first address also removes its secondary addresses."""
     rules = {
         "ip": ANY_IP_COMMAND,
         "sysctl": f"{OWN_ADDRESS_ONLY}, /usr/sbin/sysctl",
@@ -141,7 +141,8 @@ def test_secondary_addresses(lab, rights):
     assert OURS in addresses(pg2)
     assert addresses(pg1) == others
     assert pg1.run(["sysctl", "-n", SETTING]).stdout.strip() == str(int(rights == "neither"))
-    # failoverd's host has no route to that subnet, so the host's own state decides.
+    # failoverd's host has no route to that subnet, so it can only check that pg2's host has the
+    # address.
     wait_for_result(lab, "virtual_ip", "not_verified", "pg2")
     assert lab.monitor.metric("failoverd_redirect_leads_to_primary") == 1
 

@@ -164,7 +164,8 @@ def test_clients_of_pgbouncer_see_no_error_while_the_primary_restarts_in_place(l
     lab.monitor  # noqa: B018 - create the monitor first, because the hosts authorize its key
     way = Way("pooler", ADDRESS)
     w = coming_by(lab, way, [target(lab)], prepare=prepare, synchronous="managed")
-    w.ledger.stop()  # Its prepared statements would not survive a new server connection.
+    # The application's prepared statements would not survive a new server connection.
+    w.ledger.stop()
     inserts = 'n=0; until test -e /tmp/end; do echo "insert into ledger values (-$((n += 1)));"'
     login = f"PGPASSWORD={shlex.quote(APPLICATION_PASSWORD)} psql -qX -v ON_ERROR_STOP=1"
     psql = f"{login} -h {ADDRESS} -U {APPLICATION_ROLE} postgres"
@@ -211,7 +212,8 @@ def test_program_runs_over_the_operators_login_and_resumes_after_a_failure(lab):
         output
     )
     assert (pg1.home / "ran").read_text() == "pg1 as root\n"
-    # The old primary could not follow its successor if it had started before its program ran.
+    # The program raised max_connections. Had the old primary started before that, its lower value
+    # would have kept it from following the new primary.
     assert values(servers, "max_connections") == {"150"}
     assert (ledger.check(pg2, enough=40).lost, gaps(ledger)) == ((), 1)
     assert "hunter2" not in w.daemon.log_text + (lab.monitor.state / "audit.log").read_text()
@@ -257,7 +259,10 @@ def test_program_may_outlast_its_lease_and_a_restart_of_the_daemon(lab):
 @pytest.mark.systemd
 @pytest.mark.parametrize("kind", [DebianServer, PgdgServer], ids=["debian", "pgdg"])
 def test_cluster_from_setup_restarts_behind_closed_start_gates(lab, kind):
-    """The daemon has only the restricted key. The program restarts the unit as a package does."""
+    """The daemon has only the restricted key.
+
+    The --run program restarts the unit, like an upgrade.
+    """
     site = FailoverdSite.build(lab, kind=kind)
     first = site.primary
     program = f"systemctl restart {first.service} && echo upgraded"

@@ -45,7 +45,7 @@ UNITS = {"debian": DebianServer, "pgdg": PgdgServer}
 
 @dataclass
 class Progress:
-    """What is saved beside the disks."""
+    """The progress of a run, which is saved with the hosts' disks so that it can be resumed."""
 
     commit: str
     seed: int
@@ -104,7 +104,7 @@ def start_site(lab: Lab, progress: Progress, saved: Path) -> FailoverdSite:
     site.power_off(*site.hosts)
     for host in site.hosts:
         host.restore_disks(saved / host.name)
-    # Until the run saves again, it has no progress: a failure must not be resumed away.
+    # Delete the saved state, so that a run that fails cannot be resumed from before its failure.
     shutil.rmtree(saved)
     site.power_on(*site.hosts)
     site.start_clients()

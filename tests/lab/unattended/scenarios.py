@@ -85,7 +85,10 @@ class AwaitProtection:
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """End the preparation. Roles are assigned again, and earlier outages do not count."""
+    """A step that ends the preparation.
+
+    Roles are assigned again, and earlier outages do not count.
+    """
 
     keep_roles: bool = False
 
@@ -177,7 +180,7 @@ class Outcome:
     outage_s: float
     """The longest time between two acknowledged commits of the application."""
     avoidable_s: float
-    """The same, without the time in which the monitor or every database host had no power."""
+    """The outage without the time in which the monitor or every database host had no power."""
     lost: int
     """The application's acknowledged commits that the final primary does not have."""
     lost_by_second_client: int
@@ -232,7 +235,7 @@ def _roles(site: Site) -> dict[Role, list[PoweredHost]]:
 
 
 def measure(site: Site, since: float) -> Outcome:
-    """Return what the clients have experienced since then. The application must be writing."""
+    """Return the outage and the lost commits from `since` on. The application must be writing."""
     times = [since, *(commit.at for commit in site.application.commits_since(since))]
     start, end = max(itertools.pairwise(times), key=lambda gap: gap[1] - gap[0])
     return Outcome(

@@ -79,7 +79,7 @@ def _pauses_briefly(s: Stage, f: Fault, host: Host) -> None:
 
 
 def _resume(s: Stage, after_s: float) -> Steps:
-    """Keep asking for a minute, since the daemon may be away."""
+    """Send `resume` every second for a minute, because the daemon may be down at first."""
     yield after_s
     for _ in range(60):
         for d in s.daemons:
@@ -88,7 +88,7 @@ def _resume(s: Stage, after_s: float) -> Steps:
 
 
 def _gate_overridden(s: Stage, f: Fault, host: Host) -> None:
-    """Run the command that a held start logs."""
+    """Override the start gate, with the command that the gate logs while it holds a start back."""
     host.permit_until = s.world.now + 60.0
     s.world.start_service(host, by="an override")
 
@@ -118,4 +118,4 @@ SCRIPTED_BOOTS: dict[str, Injector] = {
     "gate overridden": _gate_overridden,
     "watcher killed": _watcher_killed,
 }
-"""Faults that failoverd survives only in the circumstances that scenarios set up."""
+"""Faults that only scripted scenarios use, because failoverd cannot survive them in general."""

@@ -36,7 +36,7 @@ DEADLY = (
 
 @dataclass(frozen=True, slots=True)
 class Theme:
-    """A group of related faults, which makes rare combinations frequent enough."""
+    """A group of related faults. Drawing from one group makes rare combinations frequent."""
 
     kinds: tuple[str, ...]
     more: tuple[int, ...] = (1, 2, 3)
@@ -138,7 +138,7 @@ OUTAGES = (*BOOTS, "power cut",
 
 
 def draw_outages(rng: random.Random, others: tuple[Fault, ...]) -> tuple[Fault, ...]:
-    """Draw boots, crashes and isolations, close together, and keep some of the other faults."""
+    """Draw boots, crashes and isolations in quick succession, and add about half of `others`."""
     at = rng.uniform(7.0, 11.0)
     faults = [replace(f, at=f.at + 3.0) for f in others if rng.random() < 0.5]
     for _ in range(rng.choice((1, 2, 2, 3, 4))):

@@ -11,7 +11,8 @@ from tests.sim.model.postgres import Host
 def _daemon_dies(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     d = s.daemons[f.number % len(s.daemons)]
     if f.number % 5 == 0:
-        d.clock_offset = s.world.random.uniform(10.0, 500.0) - s.world.now  # its host was booted
+        # The daemon's host reboots, which resets its monotonic clock.
+        d.clock_offset = s.world.random.uniform(10.0, 500.0) - s.world.now
     d.die()
     return d.come_back
 

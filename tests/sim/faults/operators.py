@@ -78,7 +78,11 @@ def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
 
 
 def _vouched_for(host: Host) -> None:
-    """An operator who confirms a fence is responsible for a node whose gate is not closed."""
+    """Record that an operator has confirmed this node's fence.
+
+    Unless its start gate is closed, the operator and not failoverd must then keep the node from
+    starting.
+    """
     host.server.powered_off = True
     host.gate_excused |= host.gate is not GateState.CLOSED
 

@@ -21,7 +21,7 @@ def _down(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 
 def _forgets(s: Stage, f: Fault, host: Host) -> None:
-    """Restart the targets, which then point at the first node as their files say."""
+    """Restart the redirect targets, which then point at the first node, as configured on disk."""
     for target in s.world.targets.values():
         target.leads_to = next(iter(s.world.hosts))
 

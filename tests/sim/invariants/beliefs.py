@@ -99,7 +99,7 @@ class Beliefs:
     """The epochs in which each daemon obtained a fence proof."""
 
     def came_back(self, d: Daemon) -> None:
-        """Check that a revert ends, and that a fenced node that accepts writes is fenced again."""
+        """Check that undoing a failover ends, and that a writable fenced node is fenced again."""
         now, m = self.world.now, d.machine
         if isinstance(m.state, Reverting) and now + d.clock_offset - m.entered_at > REVERT_LIMIT_S:
             self.fail(f"{d.name} does not come to the end of its revert: {m.state.why}")
@@ -216,7 +216,7 @@ class Beliefs:
                 self.fail(f"{d.name} goes on by a look from before its fence failed")
 
     def _promise_changes(self, d: Daemon, before: Machine, after: Machine) -> None:
-        """Check that a synchronous guarantee is kept until it is replaced or void."""
+        """Check that the daemon remembers a synchronous guarantee until it is replaced or void."""
         was, now = before.memory.promise, after.memory.promise
         if before.memory.primary != after.memory.primary or was is None or now is None:
             return
@@ -224,7 +224,7 @@ class Beliefs:
             self.fail(f"{d.name} forgets what was promised under {was.kept.standby_names}")
 
     def _check_guarded(self, d: Daemon, after: Machine, old: NodeName | None) -> None:
-        """Check that a node recorded as quarantined really has a guard."""
+        """Check that a node recorded as quarantined really has its guard (standby.signal)."""
         if old is None or old not in after.jobs or self.world.hands or self.world.lied:
             return
         if after.jobs[old].job is Job.QUARANTINED and self.world.server(old).marker is None:

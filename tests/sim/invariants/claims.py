@@ -96,14 +96,14 @@ class ClaimChecks:
     def _check_minimum(
         self, d: Daemon, old: NodeName, new: NodeName, report: IncidentSummary
     ) -> None:
-        """Check the lower bound against the gap between the two primaries' commits."""
+        """Check the reported minimum outage against the gap between the two primaries' commits."""
         commits, least = self.world.acknowledged, report["outage_min_s"]
         was_blind = self.blind_at.get((d.name, old), -1e9) > self.records[d.name][0][0] - 5.0
         if least is None or (was_blind and report["diagnosis"] not in UNSEEN):
             return  # The daemon cannot know when, during a partition, the primary really failed.
         until = self.world.now
         if report["diagnosis"] == "hung":
-            # It may wake up while it is being fenced, which no probe can see.
+            # A hung primary may wake up while it is being fenced, which no probe can see.
             records = self.records[d.name]
             until = next((at for at, e in records if e.to_state is StateName.FENCING), until)
         last = next((c.at for c in reversed(commits) if c.node == old and c.at <= until), 0.0)
@@ -113,7 +113,7 @@ class ClaimChecks:
             self.fail(f"the reported outage is at least {least} s, but was {first - last:.2f} s")
 
     def _check_maximum(self, old: NodeName, new: NodeName, report: IncidentSummary) -> None:
-        """Check the upper bound against the time for which neither primary ran."""
+        """Check the reported maximum outage against the time for which neither primary ran."""
         most, promoted_at = report["outage_max_s"], self.world.server(new).promoted_at
         if most is None or report["diagnosis"] not in FAILED:
             return  # An operator may have replaced it before any probe could notice its failure.

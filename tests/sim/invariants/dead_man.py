@@ -24,12 +24,12 @@ KNOWN_S = 6.0
 
 @dataclass(frozen=True, slots=True)
 class Slept:
-    """A host that was suspended when its switch was proved expired."""
+    """A host that was suspended when the daemon concluded that its dead-man switch had fired."""
 
     life: int
     watcher: Watcher | None
     excused: bool
-    """Whether the suspension is the only reason why its commits are excused."""
+    """Whether its commits are exempt from the invariants only because the host was suspended."""
 
 
 def _is_inherited(d: Daemon) -> bool:
@@ -49,7 +49,7 @@ class DeadManChecks:
     awake: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
 
     def counted_as_expired(self, d: Daemon, server: Server, *, excused: bool) -> None:
-        """Check that the server cannot commit at the moment of the proof."""
+        """Check that the server cannot commit once the daemon takes its switch to have fired."""
         if self.world.now - self.stood_still.get(server.name, -9.0) < FIRES_AWAKE_S:
             # Commits between resuming and firing are a documented limit (docs/dead-man.md).
             guarded, watcher = server.standby_signal, self.world.hosts[server.name].dead_man
@@ -95,7 +95,7 @@ class DeadManChecks:
         return not standby.disk_full and self.world.now - standby.disk_freed_at > LOOK_S
 
     def sample(self, d: Daemon) -> None:
-        """Check that a useless switch is disarmed, and that one believed armed is running."""
+        """Check that an unneeded dead-man switch is disarmed, and that an armed one is running."""
         hosts = self.world.hosts.values()
         for host in hosts:
             if host.paused:

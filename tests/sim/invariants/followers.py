@@ -1,4 +1,8 @@
-"""Checks that a primary that a follower reaches is kept, and that reports are dated right."""
+"""Checks how the leader uses the other daemons' (followers') reports about the primary.
+
+A primary that a follower can reach must be kept, and a report must not be dated later than its
+probe.
+"""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ HEARD_S = 3.0
 """After a node has been answering for this long, the daemon must have noticed."""
 
 
-class Broken(AssertionError):  # noqa: N818  # reads better without the suffix
+class Broken(AssertionError):  # noqa: N818  # The name reads better without "Error".
     """An invariant was violated. The message says which one and how."""
 
 
@@ -236,7 +236,7 @@ class Invariants:
             self.fail(f"{act.by} acts ({act.verb}) in term {term}, and {store.term} has begun")
 
     def _started_this_moment(self, but: Server) -> None:
-        """Excuse a server that an operator started after an independent daemon's last probe."""
+        """Exempt a server that an operator started after an independent daemon's last probe."""
         for server in self.world.servers():
             if (
                 server is not but
@@ -246,7 +246,7 @@ class Invariants:
                 server.by_hand = True
 
     def _stopping(self, server: Server, act: Act) -> None:
-        """Check that a fence stops neither a healthy primary nor one that others hear (rule 4)."""
+        """Check that a fence stops no primary that is healthy or that others can reach (rule 4)."""
         d = next((d for d in self.daemons if d.name == act.by), None)
         if d is None or not d.alive or not server.may_commit():
             return

@@ -30,7 +30,7 @@ class Liveness:
     """The daemons that lost their journal, and with it their pending jobs."""
     fail: Callable[[str], None]
     unattended: bool = False
-    """Whether no block is excused, and every standby whose host is up must stream."""
+    """Whether the run must end unblocked, and with every standby on a live host streaming."""
 
     @property
     def settled(self) -> bool:
@@ -122,9 +122,9 @@ class Liveness:
                 self.fail(f"after {BOUND_S:.0f} s without trouble: {why}")
 
     def _is_lost(self, d: Daemon) -> bool:
-        """Return whether the primary or its successor is gone for good.
+        """Return whether the host of the primary or of its successor is permanently lost.
 
-        The unattended scenarios say when such a host must be replaced.
+        Only the unattended scenarios require a failover in that case, and they state so themselves.
         """
         needed = {d.machine.memory.primary, *d.machine.promotion_requested}
         return any(host.lost for name, host in self.world.hosts.items() if name in needed)

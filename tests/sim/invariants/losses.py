@@ -65,7 +65,8 @@ class Losses:
         if loss.lost_bytes + burst < lost:
             self.fail(f"{candidate}: {loss.lost_bytes} bytes are said to be lost, and {lost} are")
         accepted = incident is not None and incident.accept_loss_bytes is not None
-        # Unseen writes have their own limit, or were judged before the host was powered off.
+        # Writes after the last probe are limited separately: by max_unseen_writes, or by the check
+        # that precedes a power-off.
         judged_apart = (
             d.policy.max_unseen_writes_s or before.state.proof.kind is ProofKind.POWERED_OFF
         )

@@ -42,7 +42,7 @@ class RecoveryChecks:
             self.fail(f"{server.name} passes its start gate although {promoted} was promoted")
 
     def fenced_from_outside(self, d: Daemon, host: Host) -> None:
-        """Excuse the gate of a host that the daemon has never seen."""
+        """Exempt a host from the start gate's invariant if the daemon has never seen its gate."""
         host.gate_excused |= host.name not in d.machine.gates
 
     def starting(self, host: Host) -> None:
@@ -92,7 +92,10 @@ class RecoveryChecks:
                 self.fail(f"{d.name} restarts {host.name} although {other.name} was promoted")
 
     def stepped(self, d: Daemon, due: StepDone) -> None:
-        """Check that a power-off is not followed by a refusal that could have come before it."""
+        """Check that the daemon does not power a host off and then find the loss too large.
+
+        It must judge the possible loss before the power-off.
+        """
         before, after = due.before.state, due.after.state
         if isinstance(due.event, OperatorAcknowledges):
             self.failed_starts.clear()
@@ -104,7 +107,10 @@ class RecoveryChecks:
             self.fail(f"{d.name} powered {after.primary} off and then refused: {after.why}")
 
     def sample(self, d: Daemon) -> None:
-        """Check that gates are closed while failoverd watches, and let a paused primary start."""
+        """Check that start gates are closed while failoverd is watching.
+
+        During a pause the primary's gate must be open instead, so that the primary can start.
+        """
         state, primary = d.machine.state, d.machine.memory.primary
         watches = isinstance(state, Watching) and d.policy.mode is not Mode.OBSERVE
         for name, host in self.world.hosts.items():

@@ -67,7 +67,10 @@ class Daemon:
         self.world = world
         self.policy = self._reloaded = policy
         self.journal: str | None = None
-        """The serialized machine of the last record, which is all that a restart knows."""
+        """The serialized state in the last journal record.
+
+        A restarted daemon knows nothing else.
+        """
         self.journal_at = WallTime(0.0)
         self.journaled: Machine | None = None
         self.journal_fails = False
@@ -121,7 +124,7 @@ class Daemon:
             self.policy = policy
 
     def restored_machine(self) -> Machine:
-        """Return the machine that a starting daemon restores from its own journal."""
+        """Return the state that a starting daemon restores from its own journal."""
         if self.journal is None:
             return Machine()
         ago_s = self.now().wall - self.journal_at
@@ -129,7 +132,10 @@ class Daemon:
         return restore_machine(kept, at, ago_s)
 
     def begin(self, own: Machine | None = None) -> None:
-        """Start making decisions. `own` is the machine that the daemon had as a follower."""
+        """Start making decisions.
+
+        `own` is the state that the daemon had while it was a follower.
+        """
         self.policy = self._reloaded
         machine = self.restored_machine() if own is None else own
         if own is not None and self.journal is not None:

@@ -51,7 +51,8 @@ class Candidacy:
                 )
                 if held is False:
                     self.lost()
-                elif held and self.lease is not None:  # it may have left it meanwhile
+                # The daemon may have given up the lease while it waited for the reply.
+                elif held and self.lease is not None:
                     self.lease = Lease(self.lease.term, sent_at, store.ttl_s)
             if self.lease is None and not self.peers.stands_back:
                 sent_at = Instant(d.monotonic())

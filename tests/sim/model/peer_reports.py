@@ -112,7 +112,7 @@ class PeerExchange:
             yield IN_DOUBT_S if doubted else BEAT_S
 
     def _takes_over(self, text: str | None) -> None:
-        """Copy the leader's machine into a follower, which then probes the primary named in it."""
+        """Copy the leader's state into a follower, which then probes the primary named in it."""
         if text is not None and text != self._text and self.d.life is None:
             self._text = text
             now = Instant(self.d.monotonic())

@@ -114,7 +114,7 @@ class Server:
     """How much of its own WAL a restarted standby has replayed so far."""
     replay_paused: bool = False
     has_received: bool = False
-    """Whether the standby has connected to its upstream since it started."""
+    """Whether the standby has connected to its upstream server since it started."""
     promote_at: float | None = None
     stream: Stream | None = None
     flushed: dict[NodeName, int] = field(default_factory=dict[NodeName, int])
@@ -194,7 +194,7 @@ class Host:
     kept_down: bool = False
     """Whether failoverd has told the service manager not to start the server."""
     dead_man: Watcher | None = None
-    """The most recently armed watcher, possibly from an earlier boot."""
+    """The watcher process of the latest dead-man switch, possibly from an earlier boot."""
     gate: GateState = GateState.UNSUPPORTED
     gate_attached: bool = False
     """Whether the server's unit runs the start gate."""
@@ -205,7 +205,7 @@ class Host:
     """The rolling restart that last stopped the server."""
     start_requested: bool = False
     start_waits_until: float = 0.0
-    """When the start that the gate is holding gives up."""
+    """The time at which a start that is waiting at the start gate times out."""
     wal_unreadable: bool = False
     """Whether the host program fails to find the end of the WAL."""
     starts_fail: bool = False
@@ -217,7 +217,7 @@ class Host:
 
     @property
     def is_protected(self) -> bool:
-        """Whether the gate must keep this node from starting once it has been replaced."""
+        """Whether the start gate must keep this node from starting once it has been replaced."""
         return self.gate_attached and not self.gate_excused
 
     @property

@@ -15,7 +15,7 @@ NEW_VERBS = frozenset({"gate", "restart", "stop_and_start", "standby_status", "d
 
 
 def set_gate(world: World, host: Host, act: Act) -> Steps:
-    """Open or close the gate. Closing it revokes any permit."""
+    """Open or close the start gate. Closing it revokes any permission to start."""
     yield 0.005
     if host.gate is GateState.NONE or host.disk_full:
         return Answer(NOT_DONE, "the gate cannot be written")
@@ -75,14 +75,14 @@ def _why_unsafe(host: Host, act: Act) -> str:
 
 
 def grant_permit(world: World, host: Host) -> bool:
-    """Write a permit if the gate is closed, and return whether a start is waiting for it."""
+    """Permit one start if the start gate is closed, and return whether a start is waiting."""
     if host.gate is GateState.CLOSED:
         host.permit_until = world.now + PERMIT_S
     return host.start_waits_until > world.now
 
 
 def start_and_finish(world: World, host: Host, act: Act, *, was_waiting: bool) -> Steps:
-    """Start the unit or release a waiting start, then revoke the permit."""
+    """Start the unit or release a waiting start, then revoke the permission to start."""
     boot = host.boot
     yield 0.1
     if host.boot != boot or not host.up:
@@ -106,7 +106,7 @@ def standby_status(host: Host) -> Answer:
 
 
 def dead_man_marker(world: World, host: Host, act: Act) -> Answer:
-    """Report whether a standby has replayed all its WAL, and whether it shows the marker."""
+    """Report whether a standby has replayed all its WAL, and has the dead-man switch's marker."""
     server = host.server
     if not server.lets_in(world.now):
         return Answer(NOT_DONE, "it does not answer")

@@ -23,7 +23,7 @@ BEAT_LIMIT_S = 2.0
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """The watcher of one arming. Times are seconds of host uptime."""
+    """The process that implements one armed dead-man switch. Times are seconds of host uptime."""
 
     name: str
     epoch: int
@@ -36,7 +36,7 @@ class Watcher:
     ended: str = ""
     """`fired`, `disarmed` or `killed` once the watcher has ended. It is set only once."""
     marked: bool = False
-    """Whether its session holds a marker."""
+    """Whether its session holds a marker: a temporary view that shows that the switch is armed."""
     withdrawing: bool = False
     withdrawn_at: float | None = None
     """When a probe first showed that the marker was dropped."""
@@ -87,7 +87,7 @@ def _can_commit(world: World, host: Host) -> bool:
 
 
 def _keep_marker(world: World, host: Host, w: Watcher) -> None:
-    """Hold the marker unless it is being withdrawn, and drop those of earlier sessions."""
+    """Create this watcher's marker view unless it is being withdrawn, and drop older markers."""
     if not w.marked or w.ended or not _can_commit(world, host):
         return
     world.set_markers(host.server, frozenset(() if w.withdrawing else (w.name,)))
@@ -155,7 +155,10 @@ def _ask(world: World, server: Server, w: Watcher, now: float) -> None:
 
 
 def _fires(world: World, host: Host, w: Watcher) -> Steps:
-    """Lay the guard and kill the server, then kill unguarded starts until the guard is in place."""
+    """Fire the switch: write standby.signal and kill the server.
+
+    Until that file can be written, the server is killed again whenever it starts.
+    """
     w.ended = "fired"
     server = host.server
     world.happened("fired", (host, w))

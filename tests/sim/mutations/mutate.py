@@ -66,7 +66,7 @@ def forked(work: Callable[[], object], limit_s: float) -> object:
                 answer = work()
         except TooLong:
             answer = f"no end in {limit_s:.0f} s"
-        except BaseException as bug:  # noqa: BLE001 - it could not even be imported
+        except BaseException as bug:  # noqa: BLE001 - the defect may break an import
             answer = f"could not be run: {type(bug).__name__}: {bug}"
         os.write(writing, json.dumps(answer).encode())
         os._exit(0)
@@ -82,7 +82,7 @@ def in_simulator(mutation: Mutation, first: list[str], every: int, seeds: range)
 
     if not plant(mutation):
         return "does not apply"
-    from tests.sim import hunt  # noqa: PLC0415 - with the defect, from here on
+    from tests.sim import hunt  # noqa: PLC0415 - must be imported after the defect is planted
 
     return hunt.simulated(hunt.runs(first, every, seeds))
 
@@ -92,7 +92,7 @@ def in_explorer(mutation: Mutation, first: list[str]) -> object:
 
     if not plant(mutation):
         return "does not apply"
-    from tests.sim import hunt  # noqa: PLC0415 - with the defect, from here on
+    from tests.sim import hunt  # noqa: PLC0415 - must be imported after the defect is planted
 
     return hunt.explored_in(hunt.small_worlds(first))
 
@@ -102,7 +102,7 @@ def in_unit_tests(mutation: Mutation, first: list[str]) -> object:
 
     if not plant(mutation):
         return "does not apply"
-    import pytest  # noqa: PLC0415 - its hooks come after the defect
+    import pytest  # noqa: PLC0415 - its import hooks must follow the planted defect
 
     failed: list[str] = []
 

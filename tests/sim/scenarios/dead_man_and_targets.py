@@ -18,7 +18,7 @@ PAUSES = replace(CLOSES, targets={HAPROXY: TargetPolicy(pauses=True)}, can_rejoi
                  rejoin_delay_s=1.0)  # fmt: skip
 BOTH = replace(CLOSES, dead_man=DeadManPolicy(5.0))
 CUT = Fault(10.0, "isolated", "writer", 25.0, 0)
-"""Applications still reach the primary, so anything that it acknowledges would be lost."""
+"""An isolation in which applications still reach the primary, so its commits would be lost."""
 CUT_FROM_ALL = replace(CUT, number=1)
 
 

@@ -1,4 +1,4 @@
-"""Scenarios that each depend on a single safeguard, because the others do not apply."""
+"""Scenarios in which only one safeguard prevents harm, so that a defect in it is detected."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ AT = 10.0
 CRASH = Fault(AT, "crash", "writer")
 LOST = Fault(AT, "host lost", "writer")
 ISOLATED = Fault(AT, "isolated", "writer", 25.0, 0)
-"""Applications still reach the isolated primary."""
+"""An isolation in which applications still reach the primary."""
 STANDBYS = ("a standby", "another standby")
 
 

@@ -1,4 +1,4 @@
-"""The daemon describes the nodes again only after a change, or after a long time."""
+"""The daemon compares the nodes again only after a change, or after an hour."""
 
 from __future__ import annotations
 

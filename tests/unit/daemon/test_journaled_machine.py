@@ -1,4 +1,4 @@
-"""Which of the wanted effects are started, and how often."""
+"""Which of the actions that the state machine requests are started, and how often."""
 
 from __future__ import annotations
 

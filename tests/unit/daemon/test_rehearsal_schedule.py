@@ -1,4 +1,4 @@
-"""A node rehearses rarely, unless the cluster has changed or its last rehearsal had a problem."""
+"""A node's trial runs (rehearsals) are rare, unless the cluster changed or the last one failed."""
 
 from __future__ import annotations
 

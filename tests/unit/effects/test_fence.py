@@ -1,4 +1,4 @@
-"""The `dead_man` rung when it has no proof, and the advice for fencing by hand."""
+"""When the dead-man switch does not prove a fence, and the advice for fencing by hand."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A description is parsed from any reply without an exception, and values are made comparable."""
+"""A host's description of its server is parsed from any reply, and its values are normalized."""
 
 from __future__ import annotations
 

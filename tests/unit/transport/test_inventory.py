@@ -1,4 +1,7 @@
-"""The inventory is parsed from the host's reply, and a bad reply never passes for an empty one."""
+"""The list of data that is not replicated is parsed from the host's reply.
+
+A malformed reply is never mistaken for an empty list.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Simulates arming and disarming the dead-man switch, and its rung of the fencing ladder."""
+"""Simulates arming and disarming the dead-man switch, and using it to fence a primary."""
 
 from __future__ import annotations
 
@@ -136,7 +136,10 @@ def expiry(d: Daemon, effect: Fence) -> Steps:
 
 
 def _unmarked_standby(d: Daemon, arming: Arming) -> Steps:
-    """Return a named standby that does not show the marker once it has replayed its WAL, or ""."""
+    """Return a standby that lacks the switch's marker after replaying all its WAL, or "".
+
+    The marker is a temporary view that shows that the dead-man switch was armed.
+    """
     act = Act("dead_man_marker", d.machine.memory.system_identifier or "", arming=arming.marker)
     deadline = d.monotonic() + REPLAYED_WITHIN_S
     for name in sorted(arming.standbys):

@@ -70,7 +70,7 @@ def fence(d: Daemon, effect: Fence) -> Steps:
 
 
 def rungs_of(d: Daemon, node: NodeName) -> list[str]:
-    """Return the ladder that this cluster would be configured with."""
+    """Return the fencing methods that this cluster would be configured with, in order."""
     agent, dead_man = d.world.hosts[node].agent, d.policy.dead_man
     return ["stop", *(["agent"] if agent else []), *(["dead_man"] if dead_man else [])]
 
@@ -151,7 +151,7 @@ def _after(heard: CallResult) -> str:
 
 
 def _mismatch(d: Daemon, node: NodeName, facts: HostFacts) -> tuple[str, str] | None:
-    """Return why the host does not match its calibration, or None if it does."""
+    """Return how the host's server differs from the one recorded while it was healthy, or None."""
     if facts.system_identifier != d.machine.memory.system_identifier:
         return ("another cluster", "no further")
     known = d.machine.memory.calibrations.get(node)

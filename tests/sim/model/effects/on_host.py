@@ -88,7 +88,8 @@ def act_on(
     )
     if not d.may_act:
         return CallResult(Outcome.NOT_TRIED)
-    d.world.happened("acts", act)  # nobody asks any more, and hosts refuse besides
+    # The invariants check that a daemon whose leadership has ended sends no action.
+    d.world.happened("acts", act)
     return (yield from call(d.world, d.name, node, act, timeout_s))
 
 

@@ -67,7 +67,10 @@ def stop_and_start(d: Daemon, effect: StopAndStart) -> Steps:
 
 
 def _check_not_promoted(d: Daemon, effect: Restart, name: NodeName) -> Steps:
-    """Return why the node may have been promoted, or else its replay position if that counts."""
+    """Return a reason to believe that the node was promoted, or else its WAL position.
+
+    The result is None for a node whose position must not be compared with the primary's.
+    """
     if name in effect.fenced | effect.unreachable:
         return "accepts writes" if (yield from serves(d, name)) else None
     report, server = d.machine.view.report(name), d.world.server(name)

@@ -1,4 +1,4 @@
-"""A primary that was restored from a snapshot (rule 23)."""
+"""A standby with WAL that its primary lost in a snapshot restore is not promoted (rule 23)."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""A foreign receiver that uses a synchronous standby's name (rule 5)."""
+"""The synchronous guarantee is suspended if another WAL receiver uses a standby's name (rule 5)."""
 
 from dataclasses import replace
 

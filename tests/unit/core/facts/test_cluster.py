@@ -1,4 +1,4 @@
-"""LSNs and outcomes."""
+"""The basic types that describe a cluster: WAL positions (LSNs) and probe outcomes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Another cluster in the primary's place is never acted on, and one command replaces it."""
+"""If a different cluster runs at the primary's address, failoverd never acts on it.
+
+One operator command then promotes a standby.
+"""
 
 from dataclasses import replace
 

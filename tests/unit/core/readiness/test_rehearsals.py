@@ -1,4 +1,4 @@
-"""Every action has a rehearsal, and failed logins are judged by their consequence."""
+"""Every action has a harmless trial run (rehearsal). Failed logins are rated by consequence."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ OWN, ROLE = LoginPurpose.FOLLOW, LoginPurpose.STREAM_AS_ROLE
 
 
 def test_every_effect_has_a_rehearsal():
-    """Add a row to REHEARSALS that names the readiness checks which try the new action."""
+    """If this fails, add a row to REHEARSALS with the readiness checks that try the new action."""
     assert set(REHEARSALS) == set(get_args(Effect)) | set(PERFORMED_BY)
 
 

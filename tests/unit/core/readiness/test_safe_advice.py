@@ -1,4 +1,4 @@
-"""No suggested fix merely watches, or starts a failover without saying so."""
+"""No suggested fix is just `status --watch`, or starts a failover without saying so."""
 
 import re
 import sys

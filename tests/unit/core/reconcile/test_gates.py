@@ -1,4 +1,4 @@
-"""Which start gates are closed (rule 19)."""
+"""When the daemon opens and closes the start gates, which hold back a primary's start (rule 19)."""
 
 from dataclasses import replace
 

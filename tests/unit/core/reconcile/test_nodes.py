@@ -1,4 +1,4 @@
-"""Pending jobs for nodes are eventually completed, and no other action is taken."""
+"""Pending work on nodes, such as repointing a standby, is completed, and nothing else is done."""
 
 from __future__ import annotations
 

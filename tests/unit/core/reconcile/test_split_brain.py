@@ -86,7 +86,7 @@ def test_each_split_brain_gets_its_own_epoch():
 
 
 def test_neither_writer_is_fenced_on_timeline_id_alone():
-    """Rule 9."""
+    """Rule 9: the timeline ID alone never justifies fencing a primary."""
     daemon = watching(FENCES)
     for _ in range(5):
         daemon.sees(healthy(), NEW)
@@ -106,7 +106,7 @@ def test_superseded_node_is_remembered_but_not_fenced_with_alert_policy():
 
 
 def test_superseded_node_is_fenced_with_fence_policy():
-    """Rule 9."""
+    """Rule 9: a primary may be fenced if the journal records it as superseded."""
     daemon = isolated(FENCES).sees(healthy(), NEW)
     (asked,) = fences(daemon)
     assert (asked.node, asked.mode, asked.epoch) == (PG1, StopMode.FAST, daemon.machine.split_brain)
