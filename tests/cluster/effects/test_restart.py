@@ -75,7 +75,7 @@ async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary,
 
 
 @pytest.mark.long
-async def test_node_that_does_not_respond_must_be_excused(primary, standby):
+async def test_primary_is_not_started_beside_a_silent_node_unless_that_is_allowed(primary, standby):
     context = effect_context(primary, standby)
     crash(primary)
     crash(standby)

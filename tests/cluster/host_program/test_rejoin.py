@@ -453,7 +453,7 @@ async def test_copy_that_fails_halfway_into_place_is_completed_without_a_second_
 
 
 @pytest.mark.long
-async def test_later_rejoin_keeps_the_data_that_an_earlier_one_has_kept(pair):
+async def test_rejoin_does_not_delete_the_data_saved_by_an_earlier_rejoin(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
     pair.promote()

@@ -127,7 +127,7 @@ def counting_programs(server):
 
 
 @pytest.mark.long
-def test_earlier_results_save_queries_but_never_hide_lag_or_a_lost_stream(primary, standby):
+def test_cached_results_save_queries_but_never_hide_lag_or_a_lost_stream(primary, standby):
     bin_dir, starts = counting_programs(standby)
     paths = ("/replica?lag=1MB", "/replica?lag=1min", "/async")
     assert {answer(standby, path, bin_dir=bin_dir) for path in paths * 10} == {(200, "")}

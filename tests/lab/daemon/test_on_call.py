@@ -69,7 +69,7 @@ def test_reported_outage_includes_commits_that_hang_after_the_promotion(lab):
     assert w.status()["last_incident"]["outage_s"] > 4
 
 
-def test_every_command_names_the_way_out_of_a_blocked_failover(lab):
+def test_every_command_shows_how_to_unblock_a_blocked_failover(lab):
     w = watched(lab, synchronous=False, rate=20)
     assert "failover_possible fail" not in w.daemon.log_text
     output_of(lab, "maintenance", "on", "--reason", "new switch")

@@ -68,7 +68,7 @@ class HardenedHost(HostWithLogind):
         (self._root / "etc/sudoers.d/00-hardening").write_text("Defaults requiretty\n")
 
 
-def test_printed_fixes_cure_killed_sessions_and_requiretty(lab):
+def test_printed_fixes_resolve_kill_user_processes_and_requiretty(lab):
     w = watched(
         lab,
         rate=20,

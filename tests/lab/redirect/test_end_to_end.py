@@ -31,7 +31,7 @@ def set_access_rules(host, rules):
     host.pg_ctl("reload")
 
 
-def test_virtual_ip_not_listened_on(lab):
+def test_virtual_ip_that_postgresql_does_not_listen_on_is_reported(lab):
     """PostgreSQL binds only those listen_addresses that existed on its host when it started."""
 
     def prepare(lab):
@@ -62,7 +62,7 @@ def test_virtual_ip_not_listened_on(lab):
 
 
 @pytest.mark.campaign
-def test_stale_name_server(lab):
+def test_name_server_with_a_stale_record_is_reported(lab):
     """The zone's second name server gets no NOTIFY, and keeps the old primary's address."""
     servers = []
 
@@ -110,7 +110,7 @@ def addresses(host):
     "rights",
     ["ip", *(pytest.param(name, marks=pytest.mark.campaign) for name in ("sysctl", "neither"))],
 )
-def test_secondary_addresses(lab, rights):
+def test_moving_the_virtual_ip_keeps_the_hosts_secondary_addresses(lab, rights):
     """By default, removing a subnet's first address also removes its secondary addresses."""
     rules = {
         "ip": ANY_IP_COMMAND,

@@ -243,7 +243,7 @@ def test_command_that_dies_during_its_program_leaves_failover_on(lab, signal, no
 
 
 @pytest.mark.campaign
-def test_program_may_outlast_its_lease_and_a_restart_of_the_daemon(lab):
+def test_long_running_program_survives_a_restart_of_the_daemon(lab):
     w = planned(lab, rate=5)
     let_root_log_in(w)
     program = f"touch {HOME}/began; sleep {PROGRAM_LEASE_S + 10:g}"

@@ -243,7 +243,7 @@ def test_unblocking_command_is_in_notification_and_journal_entry():
 
 
 @pytest.mark.parametrize("command", ["failover", "confirm-fenced pg1"])
-def test_overruling_the_guarantee_reaches_the_incident_with_its_reason(command):
+def test_overrule_synchronous_requires_a_reason_and_applies_to_the_incident(command):
     daemon = watching(PAIR, primary=healthy(sync="pg9"))
     cluster = Cluster(daemon, gone(), cut_off(reach=Outcome.TIMED_OUT))
     cluster.goes_on()

@@ -50,7 +50,7 @@ async def running(ended):
         yield clusters
 
 
-async def test_hurried_cluster_starts_without_waiting_for_its_turn():
+async def test_hurry_starts_a_cluster_before_its_scheduled_time():
     ended, first, second = [], Watched(), Watched()
     async with running(ended) as clusters:
         clusters.begin("first", first.run, idle, idle, 0.0)

@@ -25,7 +25,7 @@ def trials(*lines):
     return login_trials([LOGIN], HostAnswer(Outcome.OK, 0, fields, CommandRun(PG2, "", "", 0.0)))
 
 
-def test_connection_string_has_no_secret_and_not_the_standbys_name():
+def test_connection_string_omits_secrets_and_the_standbys_application_name():
     options = {**LOGIN.options, "password": "first", "sslpassword": "second"}
     (encoded,) = login_arguments([TrialLogin(LoginPurpose.FOLLOW, PG2, options)]).values()
     conninfo = parse_conninfo(base64.b64decode(encoded.split(":")[2]).decode())

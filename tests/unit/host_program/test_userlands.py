@@ -60,7 +60,7 @@ def test_lock_is_taken_only_when_it_is_free(tmp_path, stand_in):
 
 
 @pytest.mark.parametrize("status", [125, 143], ids=["uutils", "busybox"])
-def test_other_exit_status_is_a_timeout_only_after_the_time_limit(tmp_path, status):
+def test_nonstandard_status_of_timeout_counts_only_after_the_time_limit(tmp_path, status):
     path = replaced(tmp_path, timeout=f'{TIMEOUT} "$@"; exit {status}')
     assert run(f"{path}; portable_timeout -k 1 0.3 sleep 60").returncode == 124
     assert run(f"{path}; portable_timeout -k 1 30 true").returncode == status

@@ -46,7 +46,7 @@ def test_cluster_as_installed_covers_both_faults():
     assert cluster.status()["nodes"]["pg1"]["start_gate"] == "closed"
 
 
-def test_host_loss_that_was_never_covered_is_named_but_has_not_lapsed():
+def test_cluster_without_host_loss_fencing_is_healthy_but_shows_the_gap():
     cluster = reported(PAIR)
     now, forecast = cluster.status()["headline"]
     assert now.startswith("All is well")
@@ -55,7 +55,7 @@ def test_host_loss_that_was_never_covered_is_named_but_has_not_lapsed():
     assert cluster.metric("coverage_configured", fault="host_loss") == 0
 
 
-def test_lapsed_dead_man_switch_is_not_all_well():
+def test_headline_is_not_all_is_well_while_the_dead_man_switch_is_unarmed():
     cluster = reported(replace(UNATTENDED, max_unseen_writes_s=0.5))
     status = cluster.status()
     assert "All is well" not in status["headline"][0]
@@ -124,7 +124,7 @@ def test_giving_up_quotes_the_server_log_everywhere():
         (GateState.NONE, "nothing", "it can start as a second primary when its host boots"),
     ],
 )
-def test_powered_off_primary_is_held_only_by_a_closed_gate(gate, held_by, warning):
+def test_powered_off_primary_counts_as_held_down_only_with_a_closed_gate(gate, held_by, warning):
     cluster = reported(PAIR, gate).loses_primary_host().promotes_pg2(kind=ProofKind.POWERED_OFF)
     output = cluster.reads()
     assert cluster.status()["nodes"]["pg1"]["held_by"] == held_by

@@ -39,7 +39,7 @@ def test_all_is_well_needs_a_recent_probe_of_every_node(standby):
 @pytest.mark.parametrize(
     ("held_by", "state"), [("standby_signal", "fenced"), (None, "replaced, fence not verified")]
 )
-def test_node_is_called_fenced_only_while_something_is_seen_to_hold_it(held_by, state):
+def test_node_is_shown_as_fenced_only_while_it_is_seen_unable_to_start_writable(held_by, state):
     story = failover()
     status = status_document("main", story.machine, story.now, story.policy, None)
     assert node_state({**status["nodes"]["pg1"], "held_by": held_by}) == state

@@ -497,7 +497,7 @@ def test_history_counts_the_commits_of_a_stale_primary(split_brain_teller):
     assert [*dict.fromkeys(filter(None, lost))] == ["unknown", "at least 5 commits", "7 commits"]
 
 
-def test_loss_that_rests_on_synchronous_replication_is_not_reported_as_no_data_lost():
+def test_synchronous_guarantee_alone_is_not_reported_as_no_data_lost():
     cluster = reported(replace(PAIR, restart=False), GateState.NONE)
     for _ in range(3):
         cluster.sees(healthy(sync="pg2", senders=(sender(PG2, "sync"),)), streaming())

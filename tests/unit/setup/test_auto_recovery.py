@@ -42,7 +42,7 @@ def test_default_cluster_gets_all_settings_once(tmp_path):
     assert draft.offer == {}
 
 
-def test_written_limits_are_kept(tmp_path):
+def test_limits_already_in_the_configuration_are_kept(tmp_path):
     limits = "    failover: {max_data_loss: 0, cooldown: 1h, cooldown_mode: strict}\n"
     failover = accepted(tmp_path, PAIR + limits).cluster.failover
     assert (failover.max_data_loss, failover.max_unseen_writes) == (0, None)

@@ -57,7 +57,7 @@ def configuration(tmp_path, text):
 
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-def test_removal_takes_every_mention_and_nothing_else(tmp_path, line_end):
+def test_removing_a_node_deletes_every_mention_of_it_and_nothing_else(tmp_path, line_end):
     edit = configuration(tmp_path, TEXT.replace("\n", line_end)).without_node("pg2")
     assert edit.after == WITHOUT_PG2.replace("\n", line_end)
     assert list(edit.cluster.nodes) == ["pg1"]

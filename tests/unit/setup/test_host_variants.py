@@ -34,7 +34,7 @@ def test_client_address_is_read_from_the_refusal(message, address):
     assert refused_address(PREFIX + message) == address
 
 
-def test_measured_address_is_admitted_and_is_not_another_host():
+def test_nat_address_of_a_standby_is_recognized_and_allowed_in_pg_hba_conf():
     primary, standby = pair()
     primary.server.sql["standbys"][0]["address"] = "198.51.100.12"
     assert not_named([primary, standby]) == ("198.51.100.12",)

@@ -28,7 +28,7 @@ def run(script):
     return subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
 
 
-def test_unit_gets_a_drop_in_and_needs_no_line():
+def test_unit_gets_a_drop_in_and_only_a_start_script_needs_an_added_line():
     gate = gate_of()
     assert gate.drop_in_text == (
         "[Unit]\nRequiresMountsFor=/var/lib/pgsql/.failoverd\n\n"
@@ -81,7 +81,9 @@ def test_step_installs_registers_and_removes_the_gate(local_gate, tmp_path):
     assert list((tmp_path / "state").iterdir()) == []
 
 
-def test_undo_opens_the_gate_but_keeps_a_script_that_is_called(local_gate, tmp_path):
+def test_undo_opens_the_gate_but_keeps_its_script_while_a_start_script_calls_it(
+    local_gate, tmp_path
+):
     step = local_gate.step()
     run(step.act)
     assert run(local_gate.line_for_start_script).returncode == 0

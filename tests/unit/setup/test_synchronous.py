@@ -21,7 +21,7 @@ from tests.support.inspected_hosts import pair
         ("", None),
     ],
 )
-def test_setting_loses_the_name_but_never_a_required_standby(setting, expected):
+def test_name_is_removed_from_the_setting_unless_too_few_standbys_would_remain(setting, expected):
     assert setting_without(setting, ["pg3"]) == expected
 
 

@@ -63,7 +63,7 @@ def test_print_shows_the_commands_and_removes_nothing(tmp_path):
     assert not (tmp_path / "config.yaml").exists()
 
 
-def test_overlapping_and_vanished_changes_and_an_edited_configuration_succeed(tmp_path):
+def test_undo_succeeds_despite_overlapping_changes_and_deleted_or_edited_files(tmp_path):
     hosts, key = f"{tmp_path}/known_hosts", tmp_path / "key"
     make(
         tmp_path,
@@ -91,7 +91,7 @@ def test_changed_file_is_kept_and_a_second_undo_needs_no_daemon(tmp_path):
     assert (undo(tmp_path).exit_code, list(tmp_path.iterdir())) == (0, [])
 
 
-def test_rules_of_a_stopped_server_are_one_entry_and_other_lines_stay(tmp_path):
+def test_undo_removes_only_setups_hba_rules_while_the_server_is_stopped(tmp_path):
     file, (member, _) = tmp_path / "pg_hba.conf", pair()
     file.write_text("local all all peer\n")
     sql = {**member.server.sql, "hba_file": str(file)}

@@ -29,7 +29,7 @@ def restored():
     return watching(POLICY).sees(healthy(HERE - 5000), cut_off())
 
 
-def test_standby_that_is_ahead_of_its_primary_is_no_candidate_even_after_it_is_overtaken():
+def test_standby_once_seen_ahead_of_its_primary_is_never_a_candidate():
     daemon = restored().sees(healthy(HERE + 5000), cut_off())
     daemon.sees(dead(), cut_off()).sees(dead(), cut_off())
     assert isinstance(daemon.state, Blocked)
@@ -57,7 +57,7 @@ def test_forked_standby_rejoins_only_by_command_and_only_by_a_copy():
     assert daemon.answered(Rejoin, Rejoined(WORDS)).machine.memory.forked == {}
 
 
-def test_choosing_the_standbys_history_marks_the_restored_primary_instead():
+def test_adopting_the_standby_marks_the_restored_primary_as_forked():
     daemon = restored().sees(dead(), healthy(timeline=2)).told(OperatorAdopts("dba", PG2))
     for _ in range(3):
         daemon.sees(dead(), healthy(timeline=2))

@@ -46,7 +46,7 @@ def test_second_receiver_with_the_same_name_suspends_the_guarantee():
     assert "192.0.2.99" in state.why
 
 
-def test_standby_that_reconnects_is_not_its_own_impostor():
+def test_standby_that_reconnects_is_not_mistaken_for_a_second_receiver():
     daemon = synchronous().sees(primary(REAL, REAL), streaming())
     assert isinstance(after_losing_the_host(daemon), Fencing)
 

@@ -104,13 +104,13 @@ def test_lost_host_that_returns_with_another_cluster_can_be_confirmed(other):
 
 
 @each_other_cluster
-def test_applications_are_not_redirected_to_it(other):
+def test_applications_are_not_redirected_to_the_other_cluster(other):
     machine = displaced(other, cut_off()).machine
     assert redirect_effects(replace(machine, targets={TargetName("vip"): TargetJob()})) == ()
 
 
 @each_other_cluster
-def test_it_is_neither_fenced_nor_rejoined_afterwards(other):
+def test_other_cluster_is_neither_fenced_nor_rejoined_after_the_failover(other):
     daemon = displaced(other, cut_off(), replace(PAIR, can_rejoin=True)).told(CONFIRMATION)
     Cluster(daemon, other, cut_off()).goes_on()
     daemon.machine = daemon.machine.with_job(PG1, NodeJob(Job.QUARANTINED, daemon.machine.epoch))

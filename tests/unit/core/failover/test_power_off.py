@@ -59,7 +59,7 @@ def test_host_whose_gate_may_be_open_is_not_powered_off():
     assert "start gate" in cluster.asked(Fence)[0].keep_power_on
 
 
-def test_unconfirmed_power_off_delays_the_restart_by_the_agents_timeout():
+def test_restart_waits_for_the_agents_timeout_after_an_unconfirmed_power_off():
     cluster = healthy_cluster(WITH_AGENT).loses_primary_host()
     unconfirmed = Evidence("timed out", rungs=(RungTried("agent", "failed"),))
     cluster.answered(Fence, EffectFailed("no_proof", unconfirmed))

@@ -122,7 +122,7 @@ def test_result_of_an_earlier_rebuild_does_not_count_for_a_later_one():
     assert not daemon.told(OperatorFences("bob", PG2)).machine.rebuilds[PG2].succeeded
 
 
-def test_damaged_file_is_news_only_once():
+def test_same_damaged_file_is_reported_only_once():
     daemon, news = watching(POLICY), []
     for _ in range(2):
         before = daemon.sees(healthy(), dead()).told(REBUILD).machine

@@ -38,7 +38,7 @@ def test_standby_that_is_never_promoted_is_not_reported():
     assert checks_of(never(survey), "breaking_differences") == []
 
 
-def test_failure_stands_although_another_standby_could_take_over():
+def test_breaking_difference_fails_even_if_another_standby_could_take_over():
     survey = OTHER_ZONE(healthy())
     survey = policy(nodes={**survey.policy.nodes, PG3: NodePolicy("192.0.2.13")})(survey)
     assert not [check for check in run_checks(survey) if check.failed and check.node == PG3]

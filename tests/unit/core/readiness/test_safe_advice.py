@@ -126,7 +126,7 @@ def test_advice_that_starts_a_failover_says_so(restraint, primary, rounds):
         assert "failoverd resume" not in " ".join(fixes)
 
 
-def test_no_fix_or_advice_merely_watches():
+def test_no_fix_or_advice_suggests_status_watch():
     sources = Path(core.__file__).parent.rglob("*.py")
     assert [file.name for file in sources if "--watch" in file.read_text()] == []
 

@@ -26,7 +26,7 @@ def actions(cluster):
         (replace(UNATTENDED, max_unseen_writes_s=2.0), ("failover", "wait")),
     ],
 )
-def test_healthy_cluster(policy, expected):
+def test_coverage_of_a_healthy_cluster_follows_its_policy(policy, expected):
     assert actions(healthy_cluster(policy)) == expected
 
 

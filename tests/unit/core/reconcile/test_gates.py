@@ -30,7 +30,7 @@ def test_installed_gates_are_closed_on_every_node(mode):
 
 
 @pytest.mark.parametrize("gate", [GateState.NONE, GateState.UNSUPPORTED])
-def test_host_without_a_gate_is_never_asked(gate):
+def test_host_without_a_gate_gets_no_request_to_close_it(gate):
     cluster = Cluster(PAIR).sees(primary(gate), standby(gate)).sees(primary(gate), standby(gate))
     assert (requests(cluster), cluster.machine.gates) == ({}, {})
 

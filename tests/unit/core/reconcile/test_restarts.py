@@ -59,7 +59,7 @@ def test_crashed_standby_is_restarted_as_a_standby():
     ],
     ids=["fast shutdown", "immediate shutdown", "no standby.signal", "old host program"],
 )
-def test_standby_is_left_down(stopped):
+def test_standby_is_not_restarted_if_stopped_on_purpose_or_unsafe_to_start(stopped):
     assert restarted_nodes(healthy_cluster(PAIR).sees(primary(), stopped)) == []
 
 
@@ -119,7 +119,7 @@ def test_primary_is_not_restarted_if_another_node_may_have_been_promoted(other):
 
 
 @pytest.mark.parametrize(("allowed", "expected"), [(True, [(PG1, True)]), (False, [])])
-def test_restart_while_the_standby_is_unreachable_needs_its_key(allowed, expected):
+def test_restart_with_an_unreachable_standby_requires_restart_without_standbys(allowed, expected):
     cluster = healthy_cluster(replace(PAIR, restart_without_standbys=allowed))
     assert restarted_nodes(crash(cluster.sees(primary(), gone()), gone())) == expected
 
@@ -189,7 +189,7 @@ def test_failed_start_of_a_standby_is_retried_after_a_round_without_a_host_probe
     assert restarted_nodes(cluster) == [(PG2, False)]
 
 
-def test_start_that_does_not_last_counts_as_failed():
+def test_start_followed_by_an_immediate_crash_counts_as_failed():
     cluster = healthy_cluster(PAIR)
     for _ in range(3):
         cluster.sees(primary(), down_standby(), after=1.5)
@@ -199,7 +199,7 @@ def test_start_that_does_not_last_counts_as_failed():
     assert "PANIC: bad page" in cluster.machine.restarts[PG2].why
 
 
-def test_starts_that_last_are_not_limited_and_leave_no_record():
+def test_successful_restarts_are_not_limited_and_leave_no_record():
     cluster = healthy_cluster(PAIR)
     for _ in range(5):
         cluster.sees(primary(), down_standby()).answered(Restart, Restarted(WORDS))
@@ -236,7 +236,7 @@ def test_lost_host_during_the_cooldown_is_replaced_only_with_prefer_restart():
 
 
 @pytest.mark.parametrize(("failovers", "state"), [(4, Fencing), (5, Blocked)])
-def test_primary_that_cannot_start_is_replaced_once_more_per_node(failovers, state):
+def test_unstartable_primary_may_exceed_the_daily_limit_by_one_failover_per_node(failovers, state):
     cluster = in_cooldown(WITHOUT_SWITCH)
     cluster.machine = replace(cluster.machine, failovers=(cluster.now.wall,) * failovers)
     nodes = down_primary(), detached_standby()

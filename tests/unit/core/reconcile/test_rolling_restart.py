@@ -118,7 +118,7 @@ def test_primary_without_a_possible_successor_is_restarted_in_place_and_last(oth
     assert (plan.remaining, plan.successors) == ((*others, PG1), ())
 
 
-def test_standby_whose_commits_would_hang_is_no_successor():
+def test_standby_is_not_chosen_as_new_primary_if_its_commits_would_hang():
     waits_for_pg1 = streaming(limits=LIMITS, synchronous_standby_names="pg1")
     assert planned(cluster(THREE, second=waits_for_pg1)).successors == (PG3,)
 
@@ -136,7 +136,7 @@ def test_lowering_a_standby_before_its_primary_is_refused():
     assert "max_connections would be 50 on pg2 but 100 on its primary pg1" in refusal
 
 
-def test_program_is_refused_if_the_primary_must_go_first():
+def test_run_option_is_refused_if_the_primary_must_be_restarted_first():
     assert "without --run" in planned(cluster(), WITH_PROGRAM, pg1=changed(max_connections=50))
 
 
@@ -156,7 +156,7 @@ def test_maintenance_of_an_operator_outlasts_the_restart_of_that_node():
     assert daemon.machine.memory.maintenance[PG2].by == "bob"
 
 
-def test_crash_of_the_primary_frees_a_standby_that_was_about_to_be_stopped():
+def test_crash_of_the_primary_stops_the_rolling_restart_and_starts_a_failover():
     daemon = restarting_standby(until=RollingStep.DRAINING)
     daemon.sees(dead(), cut_off()).sees(dead(), cut_off(), after=0.21)
     assert (step(daemon), type(daemon.state)) == (RollingStep.STOPPED, Fencing)
@@ -190,7 +190,7 @@ def test_standby_may_catch_up_slowly_but_must_not_stall():
     assert "timed out while pg2 is catching up" in daemon.machine.rolling_restart.failure
 
 
-def test_silent_terminal_ends_the_maintenance_and_reports_prolong_it():
+def test_maintenance_lasts_only_while_the_command_reports_its_program_running():
     daemon = restarting_standby(WITH_PROGRAM, RollingStep.PROGRAM)
     report = OperatorReportsProgram(
         "ann", PG2, daemon.machine.rolling_restart.id, ProgramOutcome.RUNNING
@@ -202,7 +202,7 @@ def test_silent_terminal_ends_the_maintenance_and_reports_prolong_it():
     assert (step(daemon), daemon.machine.memory.maintenance) == (RollingStep.STOPPED, {})
 
 
-def test_only_the_same_request_skips_the_nodes_that_are_done():
+def test_restarted_nodes_are_skipped_only_if_the_same_request_is_repeated():
     daemon = restarting_standby().answered(StopAndStart, Restarted(WORDS))
     poll_until(daemon, RollingStep.WAITING).told(OperatorCancelsRestart("bob")).sees(
         PRIMARY, STANDBY
