@@ -6,6 +6,7 @@ A gate is a directory with these files:
   (executed but the reply is not delivered).
 - `held` appears once the call is held.
 - `go` releases the call (`deliver`) or discards it (`drop`).
+- `released` appears once an SSH gate has read `go`, and may be armed again.
 - `log` has one line for each call that reached the gate.
 """
 
@@ -37,7 +38,7 @@ class Gate:
         self.folder = folder
 
     def arm(self, *words: str) -> None:
-        for name in ("armed", "taken", "held", "go"):
+        for name in ("armed", "taken", "held", "go", "released"):
             (self.folder / name).unlink(missing_ok=True)
         self._put("armed", " ".join(words))
 
@@ -49,6 +50,10 @@ class Gate:
     @property
     def holds(self) -> bool:
         return (self.folder / "held").exists()
+
+    @property
+    def has_released(self) -> bool:
+        return (self.folder / "released").exists()
 
     def let_go(self, how: str) -> None:
         self._put("go", how)

@@ -130,6 +130,8 @@ class Monitor(Host):
         self._daemons: list[Daemon] = []
         self._fetcher: subprocess.Popen[str] | None = None
         self._fetch = FETCH
+        self.daemon_command = python_tree.failoverd_command()
+        """The program that `start_daemon` runs."""
         super().__init__(name, address, directory, read_only=python_tree.trees(), writable=writable)
         run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", name, "-f", self._key])
         self._private("password", MONITOR_PASSWORD + "\n")
@@ -208,7 +210,7 @@ class Monitor(Host):
         (self.directory / "run" / "daemon.pid").unlink(missing_ok=True)
         log = self.directory / "log" / f"daemon-{len(self._daemons) + 1}.log"
         command = [*wrapper, "sh", "-c", RECORD_PID, "sh"]
-        command += [*python_tree.failoverd_command(), "run", "-c", config, *words]
+        command += [*self.daemon_command, "run", "-c", config, *words]
         with log.open("wb") as output:
             process = subprocess.Popen(
                 self.argv(command, UNPRIVILEGED),

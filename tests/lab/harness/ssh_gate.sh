@@ -21,6 +21,7 @@ hold() {
 	: >"$gate/held"
 	until [ -s "$gate/go" ]; do sleep 0.01; done
 	read -r word <"$gate/go"
+	: >"$gate/released"
 }
 
 moment=
