@@ -21,7 +21,10 @@ from failoverd.text import on_one_line
 REMEMBERED = 200
 LISTENERS = 64
 BEHIND = 256
-"""A listener this many events behind is disconnected. It reconnects with its last event ID."""
+"""The number of undelivered events at which a client of the event stream is disconnected.
+
+The client can reconnect and resume from its last event ID.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,7 +34,10 @@ PATHS = {
 METHODS = ("GET", "HEAD", "OPTIONS")
 MAX_REQUEST_BYTES = 4096
 MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE = 64, 16
-"""The limits for each port, which keep a flood from using up the daemon's file descriptors."""
+"""The maximum open connections on a health check port: in total, and from one client address.
+
+The limits keep a flood of requests from using up the daemon's file descriptors.
+"""
 REQUEST_TIMEOUT_S = 5.0
 LISTEN_RETRY_S = 5.0
 SAMPLE_INTERVAL_S = 0.25
@@ -47,7 +50,10 @@ _MILLISECONDS = {"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000}
 
 
 class InvalidRequestError(Exception):
-    """A request that is not a health check. The message never quotes the request."""
+    """Raised for an HTTP request that is not a valid health check.
+
+    The message never quotes the request.
+    """
 
     def __init__(self, reason: str, status: HTTPStatus = HTTPStatus.BAD_REQUEST) -> None:
         super().__init__(reason)
@@ -55,7 +61,7 @@ class InvalidRequestError(Exception):
 
 
 def parse_request(head: bytes) -> tuple[str, str]:
-    """Return the method and the target of a request, or raise InvalidRequestError."""
+    """Return the method and the URL path of an HTTP request, or raise InvalidRequestError."""
     line = head.lstrip(b"\n").partition(b"\n")[0].removesuffix(b"\r").decode("latin-1")
     match = _REQUEST_LINE.fullmatch(line)
     if match is None:

@@ -51,7 +51,7 @@ from failoverd.text import capital, size, span
 WIDTH = 320
 CARD, NOTE, GAP, ARROW, INDENT, DEEPEST = 50, 18, 14, 32, 24, 4
 RAIL = 26
-"""The width reserved to the right of the nodes for the arrows from the applications."""
+"""The width of the topology diagram's right margin, which holds the applications' arrows."""
 
 Document = Mapping[str, Any]
 
@@ -61,7 +61,7 @@ class _Card:
     name: str
     node: NodeStatus
     note: str
-    """The node's problem or current job."""
+    """The text in a node's box that describes its problem or the work in progress on it."""
     x: int
     y: int
     above: _Card | None
@@ -261,7 +261,7 @@ def _primaries(
         left = start
         if incident is not None:
             ago_s = recent["until"] - datetime.fromisoformat(incident["ended"]).timestamp()
-            # Keep a very recent band visible.
+            # Give the bar a minimum width, so that a node that was just promoted is visible.
             left = min(max(start, WIDTH * (1 - ago_s / lasts_s)), right - 6)
         width = right - left - 2
         if name and width > 0:
@@ -277,7 +277,7 @@ def _primaries(
 
 
 MANY_CLUSTERS = 10
-"""With more clusters than this, the overview omits their drawings."""
+"""The number of clusters above which the overview page omits the topology diagrams."""
 SHOWN_EVENTS = 50
 SHOWN_INCIDENTS = 20
 

@@ -30,7 +30,10 @@ CHECKED_WITHIN_S = 120.0
 
 ADDRESSES = 1024
 STREAMS = frozenset({"/api/v1/events", "/metrics"})
-"""Streaming routes, exempt from the timeout: a response that has started cannot become an error."""
+"""The routes that stream their response, and so are exempt from the request timeout.
+
+Once such a response has begun, it can no longer be replaced by an error.
+"""
 
 
 class Rate:
@@ -87,7 +90,10 @@ def peer_of(connection: socket.socket) -> tuple[int, int]:
 
 CONNECTIONS = 256
 SILENT_S = 30.0
-"""Timeout between requests and for reading a request's headers. Longer than a scrape interval."""
+"""How long a client may stay idle between requests, or take to send a request's headers.
+
+It is longer than a typical Prometheus scrape interval.
+"""
 
 HANDSHAKE_S = 10.0
 

@@ -18,7 +18,10 @@ from failoverd.cli.context import EXIT_REFUSED, HTTP_FAILED, Context, fail
 from failoverd.observability.documents import CheckResult, Readiness, Status
 
 CHECK_S = 30.0
-"""Timeout for the daemon's check, which takes at most 10 s unless the daemon is short of CPU."""
+"""How long to wait for the daemon to run the readiness checks.
+
+They take at most 10 s unless the daemon is short of CPU.
+"""
 
 UNMONITORED = "no daemon answers for this cluster, so a failed primary may not be replaced"
 

@@ -95,9 +95,10 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
 
 
 def with_found_server(name: str, cluster: Cluster, node: NodeName) -> Cluster | str:
-    """Return the cluster's configuration, with the node's omitted directories detected on its host.
+    """Return the cluster's configuration with a node's PostgreSQL directories filled in.
 
-    Returns the reason instead if they are needed and could not be detected.
+    Directories that the configuration omits are detected on the node's host. If that fails and the
+    data directory is not configured, the reason is returned instead.
     """
     result = asyncio.run(_ask_hosts(name, cluster, [node])).get(node)
     if isinstance(result, Installation):
@@ -117,7 +118,10 @@ async def find_installations(name: str, cluster: Cluster) -> Memory:
 async def _ask_hosts(
     name: str, cluster: Cluster, wanted: Collection[str]
 ) -> dict[NodeName, Installation | str]:
-    """Return the installation of each wanted node that omits directories, or why it is unknown."""
+    """Detect the PostgreSQL installation on each given node whose directories are not configured.
+
+    Return the installation of each such node, or the reason why it could not be detected.
+    """
     nodes = {
         n: node
         for n, node in nodes_of(name, cluster).items()

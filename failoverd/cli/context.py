@@ -1,4 +1,4 @@
-"""What all commands share: the daemon connection, the cluster, exit statuses and progress."""
+"""Helpers for all commands: daemon requests, cluster selection, exit statuses and progress."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Follow a node that is being copied or rewound, and show a progress bar."""
+"""Shows the progress of a node's base backup or pg_rewind until it has finished."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LINE_EVERY_S = 10.0
 
 
 def follow_copy(obj: Context, node: str, *, is_rebuild: bool = False) -> Status:
-    """Show a node's progress for as long as it is rejoining, and return the cluster's status.
+    """Show a node's progress while it is being made a standby, then return the cluster's status.
 
     Exit immediately with --no-wait, and with status 4 once --timeout has passed.
     """
@@ -34,7 +34,8 @@ def follow_copy(obj: Context, node: str, *, is_rebuild: bool = False) -> Status:
             status = _status_despite_restart(obj, display)
             if node not in status["nodes"]:
                 fail(f"{node} is no longer in the configuration.")
-            # An automatic rejoin may follow a failed rebuild at once.
+            # Check for the rebuild's result, because an automatic rejoin may start right after a
+            # failure.
             has_result = is_rebuild and status["nodes"][node]["last_rebuild"] is not None
             if has_result or status["nodes"][node]["job"] != "rejoining":
                 return status
@@ -69,7 +70,10 @@ def _status_despite_restart(obj: Context, display: _Display) -> Status:
 
 
 class _Display:
-    """Prints each step once, and below it a progress bar that a terminal redraws in place."""
+    """Prints the progress of a base backup or rewind: one line per phase, and a progress bar.
+
+    On a terminal, the bar is redrawn in place.
+    """
 
     def __init__(self) -> None:
         self._redraws = sys.stdout.isatty()

@@ -51,7 +51,10 @@ def _fails(standby: StandbyDifferences) -> bool:
 
 
 def _choose_cluster(obj: Context, nodes: dict[str, list[str]], node: str | None) -> str:
-    """Return the cluster that the options select. `nodes` has the node names of each cluster."""
+    """Return the name of the cluster that --cluster and the NODE argument select, or exit.
+
+    `nodes` maps each cluster's name to the names of its nodes.
+    """
     if obj.wanted is not None and obj.wanted not in nodes:
         fail(f"unknown cluster {obj.wanted}; the clusters are {', '.join(nodes)}")
     selected = [name for name in nodes if obj.wanted in (None, name)]
@@ -66,7 +69,11 @@ def _choose_cluster(obj: Context, nodes: dict[str, list[str]], node: str | None)
 
 
 def _from_daemon(obj: Context, node: str | None) -> Differences | None:
-    """Have the daemon compare the nodes now. Returns None if no local daemon can do that."""
+    """Ask the daemon to compare the standbys with the primary now, and return the differences.
+
+    Returns None if the local daemon is not running or is too old, so that the caller can probe the
+    nodes itself.
+    """
     is_remote = isinstance(obj.daemon, Remote)
     try:
         ask(obj.daemon, "GET", "/healthz")

@@ -49,7 +49,7 @@ ELSEWHERE = {
     "disable": "maintenance",
     "show-config": "schema",
 }
-"""Our closest equivalent of commands from patronictl, repmgr and pg_autoctl."""
+"""Maps commands of patronictl, repmgr and pg_autoctl to the failoverd command to suggest."""
 
 
 class CommandGroup(click.Group):

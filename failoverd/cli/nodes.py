@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from failoverd.setup.session import Session
 
 WAIT_S = 60.0
-"""How long the daemon may take for a change other than a copy."""
+"""How long `add` and `remove` wait for the daemon to apply a change, other than a base backup."""
 
 POLL_S, NOTICE_S = 0.1, 3.0
 AGAIN = "Then run the same command again. It continues where it stopped."
@@ -46,7 +46,10 @@ class Link:
         return cast("Status", status) if code == 200 else None
 
     def require(self, purpose: str) -> Status:
-        """Return the status once the daemon has probed the nodes, or exit if it is not running."""
+        """Return the cluster's status once the daemon has finished starting.
+
+        Exit if the daemon is not running. `purpose` tells the operator why it is needed.
+        """
         if self.status() is None:
             fail(
                 f"The daemon must be running, because {purpose}. Start it with `systemctl start"
@@ -64,7 +67,11 @@ class Link:
             fail(f"The daemon did not reload: {answer['message']}\nFix that. {AGAIN}")
 
     def wait(self, obstacle: Callable[[Status], str]) -> Status:
-        """Poll the status until `obstacle` returns "". The daemon may restart in the meantime."""
+        """Poll the cluster's status until there is no more reason to wait, and return that status.
+
+        The function `obstacle` returns the reason to keep waiting, or "" if there is none. A
+        restart of the daemon is tolerated. The program exits after WAIT_S seconds.
+        """
         began, printed = time.monotonic(), ""  # noqa: TID251 - CLI timing
         while True:
             status = self.status()

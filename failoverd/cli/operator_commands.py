@@ -54,7 +54,7 @@ def follows(seconds: float) -> Decorated:
 
 
 SERVES = frozenset({"healthy", "read_only", "sync_blocked"})
-"""Diagnoses under which the primary is serving."""
+"""The diagnoses which mean that the primary is running and accepts connections."""
 
 
 def current_state(primary: str, now: Status) -> str:
@@ -72,7 +72,7 @@ def is_retrying(now: Status) -> bool:
 
 
 def is_blocked(now: Status) -> bool:
-    """Return whether the cluster is blocked, and no retry is in progress."""
+    """Return whether the failover is blocked, and the daemon is not retrying it right now."""
     return now["state"] == "blocked" and not is_retrying(now)
 
 
@@ -213,7 +213,10 @@ def _act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepte
 
 ATTEMPTS = frozenset({"fencing", "electing", "salvaging", "promoting", "confirming", "reverting"})
 OWN_ATTEMPT_S = 120.0
-"""Longer than a promotion, or a fencing ladder with an unresponsive agent, can take."""
+"""How long a command waits for the daemon's own failover attempt to end before it gives up.
+
+It exceeds the time that a promotion can take, or fencing with an unresponsive fence agent.
+"""
 
 
 @click.command()
@@ -358,7 +361,7 @@ def _follow(obj: Context, old: str, over: Callable[[Status], bool]) -> None:
 
 
 def require_redirected(after: Status) -> None:
-    """Exit with 1 if any redirect target does not point at the new primary yet."""
+    """Exit with status 1 if a proxy, virtual IP or DNS name does not point at the primary yet."""
     pending = {name: target for name, target in after.get("targets", {}).items() if target["owed"]}
     if pending:
         why = "; ".join(target["sentence"] or "reason unknown" for target in pending.values())
@@ -539,7 +542,10 @@ def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
 
 
 READY_S = 30.0
-"""How long to wait until commits and the dead-man switch no longer depend on a node."""
+"""How long `maintenance on` waits until the node can be stopped safely.
+
+That is the case once neither commits nor the primary's dead-man switch depend on the node.
+"""
 
 
 @click.command()
@@ -662,7 +668,10 @@ def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
 
 HOST_KEY, SYSTEM_IDENTIFIER = "host_key", "system_identifier"
 SEEN_WITHIN_S = 60.0
-"""How long to wait for the daemon's next host probe, which is slower with many clusters."""
+"""How long `failoverd accept` waits for the daemon to probe the changed host again.
+
+A daemon with many clusters probes each host less often.
+"""
 
 
 @click.command()

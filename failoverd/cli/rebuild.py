@@ -40,7 +40,7 @@ def start_rebuild(
     in_place: bool = False,
     max_rate_bytes: int | None = None,
 ) -> None:
-    """Ask the daemon to fill the node's data directory. Exit with status 1 if it refuses."""
+    """Ask the daemon to rebuild a standby from a new copy. Exit with status 1 if it refuses."""
     body = {"node": node, "from": source, "in_place": in_place, "max_rate_bytes": max_rate_bytes}
     obj.act("rebuild", body)
 
@@ -83,7 +83,8 @@ def rebuild(
         click.echo(visible(as_sentence(result["sentence"])) if result else "It has ended.")
         return
     status, primary = obj.with_primary()
-    if node in status["nodes"] and node != primary:  # Otherwise the daemon's refusal comes first.
+    # For an invalid node, skip the question and let the daemon refuse the command.
+    if node in status["nodes"] and node != primary:
         old_data = (
             "Its data is DELETED before the copy begins, except for WAL that only it has."
             if in_place

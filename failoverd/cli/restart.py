@@ -1,7 +1,7 @@
 """`failoverd restart`: a rolling restart or minor upgrade.
 
-The daemon carries it out. This command shows the plan and the progress, and runs the program of
-`--run` on each host when the daemon asks for it.
+The daemon performs the restarts. This command shows the plan and the progress. If the operator gave
+a shell command with `--run`, it also runs that on each host when the daemon asks for it.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ def _post(obj: Context, route: str, body: dict[str, Any]) -> Any:
 
 
 def _follow_if_same(obj: Context, current: RollingRestartStatus, request: dict[str, Any]) -> None:
-    """If the same command is already in progress, follow that to its end and exit."""
+    """If an identical rolling restart is already running, show its progress to the end and exit."""
     if current["request"] == request:
         click.echo(f"This rolling restart is already in progress. {current['by']} started it.")
         _follow(obj, None)

@@ -1,6 +1,6 @@
-"""Runs the program of `failoverd restart --run` on the database hosts.
+"""Runs the shell command given with `failoverd restart --run` on the database hosts.
 
-It uses the operator's own SSH login, as `failoverd setup` does. The daemon never sees the program,
+It uses the operator's own SSH login, as `failoverd setup` does. The daemon never sees the command,
 so its restricted SSH key stays unable to run arbitrary commands.
 """
 
@@ -33,14 +33,17 @@ INTERRUPTED = "\nInterrupted. The rolling restart stops here. To resume it, repe
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """The operator's shell command, and a login on each host that will run it."""
+    """The shell command given with `restart --run`, and an SSH login to each host that runs it."""
 
     obj: Context
     text: str
     shells: Mapping[str, Shell]
 
     def run_on(self, node: str, restart_id: int) -> None:
-        """Run the program on a node's host, print its output, and report its result."""
+        """Run the operator's command on a node's host, and report the result to the daemon.
+
+        The command's output is printed as it arrives.
+        """
         failure = "it was interrupted"
         try:
             with self._reporting_progress(node, restart_id):
@@ -56,14 +59,14 @@ class Program:
             time.sleep(POLL_S)
 
     def cancel(self) -> NoReturn:
-        """Stop the rolling restart and exit, because it cannot continue without this terminal."""
+        """Cancel the rolling restart and exit, because `--run` commands need this process."""
         where = f"/api/v1/clusters/{self.obj.cluster}/restart-cancel"
         with contextlib.suppress(Unreachable, TimedOut):
             ask(self.obj.daemon, "POST", where, {})
         fail(INTERRUPTED)
 
     def _run(self, node: str) -> str:
-        """Run the program, and return why it failed or "" if it succeeded."""
+        """Run the `--run` command on a node, and return why it failed, or "" if it succeeded."""
         if node not in self.shells:
             return "this node was not in the plan that was shown, because it needed no restart then"
         variables = {"FAILOVERD_CLUSTER": self.obj.cluster, "FAILOVERD_NODE": node}
@@ -76,7 +79,7 @@ class Program:
 
     @contextlib.contextmanager
     def _reporting_progress(self, node: str, restart_id: int) -> Iterator[None]:
-        """Keep telling the daemon that the program is running, so that it keeps waiting."""
+        """Regularly tell the daemon that the `--run` command is still running, so that it waits."""
         has_ended = threading.Event()
 
         def report() -> None:
@@ -96,7 +99,10 @@ class Program:
     def _report(
         self, node: str, restart_id: int, outcome: ProgramOutcome, detail: str = ""
     ) -> bool:
-        """Send a report to the daemon. Return False if it has to be sent again."""
+        """Tell the daemon whether the `--run` command is running, has succeeded or has failed.
+
+        Return False if the report did not arrive and must be sent again.
+        """
         body = {"id": restart_id, "node": node, "outcome": outcome, "detail": detail}
         cluster = f"/api/v1/clusters/{self.obj.cluster}"
         try:
@@ -153,7 +159,7 @@ def _ssh_targets(obj: Context, user: str | None) -> dict[str, str]:
 
 
 def _local_nodes(obj: Context) -> list[str]:
-    """Return the nodes that are configured with `transport: local`, if this is their machine."""
+    """Return the nodes with `transport: local`, or none if the daemon runs on another machine."""
     try:
         cluster = load(Path(obj.config), check_files=False).clusters.get(obj.cluster)
     except ConfigurationErrors:

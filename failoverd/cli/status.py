@@ -174,7 +174,10 @@ VOLATILE_KEYS = frozenset(
         "headline",
     }
 )
-"""Keys that change constantly. A change in these alone is not printed to a pipe."""
+"""The status fields that change constantly, such as lag.
+
+When `status --watch` writes to a pipe, a change in only these fields prints nothing.
+"""
 
 Seen = tuple[list[Status], list[dict[str, Any]]]
 """The statuses of the clusters, and the recent events, oldest first."""

@@ -1,7 +1,7 @@
 """Implements `failoverd add`: turn a host into a standby, or adopt the standby that it runs.
 
-This command prepares the host and the configuration, and the daemon makes the copy. Every step can
-be repeated, so running the command again finishes one that was interrupted.
+This command prepares the host and the configuration, and the daemon then takes the base backup.
+Every step can be repeated, so running the command again finishes a run that was interrupted.
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ _PREPARING, _COPYING = {"add": ["preparing"]}, {"add": ["copying"]}
 
 @dataclass(frozen=True, slots=True)
 class AddRequest:
-    """The command-line arguments of `failoverd add`, and how to ask the operator."""
+    """The arguments of `failoverd add`, and the callbacks that ask the operator for consent."""
 
     host: str
     confirm: Callable[[str], None]
-    """Shows the plan, and exits the program if the operator declines."""
+    """A callback that shows the planned changes, and exits if the operator declines."""
     may_move_aside: Callable[[str], bool]
-    """Asks whether the default cluster may be moved aside."""
+    """A callback that asks whether to rename the unused cluster that the packages created."""
     name: str | None = None
     source: str | None = None
     allows_other_collation: bool = False
@@ -64,21 +64,21 @@ class AddRequest:
 
 @dataclass(frozen=True, slots=True)
 class _Addition:
-    """The node to add, and the cluster as it is now."""
+    """The node that `failoverd add` is adding, and the current state of its cluster."""
 
     session: Session
     request: AddRequest
     name: str
     host: Found
     members: Sequence[Member]
-    """The other nodes whose servers run, with the primary first."""
+    """The cluster's existing nodes on which PostgreSQL is running, with the primary first."""
     missing: Mapping[str, str]
-    """The reason why each other node could not be inspected."""
+    """The cluster's existing nodes that could not be inspected, each with the reason."""
     status: Status | None
 
     @property
     def source(self) -> Member:
-        """Return the node that is copied. Raises SetupError if it is not available."""
+        """Return the node to take the base backup from. Raises SetupError if it is unavailable."""
         wanted = self.request.source or self.members[0].name
         for member in self.members:
             if member.name == wanted:
@@ -92,7 +92,10 @@ class _Addition:
 
 
 def add_node(session: Session, request: AddRequest) -> None:
-    """Add the host as a node, and return once it streams. Raises SetupError with a hint."""
+    """Add the host to the cluster as a standby, and wait until it is streaming.
+
+    Raises SetupError with a hint for the operator.
+    """
     addition = _inspect(session, request)
     name, cluster, status = addition.name, session.configuration.cluster, addition.status
     system = addition.members[0].server.sql["system_identifier"]
@@ -137,7 +140,7 @@ def _inspect(session: Session, request: AddRequest) -> _Addition:
 
 
 def _name_of(host: Found, wanted: str | None, cluster: Cluster, status: Status | None) -> str:
-    """Return the node's name: the configured one if the host is in the configuration already."""
+    """Choose the new node's name. A host that is already configured keeps its name."""
     addresses = {host.target, *known_addresses(host)} - {"127.0.0.1", "::1"}
     for name, node in cluster.nodes.items():
         if node.host in addresses and wanted not in (None, name):
@@ -154,7 +157,7 @@ def _name_of(host: Found, wanted: str | None, cluster: Cluster, status: Status |
     return wanted or free_name(host, own[0] if own else None, list(cluster.nodes))
 
 
-# A standby that exists.
+# Adopting a standby that already runs on the host.
 
 
 def _adopt(addition: _Addition, standby: Member) -> None:
@@ -195,7 +198,7 @@ def _why_not_streaming(status: Status, name: str) -> str:
     return f"failoverd does not see {name} streaming"
 
 
-# A host without a server.
+# Creating a standby on a host that has no server.
 
 
 def _create(addition: _Addition) -> None:
@@ -208,7 +211,8 @@ def _create(addition: _Addition) -> None:
     move_aside = move_aside_steps(future, empty)
     plan = [s for s in _access_steps(addition, edit.cluster, members) if s.program != "sql"]
     own, others = ([s for s in plan if (s.node == name) is is_own] for is_own in (True, False))
-    # The new node gets these with the copy. They are only recorded, so that they can be undone.
+    # The new node inherits these changes through the base backup. They are only recorded here, so
+    # that they can be undone.
     inherited = [steps.kept_wal(future)]
     if not any(e["title"] == inherited[0].title for e in session.record.made):
         inherited.clear()
@@ -234,7 +238,8 @@ def _create(addition: _Addition) -> None:
     edit.write(session.local, session.record)
     session.unfinished.keep(name, _COPYING)
     _copy(addition, is_running=False)
-    # A unit registers the start gate when it first starts the server.
+    # The start gate needs no separate installation if a systemd unit starts the server, because the
+    # gate then registers itself at the first start.
     if addition.members[0].host.health_port or not future.server.unit:
         _install_the_rest(addition, edit.cluster)
 
@@ -256,7 +261,10 @@ def _refuse_unless_daemon_copies(session: Session) -> None:
 
 
 def _check_host(addition: _Addition) -> tuple[requirements.Requirements, requirements.EmptyHost]:
-    """Compare the host with the server that it will copy. Raises SetupError with all problems."""
+    """Check that the new host can run a copy of the source server.
+
+    Raises SetupError with every problem that was found.
+    """
     session, source, host = addition.session, addition.source, addition.request.host
     needs = requirements.read_requirements(source)
     node = session.configuration.cluster.nodes[source.name]
@@ -289,7 +297,11 @@ def _copy(addition: _Addition, *, is_running: bool) -> None:
 
 
 def _install_the_rest(addition: _Addition, cluster: Cluster) -> None:
-    """Install what needs a running server: the start gate's directory and the health checks."""
+    """Install the parts of failoverd that can only be set up once the new standby is running.
+
+    These are the state directory of the start gate (the script that prevents an unauthorized start
+    as a primary) and the health check responder. Each is installed only if the other nodes have it.
+    """
     if not (_has_gates(addition) or addition.members[0].host.health_port):
         return
     target, system = addition.host.target, addition.members[0].server.sql["system_identifier"]
@@ -303,7 +315,7 @@ def _install_the_rest(addition: _Addition, cluster: Cluster) -> None:
     _remind_of_start_script(addition, cluster, standby)
 
 
-# What both cases share.
+# Helpers for both adopting and creating a standby.
 
 
 def _confirm(addition: _Addition, introduction: str, plan: Sequence[Step]) -> None:
@@ -317,9 +329,10 @@ def _confirm(addition: _Addition, introduction: str, plan: Sequence[Step]) -> No
 
 
 def _edit(addition: _Addition, member: Member, *, with_paths: bool) -> ConfigEdit:
-    """Plan the node's entry in the configuration, with only the keys that it cannot inherit.
+    """Plan the new node's entry in the configuration file.
 
-    Without a running server the daemon cannot detect the paths, so `with_paths` writes them.
+    The entry has only the keys whose values differ from the cluster's settings. With `with_paths`,
+    it also has the PostgreSQL directories, which the daemon cannot detect while no server runs.
     """
     edit, name, server = addition.session.configuration, member.name, member.server
     cluster, is_new = edit.cluster, name not in edit.cluster.nodes
@@ -354,7 +367,10 @@ def _edit(addition: _Addition, member: Member, *, with_paths: bool) -> ConfigEdi
 
 
 def _refuse_without_own_keys(edit: ConfigEdit, name: str, host: str) -> None:
-    """Raise SetupError if the other nodes have keys whose value only the operator knows."""
+    """Raise SetupError if the new node needs settings that only the operator can supply.
+
+    That is the case if existing nodes have their own fence agent options or `replication_host`.
+    """
     nodes = edit.cluster.nodes.values()
     keys = {
         "agent: {options: {...}}": any(n.agent.options or n.agent.secrets for n in nodes),
@@ -370,7 +386,10 @@ def _refuse_without_own_keys(edit: ConfigEdit, name: str, host: str) -> None:
 
 
 async def _refuse_unless_haproxy_knows(cluster: Cluster, name: str, host: str, port: int) -> None:
-    """Raise SetupError if an HAProxy backend lacks the node, which would make redirects fail."""
+    """Raise SetupError if an HAProxy backend has no server entry for the new node.
+
+    Without that entry, failoverd could not redirect applications.
+    """
     for section in (target.haproxy for target in cluster.redirect if target.haproxy is not None):
         for config in (section, *([section.for_reads(section.readers)] if section.readers else [])):
             try:
@@ -388,7 +407,10 @@ async def _refuse_unless_haproxy_knows(cluster: Cluster, name: str, host: str, p
 
 
 def _access_steps(addition: _Addition, cluster: Cluster, members: Sequence[Member]) -> list[Step]:
-    """Return the steps that give failoverd and the other nodes access to the last of `members`."""
+    """Return the setup steps that let failoverd and the other nodes connect to the new node.
+
+    The new node must be the last of `members`.
+    """
     session, new = addition.session, members[-1]
     refuse(members, session.record.has_made)
     cluster = with_found(cluster, members)
@@ -405,7 +427,10 @@ def _access_steps(addition: _Addition, cluster: Cluster, members: Sequence[Membe
 
 
 def _keeping_rules(addition: _Addition, plan: Sequence[Step]) -> Iterator[Step]:
-    """Yield the steps, with the pg_hba.conf rules for nodes that could not be inspected kept."""
+    """Yield the setup steps, extended so that they keep the pg_hba.conf rules recorded earlier.
+
+    Otherwise, the rules for nodes that could not be inspected this time would be dropped.
+    """
     for step in plan:
         node = addition.source.name if step.node == addition.name else step.node
         yield with_recorded_rules(step, addition.session.record.rules_on(node))
@@ -416,7 +441,11 @@ def _has_gates(addition: _Addition) -> bool:
 
 
 def _gate_steps(addition: _Addition, cluster: Cluster, new: Member) -> list[Step]:
-    """Return the step that installs the start gate, if the other nodes have one."""
+    """Return the setup step that installs the start gate on the new node, if the others have it.
+
+    The start gate is a script that prevents PostgreSQL from starting as a primary without
+    permission.
+    """
     return [gate.step() for gate in start_gates(cluster, [new]) if _has_gates(addition)]
 
 

@@ -23,9 +23,9 @@ CONNECT_S = 3
 def with_measured_addresses(
     members: Sequence[Member], newcomer: Member | None = None
 ) -> tuple[Member, ...]:
-    """Return the members, each with the addresses from which the other servers see it.
+    """Return the cluster's nodes, each with the client addresses that the other servers see for it.
 
-    `newcomer` is a further member whose server does not run yet. It comes last in the result.
+    `newcomer` is an additional node whose server does not run yet. It comes last in the result.
     """
 
     def measured(member: Member) -> Member:

@@ -11,7 +11,7 @@ from failoverd.core.readiness.recovery_time import USUAL_MAX_LAG_MB, unseen_writ
 from failoverd.setup.yaml_edit import flow
 
 Settings = Mapping[str, Mapping[str, Any]]
-"""Keys to add to a cluster, by section."""
+"""Configuration keys to add to a cluster, grouped by the name of their section."""
 
 
 def missing_settings(cluster: Cluster) -> Settings:
@@ -24,7 +24,8 @@ def missing_settings(cluster: Cluster) -> Settings:
     has_successor = len(candidates) > 1 or len(cluster.nodes) == 1  # A standby will be added.
     can_arm = has_successor and any(rung.stop is not None for rung in ladder)
     failover: dict[str, Any] = {}
-    if cluster.failover.max_data_loss:  # 0 allows no loss, seen or unseen
+    # A limit of 0 forbids all data loss, so no looser limit is proposed.
+    if cluster.failover.max_data_loss:
         seconds = unseen_writes_to_allow_s(to_policy(cluster))
         failover = {"max_unseen_writes": f"{seconds}s", "max_data_loss": f"{USUAL_MAX_LAG_MB}MB"}
     failover |= {"cooldown_mode": "prefer_restart", "restart_without_standbys": True}

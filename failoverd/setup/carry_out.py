@@ -65,9 +65,9 @@ def read_password(local: Shell, file: Path) -> str:
 
 
 def what_is_left(plan: Sequence[Step], shells: Mapping[str, Shell]) -> list[Step]:
-    """Return the steps that are still pending, without changing anything.
+    """Check the hosts, and return the setup steps that have not been applied yet.
 
-    Raises SetupError if the state of a step cannot be determined.
+    Nothing is changed. Raises SetupError if the state of a step cannot be determined.
     """
     pending, by_node = [], _by_node(plan)
     looks = in_parallel(lambda n: run_each(shells[n], [s.look for s in by_node[n]]), list(by_node))
@@ -84,9 +84,10 @@ def what_is_left(plan: Sequence[Step], shells: Mapping[str, Shell]) -> list[Step
 
 
 def carry_out(plan: Sequence[Step], shells: Mapping[str, Shell], record: Record) -> Iterator[Step]:
-    """Run and record the steps, yielding each when done. Raises SetupError on a failure.
+    """Run the setup steps in order, recording and yielding each when it is done.
 
-    The preconditions of all steps are checked before the first one runs.
+    The preconditions of all steps are checked before the first one runs. Raises SetupError on a
+    failure.
     """
     refuse_impossible([*plan, record.step], shells)
     for step in plan:
@@ -100,10 +101,10 @@ def carry_out(plan: Sequence[Step], shells: Mapping[str, Shell], record: Record)
 def carry_out_together(
     plan: Sequence[Step], shells: Mapping[str, Shell], record: Record
 ) -> Iterator[Step]:
-    """Run the steps with one call to each host, on all hosts at once, and yield those that succeed.
+    """Run the setup steps on all hosts in parallel, and yield those that succeed.
 
-    They are recorded first, so that an interruption leaves no change that cannot be undone. Raises
-    SetupError on a failure.
+    Each host's steps are sent in one SSH call. They are recorded before they run, so that an
+    interruption leaves no change that cannot be undone. Raises SetupError on a failure.
     """
     record.add_all([(step, shells[step.node].called) for step in plan])
     by_node = _by_node(plan)

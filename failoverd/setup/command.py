@@ -84,9 +84,12 @@ class Wanted:
     auto_recovery: bool | None = None
     """Whether to write the settings for automatic recovery, or None if no flag was given."""
     start_gate: bool | None = None
-    """Whether to install the start gate, or None if no flag was given."""
+    """Whether to install the script that prevents an unauthorized start as a primary.
+
+    It is None if neither --start-gate nor --no-start-gate was given.
+    """
     health_port: int | None = None
-    """The port on which each host answers health checks, or None to install no responder."""
+    """The port for load balancer health checks on each database host, or None to serve none."""
 
     def say(self, text: str) -> None:
         """Print a message, on stderr if stdout is reserved for commands to paste."""
@@ -99,7 +102,7 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """The configuration as it stands before setup offers to add automatic recovery."""
+    """The configuration file's text and cluster, before automatic recovery settings are added."""
 
     file: Path
     text: str
@@ -124,8 +127,8 @@ class Draft:
 def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], None]) -> int:
     """Set up the cluster and return the exit status of `failoverd check`.
 
-    `confirm` exits the program if the operator declines. `add` runs `failoverd add` for a host.
-    Raises SetupError with a hint.
+    The callback `confirm` shows the plan and exits the program if the operator declines. The
+    callback `add` runs `failoverd add` for a host. Raises SetupError with a hint for the operator.
     """
     existing = _existing_cluster(wanted)
     imported = [read_other(file.read_text(errors="replace"), str(file)) for file in wanted.before]
@@ -187,7 +190,8 @@ def _set_up_servers(
     if to_confirm:
         refuse_impossible([*to_confirm, record.step], shells)
         confirm("\n".join(describe_plan(to_confirm, shells)))
-    # This question comes last, so that scripted answers to the others keep their meaning.
+    # The question about automatic recovery comes last, so that scripts which pipe answers to the
+    # earlier questions keep working.
     pending = [*pending, *final_steps(recovers=_should_recover(wanted, draft))]
     if pending:
         for step in carry_out(pending, shells, record):
@@ -287,7 +291,7 @@ def _hosts_to_add(hosts: Sequence[Found], existing: Existing | None, record: Rec
 def _unlisted(
     wanted: Wanted, servers: Sequence[Member], to_add: Sequence[Found], existing: Existing | None
 ) -> list[str]:
-    """Return the hosts of the cluster that were not listed, if the operator wants them too."""
+    """Return the cluster's hosts that the operator did not name but agrees to monitor too."""
     known = {address for host in to_add for address in known_addresses(host)}
     if existing is not None:
         nodes = existing[1].nodes.values()
@@ -362,14 +366,18 @@ def _draft(
     *,
     grows: bool,
 ) -> Draft:
-    """Return the existing configuration or a new one. `grows` means that nodes will be added."""
+    """Return the existing configuration, or generate a new one for the servers.
+
+    `grows` is true if further nodes will be added after the setup.
+    """
     if existing is not None:
         return Draft(wanted.file, wanted.file.read_bytes().decode(), *existing, exists=True)
     name, folder = wanted.cluster or "main", str(wanted.file.parent)
     observe = _has_other_manager(wanted, imported, servers)
     manual = False
     if not observe and not _applications_follow(wanted):
-        # An observing daemon could not create a standby.
+        # Use manual mode if a standby is still to be added, because the daemon cannot create one in
+        # observe mode.
         manual = grows or len(servers) == 1
         observe, mode = not manual, "manual" if manual else "observe"
         wanted.say(
@@ -441,9 +449,9 @@ def _ask(wanted: Wanted, question: str, *, default: bool) -> bool:
 def _final_steps(
     draft: Draft, local: Shell, earlier: Sequence[Step], *, recovers: bool, starts: bool
 ) -> list[Step]:
-    """Return the steps that write the configuration and start the service.
+    """Return the setup steps that write the configuration file and start the failoverd service.
 
-    They come last, so that the file exists only once it is usable.
+    They run after all other steps, so that the file exists only once it is usable.
     """
     text = (draft.text_with_offer if recovers else None) or draft.text
     path, final = str(draft.file), []

@@ -58,7 +58,10 @@ class ConfigEdit:
         return replace(self, after=text, cluster=cluster)
 
     def steps(self, what: str) -> list[Step]:
-        """Return the step that writes the edited file, if it differs. `what` describes the edit."""
+        """Return the setup step that writes the edited configuration file, if there is a change.
+
+        `what` describes the edit to the operator.
+        """
         step = edited_file(f"{self.file}: {what}", str(self.file), self.before, self.after)
         return [] if self.after == self.before else [replace(step, reversible=False)]
 
@@ -71,7 +74,10 @@ class ConfigEdit:
 
 
 def read_configuration(file: Path, wanted: str | None) -> ConfigEdit:
-    """Read the cluster named `wanted`, or the only one. Raises SetupError."""
+    """Read the configuration file, and select the cluster named `wanted` or the only cluster.
+
+    Raises SetupError if the file is missing or invalid, or if the selection is ambiguous.
+    """
     try:
         text = file.read_bytes().decode(errors="replace") if file.exists() else None
     except OSError as error:
@@ -90,10 +96,10 @@ def read_configuration(file: Path, wanted: str | None) -> ConfigEdit:
 
 
 def _mentions(cluster: Cluster, node: str) -> Iterator[Place]:
-    """Yield the path of each key that names the node.
+    """Yield the location of each key in the cluster's configuration that refers to the node.
 
-    If the node is the last entry of a collection that must not be empty, the path is that of the
-    enclosing section.
+    If removing the key would leave a collection empty that must not be, the location of the
+    enclosing section is yielded instead.
     """
     if node in cluster.nodes:
         yield ("nodes", node)

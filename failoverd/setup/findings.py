@@ -33,7 +33,7 @@ class Server:
     """The systemd unit, or "" if no unit is known to start the server."""
     debian_cluster: str = ""
     sql: Mapping[str, Any] = field(default_factory=dict)
-    """The result of the query in `look.sh`."""
+    """The server's role, settings and replication state, as queried by `look.sh`."""
     trouble: str = ""
     """The reason why the server cannot be set up, or "" if it can."""
 
@@ -50,9 +50,9 @@ class Found:
     host_name: str
     servers: tuple[Server, ...]
     program: str = ""
-    """The path at which the host program is or will be installed."""
+    """The path at which failoverd's script is, or will be, installed on this database host."""
     watched: str = ""
-    """The data directory that an installed host program is pinned to, or "" if none."""
+    """The data directory for which failoverd's script is already installed here, or "" if none."""
     addresses: frozenset[str] = frozenset()
     """All IP addresses of the host."""
     host_keys: tuple[str, ...] = ()
@@ -66,7 +66,10 @@ class Found:
     health_port: int = 0
     """The port of the installed health check responder, or 0 if there is none."""
     seen_as: Mapping[str, str] = field(default_factory=dict)
-    """This host's address as measured by each other server, keyed by that server's target."""
+    """The client address that each other server sees when this host connects to it.
+
+    The keys are the other hosts, as they were given on the command line.
+    """
 
     @property
     def target(self) -> str:
@@ -82,7 +85,7 @@ _PUBLIC_KEY = re.compile(r"\S+ (?=\S)(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}[A-
 
 
 def read_host(shell: Shell, text: str) -> Found:
-    """Parse the output of `look.sh`. Raises SetupError if it is malformed."""
+    """Parse the output of the host inspection script. Raises SetupError if it is malformed."""
     try:
         return _host(shell, text)
     except ValueError as error:
@@ -147,9 +150,10 @@ class Member:
 
 
 def without_server(hosts: Sequence[Found]) -> list[Found]:
-    """Return the hosts that have no server of the cluster, provided that another one has a primary.
+    """Return the hosts that run no server of the cluster, and so need a new standby.
 
-    The unused cluster that a distribution's packages create does not count as a server.
+    The result is empty unless one of the hosts runs a primary. The unused cluster that a
+    distribution's packages create does not count as a server.
     """
     servers = [server for host in hosts for server in host.servers if server.sql]
     primaries = [server for server in servers if not server.sql["in_recovery"]]
@@ -279,7 +283,7 @@ def _names(chosen: Sequence[tuple[Found, Server]]) -> list[str]:
 
 
 def free_name(host: Found, server: Server | None, taken: Sequence[str]) -> str:
-    """Choose a name for one node that differs from the names that are `taken`."""
+    """Choose a name for a node, such that neither it nor its slot name is in use by another."""
     choices = [
         server.sql["own_name"] if server is not None and server.sql["in_recovery"] else "",
         _short_host_name(host.target.rpartition("@")[2]),
@@ -317,7 +321,7 @@ def not_named(cluster: Sequence[Member]) -> tuple[str, ...]:
 
 
 def known_addresses(host: Found) -> set[str]:
-    """Return the host's addresses, including those that NAT keeps off its interfaces."""
+    """Return the host's IP addresses, including those that other hosts see because of NAT."""
     return {*host.addresses, *host.seen_as.values(), host.machine.address}
 
 

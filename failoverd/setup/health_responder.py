@@ -22,17 +22,23 @@ from failoverd.setup.steps import Step, checksum
 from failoverd.text import hba_rule
 
 ACCOUNT = "failoverd_health"
-"""The name of both the system user and the role, so that peer authentication maps them."""
+"""The name of the health check's system user and of its PostgreSQL role.
+
+They are the same so that peer authentication works.
+"""
 
 PASSWORD_FILE_NAME = "health"  # noqa: S105
-"""The file with the role's password, next to the configuration."""
+"""The name of the file, next to the configuration, with the health check role's password."""
 
 HOST_FOLDER = "/etc/failoverd-health"
 MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE = 16, 8
 
 GENERATED_PASSWORD, FEW_ITERATIONS = re.compile("[0-9a-f]{32}"), 16
-"""SCRAM's 4096 iterations are half the cost of a login. They protect passwords that can be guessed,
-which the 128 random bits that `setup` generates cannot."""
+"""The format of a password that `setup` generated, and the SCRAM iteration count to use for it.
+
+The default of 4096 iterations is half the cost of a login. It protects passwords that can be
+guessed, so it is not needed for the 128 random bits that `setup` generates.
+"""
 
 SOCKET = """\
 [Unit]
@@ -75,13 +81,16 @@ LimitNPROC=256"""
 
 
 def responder_program(variables: Mapping[str, str]) -> str:
-    """Return the health check script with its settings filled in. Its header lists them."""
+    """Return the health check script, preceded by its settings as shell variables."""
     settings = "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items())
     return f"#!/bin/sh\n{settings}\n{Path(__file__).with_suffix('.sh').read_text()}"
 
 
 def role_statements(secret: str | None, *, exists: bool) -> str:
-    """Return one transaction that sets up the responder's role. `secret` is a SCRAM verifier."""
+    """Return the SQL transaction that creates or updates the role used for health checks.
+
+    `secret` is the password's SCRAM verifier, or None to set no password.
+    """
     password = "" if secret is None else f" PASSWORD '{secret}'"
     return (
         f"BEGIN;\n{'ALTER' if exists else 'CREATE'} ROLE {ACCOUNT} LOGIN"

@@ -26,7 +26,7 @@ from failoverd.text import visible
 
 CONNECT_S, COMMAND_S = 15, 120
 TARGET = re.compile(r"(?:[^\s@-][^\s@]*@)?[A-Za-z0-9_\[:][A-Za-z0-9_.:%\]-]*")
-"""An SSH destination. A leading hyphen is rejected because ssh would read it as an option."""
+"""Matches a valid SSH destination. ssh would read one with a leading hyphen as an option."""
 _OUTPUT_BEGINS = "failoverd-output-begins"
 """A line that separates a script's output from anything that the login shell prints."""
 

@@ -1,4 +1,4 @@
-"""Builds the steps that prepare a host without a server, so that the daemon can copy to it."""
+"""Builds the setup steps that prepare an empty host to receive a base backup."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from failoverd.text import listed, sql_literal
 
 
 def future_member(name: str, needs: Requirements, new: EmptyHost) -> Member:
-    """Describe the standby that will run on the host. It is laid out like the source."""
+    """Describe the future standby on the new host, which has the source server's paths and port."""
     source = needs.source.server
     sql: dict[str, object] = {
         **source.sql, "in_recovery": True, "own_name": name, "slot": slot_name(name),
@@ -29,7 +29,7 @@ def future_member(name: str, needs: Requirements, new: EmptyHost) -> Member:
 
 
 def move_aside_steps(member: Member, new: EmptyHost) -> list[Step]:
-    """Return the steps that stop and rename the clusters that the host's packages created."""
+    """Return the setup steps that stop and rename the unused clusters that the packages created."""
     return [
         Step(
             member.name,
@@ -43,7 +43,7 @@ def move_aside_steps(member: Member, new: EmptyHost) -> list[Step]:
 
 
 def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
-    """Return the step that creates the directories, the configuration files and the unit."""
+    """Return the setup step that creates a new standby's directories, settings and systemd unit."""
     server, source = member.server, needs.source.name
     configuration = list(_configuration_files(member, needs))
     units = [
@@ -72,14 +72,16 @@ def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
 
 
 def _configuration_files(member: Member, needs: Requirements) -> Iterator[File]:
-    """Yield the configuration files that the new host needs before the copy.
+    """Yield the configuration files that must be placed on the new host before the base backup.
 
-    Those in the data directory come with the copy, unless `listen_addresses` must differ.
+    Files inside the data directory arrive with the base backup, so they are left out unless
+    `listen_addresses` must be changed in them.
     """
     files, listen = needs.files("config"), _listen_addresses(member, needs)
     auto_conf = f"{member.server.data_dir}/postgresql.auto.conf"
     edited = auto_conf if needs.sql["listen_source"] == auto_conf else needs.sql["config_file"]
-    # The copy brings none of the source's own files to a node that has a postgresql.auto.conf.
+    # A node that already has a postgresql.auto.conf keeps its own configuration files during the
+    # copy, so all of them must then be provided in advance.
     provides_all = bool(listen) and edited == auto_conf
     if provides_all and any(map(needs.is_in_data_dir, needs.sql["tls_files"])):
         raise SetupError(
@@ -96,7 +98,7 @@ def _configuration_files(member: Member, needs: Requirements) -> Iterator[File]:
 
 
 def _listen_addresses(member: Member, needs: Requirements) -> str:
-    """Return the new server's `listen_addresses`, or "" if the source's setting works there too."""
+    """Return the `listen_addresses` for a new standby, or "" if the copied setting works."""
     written = [address.strip() for address in needs.sql["listen_addresses"].split(",")]
     portable = [address for address in written if _is_portable(address)]
     if portable == written:

@@ -16,7 +16,7 @@ import yaml
 from failoverd.setup.hosts import SetupError
 
 TOOLS = {"repmgrd": "repmgr", "pg_autoctl": "pg_auto_failover", "pacemakerd": "Pacemaker"}
-"""Maps process names to product names, where the two differ."""
+"""Maps the process names of other failover managers to their product names."""
 
 _STOP = {
     "repmgr": """\

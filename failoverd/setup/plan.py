@@ -82,7 +82,7 @@ def cluster_of(text: str) -> Cluster:
 
 @contextlib.contextmanager
 def _valid_for(subject: str) -> Iterator[None]:
-    """Raise SetupError if the block uses a value that the configuration does not allow."""
+    """Convert a configuration validation error inside the `with` block to a SetupError."""
     try:
         yield
     except ValidationError as error:
@@ -160,7 +160,7 @@ def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> N
 
 
 def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> Iterator[Step]:
-    """Yield the steps to run on the database hosts."""
+    """Yield the setup steps for the database hosts: roles, SSH and pg_hba.conf access, settings."""
     primary = members[0]
     yield from _roles(cluster, primary, secrets)
     for member in members:
@@ -207,9 +207,10 @@ def _fingerprint(key: str) -> str:
 
 
 def with_recorded_rules(step: Step, recorded: Mapping[str, Mapping[str, str]]) -> Step:
-    """Add the rules that a block of pg_hba.conf had before, if the step writes such a block.
+    """Extend a setup step that rewrites failoverd's pg_hba.conf rules with those it wrote before.
 
-    That keeps the rules for nodes which were not inspected. `recorded` is from `Record.rules_on`.
+    That keeps the rules for nodes which were not inspected this time. Other kinds of step are
+    returned unchanged. `recorded` is the result of `Record.rules_on`.
     """
     if step.program != "access_rules":
         return step
@@ -252,9 +253,9 @@ def password_verifier(primary: Member, user: str, password: str, file: str) -> s
 
 
 def _rules(cluster: Cluster, member: Member, members: Sequence[Member]) -> list[str]:
-    """Return the pg_hba.conf rules that admit failoverd and replication from every node.
+    """Return one node's pg_hba.conf rules, which admit failoverd and replication from every node.
 
-    They include the member's own address, because a new standby gets a copy of the file.
+    They include the node's own address, because a new standby gets a copy of the file.
     """
     rules = [hba_rule(cluster.sql.database, cluster.sql.user, member.host.machine.seen_from)]
     if user := cluster.replication.user:

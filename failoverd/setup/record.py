@@ -25,7 +25,7 @@ EARLIER_TITLES = {
     "for that program alone": "restricted to that program",
     "a standby that was away for a while finds its WAL": "lets a disconnected standby catch up",
 }
-"""Phrases that earlier releases recorded in step titles, with their current wording."""
+"""Maps phrases in setup step titles that earlier releases recorded to their current wording."""
 
 _ENTRIES = TypeAdapter(list[Entry])
 _ENTRY_KEYS = frozenset({"target", "node", "title", "take_back", "on"})
@@ -58,7 +58,7 @@ def _current_title(title: str) -> str:
 
 
 def arguments_of(entry: Mapping[str, str]) -> dict[str, str]:
-    """Return the arguments of a recorded step, which are the variables that begin its script."""
+    """Return the arguments of a recorded setup step, by parsing the start of its undo script."""
     script, arguments = entry["take_back"].partition("cd /\n")[2], {}
     position = 0
     while match := _ASSIGNMENT.match(script, position):
@@ -67,9 +67,10 @@ def arguments_of(entry: Mapping[str, str]) -> dict[str, str]:
 
 
 def _identity(entry: Mapping[str, str]) -> tuple[str, ...]:
-    """Return what makes two entries versions of the same change.
+    """Return the key that identifies a recorded change, so that a newer version replaces it.
 
-    The title of a block in pg_hba.conf lists its rules, which change with the nodes.
+    The key is normally the node and the title. For pg_hba.conf, the rules in the title are ignored,
+    because they change when nodes are added or removed.
     """
     arguments = arguments_of(entry)
     if "rules" in arguments:
@@ -78,10 +79,10 @@ def _identity(entry: Mapping[str, str]) -> tuple[str, ...]:
 
 
 class Record:
-    """The changes that `setup` and `add` have made, in a file that only its owner can read.
+    """The list of changes that `setup` and `add` have made, stored so that they can be undone.
 
-    An entry is identified by its node and its step's title. If you reword a title, add the old one
-    to EARLIER_TITLES.
+    Only its owner can read the file. An entry is identified by its node and its step's title. If
+    you reword a title, add the old one to EARLIER_TITLES.
     """
 
     def __init__(self, local: Shell, folder: str) -> None:
@@ -107,11 +108,11 @@ class Record:
         self.made = list(latest.values())
 
     def add(self, step: Step, target: str) -> None:
-        """Record a reversible step, replacing any earlier version of it."""
+        """Record a setup step so that it can be undone, replacing any earlier version of it."""
         self.add_all([(step, target)])
 
     def add_all(self, steps: Sequence[tuple[Step, str]]) -> None:
-        """Record the reversible ones of these steps, each with the SSH destination of its host."""
+        """Record the setup steps that can be undone, each with the SSH destination of its host."""
         entries = [
             {
                 "target": target, "node": step.node, "title": step.title,
@@ -131,13 +132,20 @@ class Record:
         self._write()
 
     def mark(self, entries: Iterable[Entry], flag: str) -> None:
-        """Set a flag on entries: `daemon_stopped` by `--undo`, or `node_removed` by `remove`."""
+        """Set a flag on recorded changes, and save the record.
+
+        `setup --undo` sets `daemon_stopped`, and `remove` sets `node_removed`.
+        """
         for entry in entries:
             entry[flag] = "yes"
         self._write()
 
     def follow_edit(self, path: str, old: str, new: str) -> None:
-        """Keep a local file that setup created removable, although failoverd has edited it."""
+        """Update the recorded checksum of a file that setup created and failoverd has now edited.
+
+        Otherwise `setup --undo` would take the edit for the operator's, and refuse to remove the
+        file.
+        """
         before, after = (f"\nsum={checksum(text)}\n" for text in (old, new))
         for entry in self.made:
             arguments = arguments_of(entry)
@@ -151,7 +159,10 @@ class Record:
         )
 
     def on_host_of(self, node: str) -> list[Entry]:
-        """Return the changes on a node's host, oldest first. Roles belong to the whole cluster."""
+        """Return the changes that were recorded for a node's host, oldest first.
+
+        PostgreSQL roles are left out, because they belong to the whole cluster.
+        """
         return [entry for entry in self.made if entry["node"] == node and not entry["on"]]
 
     def target_of(self, node: str) -> str:
@@ -159,20 +170,23 @@ class Record:
         return next((entry["target"] for entry in reversed(self.on_host_of(node))), "")
 
     def rules_on(self, node: str) -> dict[str, dict[str, str]]:
-        """Return the arguments of each block in a node's pg_hba.conf, keyed by the block's name."""
+        """Return the blocks of rules that setup added to a node's pg_hba.conf, by block name.
+
+        Each value holds the arguments of the setup step that wrote the block.
+        """
         blocks = (arguments_of(entry) for entry in self.on_host_of(node))
         return {block["from"]: block for block in blocks if "rules" in block}
 
     @property
     def step(self) -> Step:
-        """Return the step that writes this record to its file."""
+        """Return the setup step that saves the list of recorded changes to setup.json."""
         return _private_file(self._path, "the record for --undo", self.made)
 
     def _write(self) -> None:
         _write_or_delete(self.local, self.step, is_empty=not self.made)
 
     def forget(self, *entries: Mapping[str, str]) -> None:
-        """Remove entries that were undone, and delete the file once it is empty."""
+        """Remove changes that were undone from the record, and delete its file once it is empty."""
         self.made = [entry for entry in self.made if entry not in entries]
         self._write()
 
@@ -182,7 +196,7 @@ _UNFINISHED = TypeAdapter(dict[str, Notes])
 
 
 class Unfinished:
-    """What an `add` or `remove` in progress must remember, in case it is interrupted."""
+    """Notes on disk that let an interrupted `failoverd add` or `remove` be resumed."""
 
     def __init__(self, local: Shell, folder: str, cluster: str) -> None:
         self._local, self._cluster = local, cluster
@@ -196,7 +210,7 @@ class Unfinished:
         return self._all.get(f"{self._cluster}/{node}", {})
 
     def keep(self, node: str, notes: Notes) -> None:
-        """Store the notes on a node. Empty notes mean that its command has finished."""
+        """Save what is needed to resume adding or removing a node. Empty notes delete the entry."""
         if notes == self.of(node):
             return
         updated = {**self._all, f"{self._cluster}/{node}": notes}

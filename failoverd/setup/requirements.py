@@ -1,4 +1,4 @@
-"""Determines what a copy of a server requires, and whether a host without a server offers it."""
+"""Checks that a new host has the packages, locales and space to run a copy of a server."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from failoverd.setup.steps import server_arguments
 from failoverd.text import listed, size, visible
 
 FIRST_USER_OID = 16384
-"""initdb assigns only lower OIDs. Source: src/include/access/transam.h, FirstNormalObjectId."""
+"""The lowest OID that a user's object can have. Objects created by initdb have lower ones.
+
+Source: src/include/access/transam.h, FirstNormalObjectId.
+"""
 
 RESERVE_BYTES = 64 << 20
 _FOLDER = Path(__file__).parent
@@ -25,7 +28,7 @@ _UNREACHABLE = "2"
 """The exit status of pg_isready if the server does not respond."""
 
 Values = Mapping[str, Sequence[str]]
-"""The lines that a script has printed, grouped by name."""
+"""The `name=value` lines that an inspection script has printed, grouped by name."""
 
 
 def _first(values: Values, name: str) -> str:
@@ -34,7 +37,7 @@ def _first(values: Values, name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A file of the source's host, with its content in Base64."""
+    """A configuration or unit file to copy from an existing node, with its content in Base64."""
 
     mode: str
     owner: str
@@ -44,15 +47,15 @@ class File:
 
 @dataclass(frozen=True, slots=True)
 class Requirements:
-    """What the server that is to be copied needs from its host."""
+    """The files, locales and disk space that a new host needs to run a copy of a given server."""
 
     source: Member
     sql: Mapping[str, Any]
-    """The result of the query in `requirements.sh`."""
+    """The source server's settings and database sizes, as queried by `requirements.sh`."""
     values: Values
 
     def files(self, kind: str) -> list[File]:
-        """Return the source's files of one kind: `config` or `unit_file`."""
+        """Return the source host's PostgreSQL (`config`) or systemd (`unit_file`) files."""
         return [File(*line.split(" ", 3)) for line in self.values.get(kind, ())]
 
     def is_in_data_dir(self, path: str) -> bool:
@@ -60,7 +63,7 @@ class Requirements:
 
     @property
     def sizes(self) -> dict[str, int]:
-        """Return the bytes to copy into each directory that the new host must provide."""
+        """Return how many bytes the base backup will put into each directory on the new host."""
         sizes = dict.fromkeys([self.source.server.data_dir, *self.values.get("wal_dir", ())], 0)
         for location, size_bytes in self.sql["sizes"].items():
             directory = self.source.server.data_dir if self.is_in_data_dir(location) else location
@@ -69,7 +72,10 @@ class Requirements:
 
     @property
     def needed_files(self) -> dict[str, str]:
-        """Return the files that packages or the operator must provide, each with its purpose."""
+        """Return the files that must already exist on the new host, each with its purpose.
+
+        They are programs, extensions, preloaded libraries and TLS files that are not copied.
+        """
         libraries = [name.strip(' "') for name in self.sql["libraries"].split(",")]
         needed = {f"{self.source.server.bin_dir}/pg_basebackup": "pg_basebackup"}
         for name in self.values.get("extension", ()):
@@ -82,14 +88,21 @@ class Requirements:
         return needed | {path: "a file for TLS" for path in tls if path not in copied}
 
     def collations(self, provider: str) -> list[str]:
-        """Return the locales that columns and indexes use from libc (`c`) or ICU (`i`)."""
+        """Return the locales that the server's columns and indexes use from one collation provider.
+
+        `provider` is `c` for libc or `i` for ICU.
+        """
         pairs = (line.partition(" ") for line in self.values.get("collation", ()))
         return [locale for kind, _, locale in pairs if kind == provider]
 
 
 @dataclass(frozen=True, slots=True)
 class Directory:
-    """A directory on the new host that the copy needs, or that Debian's own cluster uses."""
+    """A directory on the new host and its current contents.
+
+    It is either a destination of the base backup, or the data directory of Debian's default
+    cluster.
+    """
 
     path: str
     values: Values
@@ -105,7 +118,7 @@ class Directory:
 
     @property
     def is_default_cluster(self) -> bool:
-        """Return whether it holds a cluster in which nobody has created anything since initdb."""
+        """Return whether the directory holds a cluster with no objects created since initdb."""
         next_oid, running = self.control("NextOID"), _first(self.values, "running")
         is_current = running == "unused" if running else self.control("state") == "shut down"
         is_unused = next_oid.isdecimal() and int(next_oid) <= FIRST_USER_OID
@@ -114,7 +127,7 @@ class Directory:
 
 @dataclass(frozen=True, slots=True)
 class EmptyHost:
-    """What a host that has no server of this cluster offers."""
+    """The result of inspecting a host that is to become a standby and has no server yet."""
 
     host: Found
     values: Values
@@ -151,7 +164,7 @@ def _grouped(lines: Sequence[tuple[str, str]]) -> Values:
 
 
 def read_requirements(source: Member) -> Requirements:
-    """Ask the server that is to be copied what it needs. Raises SetupError."""
+    """Find out which files, locales and space a copy of this server needs. Raises SetupError."""
     values = _grouped(_run(source.host.machine, "requirements.sh", server_arguments(source)))
     try:
         return Requirements(source, json.loads(_first(values, "sql")), values)
@@ -160,7 +173,10 @@ def read_requirements(source: Member) -> Requirements:
 
 
 def inspect_empty_host(host: Found, needs: Requirements, upstream: tuple[str, int]) -> EmptyHost:
-    """Inspect the new host, which must reach the address `upstream`. Raises SetupError."""
+    """Inspect the host that is to become a standby. Raises SetupError.
+
+    This includes a test of whether it can connect to the source server at `upstream`.
+    """
     arguments = {
         **server_arguments(needs.source),
         "files": "\n".join(needs.needed_files), "directories": "\n".join(needs.sizes),
@@ -170,7 +186,7 @@ def inspect_empty_host(host: Found, needs: Requirements, upstream: tuple[str, in
 
 
 def parse_empty_host(host: Found, lines: Sequence[tuple[str, str]]) -> EmptyHost:
-    """Group the lines of `empty_host.sh`, in which each `directory` line begins a section."""
+    """Parse the output of `empty_host.sh`, in which each `directory` line begins a new section."""
     starts = [number for number, (name, _) in enumerate(lines) if name == "directory"]
     sections = {lines[a][1]: lines[a:b] for a, b in zip(starts, [*starts[1:], None], strict=False)}
     directories = [Directory(path, _grouped(section)) for path, section in sections.items()]
@@ -297,7 +313,10 @@ def _server_problems(needs: Requirements, new: EmptyHost) -> Iterator[str]:
 
 
 def collation_differences(needs: Requirements, new: EmptyHost) -> Iterator[str]:
-    """Describe each library that sorts this cluster's text, and has another version on the host."""
+    """Yield a message for each collation library whose version differs on the new host.
+
+    The libraries are glibc and ICU. Only those that the cluster uses are compared.
+    """
     libc_locales = [*needs.sql["libc_locales"], *needs.collations("c")]
     is_used = {
         "libc": not all(map(_is_builtin, libc_locales)),

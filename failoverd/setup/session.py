@@ -1,4 +1,4 @@
-"""What `failoverd add` and `failoverd remove` share: the files, the daemon and the hosts."""
+"""Gives `failoverd add` and `remove` access to the configuration, the daemon and the hosts."""
 
 from __future__ import annotations
 
@@ -23,20 +23,26 @@ from failoverd.setup.steps import Step
 
 
 class DaemonLink(Protocol):
-    """The connection to the running daemon. A method exits the program if it fails."""
+    """The connection to the running daemon. Its methods exit the program if a request fails."""
 
     def status(self) -> Status | None:
         """Return the cluster's status, or None if the daemon is not running."""
 
     def require(self, purpose: str) -> Status:
-        """Return the cluster's status. `purpose` says why the daemon must be running."""
+        """Return the cluster's status, or exit if the daemon is not running.
+
+        `purpose` tells the operator why the command needs the daemon.
+        """
 
     def act(self, verb: str, body: Mapping[str, Any]) -> None: ...
 
     def reload(self) -> None: ...
 
     def wait(self, obstacle: Callable[[Status], str]) -> Status:
-        """Poll the status until `obstacle`, which describes what is awaited, returns ""."""
+        """Poll the cluster's status until there is no more reason to wait, and return that status.
+
+        The function `obstacle` returns the reason to keep waiting, or "" if there is none.
+        """
 
     def start_copy(self, node: str) -> None: ...
 
@@ -45,7 +51,7 @@ class DaemonLink(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """One run of `add` or `remove`."""
+    """The configuration, saved state and connections that one `add` or `remove` command uses."""
 
     configuration: ConfigEdit
     local: Shell
@@ -55,12 +61,12 @@ class Session:
     daemon: DaemonLink
 
     def target_of(self, node: str) -> str:
-        """Return the SSH destination of a node: the one that the operator used, or its host."""
+        """Return a node's SSH destination: the one that setup used, or its configured host."""
         configured = self.configuration.cluster.nodes.get(node)
         return self.record.target_of(node) or (configured.host if configured else "")
 
     def inspect(self, targets: Sequence[str]) -> dict[str, Found | SetupError]:
-        """Log in to the hosts and inspect them, all at once. A failure is returned, not raised."""
+        """Log in to the hosts and inspect them in parallel. A host that fails maps to its error."""
         cluster = self.configuration.cluster
         roles = [cluster.sql.user, cluster.replication.user, health_responder.ACCOUNT]
 
@@ -74,14 +80,17 @@ class Session:
         return dict(zip(shells, in_parallel(inspect_host, list(shells.values())), strict=True))
 
     def carry_out(self, plan: Sequence[Step], shells: Mapping[str, Shell]) -> None:
-        """Run the steps and print each. Raises SetupError on a failure."""
+        """Run the setup steps on their hosts, and print a line for each. Raises SetupError."""
         for step in carry_out_together(plan, shells, self.record):
             click.echo(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
 
 
 @contextlib.contextmanager
 def open_session(file: Path, cluster: str | None, daemon: DaemonLink) -> Iterator[Session]:
-    """Read the configuration and the records, and provide SSH connections until the exit."""
+    """Load the configuration and setup's saved state for an `add` or `remove` command.
+
+    SSH connections that are opened through the session are closed when the context exits.
+    """
     configuration, folder = read_configuration(file, cluster), str(file.parent)
     local = this_machine(file.parent)
     record, unfinished = Record(local, folder), Unfinished(local, folder, configuration.name)
@@ -90,7 +99,7 @@ def open_session(file: Path, cluster: str | None, daemon: DaemonLink) -> Iterato
 
 
 def member_on(host: Found | SetupError, name: str, cluster: Cluster, system: str) -> Member | str:
-    """Return a node's running server, or the reason why it cannot be used.
+    """Find this cluster's running server on an inspected host, or return why there is none.
 
     `system` is the cluster's system identifier, or "" if it is not known.
     """
@@ -108,9 +117,10 @@ def member_on(host: Found | SetupError, name: str, cluster: Cluster, system: str
 def running_members(
     session: Session, hosts: Mapping[str, Found | SetupError], status: Status | None, but: str
 ) -> tuple[list[Member], dict[str, str]]:
-    """Return the configured nodes that run, primary first, and why each other node is missing.
+    """Return the configured nodes whose servers are running, and the reason for each that is not.
 
-    The node named `but` is left out. Raises SetupError if the primary is not among them.
+    The primary comes first, and the node named `but` is left out. Raises SetupError unless exactly
+    one primary is found and it is the one that the daemon expects.
     """
     cluster = session.configuration.cluster
     system = (status and status["system_identifier"]) or ""

@@ -68,7 +68,10 @@ class StartGate:
 
     @property
     def reminder(self) -> str:
-        """Return the message that asks the operator to add that line, or "" if none is needed."""
+        """Return the message that asks the operator to call the start gate from their start script.
+
+        It is "" if only a systemd unit starts the server, because setup adds the call to the unit.
+        """
         line, name = self.line_for_start_script, self.member.name
         request = f"On {name}, the script that starts PostgreSQL must run this line first:"
         return line and f"\n{request}\n  {line}"

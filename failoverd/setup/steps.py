@@ -21,7 +21,7 @@ DONE, TO_DO = 0, 8
 RELOAD = "select pg_reload_conf() \\g /dev/null\n"
 _FOLDER = Path(__file__).parent / "steps"
 _HELPERS = {"authorized_key": ["sshd"], "move_aside": ["stop"], "retire": ["stop"]}
-"""The scripts whose functions a step's script uses."""
+"""Maps the name of a setup step's script to the helper scripts that must be sent with it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,11 +36,14 @@ class Step:
     needs_root: bool = False
     """Whether the step requires root. Otherwise the owner of the data directory can run it."""
     on_primary: bool = False
-    """Whether the step must be undone on whichever node is the primary at that time."""
+    """Whether the step changes replicated data, and so must be undone on the current primary."""
     instead: str = ""
-    """A shorter equivalent to print for pasting, if the script is too long to review."""
+    """Short equivalent commands, which `setup --print` shows instead of a long script."""
     undoes_partly: bool = False
-    """Whether `take_back` runs even after a modification, and decides itself what must stay."""
+    """Whether the step's undo script runs even if someone has modified the step's result.
+
+    The script must then decide itself what to remove and what to keep.
+    """
 
     def _text(self, *without: str) -> str:
         """Return the step's shell variables and functions.
@@ -64,7 +67,10 @@ class Step:
 
     @property
     def precondition(self) -> str:
-        """Return a script that changes nothing, and fails with the reason if `act` would fail."""
+        """Return a script that checks, without changing anything, whether the step could succeed.
+
+        If it could not, the script prints the reason and exits with a nonzero status.
+        """
         checks = (_FOLDER / "preconditions.sh").read_text()
         return f"{self._text('secret')}{checks}can_{self.program}\nexit $REFUSED\n"
 
@@ -136,9 +142,10 @@ def server_arguments(member: Member) -> dict[str, str]:
 def sql_step(
     member: Member, title: str, query: str, statements: str, opposite: str = "", **more: str
 ) -> Step:
-    """Return a step that runs SQL. `query` must return true once the step is done.
+    """Return a setup step that runs SQL statements on a node.
 
-    `opposite` undoes the step. `more` holds the optional variables of steps/sql.sh.
+    `query` must return true once the step is done. `opposite` is the SQL that undoes the step.
+    `more` holds the optional variables of steps/sql.sh.
     """
     variables = {"query": query, "statements": statements, "opposite": opposite, **more}
     server, text = member.server, statements.rstrip()
@@ -210,7 +217,7 @@ def access_rules(member: Member, rules: Sequence[str]) -> Step:
 
 
 def with_rules(step: Step, rules: Sequence[str]) -> Step:
-    """Return a step for the same block of pg_hba.conf, with these rules."""
+    """Return a copy of a setup step that edits pg_hba.conf, with its rules replaced by `rules`."""
     title = "\n".join([f"at the top of {step.arguments['hba_file']}:", *rules])
     return replace(step, title=title, arguments={**step.arguments, "rules": "\n".join(rules)})
 

@@ -18,7 +18,11 @@ SETTING = "synchronous_standby_names"
 
 
 def setting_without(setting: str, names: Collection[str]) -> str | None:
-    """Return the setting without these application names, or None to leave it as it is."""
+    """Remove the given application names from a `synchronous_standby_names` value.
+
+    Return None if the value should stay as it is, because it lists none of them or because too few
+    standbys would remain.
+    """
     requirement = parse_setting(setting)
     if requirement is None:
         return None
@@ -61,7 +65,10 @@ def refuse_if_commits_would_hang(
 
 
 def synchronous_steps(members: Sequence[Member], names: Collection[str]) -> Iterator[Step]:
-    """Yield a step for each server whose setting lists one of the names and can do without it."""
+    """Yield the setup steps that remove these names from each server's synchronous standby list.
+
+    A server is skipped if too few standbys would remain in its `synchronous_standby_names`.
+    """
     for member in members:
         setting = setting_without(member.server.sql["synchronous"], names)
         if setting is not None:

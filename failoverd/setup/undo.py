@@ -25,14 +25,14 @@ from failoverd.text import listed, sql_literal, they
 class Result(enum.StrEnum):
     GONE = "gone"
     LEFT = "left"
-    """The change stays on purpose, which is not a failure."""
+    """The change was deliberately not undone. This does not count as a failure."""
     KEPT = "kept"
     """The change should have been undone, but was not."""
 
 
 @dataclass(frozen=True, slots=True)
 class Undone:
-    """The result of undoing one recorded step."""
+    """The result of undoing one change that `failoverd setup` had made."""
 
     entry: Entry
     result: Result
@@ -44,7 +44,7 @@ class Undone:
 
 
 def label(entry: Entry) -> str:
-    """Describe a recorded step on one line, with the place where it was made."""
+    """Describe a change that setup made, on one line that begins with the name of its host."""
     arguments = arguments_of(entry)
     title = entry["title"].splitlines()[0].rstrip(":")
     subject = "the rules " if "rules" in arguments else ""
@@ -52,11 +52,12 @@ def label(entry: Entry) -> str:
 
 
 def undo_script(entry: Entry, keep_role: str = "") -> str:
-    """Return the script that undoes a recorded step.
+    """Return the shell script that undoes a change that setup made.
 
-    Rules in pg_hba.conf and lines in known_hosts change as nodes come and go. They are undone with
-    the current script, which allows for that even if an earlier release recorded them. The rules
-    for the role `keep_role` stay.
+    That is normally the script that was recorded with the change. For pg_hba.conf and known_hosts,
+    whose lines change as nodes are added and removed, this release's script is used instead,
+    because an earlier release's may not allow for that. pg_hba.conf rules for the role `keep_role`
+    are kept.
     """
     arguments = arguments_of(entry)
     if "rules" in arguments:
@@ -69,7 +70,7 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
 
 
 def undo_entry(entry: Entry, shells: Sequence[Shell], keep_role: str = "") -> Undone:
-    """Undo a recorded step on the first of these hosts where that works."""
+    """Undo a change that setup made, trying each of the given hosts until one succeeds."""
     complaints = []
     for shell in shells:
         answer = shell.run(undo_script(entry, keep_role))
@@ -94,7 +95,7 @@ class UndoRequest:
 
 
 class PartialUndoError(SetupError):
-    """The arguments select only a part of what `setup --undo` would remove."""
+    """Raised when `setup --undo` is limited to some hosts or clusters, which is not supported."""
 
 
 def undo_setup(
@@ -133,7 +134,7 @@ def undo_setup(
 def _refuse_partial_undo(
     request: UndoRequest, record: Record, configuration: Configuration | None
 ) -> None:
-    """Raise PartialUndoError unless the arguments describe everything that setup has made."""
+    """Raise PartialUndoError if the arguments name only some of the hosts or clusters."""
     clusters = {} if configuration is None else configuration.clusters
     if request.cluster is not None and clusters and list(clusters) != [request.cluster]:
         raise PartialUndoError(
@@ -172,7 +173,8 @@ def _undo_all(
     password_files = {str(cluster.replication.password_file) for cluster in clusters}
     users = [t for t, on_host in servers.items() if role in map(_replication_user, on_host)]
     in_use = f"{they(users, 'replicates', 'replicate')} as {role}" if users else ""
-    # A removed node may run as the primary of its own copy, which has the same roles.
+    # Try current members first when dropping roles: a removed node may have become an independent
+    # primary that has the same roles.
     current = {e["target"] for e in record.made if not e["on"] and "node_removed" not in e}
     members_first = sorted(hosts.values(), key=lambda shell: shell.called not in current)
     for entry in list(reversed(record.made)):
@@ -206,7 +208,7 @@ def _replication_user(server: Server) -> str:
 
 
 def _leftovers(server: Server) -> Iterator[str]:
-    """Describe what the daemon may have set on a server, and what setup therefore leaves alone."""
+    """Describe the settings and slots that the daemon may have created, which `--undo` leaves."""
     if limit := server.sql["slot_limit"]:
         yield (
             f"max_slot_wal_keep_size = {limit}, which failoverd sets at a failover\n"

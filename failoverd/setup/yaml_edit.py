@@ -71,7 +71,7 @@ def _removed(data: Any, place: Place) -> Any:
 
 
 def _entries(node: yaml.Node | None) -> dict[str | int, tuple[yaml.Node, yaml.Node]]:
-    """Return the first and the last YAML node of each entry of a mapping or list."""
+    """Map each key or index of a YAML collection to the first and last parse node of its entry."""
     if isinstance(node, yaml.MappingNode):
         return {key.value: (key, value) for key, value in node.value}
     if isinstance(node, yaml.SequenceNode):
@@ -80,7 +80,7 @@ def _entries(node: yaml.Node | None) -> dict[str | int, tuple[yaml.Node, yaml.No
 
 
 def _span(parent: Any, key: str | int, text: str) -> tuple[int, int]:
-    """Return the offsets between which the text of an entry lies, with its separator."""
+    """Return the start and end offsets of a YAML entry's text, including its separator."""
     entries = _entries(parent)
     (first, last), all_entries = entries[key], list(entries.values())
     start, number = first.start_mark.index, list(entries).index(key)
@@ -109,7 +109,7 @@ def _merged(old: Any, new: Any) -> Any:
 
 
 def _insertions(node: yaml.Node, additions: Any, text: str) -> Iterator[tuple[int, str]]:
-    """Yield an offset and the text to insert there for each addition, most deeply nested first."""
+    """Yield each piece of text to insert into a YAML document with its offset, innermost first."""
     if isinstance(node, yaml.MappingNode):
         children = {key.value: value for key, value in node.value}
         for key in children.keys() & additions.keys():
