@@ -105,8 +105,8 @@ async def _server_log(attempt: Attempt) -> tuple[tuple[str, ...], str]:
 async def _switch_point(effect: Confirm, attempt: Attempt, timeline: Timeline) -> Lsn | None:
     """Return the LSN at which the old timeline ended, from the new timeline's history file.
 
-    The old timeline need not be the last entry: a server that was promoted, stopped and promoted
-    again has passed through another one.
+    The old timeline need not be the file's last entry. A server that was promoted, stopped and
+    promoted again has passed through a further timeline.
     """
     limit_s = attempt.context.limits.freeze_s
     answer = await attempt.ask("history", limit_s, timeline=str(timeline))

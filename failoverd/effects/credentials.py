@@ -21,7 +21,10 @@ KEPT_OPTIONS = (
     "application_name", "connect_timeout", "keepalives", "keepalives_count", "keepalives_idle",
     "keepalives_interval", "tcp_user_timeout",
 )  # fmt: skip
-"""The standby's own options that still apply with another role. Commits wait for its name."""
+"""The options of a standby's `primary_conninfo` that are kept if it switches to another role.
+
+`application_name` matters most, because `synchronous_standby_names` refers to it.
+"""
 
 CREDENTIALS_FAILED = frozenset({LoginOutcome.REFUSED, LoginOutcome.NO_RULE})
 
@@ -31,13 +34,23 @@ class Credentials:
     """The result of trying a standby's credentials on its new upstream."""
 
     note: str = ""
-    """A clause for the operator. Empty if they work, or if the host could not try them."""
+    """A note for the operator about a failed login, to be appended to a message.
+
+    It is empty if the standby's credentials work, or if its host could not try them.
+    """
     fallback: str = field(default="", repr=False)
-    """The primary_conninfo to use instead, if one was verified to work."""
+    """A `primary_conninfo` with the `replication` role, or "" if the standby keeps its own.
+
+    It is set only if the standby's own credentials were refused and this login was verified to
+    work.
+    """
 
 
 async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Credentials:
-    """Log in from the standby with `conninfo`. If that is refused, try the `replication` role."""
+    """Test whether a standby can log in to its new upstream with the connection string `conninfo`.
+
+    If the upstream refuses those credentials, test the configured `replication` role as a fallback.
+    """
     own = parse_conninfo(conninfo)
     trial = await _try(attempt, follow_login(own, upstream))
     if trial is None or not trial.failed:

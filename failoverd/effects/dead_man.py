@@ -17,7 +17,10 @@ from failoverd.effects.context import (
 from failoverd.transport.host import HostAnswer, HostExit
 
 ARM_LIMIT_S = 10.0
-"""Timeout for arming. The host waits up to 4 s for its lock and 3 s for the watcher to start."""
+"""The timeout for arming the dead-man switch.
+
+The host waits up to 4 s for its lock, and up to 3 s for the switch's watcher process to start.
+"""
 
 DISARM_LIMIT_S = 2.0
 
@@ -53,7 +56,7 @@ async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarm
     """Disarm the dead-man switch. Raises NotDone if that fails or it has already fired."""
     attempt = Attempt(context, effect.node, "not_disarmed", effect.epoch)
     asked_at = context.monotonic()
-    # This verb does not read the data directory, whose disk may be hung.
+    # This operation does not read the data directory, whose disk may be hung.
     answer = await attempt.ask("dead_man_status", DISARM_LIMIT_S)
     if answer.done and answer.field("verdict") != "not_armed":
         clock = host_clock_reading(answer, asked_at, context.monotonic())

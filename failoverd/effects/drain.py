@@ -24,7 +24,10 @@ select target::text, array_agg(name order by name) filter (where behind > 0) as 
                       where s.slot_type = 'logical') b on true
  group by target
 """
-"""The connected logical slots that have not been sent the WAL up to $1, or else up to now."""
+"""A query for the connected logical replication slots that still have WAL to be sent.
+
+It compares them with the position $1 or, if that is null, with the current flush position.
+"""
 
 
 async def drain_logical_slots(attempt: Attempt, until: Instant) -> str:

@@ -68,11 +68,14 @@ class AfterNoProof(enum.StrEnum):
     """What to do next after one fencing method has failed."""
 
     ON = "on"
-    """Try the next step."""
+    """Try the next configured fencing method."""
     NUMBERED_ANEW = "numbered anew"
-    """Stop, because another daemon has acted on the host with this epoch or a later one."""
+    """Stop fencing, because another daemon has acted on the host in this or a later failover."""
     VOID = "void"
-    """Stop, because the dead-man switch can no longer prove anything, however long we wait."""
+    """Stop fencing, because the dead-man switch can no longer show that the server has stopped.
+
+    Waiting longer would not change that.
+    """
     NO_FURTHER = "no further"
     """Stop, because the server must not be fenced.
 
@@ -228,9 +231,10 @@ async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProo
 
 
 PROBE_VALID_S = 1.0
-"""How long a final probe also covers later steps of the ladder.
+"""How long a probe that found the primary still down also counts for later fencing methods.
 
-On an unresponsive host `stop` fails in half this time. An action may follow a probe by up to 2 s.
+On an unresponsive host, the method `stop` fails in half this time, so the next method needs no new
+probe. An action may follow a probe by up to 2 s.
 """
 
 
@@ -244,7 +248,7 @@ def _needs_probe_first(rung: AnyRung, effect: Fence) -> bool:
     return effect.mode is not StopMode.FAST
 
 
-# Fencing step `stop`.
+# The fencing method `stop`.
 
 UNSEEN = (
     "failoverd has never seen PostgreSQL running on that host, so it cannot verify that the server"
@@ -253,7 +257,10 @@ UNSEEN = (
 
 STREAM_GONE_S = 2.0
 UNRESPONSIVE_HOST_TIMEOUT_S = 0.5
-"""Probe timeout for a host that missed the last poll, if another step can still fence it."""
+"""A short timeout for probing a host that did not answer the last poll.
+
+It is used only if another fencing method is available to fall back on.
+"""
 
 RETRANSMIT_S = 0.2
 """The minimum time before Linux retransmits a lost packet (TCP_RTO_MIN)."""
@@ -331,7 +338,8 @@ def _wal_arguments(effect: Fence, context: EffectContext) -> dict[str, str]:
         return {}
     start, cached = effect.wal_from, context.wal.get(effect.node)
     if cached and cached.epoch == effect.epoch and cached.end.last_record - start > INLINE_BYTES:
-        # Reading gigabytes again would take longer than the next proof is valid.
+        # Start at the last known record. Reading gigabytes of WAL again could take longer than the
+        # 30 s for which the evidence of the fence is valid.
         start = cached.end.last_record
     return {
         "start": str(start),
@@ -358,8 +366,8 @@ async def _stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
     facts = host_facts(answer, context.monotonic())
     if facts is None:
         raise NoProof("the reply from its host could not be parsed")
-    # If the server was restarted after the guard was placed, it is now a standby. It may stream its
-    # WAL to other nodes, but it accepts no writes.
+    # If the server was restarted after we wrote standby.signal, it is now a standby. It may stream
+    # its WAL to other nodes, but it accepts no writes.
     runs_as_standby = answer.field("in_recovery_under_guard") == "yes"
     _check_nothing_is_left(facts, runs_as_standby=runs_as_standby)
     _check_same_server(facts, attempt)
@@ -452,11 +460,14 @@ async def _still_streaming(primary: Attempt) -> str | None:
         await asyncio.sleep(0.02)
 
 
-# Fencing steps that stop the node from outside, without reading its control file.
+# The fencing methods that stop the node from outside, without reading its control file.
 
 HOST_LOOK_S = 0.5
 SAMPLE_INTERVAL_S = 0.4
-"""The time between two samples of a standby's WAL receiver, which must not have advanced."""
+"""The time between two samples of a standby's WAL receiver.
+
+If the receiver advances between them, the old primary is still sending WAL.
+"""
 
 RECEIVED = """
 select pg_last_wal_receive_lsn()::text as received, max(last_msg_receipt_time)::text as heard,
@@ -609,15 +620,18 @@ def variables(effect: Fence, context: EffectContext, node: Node) -> dict[str, st
     }
 
 
-# Fencing step `dead_man`.
+# The fencing method `dead_man`.
 
 LOOK_EVERY_S = 0.1
 LOOK_AT_HOST_S = 0.5
 BEFORE_IT_OPENS_S = 0.7
-"""Time reserved for the final check for signs of life, just before the proof becomes valid."""
+"""How long before the dead-man switch must have fired to start the last check of the primary.
+
+That check looks for signs of life, and runs during the end of the wait so that it adds no delay.
+"""
 
 REPLAYED_WITHIN_S = 5.0
-"""How long one attempt waits for a frozen standby to replay the rest of its WAL."""
+"""How long one fencing attempt waits for a detached standby to replay all of its WAL."""
 
 STANDS_STILL = """
 select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
@@ -720,7 +734,7 @@ async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName,
         asked_at = context.boottime()
         problem = await _undetached_standby(arming, attempt)
         if not problem:
-            # If this process did the freeze, use the time at which it was acknowledged.
+            # If this process detached the standby, use the time at which the standby confirmed it.
             return {
                 name: context.frozen_at.get((name, attempt.epoch), asked_at)
                 for name in arming.standbys

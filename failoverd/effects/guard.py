@@ -66,7 +66,7 @@ async def quarantine(effect: Quarantine, context: EffectContext) -> Quarantined:
 
 
 PROMOTED = "promoted"
-"""The host's verdict when the data directory shows that the server was promoted."""
+"""The result code with which a host reports that its server was promoted after all."""
 
 
 async def retire(effect: Retire, context: EffectContext) -> Retired:
@@ -97,7 +97,7 @@ async def retire(effect: Retire, context: EffectContext) -> Retired:
 
 RETRY_S = 0.1
 START_GRACE_S = 5.0
-"""Extra time for the host to abort a slow start itself and report that."""
+"""Time added to the start timeout, so that the host can abort a slow start and report it."""
 
 
 async def unguard(effect: Unguard, context: EffectContext) -> Unguarded:
@@ -113,7 +113,8 @@ async def _unguard(attempt: Attempt, limit_s: float, **extra: str) -> str:
         return f"{attempt.name} had no standby.signal from failoverd to remove"
     if facts.guard_epoch is not None and facts.guard_epoch > attempt.epoch:
         raise attempt.not_done("a later failover has restricted it to starting as a standby")
-    # The guard records the incident that placed it, which may be older than the current epoch.
+    # Our standby.signal is marked with the number of the failover that wrote it, which may be lower
+    # than the current number.
     incident = str(facts.guard_epoch or attempt.epoch)
     attempt.done(await attempt.act("unguard", facts, limit_s, incident=incident, **extra))
     return f"{attempt.name} can start as a primary again"
@@ -130,7 +131,8 @@ async def unfence(effect: Unfence, context: EffectContext) -> Unfenced:
             f"{they(writing, 'is', 'are')} accepting writes, and there must not be two primaries"
         )
         raise attempt.not_done(sentence, "others_write")
-    # A unit with Restart= may have started it under our guard, as a standby with no upstream.
+    # systemd (Restart=) may have started the server while our standby.signal was in place. It then
+    # runs as a standby with no upstream, and must be stopped first.
     await _unguard(attempt, context.limits.fence_s, mode=StopMode.FAST, fast_seconds="5")
     facts = await attempt.look("not_started")
     if facts.system_identifier != context.memory.system_identifier:
@@ -143,7 +145,7 @@ async def unfence(effect: Unfence, context: EffectContext) -> Unfenced:
 
 
 def _why_it_cannot_start(node: Node, facts: HostFacts) -> str:
-    """Return why the server will never come up, or an empty string if it still may."""
+    """Return why a server that was just started will not come up, or "" if it still may."""
     # Check that the postmaster is really running, and not just named in a stale postmaster.pid.
     states = [state for pid, state in facts.processes if pid == facts.postmaster_pid]
     if not states:

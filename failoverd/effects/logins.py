@@ -22,10 +22,13 @@ from failoverd.transport.login_errors import login_error, login_outcome, refused
 
 CONNECT_S = 3
 LOGINS_S = 6.0
-"""Timeout for the host to try its logins. It tries all servers concurrently."""
+"""The timeout for a host to test its replication logins. It tests all servers concurrently."""
 
 OTHER_SECRETS = ("sslpassword", "oauth_client_secret", "scram_client_key", "scram_server_key")
-"""Options that must not appear on a command line, and for which libpq has no variable."""
+"""Secret libpq options that have no environment variable.
+
+They must not appear on a command line, so they are passed in a connection service file.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,15 +41,16 @@ class TrialLogin:
 
 
 def follow_login(own: Mapping[str, str], upstream: Node) -> TrialLogin:
-    """Return the login of a standby whose primary_conninfo is pointed at another node.
+    """Return the login that a standby would make if its `primary_conninfo` pointed at `upstream`.
 
-    That node may still be a standby, so a demand for a writable server is left out.
+    That node may still be a standby, so `target_session_attrs` is set to accept any server.
     """
     host, port = upstream.upstream_host, str(upstream.address.port)
     hosts = own.get("host", "").split(",")
     options = {**own, "host": host, "port": port, "target_session_attrs": "any"}
     options.pop("hostaddr", None)
-    if len(hosts) > 1 and host in hosts:  # Such a list is kept, with its own ports and addresses.
+    # A host list that includes this node is kept, so use the port and address from that list.
+    if len(hosts) > 1 and host in hosts:
         for name in ("port", "hostaddr"):
             values = own.get(name, "").split(",")
             options[name] = values[hosts.index(host)] if len(values) == len(hosts) else values[0]

@@ -101,7 +101,7 @@ def _bytes(branch: Branch, answer: HostAnswer) -> int:
 
 LIMIT_S = 30.0
 ANOTHER_TIMELINE = "gone"
-"""The host's verdict when its WAL has continued on a later timeline."""
+"""The result code with which a host reports that its WAL is now on a later timeline."""
 
 
 async def measure(effect: MeasureLoss, context: EffectContext) -> LossMeasured:

@@ -15,10 +15,16 @@ from failoverd.transport.host import HostAnswer, HostExit
 INSPECT_S = 20.0
 
 CLEAN_STOP_S = 30
-"""The least time allowed for a clean shutdown. A crash would empty the unlogged tables."""
+"""The minimum time that a rolling restart allows for a clean shutdown of a server.
+
+It is generous because the fallback, an immediate shutdown, empties the unlogged tables.
+"""
 
 CHECKS_S = 30.0
-"""Time allowed for the host's checks, and for an immediate shutdown if the clean one hangs."""
+"""Time added to a restart's timeout for the host's checks and for an immediate shutdown.
+
+An immediate shutdown is used only if the clean one hangs.
+"""
 
 ACCEPTS_WITHIN_S = 5.0
 """How long to wait for a restarted primary to accept connections before monitoring resumes."""
@@ -28,7 +34,10 @@ REFUSED_BY_HOST_PROGRAM = 126
 
 
 async def read_next_starts(context: EffectContext) -> dict[NodeName, NextStart]:
-    """Ask every host how its server would differ if it started now. This changes nothing."""
+    """Ask every host what a restart would change for its server, such as pending settings.
+
+    This is read-only.
+    """
     attempts = [Attempt(context, node, "not_read") for node in sorted(context.nodes)]
     answers = await asyncio.gather(*(attempt.ask("next_start", INSPECT_S) for attempt in attempts))
     return {a.name: parse_next_start(answer) for a, answer in zip(attempts, answers, strict=True)}
@@ -62,10 +71,11 @@ def longest_restart_s(node: NodeName, context: EffectContext) -> float:
 
 
 async def stop_and_start(effect: StopAndStart, context: EffectContext) -> Restarted:
-    """Restart the server in its current role, unless an earlier attempt has done that.
+    """Stop and start a server in its current role, as one step of a rolling restart.
 
-    The failure reason is NOT_STARTED if the host refused or the start failed. With any other reason
-    the outcome is unknown, and the restart may still be in progress.
+    If an earlier attempt has already restarted it, it is not restarted again. The failure code is
+    NOT_STARTED if the host refused or the start failed. With any other code, the outcome is unknown
+    and the restart may still be in progress.
     """
     attempt = Attempt(context, effect.node, "unknown", effect.epoch)
     if not effect.as_primary:

@@ -28,7 +28,11 @@ select coalesce(array_agg(slot_name::text order by slot_name), '{}') as names,
        coalesce(current_setting('synchronized_standby_slots', true), '') as awaited
   from pg_replication_slots
 """
-"""`own` is the slot this node used on the old primary. Here it would only retain WAL unused."""
+"""A query for the new primary's replication slots and the settings that refer to slots.
+
+The column `own` is the slot that this node used on the old primary. It is not created here, because
+it would only retain WAL.
+"""
 
 
 async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> PrimaryPrepared:
@@ -80,7 +84,7 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
 
 
 async def _stopped_nodes(attempt: Attempt) -> dict[NodeName, tuple[str, ...]]:
-    """Return the nodes stopped in this incident, each with the WAL files it had not archived."""
+    """Return the nodes that this failover stopped, each with the WAL files it had not archived."""
     epoch, limit_s = {"epoch": str(attempt.epoch)}, attempt.context.limits.freeze_s
     answers = await attempt.of_others(lambda other: other.call("unarchived", epoch, limit_s))
     unarchived: dict[NodeName, tuple[str, ...]] = {}

@@ -1,4 +1,4 @@
-"""Promote the candidate by repeating one conditional statement until it leaves recovery.
+"""Promote the chosen standby by repeating one conditional statement until it leaves recovery.
 
 `pg_promote` cannot be revoked, so the statement itself checks the server's identity, its WAL
 position and the request's expiry time. The server may sleep for seconds before acting on a single
@@ -41,7 +41,10 @@ select count(*) > 0 as held_up from pg_stat_get_activity(null)
  where backend_type = 'startup'
    and (wait_event like 'RecoveryConflict%' or wait_event_type in ('Lock', 'BufferPin', 'Buffer'))
 """
-"""`Buffer` is what PostgreSQL 19 calls `BufferPin`."""
+"""A query for whether WAL replay is waiting for a lock or a recovery conflict.
+
+PostgreSQL 19 renames the wait event type `BufferPin` to `Buffer`, so both are listed.
+"""
 
 READERS = """
 select array_agg(a.pid order by a.pid) as pids,
@@ -94,7 +97,7 @@ INSUFFICIENT_PRIVILEGE = "42501"
 """The SQLSTATE for a missing privilege. Source: "PostgreSQL Error Codes"."""
 
 MAYBE_ASKED = "maybe_asked"
-"""The host's verdict when pg_ctl failed but may already have requested the promotion."""
+"""The host's result code if `pg_ctl promote` failed but may still have requested a promotion."""
 
 RECOVERY_IS_OVER = "55000"
 """The SQLSTATE from pg_promote if recovery ended just after the statement checked for it."""
@@ -112,9 +115,9 @@ select pg_is_in_recovery() as in_recovery,
 """
 
 EXPIRES = "select extract(epoch from clock_timestamp() + interval '2 s')::float8 as at"
-"""The expiry time of a request by the server's own clock, matching ACT_LIFETIME_S.
+"""A query for the time at which a promote request expires, by the server's own clock.
 
-A request that is delayed in transit past this time has no effect.
+The 2 s match ACT_LIFETIME_S. A request that is delayed in transit past this time has no effect.
 """
 
 READ_CLOCK_EVERY_S = 0.5

@@ -1,4 +1,4 @@
-"""Verify that the WAL a candidate has received, but not yet replayed, can be read.
+"""Verify that the standby to be promoted can read the WAL that it has not replayed yet.
 
 PostgreSQL treats a damaged record as the end of the WAL and completes a promotion there, which
 silently discards every later commit. Source: src/backend/access/transam/xlogrecovery.c
@@ -16,7 +16,10 @@ select pg_last_wal_replay_lsn()::text as lsn from pg_control_system()
 """
 
 READ_ATTEMPTS = 3
-"""A read ends early if the standby replays and removes a segment meanwhile, so it is retried."""
+"""How many times to read a standby's unreplayed WAL when checking it for damage.
+
+A read can end early because the standby has replayed and removed a segment in the meantime.
+"""
 
 
 def was_seen_replayed(context: EffectContext, node: NodeName, position: Lsn) -> bool:
@@ -35,9 +38,10 @@ async def replay_position(standby: Attempt) -> Lsn | None:
 async def find_damage(
     standby: Attempt, received: Lsn, timeline: Timeline, limit_s: float
 ) -> Lsn | None:
-    """Return where the readable WAL ends, if that is before `received` because of damage.
+    """Check a standby's unreplayed WAL for damage, and return the position of the damage.
 
-    Return None if the WAL is intact or could not be checked.
+    `received` is the position up to which the standby has received WAL. Return None if the WAL is
+    readable up to there, or could not be checked.
     """
     if was_seen_replayed(standby.context, standby.name, received):
         return None

@@ -1,4 +1,7 @@
-"""Have a node's host try the steps of a failover harmlessly, for the readiness checks."""
+"""Test on a node's host, without changing anything, whether a failover's steps would work.
+
+The readiness checks report the results.
+"""
 
 from __future__ import annotations
 
@@ -36,9 +39,10 @@ TRANSIENT = frozenset({LoginOutcome.UNREACHABLE, LoginOutcome.BUSY})
 async def rehearse(
     node: Node, nodes: Mapping[NodeName, Node], monotonic: Monotonic, until: Instant
 ) -> NodeRehearsal | None:
-    """Try a change of settings, a start, and the logins to the other nodes, from the node's host.
+    """Test whether a node could change its settings, start, and log in to the other nodes.
 
-    Return None if the host reports nothing before the deadline `until`.
+    The tests run on the node's host and change nothing. Return None if the host reports nothing
+    before the deadline `until`.
     """
     if monotonic() >= until:
         return None
@@ -94,7 +98,11 @@ def _parse(answer: HostAnswer) -> NodeRehearsal:
 
 
 def _own_logins(answer: HostAnswer, others: list[Node]) -> Iterator[TrialLogin]:
-    """Yield a standby's logins with its own primary_conninfo: to its upstream, and to the rest."""
+    """Yield the test logins that use a standby's own `primary_conninfo`.
+
+    One goes to its current upstream, and one to each other node that it might follow after a
+    failover.
+    """
     own: dict[str, str] = {}
     with contextlib.suppress(ValueError):  # The check `streaming` reports an unusable setting.
         text = base64.b64decode(answer.field("saved_conninfo_b64"))

@@ -26,10 +26,10 @@ from failoverd.transport.host import HostAnswer
 
 STALL_CHECK_S = 1.0
 
-# Returns no row for a standby that may still advance without its upstream: one that is paused,
-# delayed or restoring from an archive. The last counts as stalled once it waits to retry all of its
-# WAL sources. Source: PostgreSQL documentation, "The Cumulative Statistics System", wait events of
-# type Timeout.
+# The standby's WAL position. No row is returned if the standby may still advance without its
+# upstream, because it is paused, delayed or restoring from an archive. A standby that restores from
+# an archive counts as stalled once it is waiting to retry all of its WAL sources. Source:
+# PostgreSQL documentation, "The Cumulative Statistics System", wait events of type Timeout.
 POSITION = """
 select (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::bigint as bytes,
        greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())::text as position
@@ -102,7 +102,7 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
         raise attempt.not_done(str(error), advice=_manual_advice(node, upstream)) from None
     if slot and not SLOT_NAME.fullmatch(slot):
         raise attempt.not_done("its primary_slot_name is not a valid slot name")
-    # The login is tried meanwhile, so that it does not delay a standby whose credentials work.
+    # Test the login concurrently, so that it does not delay a standby whose credentials work.
     login = asyncio.create_task(try_credentials(attempt, conninfo, upstream))
     try:
         await _create_slot(attempt, slot, upstream)

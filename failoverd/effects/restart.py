@@ -68,7 +68,8 @@ async def _check_not_promoted(effect: Restart, other: Attempt) -> Lsn | None:
             raise other.not_done(f"{name} accepts writes")
         return None
     timeline = str(effect.timeline)
-    # If SQL has just shown a standby, its host only adds to that, and is not waited for long.
+    # If SQL has just shown that the node is a standby, its disk is only extra evidence, so do not
+    # wait long for an unresponsive host.
     is_standby = other.context.view.report(name).is_standby
     host_responds = other.context.view.report(name).host.look.ok
     host_timeout_s = LAST_LOOK_S if is_standby and not host_responds else HOST_CHECK_S

@@ -25,7 +25,7 @@ HIDDEN = "***"
 T = TypeVar("T")
 Writer = Callable[[Any], str]
 Decoder = Callable[[object, str], Any]
-"""A function that takes the data and its JSON path."""
+"""A function that decodes JSON data. It also takes the data's path, for error messages."""
 
 TAG = "_kind"
 """The key that holds the class name. The underscore avoids a clash with fields named `kind`."""
@@ -95,7 +95,10 @@ def _writer_of(kind: type) -> Writer:
 
 
 _writer: Callable[[type], Writer] = functools.cache(_writer_of)
-"""Returns a class's writer. Cached because one journal write has hundreds of values."""
+"""Returns the function that encodes a given class as JSON.
+
+It is cached because one journal write encodes hundreds of values.
+"""
 
 _quoted = json.encoder.encode_basestring_ascii
 
@@ -201,7 +204,10 @@ def _decoder_of(expected: Any) -> Decoder:
 
 
 _decoder: Callable[[Any], Decoder] = functools.cache(_decoder_of)
-"""Returns a type's decoder. Cached because reading annotations is slow."""
+"""Returns the function that decodes a given type from JSON.
+
+It is cached because reading type annotations is slow.
+"""
 
 
 def _plain(expected: type, data: object, path: str) -> Any:

@@ -28,13 +28,13 @@ SQLite reuses its log from 4 MB on, so a log of this size needs no further disk 
 """
 
 LEFT_ON_DISK_BYTES = 64 << 20
-"""Neither the file nor its log is extended when the disk has less free space than this."""
+"""The journal does not grow its files if the disk has less free space than this."""
 
 AT_ONCE = 8
-"""Number of rows that one step removes or checks."""
+"""The number of journal records that one maintenance step removes or checks."""
 
 PAGES_AT_ONCE = 64
-"""Number of pages that one step returns to the file system."""
+"""The number of SQLite pages that one maintenance step returns to the file system."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,10 @@ DELETE FROM records WHERE id IN (
     SELECT id FROM (SELECT id, at FROM records WHERE incident = 0 ORDER BY id LIMIT {AT_ONCE})
     WHERE :needed OR at < (SELECT at FROM records ORDER BY id DESC LIMIT 1) - :age_s)
 """
-"""Removes old records. Age is measured from the newest record, so it needs no clock."""
+"""A statement that deletes a few of the oldest journal records, if too old or space is needed.
+
+Age is measured from the newest record, so it needs no clock.
+"""
 
 
 def let_go(db: sqlite3.Connection, cluster: str) -> bool:

@@ -38,12 +38,15 @@ class Record:
     cluster: str
     at: WallTime
     epoch: Epoch
-    """The epoch of the incident that the step belongs to, or 0 outside an incident."""
+    """The number of the incident that this record belongs to, or 0 if it belongs to none."""
     entry: JournalEntry
     machine: Machine
-    """The machine after the step. Its view is empty if the journal did not keep it."""
+    """The cluster state after the recorded event. Its probe results are empty if not stored."""
     basis: Basis | None = None
-    """None if not kept: the step is outside an incident, or another daemon wrote it."""
+    """The inputs from which this record's decision can be recomputed, or None if not stored.
+
+    They are not stored for a record outside an incident, or for one that another daemon wrote.
+    """
 
 
 class TimedEntry(NamedTuple):
@@ -54,7 +57,10 @@ class TimedEntry(NamedTuple):
 
 
 COMMITS_RESUMED = "CommitsResumed"
-"""The `answer` of an entry that is added when an incident is read. It is never stored."""
+"""The `answer` code of a report entry that says that synchronous commits work again.
+
+Such an entry is derived from the probe results when an incident is read, and is never stored.
+"""
 
 
 def commits_resumed(probed: TimedEntry) -> TimedEntry:
@@ -78,7 +84,7 @@ class ForeignEntry:
     """An entry that another daemon wrote for an incident that this daemon took over."""
 
     at: WallTime
-    """The time on the other daemon's clock."""
+    """When the entry was written, by the clock of the daemon that wrote it."""
     epoch: Epoch
     entry: JournalEntry
 
@@ -115,9 +121,9 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
 class Replayed:
     record: Record
     explanation: Explanation | None
-    """None if the basis was not kept."""
+    """The explanation of the recomputed decision, or None if its inputs were not stored."""
     differs: tuple[str, ...] = ()
-    """The fields in which the replay differs from the journal."""
+    """The fields in which the recomputed decision differs from the one in the journal."""
 
 
 def replay(record: Record) -> Replayed:
@@ -141,7 +147,10 @@ def _without_view(machine: Machine) -> Machine:
 SENTENCES = frozenset(
     {"advice", "failed", "plan_ended", "refused", "said", "seen", "sentence", "why", "would"}
 )
-"""Fields that hold prose. Another version may word them differently for the same decision."""
+"""The names of journaled fields that hold messages for operators.
+
+Another version may word them differently, so they are not compared when a decision is recomputed.
+"""
 
 
 def _differing_fields(now: Machine | JournalEntry, then: Machine | JournalEntry) -> tuple[str, ...]:

@@ -59,7 +59,7 @@ RESUMABLE_S = 86400.0
 """How long a rolling restart that has stopped can be resumed."""
 
 FINISHED_S = 600.0
-"""How long the result of a finished rolling restart is kept for the terminal that follows it."""
+"""How long a finished rolling restart's record is kept, so that the client can show it."""
 
 DRAIN_S = 1.0
 """Minimum time in maintenance before a standby is stopped, so that reads can be routed away."""
@@ -99,7 +99,7 @@ def rolling_restart_effects(machine: Machine) -> Iterator[effects.Effect]:
 
 
 def keeps_clients_paused(machine: Machine) -> bool:
-    """Return whether redirect targets must stay paused for an in-place restart of the primary."""
+    """Return whether proxies must keep clients paused while the primary is restarted in place."""
     plan = machine.rolling_restart
     steps = (RollingStep.PAUSING, RollingStep.RESTARTING)
     return plan is not None and plan.is_at(RestartMethod.IN_PLACE, *steps)
@@ -118,14 +118,18 @@ def is_primary_down_on_purpose(machine: Machine) -> bool:
 
 
 def needs_dead_man_disarmed(machine: Machine) -> bool:
-    """Return whether the primary is about to be restarted in place, or is being restarted."""
+    """Return whether the dead-man switch must be disarmed for a planned primary restart."""
     plan = machine.rolling_restart
     is_draining = plan is not None and plan.is_at(RestartMethod.IN_PLACE, RollingStep.DRAINING)
     return is_draining or keeps_clients_paused(machine) or is_primary_down_on_purpose(machine)
 
 
 def awaits_program(effect: effects.Effect, machine: Machine) -> bool:
-    """Return whether the action would start the old primary before `--run` has finished on it."""
+    """Return whether a rejoin must wait for the operator's `failoverd restart --run` command.
+
+    After the switchover, that command must finish on the old primary's host before the server there
+    is started again.
+    """
     plan = machine.rolling_restart
     if plan is None or not plan.request.program_digest or not isinstance(effect, effects.Rejoin):
         return False
@@ -145,7 +149,7 @@ def _after_reply(
         case RollingStep.CHECKPOINT, effects.Checkpoint(), _:
             return _enter(machine, plan, RollingStep.DRAINING, now, policy)
         case RollingStep.PAUSING, effects.CloseTarget(target=target), _:
-            # As in a switchover, a target that fails to pause its clients stops nothing.
+            # As in a switchover, continue even if a proxy fails to pause its clients.
             plan = replace(plan, pausing=plan.pausing - {target})
             if plan.pausing or _why_stop(machine, plan, policy):
                 return replace(machine, rolling_restart=plan)
@@ -205,8 +209,8 @@ def _why_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     is_drained = plan.is_at(RestartMethod.STANDBY, RollingStep.DRAINING, RollingStep.PROGRAM)
     if is_drained and node not in machine.memory.maintenance:
         return f"the maintenance of {node} has ended"
-    # The server may stop at any moment while a program or a call runs on its host. Its maintenance
-    # must therefore last until that has ended.
+    # The server may stop at any moment while the --run command or a restart is running on its host.
+    # The standby must therefore stay in maintenance until that has ended.
     program_runs = plan.step is RollingStep.PROGRAM and not plan.program_succeeded
     call_runs = plan.step is RollingStep.RESTARTING and plan.retry_at is None
     if program_runs or (call_runs and machine.memory.primary == plan.primary):
@@ -228,7 +232,7 @@ def _cluster_problem(machine: Machine, plan: RollingRestart, policy: Policy) -> 
         return machine.other_managers_text or "failover.mode is observe"
     if primary is None or (primary != plan.primary and not has_switched):
         return f"{plan.primary} is no longer the primary"
-    # These steps restrict nothing, so they can wait to see whether the primary recovers.
+    # These steps do not hold up a failover, so they can wait to see whether the primary recovers.
     can_wait = plan.step in (RollingStep.WAITING, RollingStep.SWITCHING, RollingStep.VERIFYING)
     if isinstance(machine.state, Watching) or (can_wait and not isinstance(machine.state, Blocked)):
         return ""
@@ -251,12 +255,12 @@ def _node_problem(machine: Machine, plan: RollingRestart) -> str:
 
 
 def _is_probed(machine: Machine, plan: RollingRestart, node: NodeName) -> bool:
-    """Return whether the node has been probed since the current step began."""
+    """Return whether the node has been probed since the rolling restart's current step began."""
     return machine.view.report(node).began_at > plan.since
 
 
 def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
-    """Return what the current step is waiting for, as a clause, or "" if the step is complete."""
+    """Return what the rolling restart is waiting for, or "" if its current step is done."""
     node = plan.node
     match plan.step:
         case RollingStep.PROGRAM if not plan.program_succeeded:
@@ -285,7 +289,7 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
 
 
 def _why_not_spared(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
-    """Return why the cluster cannot do without the current node yet, or "" if it can."""
+    """Return why the rolling restart cannot stop its next node yet, or "" if it can."""
     node = plan.node
     if node in machine.jobs:
         return f"{node} is not a working standby yet"
@@ -315,10 +319,11 @@ def _why_not_drained(machine: Machine, plan: RollingRestart, policy: Policy) -> 
 
 
 def _standbys_to_verify(machine: Machine, plan: RollingRestart) -> tuple[NodeName, ...]:
-    """Return the standbys that must catch up before the current node counts as restarted.
+    """Return the standbys that must catch up before the rolling restart moves to the next node.
 
-    After the primary has lowered a setting, a standby can follow suit only once it has replayed
-    the WAL record of that change.
+    Normally that is the restarted node itself. If the primary was restarted in place, it is the
+    standbys that come next. They can lower a setting such as `max_connections` only after they have
+    replayed the WAL record in which the primary lowered it.
     """
     if plan.method is not RestartMethod.IN_PLACE:
         return (plan.node,)
@@ -326,7 +331,10 @@ def _standbys_to_verify(machine: Machine, plan: RollingRestart) -> tuple[NodeNam
 
 
 def _with_goal(machine: Machine, plan: RollingRestart, now: Now) -> RollingRestart:
-    """Note the primary's WAL position, as soon as the restarted node answers again."""
+    """Record the primary's WAL position as the point that the standbys must catch up with.
+
+    This is done once for each node, as soon as the restarted node answers again.
+    """
     primary = machine.view.server(machine.memory.primary)
     is_back = _is_probed(machine, plan, plan.node) and machine.view.server(plan.node) is not None
     if plan.goal is not None or primary is None or not is_back:
@@ -367,9 +375,10 @@ def _why_not_caught_up(machine: Machine, node: NodeName, goal: Lsn) -> str:
 
 
 def _progress(machine: Machine, plan: RollingRestart) -> str | None:
-    """Return a value that changes while the step makes progress.
+    """Return a value that changes as long as a rolling restart's step is making progress.
 
-    Return None for a switchover or a rejoin in progress, because these have their own timeouts.
+    The step's timeout is extended whenever the value changes. Return None during a switchover or a
+    rejoin, because these have their own timeouts.
     """
     job = machine.jobs.get(plan.node)
     if plan.step is RollingStep.SWITCHING:
@@ -390,7 +399,7 @@ def _progress(machine: Machine, plan: RollingRestart) -> str | None:
     return " ".join(positions)
 
 
-# Moving on.
+# Changing from one step to the next.
 
 _STEPS = {
     RestartMethod.STANDBY: (RollingStep.DRAINING, RollingStep.PROGRAM, RollingStep.RESTARTING),
@@ -403,11 +412,11 @@ _STEPS = {
         RollingStep.RESTARTING,
     ),
 }
-"""The steps between WAITING and VERIFYING."""
+"""For each way of restarting a node, the steps that come between WAITING and VERIFYING."""
 
 
 def _advance(machine: Machine, plan: RollingRestart, now: Now, policy: Policy) -> Machine:
-    """Enter the step after the current one, which is complete."""
+    """Move the rolling restart to its next step, or to the next node after the last step."""
     if plan.step is RollingStep.VERIFYING:
         plan = replace(plan, remaining=plan.remaining[1:], done=(*plan.done, plan.node))
         step = RollingStep.WAITING if plan.remaining else RollingStep.FINISHED
@@ -445,7 +454,7 @@ def _enter(
 
 
 def _successor(machine: Machine, plan: RollingRestart, policy: Policy) -> NodeName | None:
-    """Return the standby to switch over to, or None if the election may choose any."""
+    """Return the standby that a rolling restart switches over to, or None to allow any standby."""
     ready = [node for node in plan.successors if not why_no_switchover_to(machine, node, policy)]
     allowed = [name for name, node in policy.nodes.items() if not node.never and name != plan.node]
     return None if len(ready) == len(allowed) else ready[0]
@@ -460,7 +469,11 @@ def _stop(machine: Machine, plan: RollingRestart, why: str, now: Now) -> Machine
 
 
 def _without_finished_work(machine: Machine, now: Now, policy: Policy) -> Machine:
-    """Forget the redirect targets that have been resumed, and a record that has expired."""
+    """Clean up the record of a rolling restart.
+
+    Proxies that have resumed their clients are no longer listed as paused. The whole record is
+    discarded once the restart has ended and its retention time has passed.
+    """
     plan = machine.rolling_restart
     assert plan is not None
     if plan.paused and not keeps_clients_paused(machine):
@@ -480,7 +493,8 @@ def _with_maintenance(machine: Machine, now: Now) -> Machine:
     if plan is not None and plan.is_at(RestartMethod.STANDBY, *_STEPS[RestartMethod.STANDBY]):
         has_begun_now = plan.since == now.monotonic
         if plan.node not in wanted and (has_begun_now or plan.node in windows):
-            # It outlasts the step, so that the step's own timeout gives the reason for a failure.
+            # The maintenance lasts longer than the step. If the step hangs, the operator then sees
+            # its timeout, rather than that the maintenance has ended.
             until = WallTime(plan.until + PROGRAM_LEASE_S)
             wanted[plan.node] = Maintenance(plan.by, until, MAINTENANCE_REASON)
     if wanted == windows:

@@ -1,4 +1,7 @@
-"""Tries the login and query of the `application` section, on each node and through its endpoint."""
+"""Test the application's own login and query, on each node and through its usual endpoint.
+
+Both come from the `application` section of the configuration.
+"""
 
 from __future__ import annotations
 
@@ -25,17 +28,20 @@ class Application:
     skips_standbys: bool
     login: ClientLogin
     direct_database: str
-    """The database's name on the servers. The connection string may use an alias of PgBouncer."""
+    """The name of the application's database on the PostgreSQL servers themselves.
+
+    It can differ from the name in the connection string, which may be an alias in PgBouncer.
+    """
 
     def login_at(self, endpoint: tuple[str, int]) -> ClientLogin:
-        """Return the login for one of the hosts in the connection string."""
+        """Return the application's login for one of the hosts in its connection string."""
         return replace(self.login, certificate_name=endpoint[0])
 
     def direct_login(self, host: str) -> ClientLogin:
-        """Return the login for an address that leads to a server without a pooler in between.
+        """Return the application's login for connecting straight to a server, bypassing any pooler.
 
-        With one host in the connection string, clients expect that name in every node's
-        certificate. With several, they use each node's own name.
+        If the connection string has one host, clients expect that name in every node's TLS
+        certificate. If it has several, they expect each node's own name.
         """
         name = self.login.certificate_name if len(self.endpoints) == 1 else host
         return replace(self.login, database=self.direct_database, certificate_name=name)

@@ -1,4 +1,4 @@
-"""Finds out whether a client's connection has arrived at a particular node."""
+"""Check whether a client connection, such as one through a proxy, has reached a given node."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from failoverd.transport.client import ClientLogin, Visit, visit
 CONNECT_S = 3.0
 
 NOT_SERVED = frozenset({Outcome.REFUSED, Outcome.LOST})
-"""The endpoint's host answered, but no server is behind it. A proxy then closes the connection."""
+"""Connection failures that mean that the host is up, but no server is behind the port.
+
+The connection is either refused, or accepted by a proxy and then closed.
+"""
 
 
 def shown(endpoint: tuple[str, int]) -> str:
@@ -37,9 +40,10 @@ async def visit_node(node: NodeName, context: EffectContext) -> Visit:
 def arrival(
     subject: str, result: Visit, direct: Visit, node: NodeName, context: EffectContext
 ) -> Verification:
-    """Judge whether a connection reached a node, by comparing it with a direct connection.
+    """Check whether a connection through a proxy or other endpoint has reached the given node.
 
-    `subject` names the connection in the result's text.
+    The server's start time in `result` is compared with that in `direct`, a connection to the
+    node's own address. `subject` describes the first connection in the resulting message.
     """
     if result.started_us is None:
         if result.outcome in NOT_SERVED and direct.ok:

@@ -19,7 +19,10 @@ from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectT
 from failoverd.transport.haproxy import ask
 
 CLOSED = 0x01 | 0x02 | 0x08 | 0x10 | 0x20 | 0x40
-"""The bits of srv_admin_state that block traffic. 0x04 only records the initial state."""
+"""The bits of HAProxy's `srv_admin_state` that mean that a server gets no traffic.
+
+The bit 0x04 is left out, because it only records that the server was configured as disabled.
+"""
 
 RUNNING = (1, 2)
 """The srv_op_state values for starting and running."""

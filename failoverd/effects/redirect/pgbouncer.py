@@ -48,7 +48,11 @@ _PER_PROCESS_SETTINGS = ("unix_socket_dir", "pidfile", "logfile", "peer_id")
 """Settings that distinguish processes sharing one port. Source: PgBouncer, so_reuseport."""
 
 TRIES = 6
-"""Connections to open per possible process. About one probe in a thousand misses a process."""
+"""How many console connections to open for each PgBouncer process that may share the port.
+
+The kernel assigns connections to processes at random. With this many, about one probe in a thousand
+misses a process.
+"""
 
 
 async def _pause_one(

@@ -21,7 +21,10 @@ from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFa
 
 
 async def look_at(name: TargetName, context: EffectContext) -> TargetReport | None:
-    """Report which nodes a target points at, or return None if it cannot be queried."""
+    """Report which nodes a redirect target, such as HAProxy, sends applications to.
+
+    Return None if this kind of target cannot be queried.
+    """
     target = context.targets[name]
     attempt, began = RedirectAttempt(name, context, target.timeout_s), context.monotonic()
     try:
@@ -35,7 +38,7 @@ async def look_at(name: TargetName, context: EffectContext) -> TargetReport | No
 
 
 async def redirect(effect: Redirect, context: EffectContext) -> Result:
-    """Point a target at the primary unless it already does, and verify the result."""
+    """Point a redirect target, such as HAProxy, at the primary if needed, and verify the result."""
     target = context.targets.get(effect.target)
     if target is None:
         return NotConfigured(Evidence(""))
@@ -58,7 +61,7 @@ async def redirect(effect: Redirect, context: EffectContext) -> Result:
 
 
 async def close_target(effect: CloseTarget, context: EffectContext) -> Result:
-    """Stop a target from routing applications to the given primary."""
+    """Stop a redirect target, such as HAProxy, from sending applications to the given primary."""
     target = context.targets.get(effect.target)
     if target is None:
         return NotConfigured(Evidence(""))

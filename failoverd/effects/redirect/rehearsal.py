@@ -1,4 +1,4 @@
-"""Finds out, without changing anything, whether a redirect to each node would work."""
+"""Check, without changing anything, whether applications could be redirected to each node."""
 
 from __future__ import annotations
 
@@ -26,15 +26,16 @@ from failoverd.transport.host import HostAnswer
 Problems = list[RedirectProblem]
 
 TRANSFER_S = 2.0
-"""How long a secondary name server may take to catch up before it is reported."""
+"""How long a secondary name server gets to catch up with the zone before it counts as lagging."""
 
 
 async def rehearse_redirect(
     name: TargetName, nodes: Collection[NodeName], context: EffectContext
 ) -> tuple[RedirectProblem, ...]:
-    """Return what would keep a target from bringing clients to any of these nodes.
+    """Return the problems that would keep a redirect target from sending clients to these nodes.
 
-    A target or host that does not answer is not reported here, because other checks do that.
+    A redirect target is a proxy, a virtual IP or a DNS name. A target or host that does not answer
+    is not reported here, because other checks do that.
     """
     target = context.targets[name]
     attempt = RedirectAttempt(name, context, target.timeout_s)
@@ -67,7 +68,7 @@ async def _unless_silent(step: Awaitable[Problems]) -> Problems:
 async def _address_of(
     node: NodeName, addresses: Mapping[NodeName, tuple[str, int]], context: EffectContext
 ) -> Problems:
-    """Check that the address which the target would use for a node leads to that node."""
+    """Check that the address to which a proxy or DNS name would send clients reaches this node."""
     endpoint = addresses[node]
     if endpoint[0] == context.nodes[node].address.host:
         return []  # Every poll tests this address.
@@ -86,7 +87,7 @@ async def _virtual_ip_on(node: NodeName, target: VirtualIp, attempt: RedirectAtt
 def virtual_ip_problems(
     node: NodeName, target: VirtualIp, answer: HostAnswer
 ) -> Iterator[RedirectProblem]:
-    """Yield the problems in a host's reply about whether it could take over the virtual IP."""
+    """Yield the reasons why a node's host could not take over the virtual IP, from its reply."""
     address, interface = target.config.address.partition("/")[0], target.interface_of(node)
     if not answer.done and answer.field("reason"):
         fix = here("prepare the host for the virtual IP (docs/redirect.md#a-virtual-ip)")
@@ -126,7 +127,10 @@ async def _update_permission(target: DnsName) -> Problems:
 
 
 async def _lagging_name_servers(target: DnsName) -> Problems:
-    """Report name servers that lack earlier changes to the zone, and so would miss the next."""
+    """Report the secondary name servers whose copy of the DNS zone is out of date.
+
+    Such a server may keep returning the old primary's address after a failover.
+    """
     zone = target.config
     newest, servers = await asyncio.gather(dns.serial(zone), dns.name_servers(zone))
 
@@ -159,10 +163,11 @@ async def _haproxy_level(target: Haproxy, attempt: RedirectAttempt) -> Problems:
 async def _haproxy_servers(
     target: Haproxy, nodes: Collection[NodeName], attempt: RedirectAttempt
 ) -> Problems:
-    """Check that the server which HAProxy has for each node has that node's address.
+    """Check that each node's server entry in the HAProxy backend has that node's address.
 
-    HAProxy may use another network. An unexpected address is therefore reported only if it belongs
-    to another node, or if some other node's server does have the expected address.
+    HAProxy may reach the nodes over another network. An unexpected address is therefore reported
+    only if it belongs to another node, or if the entry of some other node does have the expected
+    address.
     """
     if target.config.server:
         return []

@@ -1,4 +1,4 @@
-"""Verifies a redirect from the client's side, by connecting through the redirect target."""
+"""Verify that applications reach the primary, by connecting through each proxy or address."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from failoverd.transport.client import ClientLogin, Visit, accepts_connections, 
 from failoverd.transport.dns import DnsFailed, NameServer, addresses, name_servers
 
 LIMIT_S = 6.5
-"""Deadline for everything about one target, which keeps `failoverd check` within 10 s."""
+"""The time limit for verifying one redirect target. It keeps `failoverd check` within 10 s."""
 
 ACCEPT_S = 1.0
 
@@ -63,7 +63,8 @@ async def _verify(
             logins = _pooler_logins(target, endpoint, own, application)
             return await connect_through(endpoint, logins, primary, context, may_queue=True)
         case Haproxy() | CommandTarget() if configured := _split(target.config.endpoint):
-            # pg_hba.conf sees the proxy's address, from which the application is surely allowed.
+            # Try the application's login first: pg_hba.conf sees the proxy's address, and is more
+            # likely to allow that login from there.
             return await connect_through(configured, logins[::-1], primary, context)
         case _:
             return NO_ENDPOINT
@@ -97,10 +98,11 @@ async def connect_through(
     *,
     may_queue: bool = False,
 ) -> Verification:
-    """Report whether an endpoint leads to a node, using the first login that is accepted there.
+    """Connect to a proxy or other endpoint, and report whether that reaches the given node.
 
-    HAProxy keeps a client waiting while it retries a dead server. An endpoint that accepts a
-    connection and stays silent has therefore failed, unless it is a pooler (`may_queue`).
+    The logins are tried in order until one is accepted. An endpoint that accepts the connection and
+    then stays silent has failed, because HAProxy behaves like that while it retries a dead server.
+    With `may_queue`, silence is not a failure, because a pooler may be queueing clients.
     """
     result, direct = await asyncio.gather(_log_in(endpoint, logins), visit_node(node, context))
     is_silent = result.outcome is Outcome.TIMED_OUT and result.started_us is None

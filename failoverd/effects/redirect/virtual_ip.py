@@ -87,7 +87,10 @@ class VirtualIp(RedirectTarget):
         return self.config.interfaces.get(node, self.config.interface)
 
     async def inspect(self, node: NodeName, attempt: RedirectAttempt) -> HostAnswer:
-        """Ask a host whether it could take over and release the address. This changes nothing."""
+        """Ask a node's host whether it could add and remove the virtual IP.
+
+        This changes nothing.
+        """
         port = str(attempt.context.nodes[node].address.port)
         return await self._call(node, attempt, mode="look", port=port)
 
