@@ -73,7 +73,7 @@ class RenewedContext:
         return self._context
 
     def _file_stamps(self) -> list[tuple[int, int, int]]:
-        """Return a value that changes whenever a file changes or a symlink is retargeted."""
+        """Return a value that changes when a certificate or key file is modified or replaced."""
         system = Path(ssl.get_default_verify_paths().cafile or os.devnull)
         stamps = []
         for file in filter(None, (self._ca_file, self._cert_file, self._key_file, system)):

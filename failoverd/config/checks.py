@@ -158,7 +158,10 @@ def _check_node_names(name: str, cluster: models.Cluster) -> Iterator[Problem]:
 
 
 KILLING_S = 5.0
-"""Seconds reserved in a fence for SIGKILL and verification, on top of the shutdown waits."""
+"""The seconds that `limits.fence` must leave for sending SIGKILL and verifying the stop.
+
+They are needed in addition to the waits for a clean and an immediate shutdown.
+"""
 
 
 def _check_fence_limit(
@@ -342,9 +345,10 @@ def _place(at: Place, node: models.Node, name: str, section: str, key: str) -> P
 
 
 LONGEST_TTL_S = 30.0
-"""Maximum lease duration, during which no daemon acts after the leader dies.
+"""The maximum duration of the leader's etcd lease.
 
-It must stay well below the 60 s after which a dead-man switch disarms itself.
+After the leader dies, no daemon acts until its lease expires. The limit must stay well below the 60
+s after which the dead-man switch on the primary's host disarms itself.
 """
 
 _LEADERSHIP: Place = ("daemon", "leadership")

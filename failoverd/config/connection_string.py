@@ -26,7 +26,7 @@ _IGNORED = frozenset(
         "load_balance_hosts", "tcp_user_timeout",
     }
 )  # fmt: skip
-"""Parameters that do not decide whether a login succeeds."""
+"""The libpq parameters that are accepted but ignored, because they do not affect a login."""
 
 _PAIR = re.compile(r"\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|(?!')((?:[^\s\\]|\\.)*))\s*")
 _URI = re.compile(r"postgres(?:ql)?://(?:([^@/]*)@)?([^/?]*)(?:/([^?]*))?(?:\?(.*))?")
@@ -144,6 +144,9 @@ def _path(text: str | None) -> Path | None:
 
 
 def pooled_database(name: str, parameters: str) -> str:
-    """Return the real name of a PgBouncer database, given its name and its parameters there."""
+    """Return the PostgreSQL database to which an entry in PgBouncer's [databases] section maps.
+
+    That is the entry's `dbname` parameter if it has one, and otherwise the entry's own name.
+    """
     real = re.search(r"(?:^|\s)dbname\s*=\s*(?:'((?:[^']|'')*)'|(\S+))", parameters)
     return name if real is None else real[2] or real[1].replace("''", "'")

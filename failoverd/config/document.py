@@ -43,7 +43,7 @@ class ConfigurationErrors(Exception):  # noqa: N818  # it carries several errors
 Place = tuple[str | int, ...]
 
 LONGEST = 4 << 20
-"""Maximum file size in bytes. A thousand clusters take about half a megabyte."""
+"""The maximum size of the configuration file in bytes. A thousand clusters take about 0.5 MB."""
 
 _MAX_VALUES = 100_000
 _MERGE = "<<"

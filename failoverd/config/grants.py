@@ -21,7 +21,7 @@ from failoverd.text import sql_identifier
 
 ITERATIONS = 4096
 MOST_ITERATIONS = 10_000_000
-"""Checking a password against a verifier with more iterations would take too long."""
+"""The highest SCRAM iteration count for which a password is checked. More would take too long."""
 
 _VERIFIER = re.compile(
     r"SCRAM-SHA-256\$[0-9]+:[A-Za-z0-9+/=]+\$[A-Za-z0-9+/=]{44}:[A-Za-z0-9+/=]{44}"

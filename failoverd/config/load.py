@@ -174,9 +174,9 @@ def _section_at(place: Place) -> type[BaseModel]:
 
 
 _MAX_PRUNING_ROUNDS = 10
-"""Limit on rounds of removing invalid keys.
+"""The maximum number of passes that drop invalid keys so that the rest can be validated.
 
-Each round removes at least one level, and no key is nested deeper than this.
+Each pass drops at least one level of nesting, and the configuration is not deeper than this.
 """
 
 

@@ -61,7 +61,10 @@ def _rung_timing(rung: AnyRung) -> RungTiming:
 
 AnySection = TypeVar("AnySection", bound=Section)
 _EXCLUSIVE_KEYS = {"password": "password_file", "password_file": "password"}
-"""Keys that exclude each other. Setting one on a node clears the other's inherited value."""
+"""Pairs of configuration keys of which only one may be set.
+
+If a node sets one of them, it does not inherit the other from its cluster.
+"""
 
 
 def node_settings(cluster: Cluster, name: str) -> Node:

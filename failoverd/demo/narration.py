@@ -98,7 +98,10 @@ def say(text: str = "", **style: Any) -> None:
 
 _COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
 _HIDDEN_KIND = "readiness"
-"""Log events that are not shown, because they concern readiness for a second failover."""
+"""The kind of log event that the demo does not print.
+
+Readiness events are hidden because they concern a second failover, which the demo never runs.
+"""
 
 
 @dataclass(slots=True)

@@ -110,7 +110,7 @@ def bring_up(pair: Pair) -> None:
 def write_configuration(pair: Pair, port: int) -> Path:
     """Write the demo's `config.yaml` and create the directories that it names."""
     state = pair.directory / "state"
-    # Each server gets its own host state, as if it ran on a separate host.
+    # Each server gets its own directory for failoverd's state, as if it ran on a separate host.
     host_states = {server.name: server.directory / "host-state" for server in pair.servers}
     for directory in (state, *host_states.values()):
         directory.mkdir(mode=0o700)
@@ -134,7 +134,8 @@ def write_configuration(pair: Pair, port: int) -> Path:
             "bin_dir": str(pair.primary.binaries.directory),
             "superuser": SUPERUSER,
             "become": list(pair.primary.become),
-            # Any failover manager on this machine is for other servers than these new ones.
+            # The demo has just created these servers, so no failover manager on this machine
+            # manages them.
             "unrelated_managers": list(get_args(Manager)),
         },
         "sql": {"user": MONITOR, "password_file": str(pair.password_file), "sslmode": "disable"},

@@ -22,7 +22,7 @@ from failoverd.text import sql_literal
 SUPERUSER = "postgres"
 _IPC_RMID = 0
 LISTENED_ON = range(15_000, 32_000)
-"""Ports below the ephemeral ranges of Linux (from 32768) and macOS (from 49152)."""
+"""The ports to use for servers. They lie below the ephemeral ports of Linux and macOS."""
 
 _port_counter = itertools.count(os.getpid() * 7919)  # spreads out processes with consecutive PIDs
 

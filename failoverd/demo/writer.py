@@ -24,7 +24,10 @@ _BACK_OFF_S = 0.1
 """The delay before reconnecting after a connection error."""
 
 _CONNECT_TIMEOUT_S = 10.0
-"""Generous enough for a busy machine. A hung connection does not block the other session."""
+"""The timeout for the sample application's connections, long enough for a busy machine.
+
+A long timeout is harmless, because a hung connection to one server does not block the other.
+"""
 
 
 @dataclass(frozen=True, slots=True)

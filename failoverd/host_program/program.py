@@ -29,10 +29,13 @@ _FIRST = (
     "status",
     "reach",
 )
-"""The files that come first in the program: the most frequent verbs and their dependencies."""
+"""The *.sh files that are placed first in the assembled shell program.
+
+They hold the most frequently used operations and the functions that those need.
+"""
 
 LEAVING_A_PROCESS = {"dead_man_arm": "dead_man_watch", "rejoin_start": "rejoin_run"}
-"""Each verb that starts a background process, mapped to the verb that this process runs."""
+"""Maps each operation that starts a background process to the operation that process runs."""
 
 _NAME = re.compile(r"[a-z][a-z0-9_]*")
 
@@ -56,10 +59,11 @@ NEWER_ARGUMENTS = frozenset(
         "wal_location",
     }
 )
-"""Arguments that the installed program of release 0.1.0 does not know, and would refuse.
+"""The arguments that the shell program of release 0.1.0 does not know, and would refuse.
 
-They are sent after an empty FD_program, where that release stops reading arguments. Later releases
-skip unknown arguments after that line, so a verb must also work without them.
+That release may still be installed on a host. These arguments are therefore sent after an empty
+FD_program line, at which it stops reading. Later releases skip unknown arguments after that line,
+so every operation must also work without them.
 """
 
 
@@ -154,7 +158,10 @@ PINNED = (
     "socket_dir", "start_command", "state_dir", "stop_command", "superuser",
     "unrelated_managers", "copy_command",
 )  # fmt: skip
-"""Arguments that are fixed at installation, because they decide what is run and where."""
+"""The arguments whose values are fixed when the shell program is installed on a host.
+
+They decide which commands run and where, so a caller must not be able to change them.
+"""
 
 NOT_OF_DATABASES = frozenset({"databases", "virtual_ip"})
 

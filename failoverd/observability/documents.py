@@ -18,7 +18,7 @@ class CheckResult(TypedDict):
     sentence: str
     fix: str
     note: bool
-    """Whether the sentence is worth showing although the check has passed."""
+    """Whether the check's message is shown as a note to the operator although the check passed."""
 
 
 class NodeDifference(TypedDict):
@@ -63,7 +63,7 @@ class Readiness(TypedDict):
     """The results of `failoverd check`."""
 
     ready: bool | None
-    """None until the checks have run."""
+    """Whether no readiness check fails, or None until the checks have run."""
     seen_s_ago: float | None
     checks: list[CheckResult]
     objectives: list[WorstCaseOutage]
@@ -75,25 +75,34 @@ class Takeover(TypedDict):
     old_primary: str | None
     new_primary: str | None
     outage_s: float | None
-    """From the first failed probe until the new primary was seen to accept commits."""
+    """The seconds from the first failed probe until the new primary was seen to accept commits."""
     outage_min_s: float | None
     outage_max_s: float | None
-    """The bounds of what applications saw. The upper one is None if it is not known."""
+    """The longest that the outage can have lasted for applications, or None if that is unknown.
+
+    `outage_min_s` is the corresponding lower bound.
+    """
     lost_bytes: int | None
     loss_proven: bool
     synchronous_only: bool
     """Whether the loss is proven only for commits that waited for a synchronous standby."""
     not_replicated: str
-    """The data that was lost in addition, because replication does not carry it. Often empty."""
+    """A description of the data that was lost because it is not replicated, or "" if none was.
+
+    Unlogged tables are an example.
+    """
 
 
 class IncidentSummary(Takeover):
     """One row of `failoverd history`. Times are ISO 8601, in UTC."""
 
     diverged_commits: int | None
-    """In a split brain, the commits that only stale primaries have. None if not measured."""
+    """The number of commits that exist only on a former primary after a split brain.
+
+    It is None if they were not counted.
+    """
     diverged_commits_exact: bool
-    """False if that number is a lower bound."""
+    """Whether `diverged_commits` is exact. If not, it is a lower bound."""
     id: int | str
     cluster: str
     blocked: bool
@@ -107,9 +116,9 @@ class IncidentSummary(Takeover):
     duration_s: float
     sentence: str
     restarted: list[str]
-    """The nodes that failoverd restarted or, in a `restart_failed`, gave up on."""
+    """The nodes that failoverd restarted in this incident, or tried in vain to restart."""
     statement: str
-    """`sentence` without the advice that applied at the time."""
+    """The text of `sentence` without its advice to the operator, which may be out of date."""
 
 
 class Milestone(TypedDict):
@@ -133,7 +142,7 @@ class BlockedStatus(TypedDict):
     command: str
     command_effect: NotRequired[str]
     retrying: bool
-    """Whether the blocked step is being retried. `state` is then the state of that step."""
+    """Whether failoverd is retrying the step at which the failover was blocked right now."""
     retry_in_s: float
 
 
@@ -150,7 +159,7 @@ class ScheduledSwitchover(TypedDict):
     to: str | None
     at: float
     home: str | None
-    """The primary that a drill returns to; None for a plain switchover."""
+    """The node that becomes the primary again at the end of a drill, or None for a switchover."""
     in_s: float
 
 
@@ -160,18 +169,18 @@ class RollingRestartStatus(TypedDict):
     id: int
     by: str
     request: Mapping[str, object]
-    """The arguments that started it: `node`, `if_pending` and `program_digest`."""
+    """The arguments of the restart command: `node`, `if_pending`, `program_digest`."""
     step: str
     remaining: list[str]
     """The nodes that are still to be restarted, in order. The first is the current node."""
     done: list[str]
     sentence: str
     detail: str
-    """What the current step is waiting for. Often empty."""
+    """What the rolling restart is currently waiting for, or "" if there is nothing to report."""
     awaits_program: bool
     """Whether the daemon is waiting for the result of `--run` on the current node."""
     command: str
-    """The command that resumes it if it has stopped."""
+    """The command line with which an operator can resume the rolling restart if it has stopped."""
 
 
 class RestartPlan(TypedDict):
@@ -182,9 +191,9 @@ class RestartPlan(TypedDict):
     steps: list[str]
     resumes: bool
     done: list[str]
-    """The nodes that are skipped because the rolling restart that is resumed has restarted them."""
+    """The nodes that are skipped because an earlier, interrupted run has already restarted them."""
     primary_by: str | None
-    """`switchover`, `in_place`, or None if the primary is not restarted."""
+    """How the primary is restarted: `switchover`, `in_place`, or None if it is not restarted."""
 
 
 class Outlook(TypedDict):
@@ -201,11 +210,11 @@ class FaultCoverage(TypedDict):
     """How failoverd would respond to one kind of fault."""
 
     action: str
-    """`failover`, `restart`, or `wait` if writes would stay down."""
+    """What failoverd would do: `failover`, `restart`, or `wait` if writes would stay down."""
     node: str | None
     why: str
     configured: bool
-    """Whether the configuration is meant to cover the fault."""
+    """Whether failoverd is configured to recover from this kind of fault without an operator."""
 
 
 class RestartStatus(TypedDict):
@@ -256,7 +265,7 @@ class MaintenanceStatus(TypedDict):
 
 class ProgressStatus(TypedDict):
     phase: str
-    """`copying`, `restoring` or `rewinding`."""
+    """How the data directory is being filled: `copying`, `restoring` or `rewinding`."""
     done_bytes: int
     total_bytes: int
     rate_bytes_s: int
@@ -267,7 +276,7 @@ class RebuildStatus(TypedDict):
     succeeded: bool
     sentence: str
     damaged_file: str | None
-    """The file of the source in which a damaged page made the copy fail."""
+    """The file on the source node whose damaged page made the rebuild fail, or None."""
 
 
 class NodeStatus(TypedDict):
@@ -276,9 +285,9 @@ class NodeStatus(TypedDict):
     role: str
     expected_primary: bool
     held: str
-    """The outcome of the probe on the persistent session."""
+    """The outcome of the last probe over failoverd's persistent SQL session, such as `ok`."""
     fresh: str
-    """The outcome of the probe on a new connection."""
+    """The outcome of the last probe that opened a new SQL connection, such as `ok`."""
     detail: str
     timeline: int | None
     lsn: str | None
@@ -291,13 +300,19 @@ class NodeStatus(TypedDict):
     version: str | None
     pending_restart: list[str]
     last_role: str
-    """The role in which the server last answered."""
+    """The role (primary or standby) that the server had when it last responded."""
     stale: bool
-    """Whether the last probe is too old to describe the present."""
+    """Whether the node's last probe result is too old to be trusted."""
     lag_is_current: bool
-    """False while the primary does not answer. The lag is then relative to its last position."""
+    """Whether the lag was measured against the primary's current WAL position.
+
+    While the primary does not respond, this is False and its last known position is used.
+    """
     upstream_is_up: bool
-    """False if the node that this one follows does not answer, whatever `receiver` says."""
+    """False if this standby's upstream server does not respond.
+
+    The `receiver` field may then still say `streaming`.
+    """
     replay_backlog_bytes: int | None
     replay: str
     replay_paused: bool
@@ -306,7 +321,7 @@ class NodeStatus(TypedDict):
     slots: list[SlotStatus]
     seen_s_ago: float | None
     host: str
-    """The outcome of the probe of the node's host."""
+    """The outcome of the last probe of the node's host, which normally uses SSH."""
     host_detail: str
     calibrated: bool
     recovering: str
@@ -323,25 +338,31 @@ class NodeStatus(TypedDict):
     maintenance: MaintenanceStatus | None
     restart: RestartStatus | None
     start_gate: str | None
-    """`closed`, `open` or `none`, as last seen; None if it is unknown."""
+    """The last known state of the script that prevents an unauthorized start as a primary.
+
+    It is `closed` (enforcing), `open`, `none` (not installed), or None if it is unknown.
+    """
     held_by: str | None
-    """For a replaced primary: `standby_signal`, `start_gate` or `nothing`."""
+    """What keeps a replaced primary from starting as a primary again.
+
+    It is `standby_signal`, `start_gate` or `nothing`. For other nodes it is None.
+    """
     fence_confirmed: NotRequired[bool]
-    """Whether an operator has confirmed that the node is off, while failoverd cannot stop it."""
+    """Whether an operator ran `confirm-fenced` for this node, which failoverd has yet to stop."""
     last_error: str
     """If the server is down, the last fatal error in its log, with its detail and hint."""
     boot_warning: str
-    """What happens if the host of a replaced primary boots before failoverd has stopped it."""
+    """A message that says what a replaced primary would do if its unreachable host booted now."""
     changed: Mapping[str, str]
-    """A description of each part of the node's identity that has changed."""
+    """A message for each identifier of the node that has changed, such as its SSH host key."""
 
 
 class TargetStatus(TypedDict):
-    """The state of one redirect target."""
+    """The state of one proxy, virtual IP or DNS name that failoverd points at the primary."""
 
     leads_to: list[str]
     owed: bool
-    """Whether the target has yet to be pointed at the primary."""
+    """Whether the proxy, virtual IP or DNS name still has to be pointed at the current primary."""
     reached: bool | None
     sentence: str
     seen_s_ago: float | None
@@ -350,30 +371,30 @@ class TargetStatus(TypedDict):
 
 
 class ReadersStatus(TypedDict):
-    """Where one redirect target routes reads."""
+    """The nodes to which one proxy or DNS record sends read-only traffic."""
 
     nodes: Sequence[str]
-    """The nodes that served reads when the target last answered."""
+    """The nodes that were receiving reads when the proxy or name server was last queried."""
     fallback: bool
-    """Whether the primary is one of them."""
+    """Whether the primary is among the nodes that receive read-only traffic."""
     wanted: Sequence[str] | None
-    """The nodes that should serve reads, or None if this daemon does not change the pool now."""
+    """The nodes that should receive reads, or None while this daemon is not routing reads."""
     excluded: Mapping[str, str]
-    """Why each other standby serves no reads."""
+    """The standbys that receive no read-only traffic, each with the reason."""
     error: str
-    """Why the last attempt to probe or change the target failed, or an empty string."""
+    """Why the last attempt to query or change the read routing failed, or "" if it succeeded."""
 
 
 class VerificationStatus(TypedDict):
     """The result of connecting as an application does."""
 
     result: str
-    """`verified`, `not_verified`, `failed` or `pending`."""
+    """The outcome of the connection test: `verified`, `not_verified`, `failed` or `pending`."""
     sentence: str
 
 
 class EndToEndStatus(TypedDict):
-    """Whether connections through each redirect target, and the application's own, work."""
+    """The results of test connections through each redirect target and as the application."""
 
     targets: Mapping[str, VerificationStatus]
     application: VerificationStatus | None
@@ -404,7 +425,7 @@ class Status(TypedDict):
     diagnosis_detail: str
     fault: str
     writes_down_s: float | None
-    """For how long writes are known to have been failing or hanging; None if they are not."""
+    """The seconds for which writes have been failing or hanging, or None if they are not."""
     commits_hang: bool
     """Whether the primary has too few synchronous standbys to acknowledge a commit."""
     journal_failing: str
@@ -429,15 +450,18 @@ class Status(TypedDict):
     switchover_obstacles: list[str]
     outlook: Outlook
     coverage: dict[str, FaultCoverage]
-    """The responses to `crash` and to `host_loss`."""
+    """How failoverd would respond now to a `crash` of the primary and to its `host_loss`."""
     dead_man: DeadManStatus | None
     nodes: dict[str, NodeStatus]
     targets: dict[str, TargetStatus]
     last_incident: IncidentSummary | None
     readers: NotRequired[Mapping[str, ReadersStatus]]
-    """The targets that have `readers`. It is absent if there are none."""
+    """The read routing of each target that has `readers` configured. Absent if none has."""
     end_to_end: NotRequired[EndToEndStatus]
-    """It is absent without a redirect target and without an `application` section."""
+    """The results of connecting as an application does.
+
+    The key is absent if neither a redirect target nor an `application` section is configured.
+    """
     readiness: NotRequired[Readiness]
     headline: NotRequired[tuple[str, str]]
     """The current situation, and what would happen if the primary failed."""
@@ -451,5 +475,5 @@ class RecentSeries(TypedDict):
     minutes: int
     whole: bool
     observed: int
-    """How many of the last minutes this daemon has been running in."""
+    """How many of the chart's minutes have passed since this daemon started."""
     series: dict[str, list[float | None]]

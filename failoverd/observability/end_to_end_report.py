@@ -15,18 +15,21 @@ def is_result(entry: JournalEntry) -> bool:
 
 
 def _latest(records: Told) -> dict[str, JournalEntry]:
-    """Return the latest result of each redirect target. The application's has an empty name."""
+    """Return the journal entry with the latest connection test through each redirect target.
+
+    The test of the application's own login is included under an empty name.
+    """
     latest = {entry.target: entry for _, entry in records if is_result(entry)}
     return dict(sorted(latest.items()))
 
 
 def verdicts(records: Told) -> dict[str, Reach]:
-    """Return the latest verdict by the name of the redirect target."""
+    """Return the outcome of the latest connection test through each redirect target, by name."""
     return {name: _REACH[entry.answer] for name, entry in _latest(records).items()}
 
 
 def sentences(records: Told) -> list[str]:
-    """Describe the latest result of the application and of each redirect target."""
+    """Return one sentence on the latest connection test of each target and of the application."""
     return [entry.sentence for entry in _latest(records).values()]
 
 
@@ -38,7 +41,10 @@ def next_steps(records: Told) -> list[str]:
 
 
 def document(records: Told) -> list[dict[str, str | None]]:
-    """Return the latest results as JSON. The application's result has no `target`."""
+    """Return an incident's latest connection test results as JSON, one for each redirect target.
+
+    The test of the application's own login has None as its `target`.
+    """
     return [
         {"target": name or None, "result": _REACH[entry.answer], "sentence": entry.sentence}
         for name, entry in _latest(records).items()

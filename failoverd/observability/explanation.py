@@ -74,7 +74,10 @@ def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
 
 
 def _observations_without_age(step: Replayed) -> tuple[str, ...]:
-    """Return a step's probe results with their ages set to zero, so steps can be compared."""
+    """Return the probe results behind a decision as text, with their ages set to zero.
+
+    Without the ages, the results of two decisions are equal unless something has really changed.
+    """
     basis = step.record.basis
     if basis is None:
         return step.record.entry.observations

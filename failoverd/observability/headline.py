@@ -16,7 +16,7 @@ from failoverd.text import as_sentence, listed, size, span
 
 WELL = "healthy"
 RECENT_S = 7 * 86400.0
-"""How long the headline mentions the last failover. After that, see `failoverd history`."""
+"""How long the status summary keeps mentioning the last failover after it has ended."""
 
 
 def headline(status: Status, now: WallTime) -> tuple[str, str]:
@@ -70,7 +70,7 @@ def advice_for_hanging_commits(status: Status) -> str:
 
 
 def node_notes(status: Status) -> Iterator[str]:
-    """Yield the explanations that belong below the table of nodes."""
+    """Yield the notes that are printed below the status table, such as why a node is down."""
     for name, node in status["nodes"].items():
         restart, window = node.get("restart"), node.get("maintenance")
         notes = [node["job_detail"], node.get("boot_warning", "")]
@@ -339,7 +339,10 @@ def _words(outcome: str) -> str:
 
 
 _WAITING_JOBS = frozenset({"owed_unguard", "owed_thaw", "equipping"})
-"""Jobs that wait for the node to respond. Until it does, the table shows that it is down."""
+"""The kinds of pending work on a node that cannot proceed until its server responds.
+
+Until it does, the status table shows that the node is down instead of naming the work.
+"""
 
 _JOBS = {
     "owed_unguard": "restoring settings",
@@ -367,7 +370,8 @@ def _replay_lag(node: NodeStatus) -> str:
     lag_bytes, age_s = node.get("replay_lag_bytes"), node.get("lag_s")
     if lag_bytes is None or not node_lag(node):
         return ""
-    # On an idle primary the age grows without any lag, and the write check is a few bytes.
+    # Show the age only with substantial lag. It also grows while the primary is idle, and
+    # failoverd's own test writes cause a few bytes of lag.
     return size(lag_bytes) + (f", {span(age_s)}" if age_s and lag_bytes >= 1 << 20 else "")
 
 
@@ -435,7 +439,10 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
 
 
 def _diverged_text(incident: IncidentSummary) -> str:
-    """Format the commits that exist only on former primaries. Older daemons do not report them."""
+    """Format the number of commits that exist only on former primaries after a split brain.
+
+    The result is "unknown" if an older daemon does not report it.
+    """
     commits, exact = incident.get("diverged_commits"), incident.get("diverged_commits_exact")
     if not commits:
         return "nothing" if exact else "unknown"

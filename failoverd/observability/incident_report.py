@@ -113,7 +113,10 @@ def _stale_nodes(records: Told) -> list[str]:
 
 
 def _rejoin_of(node: NodeName, records: Told) -> str:
-    """Return the result of the node's rejoin, which says where its old WAL is kept, or ""."""
+    """Return the message about a node's rejoin as a standby, or "" if it has not rejoined.
+
+    The message says where the node's old WAL was saved.
+    """
     rejoins = _answers(records, results.Rejoined)
     of_node = (entry for entry in rejoins if entry.runs and entry.runs[-1].node == node)
     return next((on_one_line(entry.statement) for entry in of_node), "")
@@ -143,7 +146,7 @@ def _split_brain_steps(records: Told) -> Iterator[str]:
 
 
 class ProcedureStep(enum.StrEnum):
-    """The steps of a manual failover, as the report's checklist names them."""
+    """The steps of a failover, worded as in the checklist of the incident report."""
 
     FENCE = "The old primary is stopped and cannot take writes"
     FREEZE = "The standby was detached from the old primary"
@@ -184,9 +187,10 @@ def _answers(records: Told, result: type[Result]) -> list[JournalEntry]:
 
 
 def _answered(records: Told, step: ProcedureStep, result: type[Result]) -> StepDone:
-    """Return a checklist step, marked as done if the journal has a result of the given type.
+    """Return one item of the report's failover checklist.
 
-    The step's evidence is the text of the matching journal entries, without duplicates.
+    The item is marked as done if the journal has a result of the given type. Its evidence is the
+    text of the matching journal entries, without duplicates.
     """
     evidence = dict.fromkeys(on_one_line(entry.sentence) for entry in _answers(records, result))
     return StepDone(step, bool(evidence), " / ".join(evidence) or "not done")
@@ -226,10 +230,10 @@ def _salvaged(records: Told) -> StepDone:
 
 
 def _not_configured(records: Told, state: StateName, section: str, otherwise: StepDone) -> StepDone:
-    """Return the checklist step given as `otherwise`, with a note if failoverd skipped it.
+    """Mark an item of the report's failover checklist as "not configured", if that applies.
 
-    The note replaces the step's evidence. It says that the configuration section named by `section`
-    is missing.
+    `otherwise` is the item, which is returned unchanged unless failoverd skipped the stage `state`
+    because it was not configured. `section` is the configuration section to name in the note.
     """
     if not _is_unconfigured(records, state):
         return otherwise
@@ -245,7 +249,10 @@ def _is_unconfigured(records: Told, state: StateName) -> bool:
 
 
 def _redirected(records: Told) -> StepDone:
-    """Return the checklist step for redirecting clients, from each target's latest result."""
+    """Return the report's checklist item that says whether applications were redirected.
+
+    It is based on the latest result for each proxy, virtual IP or DNS name.
+    """
     answers = (entry for _, entry in records if entry.answer and not end_to_end.is_result(entry))
     last = {entry.target: entry for entry in answers if entry.target}
     closed = ANSWERS[results.TargetClosed]
@@ -368,7 +375,7 @@ def _commits_still_hang(records: Told) -> bool:
 
 
 def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
-    """Return what an operator should do about a step that was not done, or ""."""
+    """Return advice to the operator for a failover checklist item that was not done, or ""."""
     match step.step:
         case ProcedureStep.REDIRECT:
             if _is_unconfigured(records, StateName.SETTLING):
@@ -562,7 +569,10 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
 
 
 Number = int | str
-"""An incident's ID: its epoch or, if no failover started, `s` and its first record's number."""
+"""The ID of an incident, such as 3, or of an event without a failover, such as `s41`.
+
+An event's ID is `s` followed by the number of its first journal record.
+"""
 
 WITHOUT_PROCEDURE = frozenset({FALSE_ALARM, SPLIT_BRAIN, "observed", "refused", *RESTARTS})
 
@@ -645,9 +655,10 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
 
 
 def _lasting_block(records: Told) -> JournalEntry | None:
-    """Return the entry that blocked an unfinished failover, unless it has made progress since.
+    """Return the journal entry that says why an unfinished failover is blocked, or None.
 
-    A retry of the blocked step is not progress.
+    The result is None if the failover has advanced since. Retrying the blocked step does not count
+    as advancing.
     """
     if outcome(records) != UNDER_WAY:
         return None

@@ -81,7 +81,11 @@ class IncidentReader:
         return explanation.text(cluster, number, replayed) if replayed else None
 
     def _replayed(self, cluster: str, number: Number) -> list[Replayed]:
-        """Replay the incident's decisions. An end-to-end result is not one of them."""
+        """Recompute each decision of an incident from the inputs that were journaled with it.
+
+        Journal entries for application connection tests are skipped, because they are not
+        decisions.
+        """
         records = self._reader.decided(cluster, number)
         return [replay(record) for record in records if not is_result(record.entry)]
 

@@ -146,7 +146,7 @@ DROPPED = Counter(
     "Log lines dropped because their reader was too slow.",
     registry=None,
 )
-"""Counts dropped lines for the life of the process. It is never reset."""
+"""A Prometheus counter of the log lines that were dropped since the process started."""
 
 
 class _Queue(QueueHandler):
@@ -226,7 +226,8 @@ class _FromLibraries(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         level = record.levelno if record.levelno in _PRIORITY else logging.WARNING
         if record.exc_info and isinstance(record.exc_info[1], ConnectionError):
-            level = logging.DEBUG  # The connection was abandoned, and its user has logged that.
+            # The connection was abandoned, and the code that used it has already logged why.
+            level = logging.DEBUG
         fields = {"library": record.name, "exc_info": record.exc_info}
         logger().log(level, record.getMessage(), **fields)
 

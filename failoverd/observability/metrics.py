@@ -121,16 +121,19 @@ class ClusterMetrics:
     name: str
     policy: Policy
     transitions: Counter[tuple[str, str, str]] = field(default_factory=Counter)
-    """Counts by old state, new state and trigger, since the journal was created."""
+    """The number of state changes in the journal, by old state, new state and trigger."""
     failovers: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """Counts by trigger and outcome, since the journal was created."""
+    """The number of failovers in the journal, by trigger and outcome."""
     last_incident: tuple[str, str, str] | None = None
     """The number, trigger and outcome of the latest incident."""
     machine: Machine = field(default_factory=Machine)
     now: Now = _NO_TIME
-    """The time of the step that produced `machine`."""
+    """The time at which the cluster state in `machine` was last updated."""
     earlier: tuple[tuple[Machine, Now], ...] = ()
-    """Two earlier snapshots of the machine, at least one detection threshold apart."""
+    """Two earlier snapshots of the cluster state, at least one failure detection period apart.
+
+    They let `failoverd_ready` ignore a problem that a single late probe has caused.
+    """
     ongoing: Ongoing = field(default_factory=Ongoing)
     leads: bool = True
     readers: Mapping[str, ReadersStatus] = field(default_factory=dict)
@@ -138,7 +141,7 @@ class ClusterMetrics:
     checks: tuple[Check, ...] = ()
     objectives: tuple[Objective, ...] = ()
     looks: dict[NodeName, tuple[NodeReport, Machine]] = field(default_factory=dict)
-    """The latest report of each node, with the machine at that moment."""
+    """The latest probe results of each node, with the cluster state at the time of that probe."""
 
     entered_at: float = 0.0
     last_failover: float = 0.0
@@ -151,20 +154,20 @@ class ClusterMetrics:
     look_took: defaultdict[tuple[str, str], Durations] = field(
         default_factory=lambda: defaultdict(Durations)
     )
-    """Durations by node and kind of probe."""
+    """Histograms of probe durations, by node and kind of probe."""
     failed_looks: Counter[tuple[str, str, str]] = field(default_factory=Counter)
-    """Counts by node, kind of probe and outcome."""
+    """The number of failed probes, by node, kind of probe and outcome."""
     fences: Counter[tuple[str, str, str]] = field(default_factory=Counter)
-    """Counts by node, rung of the fencing ladder and outcome."""
+    """The number of fencing attempts, by node, fencing method and outcome."""
     redirects: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """Counts by redirect target and outcome."""
+    """The number of attempts to redirect applications, by redirect target and outcome."""
     renewals: Counter[str] = field(default_factory=Counter)
     """Renewals of the dead-man switch, by outcome."""
     restarts: Counter[tuple[str, str]] = field(default_factory=Counter)
     """Completed restarts by node and role."""
 
     _began: Instant | None = None
-    """The start of the failover in progress."""
+    """When the failover in progress began, or None if there is none or its start was not seen."""
     _preview: FailoverPreview | None = None
 
     @property
@@ -341,7 +344,7 @@ class Metric:
     """The label names other than `cluster`."""
     meaning: str
     samples: Callable[[ClusterMetrics], Samples]
-    """Returns the label values and the value of each series."""
+    """A function that returns the label values and the value of each of the metric's series."""
 
 
 def _single(value: Value) -> Samples:
@@ -873,7 +876,10 @@ def _lines(name: str, labels: Labels, samples: tuple[tuple[Labels, Value], ...])
 
 MANY_LINES = 5
 _remembered_lines = lru_cache(2048)(_lines)
-"""Caches metrics with many lines, which rarely differ between scrapes or between clusters."""
+"""A cached version of `_lines`, which formats a metric as Prometheus text.
+
+It is used for metrics with many lines, which rarely differ between scrapes or between clusters.
+"""
 
 
 @lru_cache(64)

@@ -17,9 +17,9 @@ from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencin
 @dataclass(slots=True)
 class Ongoing:
     block: Blocked | None = None
-    """The current block. It is kept while the step that was blocked is being retried."""
+    """Why the failover is blocked, or None. It stays set while the blocked step is retried."""
     block_is_repeated: bool = False
-    """Whether the last step ended a retry with the same block as before."""
+    """Whether the latest state change left the failover blocked for the same reason as before."""
     commits_hang_since: Instant | None = None
 
     def stepped(self, event: Event, after: Machine, now: Now) -> None:

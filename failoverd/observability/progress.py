@@ -1,4 +1,4 @@
-"""Format the progress of a copy as one line of text, for terminals and the status page."""
+"""Formats the progress of a base backup or rewind as one line, for terminals and the web page."""
 
 from __future__ import annotations
 

@@ -18,9 +18,12 @@ EVERY_S = 60.0
 MINUTES = 360
 LEAST_SHOWN = 10
 WRITE = ""
-"""The name of the write check series (ms). Lag series (bytes) are named after their standby."""
+"""The key of the chart series that holds the test write's latency, in milliseconds.
+
+The series with replication lag use the standby's name as their key, so this one cannot clash.
+"""
 FAILED = " failed"
-"""The name of the series that has a value for each minute in which a write was not possible."""
+"""The key of the chart series that marks each minute in which the primary could not write."""
 
 
 class RecentHours:

@@ -62,7 +62,10 @@ from failoverd.observability.ongoing import Ongoing
 from failoverd.observability.rolling_restart import rolling_restart_status
 
 STALE_AFTER_POLLS = 3
-"""A probe is stale once this many polls, each with its full timeout, should have followed it."""
+"""The number of missed polls after which a node's last probe result is shown as out of date.
+
+Each poll is assumed to take the polling interval plus the full probe timeout.
+"""
 
 
 def readiness_document(
@@ -278,7 +281,7 @@ def _scheduled(machine: Machine, now: Now) -> ScheduledSwitchover | None:
 
 
 def _target(name: TargetName, machine: Machine, now: Now) -> TargetStatus:
-    """Return where a redirect target last pointed, and whether it still needs redirecting."""
+    """Return where a proxy, virtual IP or DNS name points, and whether it must be redirected."""
     job, report = machine.targets[name], machine.targets_seen.get(name)
     seen = report is not None and report.look.began_at > job.since
     points_at = report.points_at if report is not None and seen else {job.points_at} - {None}
