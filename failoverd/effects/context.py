@@ -63,13 +63,14 @@ class WalOnDisk:
 
     @property
     def stop(self) -> int:
-        """The byte offset at which the last WAL page on the node's disk ends."""
+        """The byte offset of the end of the last WAL page on the node's disk."""
         return -(-self.end.end.bytes // self.block_bytes) * self.block_bytes
 
     def held(self, begin: int) -> bytes | None:
-        """Return the WAL from byte offset `begin` to the end, from the pages that the host sent.
+        """Return the node's WAL from byte offset `begin` to its end, if the daemon already has it.
 
-        Return None if those pages do not cover that whole range.
+        The host includes its last WAL pages in its reply to a fence. Return None if those pages do
+        not cover the whole range.
         """
         skip = begin - self.pages_from.bytes
         reaches_end = self.pages_from.bytes + len(self.pages) == self.stop
@@ -96,7 +97,10 @@ def wal_on_disk(answer: HostAnswer, epoch: Epoch) -> WalOnDisk | None:
 
 
 ACT_LIFETIME_S = 2.0
-"""An action expires this long after the probe it is based on, measured by the host's clock."""
+"""How long a host still accepts an action after the probe on which that action is based.
+
+The time is measured on the host's own clock.
+"""
 
 JUST_NOW_S = 0.5
 """A probe result at most this old can be used for an action without probing again."""
@@ -115,13 +119,13 @@ class Node:
     arguments: Mapping[str, str]
     """The node's arguments for the host program, such as data_dir, bin_dir and port."""
     rungs: tuple[AnyRung, ...] = (Stop(),)
-    """The steps of the node's fencing ladder, in order."""
+    """The node's configured fencing methods, in the order in which they are tried."""
     replication: Replication | None = None
     """The role the node uses to stream from and copy another node, if one is configured."""
     become: tuple[str, ...] = ()
     """The command prefix (such as sudo) that switches to the owner of the data directory."""
     login: Callable[[], Login] | None = None
-    """Returns the SSH user and public key by reading the key file. None if SSH is not used."""
+    """A function that returns the daemon's SSH user and public key, or None if SSH is not used."""
     replication_host: str = ""
     """The address that standbys connect to, if it differs from the SQL address."""
     addresses: NodeAddresses = field(default_factory=NodeAddresses)
@@ -156,7 +160,10 @@ def host_clock_reading(
 
 
 ClockSeen = HostFacts | HostClockReading
-"""Either type carries the host's clock, by which actions on that host expire."""
+"""A probe result that includes a reading of the host's clock.
+
+The reading is used to set the time at which an action on that host expires.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,32 +174,38 @@ class EffectContext:
     limits: StepLimits
     monotonic: Monotonic
     boottime: Monotonic
-    """Like `monotonic`, but keeps counting while the failoverd host is suspended."""
+    """A monotonic clock that keeps counting while failoverd's own host is suspended."""
     poll_timeout_s: float
     owner: str = ""
-    """The ID of this daemon, which distinguishes it from others that may use the same epochs."""
+    """The ID of this daemon. Hosts use it to tell apart daemons with the same failover number."""
     clocks: dict[NodeName, HostClockReading] = field(default_factory=dict)
     """The latest clock reading of each host, updated by every reply that includes one."""
     wal: dict[NodeName, WalOnDisk] = field(default_factory=dict)
-    """Each node's end of WAL, as reported by the latest fence of it or salvage from it."""
+    """Where each node's WAL ends, as last reported while fencing it or copying WAL from it."""
     progress: Callable[[int, int], None] = lambda _done, _of: None
-    """Called during a salvage with the bytes copied so far and the total."""
+    """A callback for the progress of a WAL copy. It gets the bytes copied and the total."""
     targets: Mapping[TargetName, RedirectTarget] = field(default_factory=dict)
     """The redirect targets, through which applications reach the primary."""
     cluster: str = ""
     dead_man: DeadMan | None = None
     """The dead-man switch armed on the primary's host, with its sent and acknowledged renewals."""
     frozen_at: dict[tuple[NodeName, Epoch], Instant] = field(default_factory=dict)
-    """When each freeze that is still in effect was acknowledged, by `boottime`."""
+    """When each detached standby confirmed that it was detached, by node and failover number.
+
+    The times are readings of `boottime`, the clock that keeps counting during a suspend.
+    """
     held: Callable[[NodeName], SqlSession | None] = lambda _: None
     """Returns the persistent session used to poll a node, if there is one."""
     may_act: Callable[[], bool] = lambda: True
     """Returns whether this daemon is the leader now. Checked right before every action."""
     arming: Arming | None = None
-    """The dead-man switch as the journal has it, even if an earlier process armed it."""
+    """The journal's record of the dead-man switch, even if an earlier daemon process armed it."""
 
     def just_seen(self, node: NodeName) -> HostFacts | None:
-        """Return the facts from the latest probe of a host, or None if older than JUST_NOW_S."""
+        """Return what the latest probe found on a node's host, or None unless it is very recent.
+
+        The result must be at most JUST_NOW_S old.
+        """
         host = self.view.report(node).host
         if not host.look.ok or host.facts is None:
             return None
@@ -229,7 +242,7 @@ class EffectContext:
 
 @dataclass(slots=True)
 class CommandLog:
-    """The commands that one action ran, in order. They are journaled with its result."""
+    """The commands that one action ran, in order. They are journaled with the action's result."""
 
     done: list[CommandRun] = field(default_factory=list)
     tried: list[RungTried] = field(default_factory=list)
@@ -265,7 +278,7 @@ class Attempt:
     context: EffectContext
     name: NodeName
     reason: str
-    """The default failure code that is reported to the core if the attempt fails."""
+    """The failure code that the attempt reports if it fails without a more specific code."""
     epoch: Epoch = field(default_factory=lambda: Epoch(0))
     runs: CommandLog = field(default_factory=CommandLog)
 
@@ -513,17 +526,20 @@ class RedirectTarget:
 
     @property
     def timeout_s(self) -> float:
-        """The timeout for one request to the target."""
+        """The timeout for one request to the proxy, name server or other redirect target."""
         return self.config.timeout
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport | None:
-        """Report which nodes the target points at, or return None if it cannot be queried."""
+        """Report which nodes this redirect target sends applications to.
+
+        Return None if this kind of target cannot be queried.
+        """
         raise NotImplementedError
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        """Point the target at the primary, and return a description of what was done.
+        """Make this redirect target send applications to the primary, and describe what was done.
 
-        The description is used if the target cannot be queried afterwards.
+        The description is shown only if the target cannot be queried afterwards.
         """
         raise NotImplementedError
 
@@ -538,4 +554,4 @@ class RedirectTarget:
         raise RedirectFailed("this kind of redirect target cannot block connections")
 
     async def disconnect(self) -> None:
-        """Close any connections that are kept open to the target."""
+        """Close the connections that failoverd keeps open to this redirect target."""

@@ -1,8 +1,9 @@
-"""Copy the WAL that the candidate is missing from another node's disk, and verify the result.
+"""Copy the WAL that the standby to be promoted is missing from another node's disk.
 
-The WAL passes through this daemon, so database hosts need no keys for each other and no listener.
-Each segment is verified and put in place before the next, so an interrupted copy resumes where it
-stopped. A salvage succeeds only once the candidate's WAL has been read up to the source's end.
+This is called salvage. The WAL passes through this daemon, so database hosts need no keys for each
+other and no listener. Each segment is verified and put in place before the next, so an interrupted
+copy resumes where it stopped. The copy succeeds only once the standby's WAL has been read up to the
+source's end.
 
 If both hosts support it, the WAL is sent as one compressed stream. Otherwise, as with the host
 program of release 0.1.0, it is sent uncompressed in chunks.
@@ -34,17 +35,23 @@ from failoverd.transport.host import BLOCK, HostAnswer, HostExit, read_stream, w
 
 CHUNK = 16 * 1024 * 1024
 BUFFERED_BYTES = 4 * 1024 * 1024
-"""The most WAL that the daemon queues while the candidate is slower than the source."""
+"""The most WAL that the daemon buffers while the receiving standby is slower than the source."""
 
 CHECKED_S = 10.0
-"""Timeout for reading the candidate's WAL, unless a quarter of the remaining time is longer."""
+"""The minimum timeout for verifying the WAL on the standby that will be promoted.
+
+A quarter of the copy's remaining time is allowed instead if that is longer.
+"""
 
 LIMIT_MARGIN = 1.5
-"""The factor by which a suggested `limits.salvage` exceeds the estimated duration."""
+"""The safety margin in the value of `limits.salvage` that is suggested after a timeout.
+
+The suggestion is the estimated duration of the WAL copy multiplied by this factor.
+"""
 
 PROGRESS_EVERY_S = 1.0
 MAX_LOGGED_CALLS = 12
-"""How many calls are logged individually. Later successful calls appear only in the total."""
+"""How many host calls of one WAL copy are logged. After that, only failed calls are logged."""
 
 
 def nothing_missing(effect: Salvage) -> Salvaged | None:
@@ -76,7 +83,10 @@ def _no_loss(summary: str) -> WalLoss:
 async def salvage(
     effect: Salvage, context: EffectContext
 ) -> Salvaged | NotSalvaged | NotConfigured:
-    """Copy all missing WAL, or report what is known about the gap. Safe to repeat."""
+    """Copy to the chosen standby all the WAL that it lacks, from another node's disk.
+
+    If that fails, the result says how much WAL is missing, as far as that is known. Safe to repeat.
+    """
     no_source = NotConfigured(Evidence("there is no source from which to copy missing WAL"))
     if effect.position is None:
         return no_source
@@ -115,7 +125,7 @@ class _WalCopy:
         self._from = self._at = self._stop = 0
         """WAL byte offsets: where the copy starts, how far it has got, and where it ends."""
         self._candidate_wal: WalOnDisk | None = None
-        """The candidate's end of WAL, if it was reported in the reply to an inline copy."""
+        """Where the receiving standby's WAL ends, if its host reported that after the copy."""
 
     async def run(self) -> Salvaged | NotSalvaged:
         end = None
@@ -138,7 +148,7 @@ class _WalCopy:
         return self._success(end)
 
     async def _check(self, end: WalEnd) -> None:
-        """Raise _Failed unless the candidate's own WAL is readable up to `end`."""
+        """Raise an error unless the receiving standby can read its WAL up to `end`."""
         candidate_wal = self._candidate_wal or await self._read_unreplayed(end)
         if candidate_wal.end.end < end.end:
             short = (
@@ -237,14 +247,14 @@ class _WalCopy:
             self._context.progress(self._copied_bytes, self._stop - self._from)
 
     def _on_line(self, line: str) -> None:
-        """Track the progress lines that the candidate prints after each segment."""
+        """Update the WAL copy's progress from a line of output of the receiving host."""
         name, _, value = line.partition("=")
         if name == "received":
             with contextlib.suppress(ValueError):
                 self._advance(Lsn.parse(value).bytes)
 
     async def _copy_part(self, until: int, held: bytes | None, packer: str) -> HostAnswer:
-        """Copy the WAL up to `until` and return the candidate's reply."""
+        """Copy the WAL up to the byte offset `until`, and return the receiving host's reply."""
         begin = self._at
         part = {
             "start": str(Lsn(begin)),

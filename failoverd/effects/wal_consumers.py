@@ -17,10 +17,16 @@ from failoverd.text import listed, size, span
 from failoverd.transport.host import HostAnswer
 
 SILENT_S = 12.0
-"""A consumer reports its position every 10 s by default, so a longer silence suggests a hang."""
+"""How long a WAL consumer, such as a subscriber, may send no feedback before it counts as hung.
+
+By default, a consumer reports its position every 10 s.
+"""
 
 STANDBY_SILENT_S = 2.0
-"""A standby reports its position whenever it has written WAL."""
+"""How long a lagging standby may send no feedback before it counts as stalled.
+
+This is short, because a working standby reports its position whenever it has written WAL.
+"""
 
 BACKLOG_BYTES = 256 * 1024
 """With more unsent WAL than this, a physical sender may be blocked by a full socket."""
@@ -49,7 +55,7 @@ class Consumer:
     address: str
     is_logical: bool
     behind_bytes: int
-    """How much WAL the client has not confirmed."""
+    """The bytes of WAL that this replication client has not confirmed yet."""
     unsent_bytes: int
     silent_s: float
     is_stalled: bool = False
@@ -59,7 +65,10 @@ class Consumer:
 
 
 async def find_consumers(attempt: Attempt, limit_s: float = LAST_LOOK_S) -> tuple[Consumer, ...]:
-    """Return the clients that the node's shutdown will not wait for beyond a second."""
+    """Return the replication clients that may be disconnected if they delay the node's shutdown.
+
+    These are all of its WAL senders' clients except the healthy standbys of this cluster.
+    """
     answer = await attempt.select(SENDERS, limit_s=limit_s, at_hand=True)
     if not answer.ok:
         return ()
@@ -80,7 +89,10 @@ def _identities(context: EffectContext, primary: NodeName) -> dict[str, set[str]
 def consumers_among(
     senders: Sequence[Consumer], identities: Mapping[str, set[str]]
 ) -> tuple[Consumer, ...]:
-    """Return the senders that serve no healthy standby, and mark those that have stalled."""
+    """Return the replication clients that are not healthy standbys, with stalled ones marked.
+
+    `identities` maps each configured standby's `application_name` to its addresses.
+    """
     physical = [sender for sender in senders if not sender.is_logical]
     standbys: list[Consumer] = []
     for name, addresses in identities.items():
@@ -113,7 +125,7 @@ def _kind(consumer: Consumer) -> str:
 
 
 def stall_warnings(consumers: Sequence[Consumer]) -> list[str]:
-    """Return a warning for each consumer that would hold up the shutdown."""
+    """Return a warning for each stalled replication client that would delay a shutdown."""
     return [
         f"the WAL consumer {consumer} has not responded for {span(consumer.silent_s)} and is"
         f" {size(consumer.behind_bytes)} behind. It would hold up the shutdown, so it will be"
@@ -124,7 +136,7 @@ def stall_warnings(consumers: Sequence[Consumer]) -> list[str]:
 
 
 def disconnected_text(consumers: Sequence[Consumer], answer: HostAnswer) -> str:
-    """Return a clause that names the consumers that the host disconnected, or "" if none."""
+    """Describe the replication clients that were disconnected during a shutdown, or return ""."""
     pids = answer.fields.get("disconnected", ())
     names = [str(consumer) for consumer in consumers if str(consumer.pid) in pids]
     return f"; disconnected {listed(names)}, which held up the shutdown" if names else ""

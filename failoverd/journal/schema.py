@@ -39,13 +39,20 @@ from failoverd.journal.records import (
 )
 
 DAMAGED = "journal-damaged-*.sqlite3"
-"""The name pattern of damaged files that were set aside."""
+"""The file name pattern of damaged journal files, which are kept when they are replaced."""
 
 OLDEST_SQLITE = (3, 26)
-"""The version in RHEL 8. Every statement must work on it: an upsert must name its key columns."""
+"""The oldest supported SQLite version, which is the one in RHEL 8.
+
+Every statement must work on it. For example, an upsert must name its key columns.
+"""
 
 SCHEMA_VERSION = 5
-"""Schemas 4 and 5 have the tables of schema 3. Earlier releases refuse their records."""
+"""The version of the journal's format.
+
+Versions 4 and 5 have the same tables as version 3. The number was raised because their records may
+hold data that earlier releases cannot read.
+"""
 
 _FIRST_WITH_MACHINES = 3
 """The first schema that has the table `machines`."""
@@ -81,10 +88,13 @@ CREATE TABLE failovers (
     PRIMARY KEY (cluster, trigger, outcome));
 CREATE TABLE room (filler BLOB NOT NULL);
 """
-"""The tables. `incident` is 1 for records that are exempt from pruning (`pruning.py`), else 0."""
+"""The statements that create the journal's tables.
+
+The column `incident` is 1 for records that are exempt from pruning (`pruning.py`), and otherwise 0.
+"""
 
 SHRINKS = "PRAGMA auto_vacuum = INCREMENTAL"
-"""Lets free pages be returned to the file system. Must run before any table is created."""
+"""The pragma that lets the journal file shrink. It must run before any table is created."""
 
 KEPT_INCIDENTS = 10
 """Number of incidents kept per cluster, regardless of the journal's size and age limits."""
@@ -93,7 +103,10 @@ EACH_END = 200
 """Number of records that are kept and reported at the start of an incident, and at its end."""
 
 TAKEN_OVER_BYTES = 8 << 20
-"""Approximate limit on the history copied into a new file before monitoring starts."""
+"""Roughly how many bytes of history are copied when an old journal file is migrated.
+
+The limit keeps the migration from delaying the start of monitoring.
+"""
 
 
 class JournalError(Exception):
@@ -325,7 +338,7 @@ _LAST = (
 )
 
 Counts = Mapping[str, Sequence[tuple[Any, ...]]]
-"""The rows of the `transitions` and `failovers` tables."""
+"""The rows of the journal's counter tables, `transitions` and `failovers`, by table name."""
 
 
 def counted(db: sqlite3.Connection) -> Counts:
@@ -414,7 +427,7 @@ SELECT id FROM (
     SELECT id, epoch FROM old.records WHERE cluster = ? AND id < ? ORDER BY id DESC LIMIT 2)
 WHERE epoch = 0
 """
-"""Selects the suspicion that preceded an incident."""
+"""A query for the records just before an incident, in which the failure was first suspected."""
 
 _SIZE = """
 SELECT length(entry) + length(machine) + coalesce(length(view), 0)
@@ -494,7 +507,7 @@ class Encoded:
     """The values to insert into `records`."""
     machine: MachineRow
     basis: tuple[str, str, str, str] | None
-    """The serialized machine, event, clocks and policy, or None if the basis is not kept."""
+    """The decision's inputs as JSON (cluster state, event, time, settings), or None if not kept."""
 
 
 def encoded(record: Record) -> Encoded:
@@ -591,10 +604,10 @@ def may_repeat(record: Record) -> bool:
 
 
 LED_TO_IT = 20
-"""Number of records before an incident that are searched for its first suspicion."""
+"""How many records before an incident are searched for when the failure was first suspected."""
 
 DOUBTS_AMONG = 20_000
-"""Number of newest records that are searched for false alarms and refusals."""
+"""How many of the newest records are searched for false alarms and refused failovers."""
 
 T = TypeVar("T")
 
@@ -606,7 +619,7 @@ class History:
         self.path = path
         self.db = db
         self.reading = threading.Lock()
-        """Held while the file is being read or replaced."""
+        """A lock that is held while the journal file is being read or replaced."""
 
     def entries(self, cluster: str, epoch: int) -> tuple[TimedEntry, ...]:
         """Return an incident's entries, oldest first, from when the failure was first suspected.

@@ -1,4 +1,4 @@
-"""Collect the description of a server, for comparing it with the other nodes."""
+"""Collect a server's settings, access rules and files, to compare them with other nodes."""
 
 from __future__ import annotations
 
@@ -17,11 +17,15 @@ select json_agg(json_build_array(name, reset_val, boot_val, vartype, unit, conte
        as settings
   from pg_settings where pg_has_role('pg_read_all_settings', 'usage')
 """
-"""Returns NULL without that role, because some settings would then seem to be missing."""
+"""A query for all of a server's running settings.
+
+It returns NULL if our role lacks `pg_read_all_settings`, because some settings would then seem to
+be missing.
+"""
 
 
 def description_from_host(answer: HostAnswer) -> Description | str:
-    """Return the description in a host's reply to `describe`, or the reason why there is none."""
+    """Parse a host's report of its server's settings and files, or return why there is none."""
     if not answer.done:
         return answer.field("reason") or "the host did not answer in time"
     return parse_description(answer.fields) or "the host's reply could not be parsed"
@@ -30,9 +34,10 @@ def description_from_host(answer: HostAnswer) -> Description | str:
 async def describe_over_sql(
     address: SqlAddress, monotonic: Monotonic, timeout_s: float, host_problem: str
 ) -> Description | None:
-    """Describe a server by the running settings, which the monitoring role can read.
+    """Read a server's running settings over SQL, for comparing it with the other nodes.
 
-    `host_problem` is the reason why the host could not provide the full description.
+    This is the fallback if its host cannot provide the full description, which includes files.
+    `host_problem` says why it cannot.
     """
     _, session = await connect(replace(address, application_name=NAMED), monotonic, timeout_s)
     if session is None:

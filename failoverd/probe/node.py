@@ -34,7 +34,7 @@ ROUND_TRIP_S = 1.0
 """Extra time allowed for the network round trip to a host."""
 
 SILENT_HOST_S = 0.1
-"""How much longer to wait for the socket probe once the host's status probe has failed."""
+"""How much longer to wait for the Unix socket probe after the host has failed to respond."""
 
 
 async def look_at_host(
@@ -131,13 +131,13 @@ HESITATION_S = 0.2
 """If the primary takes this long to respond, further probes start before the query times out."""
 
 OUR_LAG_S = HESITATION_S / 2
-"""Event loop lag above which a slow response is not blamed on the primary.
+"""The event loop lag above which a slow response is blamed on this daemon, not the primary.
 
 The response may have arrived without being read yet, and more probes would only add to the lag.
 """
 
 LagSince = Callable[[Instant], float]
-"""Returns the worst lag of our event loop since the given time, in seconds."""
+"""A function that returns the worst lag of our event loop since a given time, in seconds."""
 
 MIN_SOCKET_TIMEOUT_S = 0.3
 """The minimum timeout for a connection to the Unix socket."""
@@ -213,7 +213,10 @@ class NodeProbe:
         self.name = name
         self._is_left_out = is_left_out
         self._detected_for_start: str | None = None
-        """The start time of the server whose installation was last detected, if any."""
+        """The postmaster start time at which the server's paths were last detected, if ever.
+
+        They are detected again whenever the server has restarted.
+        """
         self._addresses = addresses or NodeAddresses()
         self._host = host
         self._arguments = arguments
@@ -388,7 +391,7 @@ class NodeProbe:
     async def _probe_fully(
         self, attention: Attention, raise_doubt: Callable[[], None], lag_since: LagSince
     ) -> tuple[SqlRound, HostReport | None, Look]:
-        """Run all requested probes concurrently."""
+        """Probe the node's server and host at once and, if needed, the primary from that host."""
         async with asyncio.TaskGroup() as group:
             sql = group.create_task(self._probe_sql(attention))
             reached = group.create_task(self._reach_primary(attention))

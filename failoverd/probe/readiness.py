@@ -61,7 +61,7 @@ async def look_at_host_readiness(
     except ValueError:
         return Look(Outcome.UNKNOWN, began, ended, "the reply could not be parsed"), None
     gate: GateStatus | None = GateStatus()
-    if answer.field("knows_gate"):  # An older installed program would refuse the verb.
+    if answer.field("knows_gate"):  # An older installed program would refuse this operation.
         gate = gate_status(await host.call("gate_status", arguments, timeout_s=timeout_s))
     return Look(Outcome.OK, began, ended), replace(readiness, start_gate=gate)
 
@@ -164,7 +164,11 @@ def _read_daemon_host(
 
 
 NAMED = "failoverd check"
-"""The application_name of the check. It differs from a daemon's, which other daemons look for."""
+"""The `application_name` of the connections that the readiness checks open.
+
+It differs from that of a monitoring session, so that other daemons do not mistake a check for a
+competing daemon.
+"""
 
 ON_PARAMETER_SINCE = 150000
 
@@ -219,7 +223,10 @@ SIZE = """
 select case when not pg_is_in_recovery() and pg_has_role('pg_read_all_stats', 'usage')
             then (select sum(pg_database_size(oid))::int8 from pg_database) end as databases_bytes
 """
-"""This query makes the server stat every file, which is slow if there are many tables."""
+"""A query for the total size of the primary's databases.
+
+It makes the server stat every file, which is slow if there are many tables.
+"""
 
 SIZE_LIMIT = "set statement_timeout = '1s'"
 

@@ -114,16 +114,19 @@ select string_agg(collname || ' ' || pg_collation_actual_version(oid), ', ' orde
        as versions
   from pg_collation where collname in ('en_US.utf8', 'en-x-icu')
 """
-"""Returns the version of one libc and one ICU collation, standing in for the whole library.
+"""A query for the versions of one libc and one ICU collation.
 
-The versions do not change while a server runs. Source: PostgreSQL documentation, "ALTER COLLATION",
-Notes.
+Each stands in for its whole library. The versions do not change while a server runs. Source:
+PostgreSQL documentation, "ALTER COLLATION", Notes.
 """
 
 PENDING_RESTART = """
 select string_agg(name, ' ' order by name) as names from pg_settings where pending_restart
 """
-"""Scanning pg_settings is slow, so this runs only after the configuration was loaded again."""
+"""A query for the changed settings that take effect only after a restart.
+
+Scanning pg_settings is slow, so it runs only after the server has reloaded its configuration.
+"""
 
 WRITE_CHECK = """
 begin;
@@ -131,7 +134,7 @@ set local synchronous_commit = local;
 select pg_logical_emit_message(true, 'failoverd', 'write check');
 commit
 """
-"""A durable local commit that needs no table and waits for no standby."""
+"""The test write: a durable local commit that needs no table and waits for no standby."""
 
 
 def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
@@ -187,7 +190,7 @@ def _upstream(text: str | None) -> tuple[str, int]:
 
 
 def _senders(text: str) -> tuple[Sender, ...]:
-    """Parse the WAL senders, except those of trial logins, which never stream."""
+    """Parse the rows of pg_stat_replication, leaving out failoverd's own test logins."""
     senders = () if text == "[]" else map(_sender, json.loads(text))
     return tuple(s for s in senders if s.streams or s.application_name != TRIAL_LOGIN_NAME)
 
@@ -316,7 +319,10 @@ class SqlProbe:
             self._connecting = asyncio.create_task(connecting)
 
     async def again(self, result: SqlRound, timeout_s: float) -> SqlRound:
-        """Query the persistent session again and, if it responds, return the updated result."""
+        """Repeat the status query in the persistent session, and return the updated probe result.
+
+        If the query fails, the earlier result is returned unchanged.
+        """
         held, server = await self._query_held(timeout_s)
         return replace(result, held=held, server=server) if held.ok else result
 

@@ -60,7 +60,8 @@ def _is_out_of_service(survey: Survey, node: NodeName) -> bool:
 
 
 def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
-    # The election may choose a standby that differs from the primary, whatever the others are like.
+    # A failover may promote a standby even if it differs from the primary. Those failures therefore
+    # stay failures, even if another standby is better.
     disqualifying = [
         check for check in checks if check.failed and check.name not in difference.NOT_IN_ELECTION
     ]
@@ -88,7 +89,10 @@ def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
 
 
 ALONE = frozenset({"other_failoverd", "other_manager", "node_address", "replication_login"})
-"""Checks whose failure affects the whole cluster, whichever node it is found on."""
+"""The checks whose failure on any one node endangers the whole cluster.
+
+Such a failure is not reduced to a warning because another standby could take over.
+"""
 
 
 def failing(checks: tuple[Check, ...]) -> frozenset[str]:

@@ -110,7 +110,7 @@ def unknown_walsenders(survey: Survey) -> Check | None:
 
 
 def _add_command(application_name: str, address: str) -> str:
-    """Return the command that adopts an unknown replication client as a node.
+    """Return the `failoverd add` command that makes an unknown replication client a node.
 
     The client chooses its own `application_name` and the operator will paste this text, so only a
     simple name is copied.

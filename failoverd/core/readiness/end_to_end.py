@@ -1,4 +1,4 @@
-"""The results of connecting as an application does, and the rule that combines them.
+"""The results of test connections that take the same route to the primary as an application.
 
 These results are only reported. The state machine never sees them, so they can neither delay nor
 trigger a failover.
@@ -18,9 +18,12 @@ class Reach(enum.StrEnum):
     """Whether a client's connection reaches the primary. The worst result comes first."""
 
     FAILED = "failed"
-    """The connection was refused, or it reached another server."""
+    """The test connection was refused, or it reached a server other than the primary."""
     UNVERIFIED = "not_verified"
-    """There is no endpoint to try, or failoverd cannot reach it or log in there."""
+    """It is unknown whether clients reach the primary.
+
+    There is no endpoint to test, or failoverd cannot reach the endpoint or log in there.
+    """
     VERIFIED = "verified"
 
 
@@ -29,7 +32,10 @@ ANSWERS = {
     Reach.UNVERIFIED: "EndToEndUnverified",
     Reach.VERIFIED: "EndToEndVerified",
 }
-"""The `answer` of the journal entry for each result. These names are stored."""
+"""The code that is stored in a journal entry's `answer` for each result of a connection test.
+
+The codes must not change.
+"""
 
 LABELS = {
     Reach.FAILED: "FAILS end to end",
@@ -51,7 +57,7 @@ class Verification:
 
 
 def worst_of(paths: Sequence[Verification]) -> Verification:
-    """Combine the results of all paths through one target, such as each of its name servers."""
+    """Combine several connection test results, such as one per name server, into the worst one."""
     reach = min((path.reach for path in paths), key=list(Reach).index)
     details = dict.fromkeys(path.detail for path in paths if path.reach is reach)
     return Verification(reach, "; ".join(details))
@@ -64,13 +70,16 @@ class RedirectProblem:
     sentence: str
     fixes: tuple[Fix, ...] = ()
     node: NodeName | None = None
-    """The node that is affected, or None if every redirect of the target is."""
+    """The node to which a redirect would fail, or None if it would fail for every node."""
     is_certain: bool = True
 
 
 @dataclass(frozen=True, slots=True)
 class EndToEndFindings:
-    """The latest results. A target or login that has not been tried yet is absent."""
+    """The latest results of testing connections through proxies and with the application's login.
+
+    Anything that has not been tested yet has no entry.
+    """
 
     targets: Mapping[TargetName, Verification] = field(
         default_factory=dict[TargetName, Verification]
@@ -81,4 +90,4 @@ class EndToEndFindings:
     application: Verification | None = None
     """The result of the application's login and query through its own connection string."""
     login_errors: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
-    """Why the application's login or query fails directly on each node. Empty if it works."""
+    """For each node, the error from trying the application's login and query, or "" on success."""

@@ -26,7 +26,7 @@ from failoverd.transport.error_outcomes import os_error_text
 MARK = "; written by failoverd: its databases serve reads (docs/redirect.md)"
 
 REQUESTS = 6
-"""The deadline of one attempt, as a multiple of the target's timeout for one request."""
+"""The time limit for one update of read routing, as a multiple of the timeout for one request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,11 @@ class Routed:
 
     nodes: frozenset[NodeName]
     is_irregular: bool = False
-    """Whether it also routes to an address that is no node, or its parts disagree."""
+    """Whether the routing of reads needs correcting even if it includes the right nodes.
+
+    That is so if reads also go to an address that is not a configured node, or if PgBouncer's
+    databases or processes point at different nodes.
+    """
 
 
 class ReadTarget(Protocol):
@@ -48,7 +52,7 @@ class ReadTarget(Protocol):
     def timeout_s(self) -> float: ...
 
     async def routed(self, attempt: RedirectAttempt) -> Routed:
-        """Return where reads go now."""
+        """Return the nodes to which this load balancer, pooler or DNS name now sends reads."""
 
     async def route(
         self, nodes: Collection[NodeName], epoch: Epoch, attempt: RedirectAttempt
@@ -65,9 +69,10 @@ async def route_reads(
     epoch: Epoch,
     context: EffectContext,
 ) -> Routed | str:
-    """Route reads to `nodes`, and return where reads go now, or an error message.
+    """Make a load balancer, pooler or DNS name send reads to `nodes`, and query the result.
 
-    If `nodes` is None, the target is only queried.
+    Return the nodes that now receive reads, or an error message. If `nodes` is None, nothing is
+    changed.
     """
     attempt = RedirectAttempt(name, context, target.timeout_s)
     try:
@@ -99,10 +104,16 @@ class HaproxyReaders(Haproxy):
     """
 
     retired: frozenset[str] = frozenset()
-    """The servers of nodes that a reload has removed. Nothing monitors their lag any longer."""
+    """The HAProxy servers of nodes that were removed from failoverd's configuration.
+
+    They are kept in maintenance, because nothing monitors their replication lag any longer.
+    """
 
     def replacing(self, earlier: HaproxyReaders) -> HaproxyReaders:
-        """Return a copy that also closes the servers that only an earlier configuration had."""
+        """Return a copy of this object that also disables the HAProxy servers of removed nodes.
+
+        `earlier` is the object that was built from the configuration before it was reloaded.
+        """
         if earlier.config.backend != self.config.backend:
             return self
         known = earlier.retired | set(earlier.servers.values())

@@ -26,7 +26,7 @@ _PARTS = (
 
 
 def compare(pair: Pair) -> Comparison:
-    """Return all differences, and name the parts that could not be compared."""
+    """Compare a standby with the primary. Return the differences and what could not be compared."""
     servers = {pair.primary_name: pair.primary, pair.standby_name: pair.standby}
     nodes_by_gap: dict[tuple[str, str], list[str]] = {}
     for node, server in servers.items():

@@ -11,15 +11,18 @@ from failoverd.core.readiness.fixes import Fix
 
 
 class Consequence(enum.StrEnum):
-    """What a difference would mean if the standby were promoted. The worst comes first."""
+    """How serious a standby's difference from the primary would be after its promotion.
+
+    The values are listed from worst to harmless.
+    """
 
     FAILURE = "failure"
-    """Applications or replication would break."""
+    """Promoting the standby would break applications or replication."""
     WARNING = "warning"
-    """Durability or backups would change, or some clients might be affected."""
+    """Promoting the standby would change durability or backups, or might affect some clients."""
     OTHER = "other"
     EXPECTED = "expected"
-    """The difference follows from the node's role or identity."""
+    """The difference is normal, because it follows from the node's role or identity."""
 
 
 ABSENT, HIDDEN = "(none)", "(hidden)"
@@ -30,7 +33,7 @@ class Difference:
     """One way in which a standby differs from the primary. Every field is safe to print."""
 
     key: str
-    """The name by which `accept_differences` refers to it."""
+    """The name of this difference, which an operator can list in `accept_differences`."""
     primary: str
     standby: str
     consequence: Consequence = Consequence.OTHER
@@ -38,11 +41,14 @@ class Difference:
     """What would happen after a promotion, or why the difference is expected."""
     fixes: tuple[Fix, ...] = ()
     after_restart: bool = False
-    """Whether the values are those that the servers would have after a restart."""
+    """Whether the two servers would differ in this setting only after they are restarted."""
     summary: str = ""
-    """A clause that states the difference, if the key and the two values do not read well."""
+    """A description of the difference for messages, or "" to build one from the two values."""
     check: str = ""
-    """The readiness check that reports it, if that is not the check for its consequence."""
+    """The name of the readiness check that reports this difference, if it has a specific one.
+
+    If this is empty, one of the general checks reports it, according to how serious it is.
+    """
 
     @property
     def sentence(self) -> str:
@@ -54,7 +60,10 @@ class Difference:
         return when + ": ".join(filter(None, (self.summary or values, self.effect)))
 
     def is_accepted(self, patterns: Iterable[str]) -> bool:
-        """Return whether one of the patterns matches the key. Only `*` is a wildcard."""
+        """Return whether an operator has accepted this difference in `accept_differences`.
+
+        `patterns` are the entries of that setting, in which only `*` is a wildcard.
+        """
         return any(
             fnmatchcase(self.key.lower(), pattern.lower().replace("[", "[[]").replace("?", "[?]"))
             for pattern in patterns
@@ -68,6 +77,6 @@ class Comparison:
     primary: str
     differences: tuple[Difference, ...] = ()
     not_compared: tuple[str, ...] = ()
-    """What could not be compared, each with the reason."""
+    """The parts of the two servers, such as pg_hba.conf, that could not be compared, and why."""
     is_partial: bool = False
-    """Whether only the running settings could be compared."""
+    """Whether only the running settings could be compared, because a host did not report more."""

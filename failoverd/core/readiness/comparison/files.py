@@ -38,7 +38,7 @@ def resource_differences(pair: Pair) -> Iterator[Difference]:
 def tablespace_differences(pair: Pair) -> Iterator[Difference]:
     """Yield the tablespaces whose directory is missing on the standby or has another path."""
     primary, standby = pair.primary.tablespaces or {}, pair.standby.tablespaces or {}
-    # The catalog is replicated, so a tablespace that one server lacks is not replayed yet.
+    # The catalog is replicated. If one server lacks a tablespace, that is only replication lag.
     for name in sorted(primary.keys() & standby.keys()):
         key, wanted, actual = f"tablespace:{name}", primary[name], standby[name]
         if wanted.exists and not actual.exists:
@@ -128,7 +128,8 @@ def _certificate_differences(
     if not lacking:
         yield Difference(*names, Consequence.EXPECTED, "each certificate names its own node")
         return
-    # If the standby has other names instead, they may all be aliases of the two hosts.
+    # If the standby's certificate has unmatched names too, all of them may just be aliases of the
+    # two hosts, so the difference is less certain to do harm.
     has_others = bool(_uncovered_names(pair, pair.standby_name, standby, primary))
     if has_others and primary.is_self_signed:
         yield Difference(*names)
@@ -143,7 +144,10 @@ def _certificate_differences(
 
 
 def _uncovered_names(pair: Pair, node: str, own: Certificate, other: Certificate) -> list[str]:
-    """Return the names in a node's certificate that are neither its own nor valid in `other`."""
+    """Return the names in a node's TLS certificate that the certificate `other` does not cover.
+
+    The node's own host names and addresses are left out, because they are expected to differ.
+    """
     return sorted(
         name
         for name in own.names - other.names

@@ -13,7 +13,10 @@ _BACKGROUND_PROCESSES = 10
 
 
 def limit_differences(pair: Pair) -> Iterator[Difference]:
-    """Yield the limits that differ. One that is too low for the server's settings is a failure."""
+    """Yield the resource limits, such as the number of processes, that differ on the standby.
+
+    A limit that is too low for the server's settings is reported as a failure.
+    """
     primary, standby = pair.primary.limits or {}, pair.standby.limits or {}
     for name in sorted(primary.keys() & standby.keys()):
         wanted, actual = primary[name], standby[name]
@@ -29,7 +32,7 @@ _HARMLESS = (Consequence.OTHER, "")
 
 
 def _judge(pair: Pair, name: str, limit: int) -> tuple[Consequence, str]:
-    """Return the consequence of a limit that is lower on the standby than on the primary."""
+    """Return how serious it is that a resource limit is lower on the standby, and its effect."""
 
     def number(setting: str) -> int:
         value = pair.standby.running(setting)

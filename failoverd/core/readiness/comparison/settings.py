@@ -19,18 +19,21 @@ from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgre
 from failoverd.text import sql_identifier, sql_literal, typed_size
 
 _OF_SETTINGS_CHECK = frozenset({"wal_level", "shared_preload_libraries"})
-"""The settings whose running values the readiness check `settings` reports."""
+"""The settings whose differences are reported by the readiness check named `settings`."""
 
 _PRELOADING = ("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries")
 _QUOTED_LISTS = frozenset({*_PRELOADING, "search_path"})
-"""ALTER SYSTEM would take a single string for one item of these lists."""
+"""The list settings whose items must be quoted one by one in ALTER SYSTEM.
+
+PostgreSQL would treat a single quoted string as one item.
+"""
 
 _BYTES = {"B": 1, "kB": 1 << 10, "8kB": 8 << 10, "MB": 1 << 20}
 _UNDEFINED = Setting("", "", is_custom=True)
 
 
 def setting_differences(pair: Pair) -> Iterator[Difference]:
-    """Yield the differences in running values, and any further ones that a restart would cause."""
+    """Yield the settings that differ between a standby and the primary, now or after a restart."""
     for name in sorted(pair.primary.settings.keys() | pair.standby.settings.keys()):
         primary = pair.primary.settings.get(name, _UNDEFINED)
         standby = pair.standby.settings.get(name, _UNDEFINED)
@@ -45,7 +48,7 @@ def setting_differences(pair: Pair) -> Iterator[Difference]:
 
 def _is_comparable(pair: Pair, primary: Setting, standby: Setting) -> bool:
     if primary.is_custom != standby.is_custom:
-        # The settings of a library that only one server loads would repeat that difference.
+        # Skip the settings of a library that only one server loads: the library is reported itself.
         return all(pair.primary.running(name) == pair.standby.running(name) for name in _PRELOADING)
     # Custom settings can be found only in the configuration files.
     return not primary.is_custom or (
@@ -54,7 +57,7 @@ def _is_comparable(pair: Pair, primary: Setting, standby: Setting) -> bool:
 
 
 def knows_files(settings: Iterable[Setting]) -> bool:
-    """Return whether the configuration files were read for these settings of a server."""
+    """Return whether a server's settings include the values from its configuration files."""
     return any(setting.after_restart is not None for setting in settings)
 
 
