@@ -302,7 +302,10 @@ Name = Annotated[
 ]
 
 NODE_NAME = "[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
-"""A node's name may be a host name. PostgreSQL truncates an application_name after 63 bytes."""
+"""The pattern of a node's name, which may be a host name.
+
+It is limited to 63 characters, because PostgreSQL truncates a longer application_name.
+"""
 
 NameOfNode = Annotated[
     str,
@@ -474,9 +477,9 @@ class OneOf(Section):
     """A section in which exactly one key must be set, apart from the optional `name`."""
 
     WRONG: ClassVar[str]
-    """The error text for a section with no key or several keys."""
+    """The error message for a section in which none or several of its alternative keys are set."""
     NONE: ClassVar[str] = ""
-    """The error text for a scalar or list given in place of the section."""
+    """The error message for a scalar or a list that was written where this section belongs."""
     INSTEAD: ClassVar[str]
 
     @model_validator(mode="before")
@@ -554,35 +557,44 @@ class AgentCheck(Section):
 
 
 class Readers(Section):
-    """The settings of read routing that all kinds of target share."""
+    """Settings for routing reads to standbys that HAProxy, PgBouncer and DNS have in common."""
 
     max_lag: Span = duration("5s")
-    """Replay lag above which a standby gets no reads, until its lag is down to half of this."""
+    """Replay lag above which a standby stops receiving reads.
+
+    It receives them again once its lag has fallen to half of this value.
+    """
     fallback: Literal["primary", "none"] = "primary"
     """Where reads go while no standby can serve them: `primary` or `none`."""
 
 
 class HaproxyReaders(Readers):
-    """Keeps a second backend pointed at the standbys that can serve reads."""
+    """Routes reads through a second HAProxy backend that holds the standbys that are caught up."""
 
     backend: Word | None = None
     """Backend for reads, with one server per node. Defaults to the write backend plus `_read`."""
 
 
 class PgBouncerReaders(Readers):
-    """Keeps a second set of databases pointed at the standbys that can serve reads."""
+    """Routes reads through a second set of PgBouncer databases, which point at the standbys."""
 
     suffix: DatabaseWords = "_read"
-    """Appended to the name of each of the target's `databases` to name its copy for reads."""
+    """Suffix for the PgBouncer databases that serve reads: `app` gets a companion `app_read`."""
     file: AbsolutePath | None = None
-    """A second file that PgBouncer includes. Defaults to the first file's name with `-read`."""
+    """File to which the databases for reads are written. PgBouncer must include it too.
+
+    Defaults to the name of the main `file` with `-read` before its extension.
+    """
 
 
 class DnsReaders(Readers):
-    """Keeps a second name pointed at the standbys that can serve reads."""
+    """Routes reads through a second DNS name, which points at the standbys that are caught up."""
 
     record: RecordName | None = None
-    """Record name for reads. Defaults to the write record plus `-read`, or to `read` for `@`."""
+    """Name of the DNS record for reads.
+
+    Defaults to the primary's `record` plus `-read`, or to `read` if that record is `@`.
+    """
 
 
 _SAME_AS_WRITES = "uses the same {} for reads as for writes"
@@ -612,7 +624,7 @@ class Haproxy(Section):
     Use it instead of one server per node.
     """
     addresses: Addresses = {}
-    """With `server`, the IP address at which HAProxy reaches each node.
+    """The IP address at which HAProxy reaches each node. It is used only if `server` is set.
 
     Defaults to the node's `host`.
     """
@@ -1203,7 +1215,7 @@ class Stop(Section):
 
     name: ClassVar = "stop"
     limit_s: ClassVar = 0.0
-    """This method adds no time to `limits.fence`."""
+    """The time that this fencing method needs in addition to `limits.fence`, which is none."""
 
 
 class DeadMan(Section):
@@ -1303,12 +1315,12 @@ class Limits(Section):
     promote: Span = duration("60s")
     """Timeout for the promoted standby to leave recovery."""
     stop_fast: Span = duration("5s")
-    """Time within `fence` allowed for a clean shutdown before SIGQUIT is sent.
+    """How long fencing waits for a clean shutdown before it sends SIGQUIT.
 
-    It applies only if the server may still respond.
+    It counts toward `fence`, and applies only if the server may still respond.
     """
     stop_immediate: Span = duration("2s")
-    """Time within `fence` between SIGQUIT and SIGKILL."""
+    """How long fencing waits after SIGQUIT before it sends SIGKILL. It counts toward `fence`."""
     start: Span = duration("60s")
     """Timeout for a restarted old primary to respond."""
     confirm: Span = duration("10s")
@@ -1395,7 +1407,7 @@ class Rebuild(Section):
     """How `add`, `rebuild` and `rejoin` make a full copy of the cluster (docs/rebuild.md)."""
 
     max_rate: Annotated[Size, AfterValidator(lambda rate: copy_rate(f"{rate}B"))] = 0
-    """Limit per second for pg_basebackup, such as 50MB, or 0 for no limit."""
+    """Maximum transfer rate of pg_basebackup per second, such as 50MB, or 0 for no limit."""
     pgbackrest: PgBackRest | None = None
     """Restore from pgBackRest, and use pg_basebackup only if that fails."""
     command: Words = ()
@@ -1442,7 +1454,7 @@ class HealthChecks(Section):
 
 
 LONGEST_APPLICATION_TIMEOUT_S = 6.0
-"""A longer timeout would keep `failoverd check` from finishing within 10 s."""
+"""The largest `application.timeout`, which lets `failoverd check` finish within 10 s."""
 
 
 class Application(Section):
@@ -1455,7 +1467,7 @@ class Application(Section):
     query: Annotated[
         str, _matches(r"\s*[^\s\x00][^\x00]*", "is not a query", "one SQL statement")
     ] = "select 1"
-    """One statement, which runs in a read-only transaction. It passes if it raises no error."""
+    """One SQL statement to test with. It runs read-only, and passes if it raises no error."""
     timeout: Span = duration("3s")
     """Timeout for the login and the query together, at most 6s."""
 
@@ -1497,7 +1509,10 @@ class Cluster(Section):
     ANY `synchronous_count` of the standbys that are caught up.
     """
     synchronous_count: Annotated[int, Field(ge=1, le=100)] = 1
-    """With `managed`, the number of standbys a commit waits for, if enough are caught up."""
+    """With `synchronous: managed`, the number of standbys that each commit waits for.
+
+    The number is lower while fewer standbys are caught up.
+    """
     replication: Replication = Replication()
     rejoin: Annotated[RejoinChoice, Field(strict=False)] = RejoinChoice.AUTO
     """How an old primary or a diverged standby rejoins the cluster.

@@ -1,8 +1,8 @@
 # Duties that a new primary inherits: archiving the WAL that the old primary had not archived, and
 # keeping replication slots from filling the disk.
 
-# List the complete segments that the server stopped in this epoch had not archived. Its standbys
-# have marked them as archived, because archiving was the primary's job.
+# List the complete WAL segments that the old primary, which this failover stopped, had not
+# archived. Its standbys have marked them as archived, because archiving was the primary's job.
 verb_unarchived() {
 	check_identity
 	read_guard

@@ -29,8 +29,9 @@ record_stage() {
 	} || rejoin_failed "cannot write to $WORK"
 }
 
-# Succeed if the data directory still has the mode o+x, with which we keep a server from starting on
-# it. If it does not, an operator has repaired the directory, and the recorded stage is out of date.
+# Succeed if the data directory still has the mode o+x. failoverd sets that mode because PostgreSQL
+# refuses to start with it. If the mode is gone, an operator has repaired the directory, and the
+# recorded stage is out of date.
 is_barred() {
 	case $(stat -c %a "$PLACE" 2>/dev/null) in *[1357]) ;; *) return 1 ;; esac
 }
@@ -91,7 +92,8 @@ make_full_copy() {
 delete_old_data() {
 	lock_and_check
 	stop_what_runs
-	# If the primary is still up now that this server has stopped, it has all that this server received.
+	# Check the primary again now that this server has stopped. If the primary is still up on the same
+	# timeline, it has all the WAL that this server received from it.
 	check_source "$FD_source" "$(source_conninfo)"
 	grep -q "^$FD_system_identifier|$FD_timeline|" "$WORK/log" ||
 		rejoin_failed "$FD_source is no longer on timeline $FD_timeline, so nothing was deleted" interrupted
@@ -214,8 +216,8 @@ connection_cause() {
 
 copy_conninfo() { FD_source_conninfo=${FD_copy_conninfo:-$FD_source_conninfo} source_conninfo; }
 
-# Prepare the verified copy for its move into the data directory. A node that has files of its own
-# keeps them. A node that never had a server adopts the source's configuration and certificates.
+# Prepare the verified copy for its move into the data directory. A node that has its own
+# configuration and certificates keeps them. A node that never had a server adopts the source's.
 finish_staging() {
 	COPY_ADOPTS=yes
 	[ ! -e "$PLACE/postgresql.auto.conf" ] || COPY_ADOPTS=
@@ -271,7 +273,7 @@ replace_data() {
 	CONTENT=cluster
 }
 
-# Adapt the settings of a copy that is in place.
+# Adjust the port and restore_command of a copy that has been moved into the data directory.
 configure_copy() {
 	if [ -n "$COPY_ADOPTS" ]; then
 		find_configuration
@@ -279,7 +281,8 @@ configure_copy() {
 			rejoin_failed "postgresql.auto.conf cannot be written"
 	fi
 	[ -s "$WORK/wal_command" ] || return 0
-	# The restored backup needs its restore_command until it streams. `rejoin_finish` undoes this.
+	# The restored backup needs its restore_command until it streams. The node's own setting is saved
+	# here, and the verb `rejoin_finish` puts it back.
 	if [ ! -e "$WORK/own_wal_command" ]; then
 		if [ -z "$COPY_ADOPTS" ] && read_own_setting restore_command; then
 			set_to restore_command "$OWN_SETTING"

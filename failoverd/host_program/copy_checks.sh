@@ -45,7 +45,8 @@ read_major() {
 
 has_readable_control() { [ -f "$PLACE/PG_VERSION" ] && DATA=$PLACE && (read_control) >/dev/null; }
 
-# Succeed if the directory holds only the remains of data that an operator has had us delete.
+# Succeed if the directory holds only what is left from an earlier `rebuild --in-place`, which began
+# to delete its data.
 # shellcheck disable=SC2153 # WORK is assigned in rejoin.sh
 was_emptied() { [ -e "$WORK/emptied" ] && is_barred; }
 
@@ -69,7 +70,8 @@ find_fork() {
 	fork=$BYTES
 }
 
-# Fail unless every commit in the data directory is either on the primary or in WAL that can be kept.
+# Fail unless it is safe to delete the data directory: each of its commits must either be on the
+# primary or be in WAL that can be saved first.
 check_may_delete() {
 	instead="so it is not deleted. Rebuild without --in-place, or move the data away by hand"
 	if [ "$CONTENT" != cluster ]; then
@@ -80,7 +82,8 @@ check_may_delete() {
 	if [ -z "$FORK" ]; then
 		[ "$CONTROL_TIMELINE" = "$FD_timeline" ] ||
 			rejoin_failed "its timeline $CONTROL_TIMELINE is not in the history of $FD_source. Its data may have commits that no other node has, $instead"
-		# A fenced primary that was started under our guard is in recovery too.
+		# Being in recovery does not prove that it was a standby: a fenced primary that was restarted with
+		# failoverd's standby.signal is in recovery too.
 		read_guard
 		[ "$COPY_STAGE" != installed ] || GUARD=foreign
 		case $GUARD/$CONTROL_STATE in
@@ -96,7 +99,7 @@ check_may_delete() {
 		rejoin_failed "it diverged at $FORK, but no longer has the WAL from there. Its data has the only copy of those commits, $instead"
 }
 
-# Fail unless each file system has room for its volumes, plus 10% and 64 MB.
+# Fail unless each file system has room for its part of the copy, plus 10% and 64 MB.
 check_room() {
 	is_number "$FD_total" || rejoin_failed "the size of the source is unknown"
 	each_volume check_volume_room
@@ -147,7 +150,7 @@ count_freed() {
 }
 
 # check_source NODE CONNINFO: fail unless the node accepts a replication connection from this host,
-# and is of this cluster.
+# belongs to this cluster and runs the same major version.
 check_source() {
 	from=$1
 	# shellcheck disable=SC2086 # split the command prefix into words

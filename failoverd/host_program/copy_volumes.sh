@@ -68,7 +68,7 @@ add_tablespace() {
 		add_volume "$1" "$(readlink -f "$PLACE/pg_tblspc/$1" || readlink "$PLACE/pg_tblspc/$1")"
 		return
 	fi
-	# These files are not known to be this node's. They may belong to a running server.
+	# The node has no link to this directory, so data in it may belong to another, running server.
 	[ ! -d "$2" ] || each_entry "$2" is_not_tablespace_data ||
 		rejoin_failed "the tablespace directory $2 has data that $PLACE does not link to. Move that data away first"
 	add_volume "$1" "$(readlink -f "$2" || printf '%s' "$2")"
@@ -101,7 +101,7 @@ is_same_mount() {
 	{ true >"$1/pgsql_tmp.probe" && ln "$1/pgsql_tmp.probe" "$2/pgsql_tmp.probe"; } 2>/dev/null
 	is_linked=$?
 	rm -f "$1/pgsql_tmp.probe" "$2/pgsql_tmp.probe"
-	# A full disk prevents the test, but its device number still shows a separate file system.
+	# On a full disk the test file cannot be created, so compare device numbers instead.
 	[ "$is_linked" = 0 ] || { [ "$(free_kb "$2")" -lt 64 ] && [ "$(stat -c %d "$1")" = "$(stat -c %d "$2")" ]; }
 }
 
@@ -221,8 +221,8 @@ move_volume_in() {
 	each_entry "$VOLUME_AREA/new" move_entry_in && sync "$VOLUME_PATH" "$VOLUME_AREA/new"
 }
 
-# Whatever is still in the volume is the node's own, and takes precedence. A tablespace's path comes
-# from the request, so only PostgreSQL's own subdirectory may be put there.
+# Move one entry of the copy into the volume, unless the node has kept its own file of that name. A
+# tablespace's path comes from the request, so only PostgreSQL's own subdirectory may be put there.
 move_entry_in() {
 	! is_number "$VOLUME" || is_replaced "$1" || return 0
 	[ -e "$VOLUME_PATH/${1##*/}" ] || [ -L "$VOLUME_PATH/${1##*/}" ] || mv "$1" "$VOLUME_PATH/"
@@ -234,7 +234,8 @@ list_old_data() {
 	case "$KEPT, " in *"$VOLUME_AREA/$COPY_OLD, "*) ;; *) KEPT=$KEPT${KEPT:+, }$VOLUME_AREA/$COPY_OLD ;; esac
 }
 
-# A tablespace without a link is newer than the restored backup, and the WAL replay will create it.
+# Link the data directory to the current volume. After a restore, skip a tablespace that has no
+# link: it is newer than the backup, and the WAL replay will create it.
 link_volume() {
 	{ [ "$VOLUME" != wal ] && [ ! -L "$PLACE/pg_tblspc/$VOLUME" ] && [ "$COPY_METHOD" = restore ]; } ||
 		link_into "$PLACE" "$VOLUME_PATH"

@@ -164,7 +164,8 @@ verb_dead_man_arm() {
 	read_gate
 	revoke_permit
 	exec 9<&- # unlock the data directory for other actions
-	# The marker promises that the server cannot run without this watcher, which needs the gate.
+	# The marker, a view that is replicated to the standbys, tells other daemons that the server cannot
+	# run without this watcher. That is true only behind a closed start gate.
 	FD_mode=''
 	[ "$GATE_STATE" != closed ] || ! is_gate_attached || FD_mode=marked
 	open_dead_man || cannot "cannot create a directory for the dead-man switch in /dev/shm, /run/user or the state directory"
@@ -298,7 +299,7 @@ say_not_armed() {
 # Add the switch's state to a `status` reply, with details if it has fired.
 say_dead_man() {
 	if ! { find_dead_man && read_arming; }; then
-		# After a reboot only the guard shows that the switch has fired.
+		# A reboot erases the state directory. Only failoverd.guard then shows that the switch has fired.
 		[ "$GUARD" != ours ] || [ "$GUARD_LAID_BY" != dead_man ] || say dead_man fired
 		return 0
 	fi
@@ -315,8 +316,9 @@ MARKER=failoverd_armed_
 # count_markers ID: print the query that counts the markers of that arming.
 count_markers() { printf "select count(*) from pg_class where relname = '%s%s'\n" "$MARKER" "$1"; }
 
-# On a frozen standby: report whether the marker of FD_arming exists once all WAL is replayed. The
-# startup process waits for this event only when it has found no more WAL. Changes nothing.
+# On a standby that is detached from its primary: report whether it has the marker view of
+# FD_arming, and whether it has replayed all its WAL. The startup process waits for
+# RecoveryRetrieveRetryInterval only when it has found no more WAL. Changes nothing.
 verb_dead_man_marker() {
 	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "no valid ID of an armed dead-man switch was given" ;; esac
 	check_identity

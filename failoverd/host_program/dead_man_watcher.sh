@@ -114,15 +114,15 @@ withdraw_marker() {
 	return 1
 }
 
-# This also drops markers that a crashed session has left behind.
+# Print the SQL that drops all marker views, including those left behind by a crashed session.
 drop_markers() {
 	printf "select format('drop view %%s', oid::regclass) from pg_class where relpersistence = 't' and relkind = 'v'
 		and starts_with(relname, '%s') and not pg_is_in_recovery() \\gexec\n" "$MARKER"
 }
 
-# Succeed if the watcher or the host was suspended, which makes earlier probes stale. On an
-# overloaded host every poll is late, and that must not postpone firing forever. So after one such
-# restart, the minimum number of polls must pass before the next.
+# Succeed if the watcher or the host was suspended, so that earlier probes are stale and probing
+# must start over. On an overloaded host every poll is late, and that must not postpone firing
+# forever. So probing starts over a second time only after the minimum number of polls.
 overslept() {
 	[ "$((NOW - LAST_LOOK))" -gt "$ASKED_FOR" ] && { [ "$WOKE" = no ] || [ "$LOOKS" -gt "$LOOKS_OWED" ]; }
 }

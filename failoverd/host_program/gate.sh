@@ -12,7 +12,8 @@ read_gate() {
 	[ ! -e "$GATE/closed" ] || GATE_STATE=closed
 }
 
-# Set REQUEST_PID, and succeed if the gate has held a start since this host booted.
+# Set REQUEST_PID, and succeed if a start of the server has waited at the gate since this host
+# booted.
 read_start_request() {
 	[ -L "$GATE/request" ] && start_request=$(readlink "$GATE/request") || return 1
 	REQUEST_PID=${start_request#*,}
@@ -49,7 +50,8 @@ is_gate_attached() {
 	script_called_gate
 }
 
-# Run the command that systemd has loaded for the unit, in a mode that only prints its directory.
+# Succeed if the unit's ExecStartPre runs the start gate for this data directory. To verify that,
+# run the command in a mode in which the gate only prints its state directory.
 unit_calls_gate() {
 	gate_line=$(timeout -k 1 3 systemctl show -p ExecStartPre "$UNIT" 2>/dev/null </dev/null 9<&- |
 		grep -m 1 'path=[^;]*/failoverd-start-gate ;.* ignore_errors=no') || return 1
@@ -61,7 +63,8 @@ unit_calls_gate() {
 	[ "$(FAILOVERD_GATE_LOCATE=yes timeout -k 1 3 ${gate_line%" $gate_data"} "$gate_data" 2>/dev/null </dev/null 9<&-)" = "$GATE" ]
 }
 
-# A start script cannot be tried harmlessly. The evidence is that it started the running server.
+# Succeed if the running server passed the gate shortly before it started. That is the only evidence
+# that the operator's start script calls the gate, because the script cannot be run as a test.
 script_called_gate() {
 	passed=$(readlink "$GATE/passed") && find_postmaster && read_started "$POSTMASTER" || return 1
 	case $passed in "$BOOT_ID",*,) passed=${passed#*,} ;; *) return 1 ;; esac
@@ -99,7 +102,8 @@ verb_gate() {
 	finish 0 "$FD_mode" ""
 }
 
-# The directories above the file are new too, and a power cut must not lose any of them.
+# Sync the file `closed` and all directories above it. They may be new too, and a power cut must not
+# lose any of them.
 sync_gate_path() {
 	set -- "$GATE/closed"
 	while [ "$1" != "$HOST_STATE" ] && [ -n "${1%/*}" ]; do set -- "${1%/*}" "$@"; done

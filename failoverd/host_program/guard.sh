@@ -40,8 +40,8 @@ hold_at_target() {
 		>>"$1/postgresql.auto.conf" && sync "$1/postgresql.auto.conf"
 }
 
-# Record the time once the guard is in place: a server that started later is a standby. The time
-# need not be durable. If it is missing, no server is assumed to be a standby because of it.
+# Record when the guard was completed, because a server that starts after that time is known to be a
+# standby. The time need not be durable: without it, that conclusion is simply not drawn.
 note_laid() {
 	[ "$GUARD_BOOT_ID" = "$BOOT_ID" ] || return 0
 	read_boot

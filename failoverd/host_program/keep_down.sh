@@ -86,7 +86,8 @@ is_guarded_standby() {
 	runs_under_guard
 }
 
-# Require our guard, which means that a server running here is a standby without an upstream.
+# Stop a fenced old primary and disable its service. failoverd's standby.signal must be present, so
+# a server that runs here can only be a standby without an upstream.
 verb_keep_down() {
 	may_act
 	scan

@@ -6,9 +6,10 @@ STANDBY_LIMITS='max_connections:max_connections max_worker_processes:max_worker_
 	max_wal_senders:max_wal_senders max_prepared_transactions:max_prepared_xacts
 	max_locks_per_transaction:max_locks_per_xact'
 
-# Reading pg_file_settings marks the changed settings as pending in this session, so they are found
-# even if the configuration was not reloaded. Source: src/backend/utils/misc/guc.c,
-# ProcessConfigFileInternal. The command line overrides the files, so its settings do not count.
+# The SQL that lists the settings which a restart would change. Reading pg_file_settings marks them
+# as pending in this session, so they are found even if the configuration was not reloaded. Source:
+# src/backend/utils/misc/guc.c, ProcessConfigFileInternal. Settings from the command line are left
+# out, because they override the files.
 FIND_PENDING="select count(*) as entries from pg_file_settings \\gset
 select 'pending=' || coalesce(string_agg(name, ' ' order by name), '') from pg_settings
  where pending_restart and source <> 'command line';

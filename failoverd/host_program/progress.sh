@@ -95,7 +95,7 @@ read_reported_progress() {
 	ACTIVITY=$DONE_KB
 }
 
-# pg_rewind reports nothing while it reads the WAL, or while it syncs the files at the end.
+# pg_rewind reports no progress while it reads the WAL or syncs files, so also measure its I/O.
 measure_rewind() {
 	read_reported_progress
 	add_input_output
@@ -108,7 +108,7 @@ measure_backup() {
 		add_input_output
 		add_unwritten
 	fi
-	# pg_basebackup would copy everything else before it failed.
+	# Stop at the first damaged page. pg_basebackup would copy everything else before it failed.
 	! grep -q 'checksum verification failed' "$WORK/log" || STOPPED_FOR=damage
 	flush_ahead
 }
@@ -174,7 +174,8 @@ measure_replay() {
 		if [ -n "$segment" ] && is_before "$seen_segment" "$segment"; then
 			seen_segment=$segment advanced_at=$NOW
 		fi
-		# Before the replay, the server syncs its files, which shows only in the ones that it has open.
+		# Before the replay, the server syncs its data files. The only sign of progress is then that its
+		# open files change.
 		[ "$position" = "$seen_position" ] && { [ "$seen_segment" != - ] || [ "$files" = "$seen_files" ]; } || advanced_at=$NOW
 		seen_position=$position seen_files=$files
 	fi

@@ -78,7 +78,8 @@ logind_kills() {
 	[ -z "$only" ] && [ "$kills" = yes ]
 }
 
-# Report if the epoch could not be stored at the start of a failover. This creates no files.
+# Report a problem if the state directory is not writable, because every failover begins by storing
+# its epoch there. This creates no files.
 say_epoch_kept() {
 	state=${FD_state_dir:-${HOME:-/}/.failoverd}
 	while [ ! -e "$state" ] && [ "$state" != / ] && [ -n "$state" ]; do state=${state%/*}; done

@@ -42,8 +42,9 @@ make_scratch() {
 	mkdir "$SCRATCH" 2>/dev/null
 }
 
-# Print why postgresql.auto.conf could not be replaced, as CODE DETAIL. The code that a failover uses
-# runs on a copy. Whatever protects only the original is checked separately.
+# Print why postgresql.auto.conf could not be replaced, as CODE DETAIL. The test runs
+# write_settings, as a failover does, but on a copy. An immutable flag or a mount on the original
+# would not affect the copy, so those are checked separately.
 why_settings_are_unwritable() {
 	original=$DATA/postgresql.auto.conf
 	if [ -e "$original" ]; then
@@ -80,7 +81,7 @@ run_trial_postmaster() {
 			owned "$SCRATCH" "$SCRATCH/PG_VERSION" "$SCRATCH/global" "$SCRATCH/global/pg_control" "$SCRATCH/base" \
 				"$SCRATCH/pg_notify" "$SCRATCH/pg_dynshmem"
 	} 2>/dev/null || return 1
-	# A mode that is too open is reported without copying it, because others could then write here.
+	# Only report a wrong mode. Giving it to the scratch directory could let other users write there.
 	case $(stat -c %a "$DATA") in 700 | 750 | 2700 | 2750) ;; *) say start_problem "the mode of $DATA must be 0700 or 0750" ;; esac
 	IFS=$LINE_END
 	# shellcheck disable=SC2046 # one argument per line
@@ -146,7 +147,8 @@ is_writable_directory() {
 	timeout -k 1 2 $FD_become sh -c 'cd "$1" && [ -d "$2" ] && [ -w "$2" ]' sh "$DATA" "$1" 2>/dev/null
 }
 
-# Report the problems of a start that come after the point at which the trial postmaster exits.
+# Report the problems that would make a start fail at a later stage than the trial postmaster
+# reaches.
 say_later_start_problems() {
 	next_setting hba_error
 	case $NEXT_SETTINGS in *hba_error=*) ;; *) VALUE=$(complaint "$NEXT_SETTINGS") ;; esac
@@ -177,7 +179,7 @@ say_later_start_problems() {
 	fi
 }
 
-# A start fails if no listen address is available. Only IPv4 addresses are judged, not names.
+# Report if the host has none of the listen addresses. Only IPv4 addresses are checked, not names.
 say_listen_problem() {
 	next_setting listen_addresses
 	case $VALUE in '' | *[!0-9.,\ ]* | *0.0.0.0* | *127.*) return 0 ;; esac
@@ -188,7 +190,8 @@ say_listen_problem() {
 	say start_problem "the host has none of its listen_addresses ($VALUE)"
 }
 
-# A standby does not start with limits below those of the primary, which its control file records.
+# Report settings such as max_connections that would be lower than the primary's after a restart. A
+# standby then refuses to start. Its control file records the primary's values.
 say_lowered_limits() {
 	for pair in max_connections:max_connections max_worker_processes:max_worker_processes max_wal_senders:max_wal_senders \
 		max_prepared_transactions:max_prepared_xacts max_locks_per_transaction:max_locks_per_xact; do

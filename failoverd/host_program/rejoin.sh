@@ -64,7 +64,7 @@ say_progress() {
 		say copied_kb "$done_kb" total_kb "$total_kb" rate_kb "$rate_kb"
 		;;
 	started)
-		# Most servers stream at once, so the replay is measured only if that has not happened.
+		# Measure the replay only after three seconds, because most servers begin to stream at once.
 		{ [ "$1" -ge 3 ] && cd -P "$FD_data_dir" && DATA=$PWD && cd / && OWNER=$(stat -c %u "$DATA"); } 2>/dev/null || return 0
 		scan
 		measure_replay

@@ -1,6 +1,7 @@
 # Stop a standby whose promotion was requested but did not happen, so that another can be promoted.
-# Stopping the server is the only way to cancel a pending promotion. Its own standby.signal works as
-# well as our guard: after a restart it is a standby again, and the request is gone.
+# Stopping the server is the only way to cancel a pending promotion. If it still has its own
+# standby.signal, no guard is needed: after a restart it is a standby again, and the request is
+# gone.
 
 verb_retire() {
 	is_number "$FD_timeline" || cannot "no timeline was given"

@@ -289,7 +289,8 @@ keep_its_wal() {
 	each_entry "$DATA/pg_wal" keep_segment "$@" && sync "$kept_wal" "$WORK"
 }
 
-# A server that crashed soon after its promotion has WAL of a later timeline than its control file.
+# Save a WAL segment if it is from the fork onward. Later timelines are included, because a server
+# that crashed soon after its promotion has WAL of a later timeline than its control file shows.
 keep_segment() {
 	eval "file=\${$#}"
 	name=${file##*/}

@@ -60,7 +60,8 @@ loses_shared_memory() {
 	OWNER_NAME=$(id -un "$1") && [ ! -e "/var/lib/systemd/linger/$OWNER_NAME" ]
 }
 
-# Our own logout could trigger that removal, so keep the login session open while the server runs.
+# Keep our login session open while the server runs, because our logout could make systemd remove
+# the server's shared memory.
 keep_logged_in() {
 	{ [ "$ME" = "$OWNER" ] && loses_shared_memory "$OWNER" && find_postmaster && command -v setsid && find_host_state &&
 		mkdir -p "$HOST_STATE"; } >/dev/null 2>&1 || return 0
@@ -74,7 +75,8 @@ verb_status() {
 	keep_logged_in
 	facts
 	say_dead_man
-	# A killed primary leaves postmaster.pid and no error. Its failover must not wait for the log.
+	# Read the log only if it may explain the stop. A killed primary leaves postmaster.pid and logs no
+	# error, and its failover must not wait for the log to be read.
 	if [ -z "$PROCESSES" ] && { [ "$GUARD" != none ] || [ -z "$PID_FILE_PID" ]; }; then say_last_error; fi
 	finish 0 seen ""
 }

@@ -18,7 +18,7 @@ is_here() {
 	[ -n "$HERE" ]
 }
 
-# Succeed unless sudo refuses the command. Other prefixes than sudo cannot be asked.
+# Succeed unless sudo would refuse the command. Other tools than sudo cannot be checked in advance.
 may_as_root() {
 	[ "$ME" != 0 ] || return 0
 	case ${FD_root%% *} in sudo | */sudo) ;; *) return 0 ;; esac
@@ -65,8 +65,8 @@ may_restore() {
 	done
 }
 
-# Remove our address and no other. If Linux would remove others with it, turn that behavior off for
-# a moment, or else add them again. With permission for neither, keep the address.
+# Remove our address and no other. If Linux would remove others with it, enable promote_secondaries
+# for a moment, or else add them again. If sudo allows neither, keep our address and fail.
 remove_address() {
 	for address in $HERE; do
 		dependents=$(dependents_of "$address")

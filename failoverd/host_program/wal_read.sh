@@ -272,8 +272,8 @@ say_wal_end() {
 	for packer in zstd gzip; do
 		! command -v "$packer" >/dev/null 2>&1 || packers="$packers $packer"
 	done
-	# Skip this test in a fence with little WAL to copy. cksum -a indicates coreutils 9 and its fast
-	# CRC.
+	# Test for the fast checksum only if there may be much WAL to copy, because the test delays a
+	# fence. Support for `cksum -a` indicates coreutils 9, which has a fast CRC.
 	if [ "$FD_verb" = wal_end ] || [ "$((WAL_END - WAL_FROM))" -gt "$MUCH_WAL" ]; then
 		case $packers in *zstd*) ! cksum -a crc </dev/null >/dev/null 2>&1 || packers=" zstd_crc$packers" ;; esac
 	fi

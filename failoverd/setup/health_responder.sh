@@ -305,7 +305,8 @@ query_local_server() {
 	{ echo "$NOW_MS $ROLE $SERVER_PID $HAS_STREAMED" >"$cache_file"; } 2>/dev/null
 }
 
-# Only a server that was started through the start gate cannot be a replaced primary.
+# Pass the primary check only for a server that was started through the start gate. Any other server
+# could be an old primary that has been replaced.
 check_primary() {
 	[ -e "$gate_file" ] || fail 'the start gate is not installed; run failoverd setup again'
 	[ "$SERVER_PID" != 0 ] || fail 'PostgreSQL is starting or stopping'
@@ -332,8 +333,9 @@ select case when not pg_is_in_recovery() then pg_current_wal_flush_lsn()
 	[ "$UPSTREAM" -gt "$REPLAYED" ] || CURRENT_AT=$NOW_MS
 }
 
-# judge_lag TIME: set PROBLEM to why the lag is not known to be within the limits at that time, if so.
-# This assumes that nothing was replayed since the last query, so it never understates the lag.
+# judge_lag TIME: set PROBLEM to a message unless the lag at that time is known to be within the
+# limits. This assumes that nothing was replayed since the last query, so it never understates the
+# lag.
 judge_lag() {
 	lag_bytes=$(((RECEIVED > UPSTREAM ? RECEIVED : UPSTREAM) - REPLAYED)) PROBLEM=''
 	if [ "$RECEIVER_PID" = 0 ]; then
@@ -347,7 +349,8 @@ judge_lag() {
 	fi
 }
 
-# Query the standby, unless earlier results decide the check or only the upstream can.
+# Query the standby's replication state, unless the cached results already decide the check or only
+# the upstream server could decide it.
 update_receiver() {
 	if [ "$FAILURES" -ge "$LASTING_FAILURES" ] && is_recent "$QUERIED_AT" "$FAILURE_MS"; then
 		judge_lag "$QUERIED_AT"
@@ -363,7 +366,8 @@ update_receiver() {
 	check_role
 }
 
-# An idle upstream and a broken network both look like silence, so the upstream must then be asked.
+# Succeed if a lag limit applies and the upstream has been silent for too long. An idle upstream
+# looks the same as a broken network, so the caller must then query the upstream.
 is_silent() { [ -n "$MAX_BYTES$MAX_MS" ] && ! is_recent "$HEARD_AT" "${MAX_MS:-$SILENCE_MS}"; }
 
 check_replication() {

@@ -32,7 +32,8 @@ is_managed_by_root() {
 	done
 }
 
-# Elsewhere, write as the owner, so that a symlink of the owner's cannot redirect a write by root.
+# Write standard input to the authorized_keys file. Unless root manages that file, write as the data
+# directory's owner, so that a symlink created by that user cannot redirect a write by root.
 write() {
 	if is_managed_by_root; then
 		(

@@ -117,7 +117,8 @@ select current_setting('synchronous_commit') not in ('off', 'local') and setting
        < coalesce(substring(lower(setting) from '^\\s*(?:any|first)?\\s*([0-9]+)\\s*\\(')::int, 1)
   from pg_settings where name = 'synchronous_standby_names'"
 
-# A transaction is tried and rolled back. ALTER SYSTEM cannot be, so its conditions are checked.
+# Test a transaction by running it and rolling it back. ALTER SYSTEM cannot be rolled back, so only
+# its preconditions are checked.
 can_sql() {
 	case $statements in
 	*'COMMIT;')

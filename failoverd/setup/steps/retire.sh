@@ -1,5 +1,5 @@
-# Stops the server of a node that leaves the cluster, and keeps it from starting at boot. If $detaches
-# is set, it also forgets its upstream server, and with it the replication password.
+# Stops the server of a node that leaves the cluster, and keeps it from starting at boot. If
+# $detaches is set, it also clears primary_conninfo, which may contain the replication password.
 is_done() { false; }
 
 act() {

@@ -40,7 +40,8 @@ keep() {
 	exit 1
 }
 
-# Remove the directory even if a file must stay, because failoverd will no longer open the gate.
+# Uninstall the gate. Its state directory is removed even if a modified file must stay, because
+# otherwise the gate would remain closed with no daemon to open it.
 take_back() {
 	[ -e "$path" ] || [ -e "$drop_in" ] || return 0
 	directory=$(gate_directory) || directory=
