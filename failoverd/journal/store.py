@@ -37,7 +37,10 @@ AT_ONCE = 100
 """Maximum appends per transaction. Encoding more would delay the first one's fsync too long."""
 
 REPEATED_WITHIN = 8
-"""A repeat of one of a cluster's last this many records is counted there instead of inserted."""
+"""How many of a cluster's latest records a new record is compared with.
+
+If it is identical to one of them, that record's repeat count is increased instead of adding a row.
+"""
 
 T = TypeVar("T")
 
@@ -62,7 +65,7 @@ class Journal(JournalReader):
             super().__init__(History(path, reader))
             cleanup.callback(self._close_file)
             self.identity = schema.identity_in(directory)
-            """This daemon's identity. Hosts use it to distinguish our epochs from others'."""
+            """A random ID by which hosts tell this daemon's actions from other daemons'."""
             rows = self._history.select("SELECT * FROM machines")
             self._machines = schema.machines_of(rows, self.path)
             ((last,),) = self._history.select("SELECT max(seq) FROM sqlite_sequence")
@@ -172,7 +175,7 @@ class Journal(JournalReader):
     # Pruning and validation.
 
     async def keep_up(self) -> bool:
-        """Do one small step of pruning and validation. Return False if there is no more to do."""
+        """Prune and validate a few journal records. Return False if there is no more to do."""
         busy = await asyncio.wrap_future(self._write_thread.submit(self._prune))
         return await asyncio.wrap_future(self._background.submit(self._check)) or busy
 

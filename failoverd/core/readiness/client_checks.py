@@ -39,7 +39,10 @@ def _judge(problems: list[tuple[TargetName, RedirectProblem]]) -> Check:
 
 
 def end_to_end(survey: Survey) -> Check | None:
-    """A connection through each redirect target reaches the primary, and it accepts changes."""
+    """A test connection through each proxy, virtual IP or DNS name reaches the primary.
+
+    failoverd must also be allowed to change them.
+    """
     results = sorted(survey.end_to_end.targets.items())
     problems = [
         (name, RedirectProblem(result.detail, (TARGET_FIX,)))
@@ -53,7 +56,7 @@ def end_to_end(survey: Survey) -> Check | None:
 
 
 def redirect_to_node(survey: Survey, node: NodeName) -> Check | None:
-    """Each redirect target could be moved to and from the node, and clients would reach it."""
+    """Each proxy, virtual IP or DNS name could be pointed at this node after a failover."""
     if not survey.end_to_end.problems or survey.policy.nodes[node].never:
         return None
     problems = _problems(survey, node)
@@ -61,7 +64,7 @@ def redirect_to_node(survey: Survey, node: NodeName) -> Check | None:
 
 
 def application(survey: Survey) -> Check | None:
-    """The `application` section's connection reaches the primary, and its query works there."""
+    """The configured `application` can connect to the primary and run its test query."""
     result = survey.end_to_end.application
     if result is None:
         return None
@@ -74,7 +77,7 @@ def application(survey: Survey) -> Check | None:
 
 
 def application_login(survey: Survey, node: NodeName) -> Check | None:
-    """The login and query of the `application` section work on every candidate."""
+    """The login and query in the `application` section work on every standby, as on the primary."""
     errors, primary = survey.end_to_end.login_errors, survey.primary
     if node not in errors or primary is None or node == primary:
         return None

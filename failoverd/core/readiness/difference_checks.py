@@ -1,6 +1,6 @@
-"""Report the differences between each standby and the primary, by their consequence.
+"""Readiness checks that report how each standby differs from the primary, by severity.
 
-The election does not use these results, so a difference never disqualifies a candidate.
+A failover does not use these results, so a difference never keeps a standby from being promoted.
 """
 
 from __future__ import annotations
@@ -39,13 +39,16 @@ _HARMFUL = (Consequence.FAILURE, Consequence.WARNING)
 
 
 def comparison_of(survey: Survey, node: NodeName) -> Comparison | None:
-    """Return a standby's latest comparison, or None if there is none with the current primary."""
+    """Return a standby's latest comparison with the current primary, or None if it has none."""
     comparison = survey.found.comparisons.get(node)
     return comparison if comparison is not None and comparison.primary == survey.primary else None
 
 
 def differences_of(survey: Survey, node: NodeName) -> list[Difference]:
-    """Return every known difference of a node, including accepted ones, with the worst first."""
+    """Return all known differences between a node and the primary, with the most serious first.
+
+    Differences that an operator has accepted are included.
+    """
     comparison = comparison_of(survey, node)
     differences = [
         *_shared_memory_differences(survey, node),
@@ -119,7 +122,10 @@ def _unaccepted(survey: Survey, node: NodeName) -> list[Difference]:
 
 
 def harmful_differences(survey: Survey, node: NodeName, check: str) -> list[Difference]:
-    """Return the unaccepted failures and warnings that belong to the check with this name."""
+    """Return the node's harmful differences from the primary that the named check must report.
+
+    Differences that an operator has listed in `accept_differences` are left out.
+    """
     differences = _unaccepted(survey, node)
     return [item for item in differences if item.check == check and item.consequence in _HARMFUL]
 
@@ -175,7 +181,7 @@ def breaking_differences(survey: Survey, node: NodeName) -> Check | None:
 
 
 def risky_differences(survey: Survey, node: NodeName) -> Check | None:
-    """No difference would change durability or backups, or might affect some clients."""
+    """No difference from the primary would change durability or backups, or affect some clients."""
     return _by_consequence(survey, node, Consequence.WARNING, "change durability or backups")
 
 

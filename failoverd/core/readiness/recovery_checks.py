@@ -26,7 +26,10 @@ _RISK = (
 
 
 def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The unit or script that starts the server runs the start gate first."""
+    """The unit or script that starts the server runs the start gate first.
+
+    The gate keeps a replaced primary from accepting writes again when its host boots.
+    """
     gate = host.start_gate
     if gate is None:
         return not_known("its host did not report the state of the start gate")
@@ -89,7 +92,10 @@ MISREPORTED_AS_OFF = {
     "fence_vmware_rest": "a suspended machine",
     "fence_virsh": "a machine in an unrecognized state",
 }
-"""What each agent reports as off although it can resume. Source: fence-agents 4.12 and 4.17."""
+"""The fence agents that can report a machine as off although it may resume, and when they do.
+
+Source: fence-agents 4.12 and 4.17.
+"""
 
 
 def fence_agent(survey: Survey) -> Check | None:

@@ -1,4 +1,4 @@
-"""Define the results of rehearsals, in which a host tries steps of a failover harmlessly."""
+"""Define the results of rehearsals, in which a host tests failover steps but changes nothing."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from failoverd.core.facts.cluster import NodeName
 
 
 class LoginPurpose(enum.StrEnum):
-    """The connection that a trial login stands for."""
+    """The kind of real connection that a test login simulates."""
 
     RECONNECT = "reconnect"
-    """A standby connects to its current upstream again, with its primary_conninfo as it is."""
+    """A standby reconnects to its current upstream with its unchanged `primary_conninfo`."""
     FOLLOW = "follow"
-    """A standby connects to another node, with only the host and port changed."""
+    """A standby connects to another node, changing only the host and port in `primary_conninfo`."""
     STREAM_AS_ROLE = "stream_as_role"
     """A node streams or takes a base backup as the role in the `replication` section."""
     REWIND = "rewind"
-    """pg_rewind connects as that role."""
+    """pg_rewind connects as the role that is configured in the `replication` section."""
 
 
 class LoginOutcome(enum.StrEnum):
@@ -32,7 +32,7 @@ class LoginOutcome(enum.StrEnum):
     UNREACHABLE = "unreachable"
     OTHER_CLUSTER = "other_cluster"
     BUSY = "busy"
-    """The server had no free connection or WAL sender, so the login proves nothing."""
+    """The server had no free connection or WAL sender, so the test login was inconclusive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,13 +41,13 @@ class LoginTrial:
 
     purpose: LoginPurpose
     server: NodeName | None
-    """The node that was logged in to. None for an upstream whose address is not a node's."""
+    """The node that the test login connected to, or None if that address is not a known node's."""
     outcome: LoginOutcome
     user: str = ""
     database: str = ""
     error: str = ""
     seen_from: str = ""
-    """The client's address as the server sees it, if its pg_hba.conf has no rule for it."""
+    """The client address that the server named when its pg_hba.conf rejected the test login."""
 
     @property
     def failed(self) -> bool:
@@ -65,16 +65,16 @@ class WriteObstacle(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeRehearsal:
-    """What one node's host found when it tried the steps of a failover."""
+    """The results of testing the steps of a failover on one node's host, without changing it."""
 
     data_dir: str
     in_recovery: bool
     write_obstacle: WriteObstacle | None = None
     write_error: str = ""
     start_tried: bool = True
-    """Whether the trial run of the postmaster gave a result."""
+    """Whether the test of starting PostgreSQL with the node's current files gave a result."""
     start_problems: tuple[str, ...] = ()
     start_timeout: str = ""
-    """The systemd unit's time limit for a start, if it also applies to crash recovery."""
+    """The systemd unit's `TimeoutStartSec`, if it could interrupt a long crash recovery, or ""."""
     logins: tuple[LoginTrial, ...] | None = None
-    """None if the host did not report the logins in time."""
+    """The results of the node's test logins to other servers, or None if they timed out."""

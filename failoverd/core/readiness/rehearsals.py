@@ -13,7 +13,7 @@ from failoverd.core.state import effects
 
 @dataclass(frozen=True, slots=True)
 class Rehearsal:
-    """The harmless trial of one action."""
+    """How one failover action is tested in advance, and which readiness checks report on it."""
 
     how: str
     """What is tried beforehand, as a sentence for the documentation."""

@@ -32,11 +32,14 @@ PRIVILEGES: Mapping[str, tuple[int, str, tuple[str, ...]]] = {
               (f"ALTER SYSTEM ON PARAMETER {MANAGED}",
                "EXECUTE ON FUNCTION pg_catalog.pg_reload_conf()")),
 }  # fmt: skip
-"""The monitoring role's privileges: first major version, purpose, and what to grant."""
+"""The privileges that the monitoring role needs, by name.
+
+Each entry has the first PostgreSQL major version that supports it, its purpose, and what to grant.
+"""
 
 
 def wanted_privileges(major: int, *, managed: bool) -> list[str]:
-    """Return the needed privileges that this major version can grant."""
+    """Return the privileges that the monitoring role needs on this PostgreSQL major version."""
     return [
         name
         for name, (since, _, _) in PRIVILEGES.items()
@@ -262,19 +265,20 @@ SETTINGS: tuple[tuple[str, str, str, str], ...] = (
     ),
     ("recovery_end_command", "every promotion waits for that command", SET, "''"),
 )
-"""Settings that harm a failover and that only an operator can change.
+"""PostgreSQL settings that can harm a failover, and that only an operator can change.
 
-Each row has the name, the harm, the harmful value, and a better value as SQL.
+Each row has the setting's name, the harm it does, the harmful value, and a better value as SQL.
 
-Settings that our own sessions need are set in each session (transport/postgres.py), and those that
-a decision depends on are read by every probe. No other setting of PostgreSQL 13 to 19 matters.
+Settings that failoverd's own sessions need are set in each session (transport/postgres.py), and
+those that a decision depends on are read by every probe. No other setting of PostgreSQL 13 to 19
+matters.
 """
 
 
 def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The server has no [harmful setting](#settings-that-harm-a-failover) for a failover.
+    """The server has no [setting that harms a failover](#settings-that-harm-a-failover).
 
-    It also has the primary's `wal_level` and `shared_preload_libraries`, or more.
+    Its `wal_level` is at least the primary's, and it preloads the same libraries.
     """
     problems: list[str] = []
     fixes: list[Fix] = []

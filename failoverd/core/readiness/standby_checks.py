@@ -21,7 +21,10 @@ from failoverd.core.readiness.survey import (
 from failoverd.text import shell_word, size, sql_literal
 
 MUCH_WAL = 10 << 30
-"""An unused slot may retain this much WAL, or a quarter of the free space if that is less."""
+"""The amount of WAL that an unused replication slot may retain before a check warns about it.
+
+A quarter of the free disk space is used instead if that is less.
+"""
 
 
 def streaming(survey: Survey, node: NodeName) -> Check | None:

@@ -132,7 +132,7 @@ def _accepted_command(machine: Machine, policy: Policy) -> events.Command | None
 
 
 def command_to_unblock(machine: Machine, policy: Policy) -> str:
-    """Return the command line that ends the blocked state, or "" if there is none."""
+    """Return the command line that would let a blocked failover continue or end, or else ""."""
     if not isinstance(machine.state, Blocked):
         return ""
     command = _accepted_command(machine, policy)
@@ -172,7 +172,10 @@ def next_step(machine: Machine, policy: Policy) -> str:
 _OPERATOR_COMMAND = re.compile(
     r"failoverd (accept|adopt|check|fence|host-program|rejoin|reload|setup|status|unfence)\b"
 )
-"""Matches a command in a blocked state's advice, which is stored as text only."""
+"""Matches a failoverd command within the advice that is stored for a blocked failover.
+
+That advice is stored only as text, so there is no field to test instead.
+"""
 
 
 def advice_to_unblock(machine: Machine, policy: Policy) -> str:
@@ -304,14 +307,17 @@ def _needs_confirmation(machine: Machine, policy: Policy) -> bool:
 
 
 def _could_take_over(machine: Machine, node: NodeName, policy: Policy) -> bool:
-    """Return whether the node would be elected if it were not in maintenance."""
+    """Return whether this standby would be chosen for promotion if it were not in maintenance."""
     others = {n: window for n, window in machine.memory.maintenance.items() if n != node}
     without = replace(machine, memory=replace(machine.memory, maintenance=others))
     return trial_election(None, without, policy).candidate == node
 
 
 def _on_a_server(machine: Machine, policy: Policy) -> str:
-    """Return a psql command that resolves the blocked state, or "" if there is none."""
+    """Return a psql command that would unblock a failover, or "" if there is none.
+
+    It is suggested when no failoverd command can help.
+    """
     if machine.frozen_elsewhere:
         reset = "alter system reset primary_slot_name"
         return _psql(machine.frozen_elsewhere[0], f"-c '{reset}' -c 'select pg_reload_conf()'")

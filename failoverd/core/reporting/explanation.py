@@ -77,17 +77,17 @@ RULES: Mapping[StateName, str] = {
 @dataclass(frozen=True, slots=True)
 class Explanation:
     event: str
-    """A description of the event that caused the step."""
+    """A description of the event that led to the decision, such as a poll or a command."""
     diagnosis: Diagnosis | None
     """The diagnosis of the primary; None if it has not been probed yet."""
     row: str
-    """The description of that diagnosis."""
+    """A sentence that describes the diagnosis of the primary, or "" if there is none."""
     ruled_out: tuple[Diagnosis, ...]
-    """The diagnoses that were tested first and did not match."""
+    """The diagnoses that were tested before the matching one, and did not match."""
     calls: FailsOver | None
-    """The condition under which that diagnosis triggers a failover."""
+    """The condition under which the primary's diagnosis leads to a failover."""
     rule: str
-    """The rule that decided the step, with the measured values and their limits."""
+    """The rule behind the decision, with the measured values and their limits."""
 
 
 def explain(before: Machine, event: Event, after: Machine, now: Now, policy: Policy) -> Explanation:

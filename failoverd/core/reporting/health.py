@@ -30,7 +30,10 @@ class CheckKind(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class HealthCheck:
-    """One request of a load balancer. The lag limits and tags apply only to standbys."""
+    """The parameters of one health check request from a load balancer.
+
+    The lag limits and tags apply only to standbys.
+    """
 
     kind: CheckKind
     max_lag_bytes: int | None = None
@@ -63,7 +66,7 @@ def record_position(positions: deque[tuple[Instant, Lsn]], machine: Machine) -> 
 def why_check_fails(
     check: HealthCheck, machine: Machine, node: NodeName, positions: Positions
 ) -> str:
-    """Return why the node fails the check, or an empty string if it passes."""
+    """Return why a node fails a load balancer's health check, or "" if it passes."""
     server = machine.view.server(node)
     if server is not None and machine.memory.is_of_another_cluster(server):
         return "this server belongs to another cluster"

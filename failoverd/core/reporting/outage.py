@@ -1,7 +1,7 @@
-"""Tell whether applications can write, and when they stopped being able to.
+"""Determine whether applications can write, and when an outage began.
 
 failoverd only samples the primary, so an outage begins somewhere between the last probe that worked
-and the first that failed. Both ends are kept.
+and the first that failed. Both times are kept.
 """
 
 from __future__ import annotations

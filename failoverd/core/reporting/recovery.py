@@ -72,7 +72,8 @@ def hold_of(machine: Machine, node: NodeName | None) -> Hold | None:
     job = None if node is None else machine.jobs.get(node)
     if node is None or job is None or job.job not in RECORDED:
         return None
-    # A node becomes QUARANTINED after a promotion by others too, without having been stopped.
+    # QUARANTINED alone does not show that the node has our standby.signal. A node also gets that
+    # status, without being stopped, when someone else promotes another node.
     if job.job is Job.REJOINING or machine.view.report(node).has_our_guard:
         return Hold.STANDBY_SIGNAL
     if job.job is Job.QUARANTINED and machine.is_redirecting:

@@ -45,14 +45,20 @@ def step_text(plan: RollingRestart) -> str:
 
 
 def step_detail(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
-    """Return what the current step is waiting for, as a clause, if its name does not say so."""
+    """Describe what a rolling restart is waiting for, or why its last attempt failed.
+
+    Return "" if the name of the current step says enough.
+    """
     if plan.step is RollingStep.RESTARTING:
         return plan.failure
     return why_waiting(machine, plan, policy) if plan.step in _STEPS_THAT_WAIT else ""
 
 
 def resume_command(request: RestartRequest) -> str:
-    """Return the command that resumes a rolling restart. The daemon does not know the program."""
+    """Return the command line that resumes a rolling restart that has stopped.
+
+    The daemon never receives the operator's `--run` command, so a placeholder is shown for it.
+    """
     words = (
         "failoverd restart",
         "" if request.node is None else shell_word(request.node),

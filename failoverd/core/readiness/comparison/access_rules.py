@@ -29,7 +29,7 @@ from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, psql
 from failoverd.text import shell_word
 
 _ANY_OTHER = "\0"
-"""Stands for every database or user that no rule names."""
+"""A placeholder for any database or user name that no pg_hba.conf rule mentions."""
 _REPLICATION = "replication"
 _TYPES_BY_TRANSPORT = {
     "local": ("local",),
@@ -39,7 +39,7 @@ _TYPES_BY_TRANSPORT = {
 }
 _PASSWORD_METHODS = ("md5", "password", "scram-sha-256")
 _IPV6_OFFSET = 1 << 32
-"""Added to the numbers of IPv6 addresses, so that they follow those of IPv4."""
+"""An offset that is added to IPv6 addresses, so that as integers they follow all IPv4 ones."""
 
 
 def rule_text(rule: AccessRule) -> str:
@@ -57,7 +57,11 @@ def _quoted(name: str) -> str:
 
 
 def access_differences(pair: Pair) -> Iterator[Difference]:
-    """Yield the rules that differ, and the primary's rules whose clients would be affected."""
+    """Yield the differences between the pg_hba.conf files of a standby and the primary.
+
+    A difference is reported as harmful if clients that the primary admits would be refused, or
+    authenticated differently, after a failover.
+    """
     primary, standby = pair.primary.access, pair.standby.access
     if primary is None or standby is None:
         return
@@ -77,12 +81,12 @@ def access_differences(pair: Pair) -> Iterator[Difference]:
 
 @dataclass(frozen=True, slots=True)
 class _Harm:
-    """How the standby would treat clients that a rule of the primary admits."""
+    """What would go wrong on a standby for clients that the primary's pg_hba.conf admits."""
 
     consequence: Consequence
     effect: str
     instead: AccessRule | None
-    """The standby's rule for those clients, or None if it has none."""
+    """The standby's pg_hba.conf rule that matches those clients instead, or None if none does."""
 
 
 def _harm(admitting: AccessRule, instead: AccessRule | None) -> _Harm | None:
@@ -104,7 +108,7 @@ def _harm(admitting: AccessRule, instead: AccessRule | None) -> _Harm | None:
 
 
 def _span(address: str) -> range | None:
-    """Return the numbers of a network's addresses, or None if `address` is a name or keyword."""
+    """Return a network's IP addresses as a range of integers, or None for a name or keyword."""
     try:
         network = ipaddress.ip_network(address, strict=False)
     except ValueError:
@@ -135,7 +139,10 @@ class _RuleComparison:
             if (span := _span(address)) is not None
         }
         self._unshared = (1 << len(self._rules)) - 1
-        """The rules outside the sequence that both files share. Only these can change a result."""
+        """A bit mask of the pg_hba.conf rules that the two files do not share in the same order.
+
+        Only these rules can make the two servers treat a connection differently.
+        """
         matcher = difflib.SequenceMatcher(None, primary.rules, standby.rules, autojunk=False)
         for first, second, count in matcher.get_matching_blocks():
             block = (1 << count) - 1
@@ -186,7 +193,11 @@ class _RuleComparison:
         )
 
     def _can_append(self, rule: AccessRule) -> bool:
-        """Return whether no missing rule before this one restricts some of its clients."""
+        """Return whether a missing rule can safely be appended to the standby's pg_hba.conf.
+
+        That is unsafe if the standby also lacks an earlier rule with another authentication method
+        or other options, because that rule may be meant to restrict some of the same clients.
+        """
         earlier = self._primary[: self._primary.index(rule)]
         return all(
             (other.method, other.options) == (rule.method, rule.options)
@@ -209,7 +220,10 @@ class _RuleComparison:
         return next((node for node in nodes if self._pair.is_name_of(node, address)), "")
 
     def _harms(self) -> dict[AccessRule, _Harm]:
-        """Return the worst harm to the clients of each of the primary's rules."""
+        """Return the primary's pg_hba.conf rules whose clients would be worse off on the standby.
+
+        Each rule is mapped to the worst effect on any of the clients that it admits.
+        """
         addresses = {(self._at(address), self._node_of(address)) for address in self._addresses()}
         from_primary = [mask for mask, node in addresses if node == self._pair.primary_name]
         harms: dict[AccessRule, _Harm] = {}
@@ -236,7 +250,11 @@ class _RuleComparison:
     def _possible_harms(
         self, logins: Iterable[tuple[int, bool]]
     ) -> Iterator[tuple[AccessRule, _Harm]]:
-        """Yield the harm that the standby's own rules do, if their names stand for a client."""
+        """Yield warnings about pg_hba.conf rules for host names that only the standby has.
+
+        Host names are not resolved, so such a rule might match a client that the primary admits.
+        Each warning comes with the primary's rule for that client.
+        """
         count = len(self._primary)
         named = self._unshared & _bits(
             position >= count and span is None and rule.address not in ("", "all")
@@ -255,7 +273,11 @@ class _RuleComparison:
                 yield admitting, _Harm(Consequence.WARNING, effect, instead)
 
     def _first_rules(self, mask: int) -> tuple[AccessRule | None, AccessRule | None]:
-        """Return the first of the given rules on the primary, and the first on the standby."""
+        """Return the pg_hba.conf rule that each server would apply to a connection.
+
+        `mask` has a bit set for each rule that matches the connection. The result is the primary's
+        first matching rule and the standby's, each None if there is none.
+        """
         count = len(self._primary)
         return _first(self._primary, mask & ((1 << count) - 1)), _first(
             self._standby, mask >> count
@@ -265,7 +287,11 @@ class _RuleComparison:
         return _bits(map(matches, self._rules))
 
     def _logins(self) -> set[tuple[int, bool]]:
-        """Return the rules that match each class of login, and whether it is for replication."""
+        """Return a bit mask of the matching pg_hba.conf rules for each distinct kind of login.
+
+        A kind of login is a combination of user, database and connection type. Each mask is paired
+        with whether that login is for replication.
+        """
         naming_database = self._index(lambda rule: rule.databases)
         naming_user = self._index(
             lambda rule: {
@@ -298,7 +324,7 @@ class _RuleComparison:
         return logins
 
     def _index(self, names_in: Callable[[AccessRule], Iterable[str]]) -> dict[str, int]:
-        """Return the rules in which each name occurs."""
+        """Map each user or database name to a bit mask of the pg_hba.conf rules that mention it."""
         masks: dict[str, int] = {}
         for position, rule in enumerate(self._rules):
             for name in names_in(rule):
@@ -306,7 +332,11 @@ class _RuleComparison:
         return masks
 
     def _transports(self) -> Iterator[tuple[str, ...]]:
-        """Yield the matching rule types for each transport that the primary's clients can use."""
+        """Yield the pg_hba.conf rule types that match each way of connecting to the primary.
+
+        The ways are the Unix socket, plain TCP and, if the primary offers them, TLS and GSSAPI
+        encryption.
+        """
         yield _TYPES_BY_TRANSPORT["local"]
         yield _TYPES_BY_TRANSPORT["plain"]
         if self._pair.primary.running("ssl") == "on":
@@ -315,7 +345,10 @@ class _RuleComparison:
             yield _TYPES_BY_TRANSPORT["gss"]
 
     def _addresses(self) -> set[int | str]:
-        """Return one address of each class, as a number or as a name that is not resolved."""
+        """Return sample client addresses that cover every case the pg_hba.conf rules distinguish.
+
+        Each is an IP address as an integer, or a host name, which is not resolved.
+        """
         spans = [span for span in self._spans if span is not None]
         edges = {0, _IPV6_OFFSET, *(edge for span in spans for edge in (span.start, span.stop))}
         names = {
@@ -325,7 +358,10 @@ class _RuleComparison:
         return {*edges, *nodes, *(names - {"", "all"})}
 
     def _at(self, address: int | str) -> int:
-        """Return the rules that match a client's address. A `local` rule matches any."""
+        """Return a bit mask of the pg_hba.conf rules that match a client's address.
+
+        A `local` rule has no address, and counts as matching.
+        """
         if isinstance(address, str):
             return self._mask(lambda rule: rule.address in ("", "all", "0.0.0.0/0", address))
         return _bits(

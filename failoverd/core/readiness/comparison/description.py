@@ -16,13 +16,20 @@ class Setting:
     """The server-wide value of one setting. Numbers are in the setting's base unit."""
 
     running: str | None
-    """None if a value for the role, the database or the session hides the server's value."""
+    """The setting's current server-wide value.
+
+    It is None if failoverd's session cannot see it, because a value for the role, the database or
+    the session overrides it.
+    """
     after_restart: str | None = None
-    """None if the configuration files could not be read."""
+    """The setting's value after a restart, or None if the configuration files are unreadable."""
     unit: str = ""
     needs_restart: bool = False
     is_secret: bool = False
-    """Whether the values are hashes, which must not be shown either. Empty values stay empty."""
+    """Whether the setting may contain a secret, so that only hashes of its values are stored.
+
+    The hashes must not be shown either. An empty value is stored as it is.
+    """
     is_custom: bool = False
     """Whether only a configuration file defines the setting, and no loaded library does."""
 
@@ -35,10 +42,13 @@ class AccessRule:
     databases: tuple[str, ...]
     users: tuple[str, ...]
     address: str
-    """A network in CIDR notation, a host name or a keyword. Empty in a `local` rule."""
+    """The rule's client address: a CIDR network, a host name or a keyword. Empty for `local`."""
     method: str
     options: tuple[tuple[str, str], ...] = field(default=(), repr=False)
-    """The names and values. Values are hashes, except for the options in PUBLIC_OPTIONS."""
+    """The rule's authentication options, as pairs of name and value.
+
+    A value may be a secret, so it is stored as a hash unless the option is in PUBLIC_OPTIONS.
+    """
 
 
 PUBLIC_OPTIONS = frozenset({"map", "clientcert", "clientname"})
@@ -51,7 +61,7 @@ class AccessRules:
     rules: tuple[AccessRule, ...] = ()
     invalid_lines: tuple[int, ...] = ()
     members: Mapping[str, frozenset[str]] = field(default_factory=dict[str, frozenset[str]])
-    """The login roles that each `+group` in the rules stands for."""
+    """The login roles that belong to each group that a pg_hba.conf rule names as `+group`."""
     replication_roles: frozenset[str] = frozenset()
     """The roles that have the REPLICATION attribute and are not superusers."""
 
@@ -70,7 +80,7 @@ class TlsFiles:
     """The files that the `ssl_*_file` settings name. All fields are empty if TLS is off."""
 
     unreadable: frozenset[str] = frozenset()
-    """The settings whose file is missing or unreadable."""
+    """The names of the `ssl_*_file` settings whose file is missing or unreadable."""
     certificate: Certificate | None = None
     authorities: frozenset[str] = frozenset()
     """A hash of each certificate in ssl_ca_file."""
@@ -94,12 +104,15 @@ class Resource(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """Everything about one node that is compared with another node."""
+    """A node's settings, access rules, files and limits, for comparing it with another node."""
 
     settings: Mapping[str, Setting]
     """The settings by their names in lower case."""
     host_problem: str = ""
-    """Why only the running settings were collected. Empty if the host described the server."""
+    """Why the node's host could not report its files and limits, or "" if it could.
+
+    If it could not, the description contains only the running settings.
+    """
     host_name: str = ""
     access: AccessRules | None = None
     user_maps: frozenset[tuple[str, str, str]] | None = None
@@ -109,11 +122,17 @@ class Description:
     installed: Mapping[Resource, frozenset[str]] = field(
         default_factory=dict[Resource, frozenset[str]]
     )
-    """What the host provides. A kind that could not be listed is missing."""
+    """The libraries, locales and text search files that are installed on the host, by kind.
+
+    A kind that could not be listed has no entry.
+    """
     in_use: frozenset[tuple[Resource, str]] = frozenset()
-    """What the server's settings and, on a primary, its databases refer to."""
+    """The libraries, locales and text search files that the server needs.
+
+    They are those named in its settings and, on a primary, those that its databases use.
+    """
     uninspected_databases: int = 0
-    """The number of a primary's databases that `in_use` does not cover."""
+    """The number of databases on a primary that could not be searched for the files they use."""
     limits: Mapping[str, str] | None = None
     """The resource limits of the postmaster and of its systemd unit."""
 
@@ -125,7 +144,11 @@ class Description:
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """A primary and a standby to compare, and the names that are specific to a node."""
+    """The descriptions of a primary and a standby that are to be compared.
+
+    It also holds the nodes' addresses and the monitoring roles, which are expected to cause
+    differences.
+    """
 
     primary_name: str
     standby_name: str
@@ -136,7 +159,10 @@ class Pair:
     monitoring_roles: frozenset[str] = frozenset()
 
     def is_name_of(self, node: str, name: str) -> bool:
-        """Return whether an IP address or a host name, with or without a domain, is the node's."""
+        """Return whether an IP address or a host name belongs to the given node.
+
+        A host name matches with or without its domain.
+        """
         own = {node.lower(), *self.addresses.get(node, ())}
         short = {known.partition(".")[0] for known in own if known[:1].isalpha()}
         return name.lower() in own or name.lower().partition(".")[0] in short

@@ -1,7 +1,7 @@
 """Classify a difference in a server setting by what it would mean after a promotion.
 
-Every setting is compared. These tables only name those that are expected to differ, and those whose
-difference is more than a remark.
+Every setting is compared. These tables list only the settings that are expected to differ, and
+those whose difference is a warning or a failure. Any other difference is merely mentioned.
 """
 
 from __future__ import annotations
@@ -26,22 +26,34 @@ EXPECTED: tuple[tuple[str, str], ...] = (
      " transaction_isolation transaction_deferrable",
      "it is derived from other settings"),
 )  # fmt: skip
-"""The settings that are expected to differ, separated by spaces, and the reason."""
+"""The settings that normally differ between a primary and a standby.
+
+Each entry has a group of setting names, separated by spaces, and the reason why they differ.
+"""
 
 MUST_NOT_BE_LOWER = frozenset({
     "max_connections", "max_prepared_transactions", "max_locks_per_transaction",
     "max_wal_senders", "max_worker_processes",
 })  # fmt: skip
-"""Source: PostgreSQL documentation, "Hot Standby", "Administrator's Overview"."""
+"""The settings that must not be lower on a standby than on its primary.
+
+Source: PostgreSQL documentation, "Hot Standby", "Administrator's Overview".
+"""
 
 _DIAGNOSTIC_MODULES = frozenset({
     "auto_explain", "pg_stat_statements", "pg_prewarm", "pg_stat_kcache", "pg_stat_monitor",
     "pg_qualstats", "pg_wait_sampling", "pgaudit", "passwordcheck", "auth_delay", "plpgsql",
 })  # fmt: skip
-"""Modules without whose preloading or settings the queries of an application still work."""
+"""Libraries, mostly for monitoring and auditing, that an application's queries do not need.
+
+If a standby does not preload one of them, that is only a warning.
+"""
 
 Condition = Callable[[str, str], bool]
-"""A test of the primary's and the standby's value, which are known to differ."""
+"""A function that takes a setting's two differing values, and says whether a rule applies.
+
+Its arguments are the primary's value and the standby's value.
+"""
 
 
 def _always(_primary: str, _standby: str) -> bool:
@@ -197,13 +209,13 @@ UNREMARKABLE = Rule(Consequence.OTHER)
 
 
 def rule_for(name: str, primary: str, standby: str) -> Rule:
-    """Return the first rule that applies to these two different values of a setting."""
+    """Return how serious it is that a setting has these values on the primary and a standby."""
     rules = _RULES.get(name, ())
     return next((rule for rule in rules if rule.applies(primary, standby)), UNREMARKABLE)
 
 
 def rule_for_custom(name: str, primary: str, standby: str) -> Rule:
-    """Return the rule for a setting that no loaded library defines, such as `app.region`."""
+    """Return how serious a difference in a custom setting, such as `app.region`, is."""
     if not primary or name.partition(".")[0] in _DIAGNOSTIC_MODULES:
         return UNREMARKABLE
     if not standby:
