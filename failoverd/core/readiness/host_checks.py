@@ -104,7 +104,7 @@ _UTILITY_DEFECTS = {
 
 
 def host_utilities(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The host's `flock`, `timeout`, `head` and `sync` behave as a failover needs."""
+    """The host's `flock`, `timeout`, `head` and `sync` commands work as a failover requires."""
     if host.broken_utilities:
         package = "util-linux" if host.broken_utilities == ("flock",) else "coreutils"
         return fails(
@@ -148,7 +148,10 @@ def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | No
 
 
 def epoch_kept(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The host can store the number of the latest failover outside the data directory."""
+    """The host's state directory for failoverd is writable.
+
+    The host stores the latest failover's number there, so that it can refuse outdated actions.
+    """
     if not host.epoch_kept:
         return passes("failoverd can write to its state directory on the host")
     return fails(
@@ -249,7 +252,7 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 
 
 def host_program(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The installed host program, if any, is from this release."""
+    """The copy of failoverd's program that is installed on the host, if any, is up to date."""
     if not host.program_outdated:
         return passes("failoverd's program on its host is from this release")
     name = shell_word(node)
@@ -477,7 +480,7 @@ _NO_LOGIN = not_known("failoverd could not log in over SSH")
 
 
 def ssh_login(survey: Survey, node: NodeName) -> Check | None:
-    """The SSH login works, and the host program runs."""
+    """The SSH login works, and failoverd's program can run on the host."""
     look = survey.host_look(node)
     if look.ok:
         return passes("SSH works")
@@ -521,11 +524,14 @@ def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
 
 
 _NEEDS_TERMINAL = "must have a tty"
-"""Part of sudo's message under `Defaults requiretty`, which no rule for a command overrides."""
+"""Part of the error that sudo prints if `Defaults requiretty` is set.
+
+A sudo rule that allows the command does not help with this error.
+"""
 
 
 def sudo(survey: Survey, node: NodeName) -> Check | None:
-    """Commands on the host run as the data directory's owner, who can stop the systemd unit."""
+    """Commands over SSH run as the data directory's owner, who may stop the systemd unit."""
     look, host = survey.host_look(node), survey.found.hosts.get(node)
     if look.code == BECOME:
         user = survey.found.logins[node].user if node in survey.found.logins else "SSH_USER"

@@ -49,7 +49,7 @@ class RungTiming:
     name: str
     limit_s: float = 0.0
     program: str = ""
-    """The path of the fence agent. Empty for other steps."""
+    """The path of the fence agent's program, or "" if this fencing method is not an agent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class FailoverTiming:
     stop_fast_s: float = 5.0
     stop_immediate_s: float = 2.0
     ways_s: float = 0.0
-    """The longest timeout of any redirect target."""
+    """The longest timeout of any proxy, virtual IP or DNS update that redirects applications."""
     dead_man_off: str = ""
     """Why the dead-man switch is not armed. Empty if it is armed or not configured."""
     power_off_refused: str = ""
@@ -76,7 +76,7 @@ class Backlog:
     """The WAL that a standby must still obtain and replay before it can be promoted."""
 
     missing_bytes: int = 0
-    """WAL that the candidate has not received."""
+    """The bytes of WAL that the standby to be promoted has not received from the primary."""
     unreplayed_bytes: int = 0
     why_disk_is_needed: str = ""
     """Why no standby could take over without the old primary's disk. Empty if one could."""
@@ -88,11 +88,15 @@ class Objective:
     worst_s: float | None
     """The worst-case outage, or None if the fault is not handled automatically."""
     by: str
-    """The step of the fencing ladder that would fence the primary. Empty if none would."""
+    """The name of the fencing method that would stop the primary, or "" if none would work."""
     why: str
-    """The duration of each step, or the reason why the fault is not covered."""
+    """The duration of each failover step, or why there would be no automatic failover."""
     chosen: bool = False
-    """Whether the fault is uncovered by configuration rather than for lack of a fence."""
+    """Whether the configuration deliberately leaves this kind of fault to an operator.
+
+    If this is false and there is no automatic failover, something prevents one, such as the lack of
+    a suitable fencing method.
+    """
 
     @property
     def sentence(self) -> str:
@@ -108,7 +112,10 @@ HESITATION_S = 0.3
 
 LEAST_LOOK_S = 1.0
 SILENT_STOP_S = 0.5
-"""The time spent on the `stop` step if the host was silent and another step follows."""
+"""The time that the fencing method `stop` spends on an unreachable host before it gives up.
+
+This applies only if another fencing method follows.
+"""
 
 FENCE_ROUND_TRIP_S = 1.0
 KILLING_S = 1.0
@@ -120,7 +127,7 @@ RENEWAL_AGE_S = 2.0
 
 CARRIED_BYTES_S = 10 << 20
 REPLAYED_BYTES_S = 30 << 20
-"""Conservative rates for salvage and replay on small hosts."""
+"""Conservative rates, in bytes per second, for copying WAL and for replaying it on small hosts."""
 
 
 USUAL_UNSEEN_WRITES_S = 10

@@ -1,4 +1,7 @@
-"""Checks of what each host found when it tried the steps of a failover harmlessly."""
+"""Readiness checks that report the results of rehearsals.
+
+In a rehearsal, a node's host tests steps of a failover, such as logins, without changing anything.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,10 @@ from failoverd.text import hba_rule, listed, shell_word
 
 
 def _rehearsal(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
-    """Return the node's rehearsal, or a result that explains why there is none."""
+    """Return the results of a node's harmless trial of the failover steps (its rehearsal).
+
+    If there are none, return a check result of "unknown" that says why.
+    """
     host, rehearsal = survey.found.hosts.get(node), survey.found.rehearsals.get(node)
     if host is None:
         return not_known("its host did not respond over SSH")
@@ -42,7 +48,7 @@ def _rehearsal(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
 
 
 def settings_writable(survey: Survey, node: NodeName) -> Check | None:
-    """The host can replace `postgresql.auto.conf`, as tried on a copy of that file."""
+    """The node's `postgresql.auto.conf` can be replaced. This is tested on a copy of the file."""
     rehearsal = _rehearsal(survey, node)
     if isinstance(rehearsal, Check):
         return rehearsal
@@ -125,7 +131,7 @@ def server_start(survey: Survey, node: NodeName) -> Check | None:
 def replication_login(survey: Survey, node: NodeName) -> Check | None:
     """The standby can log in for streaming with its own credentials, now and after a failover.
 
-    It fails if commits on a new primary would hang as a result.
+    A failed login is a warning, or a failure if it would make commits on a new primary hang.
     """
     if node == survey.primary:
         return None
@@ -165,7 +171,10 @@ def _consequence(survey: Survey, node: NodeName, trial: LoginTrial) -> str:
 
 
 def _can_follow(survey: Survey, node: NodeName, upstream: NodeName | None) -> bool:
-    """Return false only if each login that the node could stream with was seen to fail."""
+    """Return whether a standby could log in to stream from `upstream` after a failover.
+
+    That is assumed unless all of the test logins to that server have failed.
+    """
     rehearsal = survey.found.rehearsals.get(node)
     streaming = (LoginPurpose.FOLLOW, LoginPurpose.STREAM_AS_ROLE)
     trials = [
@@ -177,7 +186,10 @@ def _can_follow(survey: Survey, node: NodeName, upstream: NodeName | None) -> bo
 
 
 def _would_hang(survey: Survey, candidate: NodeName) -> bool:
-    """Return whether failed logins would leave the candidate too few synchronous standbys."""
+    """Return whether commits would hang if the standby `candidate` became the primary.
+
+    They would if too few of its synchronous standbys could log in to it.
+    """
     server = survey.found.servers.get(candidate)
     if server is None or candidate == survey.primary or survey.policy.synchronous_managed:
         return False
@@ -219,7 +231,11 @@ def rejoin_login(survey: Survey, node: NodeName) -> Check | None:
 
 
 def _trials(survey: Survey, node: NodeName, *purposes: LoginPurpose) -> list[LoginTrial] | Check:
-    """Return the node's logins that matter, or a result that explains why there are none."""
+    """Return the results of a node's test logins for the given purposes.
+
+    Logins that the node would never need are left out. If there are no results, return a check
+    result of "unknown" that says why.
+    """
     rehearsal = _rehearsal(survey, node)
     if isinstance(rehearsal, Check):
         return rehearsal
@@ -233,7 +249,10 @@ def _trials(survey: Survey, node: NodeName, *purposes: LoginPurpose) -> list[Log
 
 
 def _is_needed(survey: Survey, node: NodeName, trial: LoginTrial) -> bool:
-    """Return whether the node may have to make this login, and the server was able to answer."""
+    """Return whether the result of a node's test login to another server is worth reporting.
+
+    It is if the node may really have to make that login, and the other server is up and not fenced.
+    """
     server = _server_of(survey, node, trial)
     if server is None or server not in survey.found.servers or server in survey.fenced:
         return False

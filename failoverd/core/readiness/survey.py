@@ -33,7 +33,7 @@ from failoverd.core.state.jobs import TargetReport
 class Verdict(enum.StrEnum):
     PASS = "pass"  # noqa: S105 - not a password
     WARN = "warn"
-    """A failover would succeed, but a later step or a different scenario would not."""
+    """A failover would succeed now, but something else, such as the later rejoin, could fail."""
     FAIL = "fail"
     """A failover would fail, or would not keep its guarantees."""
     UNKNOWN = "unknown"
@@ -47,12 +47,12 @@ class Check:
     verdict: Verdict
     sentence: str
     fixes: tuple[Fix, ...] = ()
-    """The fixes to apply: all of them, in this order."""
+    """The commands that fix the problem. All of them are needed, in this order."""
     name: str = ""
     node: str = ""
     """The node that was checked. Empty for a cluster-wide check."""
     is_note: bool = False
-    """Whether `failoverd check` prints the sentence although the check has passed."""
+    """Whether `failoverd check` prints this result's message even though the check has passed."""
 
     @property
     def fix(self) -> str:
@@ -100,7 +100,7 @@ class ServerReadiness:
     settings: Mapping[str, str] = field(default_factory=dict[str, str])
     """Values from `current_setting`, by name. Excludes primary_conninfo and restore_command."""
     privileges: frozenset[str] = frozenset()
-    """The entries of PRIVILEGES that our role has."""
+    """The required privileges, such as `pg_monitor`, that the monitoring role has."""
     role: str = ""
     started_us: int = 0
     """The start time in microseconds since 1970, which is precise enough to identify a server."""
@@ -133,7 +133,7 @@ class GateStatus:
     is_attached: bool = False
     """Whether the unit or script that starts the server runs the gate."""
     problem: str = ""
-    """Why the gate is not attached."""
+    """Why the server's unit or start script does not run the start gate, or "" if it does."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,19 +150,22 @@ class HostReadiness:
     data_free_bytes: int | None = None
     wal_free_bytes: int | None = None
     local_sql: str = ""
-    """Why the owner could not connect over the Unix socket. Empty if it could."""
+    """Why the data directory's owner could not connect over the Unix socket, or "" if it could."""
     epoch_kept: str = ""
-    """Why the host could not store an epoch. Empty if it could."""
+    """Why failoverd cannot write to its state directory on the host, or "" if it can."""
     mistake: str = ""
     """The configuration error that makes the server ignore reloads. Empty if there is none."""
     mistake_at: str = ""
-    """The location of that error, as FILE:LINE."""
+    """The location of the error in the server's configuration files, as FILE:LINE."""
     unarchived: int = 0
     """The number of WAL files waiting to be archived."""
     missing_extensions: tuple[str, ...] = ()
     """The extensions in use whose files this host lacks, as DATABASE.EXTENSION."""
     inventory: Inventory | None = None
-    """The data that replication does not carry. None on a standby, or if it was not reported."""
+    """The primary's unreplicated objects, such as unlogged tables.
+
+    It is None on a standby, or if the host did not report them.
+    """
     unreadable: tuple[str, ...] = ()
     """Files in the data directory that its owner cannot read."""
     restore_command_ends: int | None = None
@@ -173,27 +176,30 @@ class HostReadiness:
     restart: str = ""
     """The unit's `Restart=` setting."""
     shared_unit: str = ""
-    """The configured unit, if it also runs other servers."""
+    """The configured systemd unit if it also runs other PostgreSQL servers, or else ""."""
     own_unit: str = ""
-    """The unit that runs only this server, if `shared_unit` is set."""
+    """The systemd unit that runs only this server, suggested if the configured one runs several."""
     sudo_error: str = ""
     """What sudo printed when it refused to stop the unit."""
     loses_memory_of: str = ""
-    """The server's owner, if systemd removes that user's shared memory at logout."""
+    """The name of the server's OS user if systemd removes its shared memory at logout, or ""."""
     kills_processes_of: str = ""
-    """The SSH user, if logind kills that user's processes at logout."""
+    """The name of the SSH user if logind kills that user's processes at logout, or ""."""
     in_container: bool = False
     """Whether the server runs in another PID namespace than failoverd's SSH session."""
     head_reads_ahead: bool = False
-    """Whether the host has no way to read an exact number of bytes from a pipe."""
+    """Whether the host's `head -c` reads too much from a pipe, with no other tool to replace it.
+
+    Copying WAL to such a host can fail.
+    """
     broken_utilities: tuple[str, ...] = ()
     """The utilities that did not behave as required when they were tried, such as `flock`."""
     syncs_everything: bool = False
-    """Whether syncing one file flushes every file system."""
+    """Whether the host's `sync FILE` flushes every file system instead of only that file."""
     start_gate: GateStatus | None = None
     """The state of the start gate, or None if the host did not report it."""
     sudo: bool | None = None
-    """Whether we have permission to stop the unit. None if no permission is needed."""
+    """Whether sudo lets failoverd stop the server's systemd unit, or None if sudo is not needed."""
     address_secondary: bool = False
     """Whether the node's address is a secondary address of its interface, like a virtual IP."""
     knows_rehearsal: bool = True
@@ -201,9 +207,12 @@ class HostReadiness:
     program_outdated: bool = False
     """Whether the installed host program is from another release."""
     can_describe: bool = False
-    """Whether the host program can describe the server for a comparison with other nodes."""
+    """Whether failoverd's program on the host is new enough to report settings and files.
+
+    They are needed to compare the node with the primary.
+    """
     login_s: float = 0.0
-    """The overhead of a call beyond the host program's run time: network and login shell."""
+    """The seconds that the network and the login shell add to each SSH command on this host."""
     clock_ahead_s: float = 0.0
     """How far the host's clock is ahead of ours. Negative if it is behind."""
 
@@ -213,7 +222,10 @@ class OwnCertificate:
     file: str
     ends_at: WallTime
     is_needed: bool
-    """Whether failoverd cannot act without it. Otherwise only API clients are affected."""
+    """Whether failoverd needs this certificate in order to act on the cluster.
+
+    If not, its expiry affects only clients of the HTTP API.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,7 +245,7 @@ class DaemonHostReadiness:
     not_in_force: str = ""
     """Describes changes to the configuration file that the running daemon has not loaded."""
     reload: str = "failoverd reload"
-    """The command that loads those changes."""
+    """The command that makes the running daemon load the changed configuration file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,18 +306,24 @@ class Survey:
     )
     end_to_end: EndToEndFindings = field(default_factory=EndToEndFindings)
     dead_man: str | None = None
-    """Why the dead-man switch is not armed. Empty if it is; None if it cannot apply at all.
+    """Why the dead-man switch is not armed, or "" if it is.
 
-    It cannot apply if the ladder has no such step, or if there is no daemon to arm it.
+    It is None if no dead-man switch is configured, or if there is no daemon to arm it.
     """
     dead_man_loss_bytes: int = 0
-    """The possible loss with the dead-man switch, which `max_data_loss` must allow."""
+    """The bytes of WAL that could be lost if the dead-man switch had to stop the primary.
+
+    The switch is armed only if `max_data_loss` allows this much.
+    """
     dead_man_pending: bool = False
     """Whether the dead-man switch is not armed yet, but will be within seconds."""
     host_loss_gap: str = ""
-    """Why a lost host would not be replaced although a crashed primary would be. Empty if not."""
+    """Why failoverd could not fail over if the primary's host were lost, or "" if it could.
+
+    This is set only if a crash of the primary alone would be handled.
+    """
     fenced: frozenset[NodeName] = frozenset()
-    """The nodes that we keep stopped. Starting them manually would do harm."""
+    """The nodes that failoverd has fenced and keeps stopped. They must not be started manually."""
     failed_rejoins: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """The nodes whose automatic rejoin was given up, each with the last error."""
     rebuilding: frozenset[NodeName] = frozenset()
@@ -314,17 +332,17 @@ class Survey:
     to_do: str = ""
     """The action that `failoverd status` asks for while a failover is blocked, if any."""
     by_hand: str = ""
-    """The command that would replace a failed primary that is left to an operator, if any."""
+    """The manual failover command, if the primary has failed and no automatic one will start."""
     obstacles: tuple[str, ...] = ()
     """The reasons why a failover would not start now, or would not succeed."""
     commands: tuple[str, ...] = ()
-    """Commands that an operator can run to remove an obstacle."""
+    """Commands with which an operator can remove what currently prevents a failover."""
     shared: LeadershipStatus | None = None
     """The leadership status, or None if this daemon runs alone as far as it knows."""
     means: FailoverTiming = field(default_factory=FailoverTiming)
     objectives: tuple[Objective, ...] = ()
     accepted_differences: tuple[str, ...] = ()
-    """The patterns in `accept_differences`."""
+    """The setting `accept_differences`: patterns for node differences that checks should ignore."""
 
     def server_look(self, node: NodeName) -> Look:
         return self.found.server_looks.get(node, NOT_TRIED)

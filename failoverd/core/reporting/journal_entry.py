@@ -53,11 +53,14 @@ from failoverd.core.state.states import BlockReason, StateName, name_of
 from failoverd.text import as_sentence, size
 
 TOLD_ATTEMPTS = 3
-"""Maximum attempts of a job that its incident records. A job may be retried for weeks."""
+"""The most attempts of a node's background work that are recorded as part of an incident.
+
+Incident records are kept for a long time, and such work may be retried for weeks.
+"""
 
 
 def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Epoch | None:
-    """Return the number of the incident or split brain that a step belongs to, if any."""
+    """Return the number of the failover or split brain that an event belongs to, or None."""
     earlier = earlier_incident(event)
     if earlier is not None:
         return earlier
@@ -100,7 +103,7 @@ def earlier_incident(event: events.Event) -> Epoch | None:
 
 class EntryKind(enum.StrEnum):
     TRANSITION = "transition"
-    """The state changed, or the same state was entered again."""
+    """An entry for a change of the cluster's state, or for a retry of the same state."""
     REPLY = "reply"
     COMMAND = "command"
     DIAGNOSIS = "diagnosis"
@@ -110,13 +113,17 @@ class EntryKind(enum.StrEnum):
     DEAD_MAN = "dead_man"
     """The dead-man switch was armed, disarmed or lost."""
     INTEGRITY = "integrity"
-    """Acknowledged commits are at risk: the history has forked, or a standby has an impostor."""
+    """An entry for a threat to acknowledged commits.
+
+    Either the primary has lost WAL that a standby has, or an unknown WAL receiver is using a
+    synchronous standby's name.
+    """
     RESTART = "restart"
-    """A server is being restarted, or failoverd has stopped trying."""
+    """An entry for a server that is being restarted, or that failoverd gave up restarting."""
     SYNCHRONOUS = "synchronous"
     """failoverd chose a new set of synchronous standbys."""
     KNOWLEDGE = "knowledge"
-    """failoverd learned a fact that must survive a restart."""
+    """An entry that only stores a new fact about the cluster, so that it survives a restart."""
 
 
 class IncidentOutcome(enum.StrEnum):
@@ -124,7 +131,7 @@ class IncidentOutcome(enum.StrEnum):
 
     SUCCEEDED = "succeeded"
     CANCELLED = "cancelled"
-    """The primary turned out to be alive, or something else intervened. All changes were undone."""
+    """The failover was undone, for example because the primary turned out to be alive."""
     REVERTED = "reverted"
     """No standby could be promoted. All changes were undone, and the cluster is blocked."""
     REFUSED = "refused"
@@ -143,53 +150,56 @@ class JournalEntry:
     runs: tuple[CommandRun, ...] = ()
     diagnosis: str = ""
     outcome: IncidentOutcome | None = None
-    """How the failover ended, if this step decided it."""
+    """How the failover ended, if this entry records its end or its refusal."""
     election: Election | None = None
-    """The election held in this step, with the reason why each other standby was rejected."""
+    """The choice of the standby to promote, and why the others lost, if this entry records it."""
     target: str = ""
-    """The name of the redirect target, if this step is the result of a redirect."""
+    """The name of the proxy or other redirect target, if this entry records a change to one."""
     target_result: str = ""
-    """A description of that redirect's result."""
+    """A description of what happened when the redirect target was changed."""
     answer: str = ""
-    """The name of the effect's result, such as `Fenced`, `StillAlive` or `EffectFailed`."""
+    """The type of result, such as `Fenced` or `EffectFailed`, if this entry records an action."""
     loss: WalLoss | None = None
-    """The WAL that the failover lost, if this step confirmed the failover or measured the loss."""
+    """The WAL that the failover lost, if this entry records its completion or a measurement."""
     of_incident: Epoch | None = None
-    """The earlier incident that this step adds information to."""
+    """The number of an earlier failover, if this entry adds a measurement of its data loss."""
     salvaged_bytes: int = 0
-    """Bytes of WAL copied to the candidate, if this step completed a salvage."""
+    """The bytes of missing WAL copied to the chosen standby, if this entry records a copy."""
     server_log: tuple[str, ...] = ()
     """The lines of the new primary's server log about its promotion."""
     server_log_unreadable: str = ""
     split: bool = False
     """Whether the entry belongs to a split brain, which has its own incident number."""
     divergence: Divergence | None = None
-    """The WAL that only a stale primary has, if this step measured it."""
+    """The WAL that only a stale primary has, if this entry records a measurement of it."""
     observations: tuple[str, ...] = ()
-    """The result of each probe, if the state or the diagnosis changed."""
+    """One line for each probe result, if this entry records a new state or diagnosis."""
     repeated: int = 0
     """How many identical entries followed and were merged into this one."""
     repeated_until: WallTime | None = None
-    """The time of the last merged entry."""
+    """The time of the last of the identical entries that were merged into this one."""
     old_primary: NodeName | None = None
-    """The primary that this step suspects, or begins or ends a failover from.
+    """The primary that has failed, if this entry records a suspicion or a failover's start or end.
 
     In a split brain it is the stale primary.
     """
     old_primary_hold: Hold | None = None
-    """What keeps the old primary from starting as a primary, if this step confirmed a failover."""
+    """What keeps the old primary from starting read-write, if this entry completes a failover."""
     undo_incomplete: bool = False
-    """Whether this step cancelled a failover without restoring the cluster to its earlier state."""
+    """Whether this entry records a cancelled failover whose changes are not all undone yet."""
     restarts: tuple[RestartResult, ...] = ()
-    """The restarts that this step completed or gave up."""
+    """The server restarts that this entry records as completed or abandoned."""
     last_worked_s_ago: float | None = None
-    """If this step begins to replace a failed primary: how long ago it was last known to work."""
+    """The seconds since the primary was last known to work, if this entry starts a failover."""
     failed_s_ago: float | None = None
-    """In the same step: for how long it is known to have been failing."""
+    """The seconds since the primary was first seen failing, if this entry starts a failover."""
     commits_hang: bool = False
     """Whether the primary has too few synchronous standbys to acknowledge a commit."""
     left_behind: Inventory = field(default_factory=Inventory)
-    """The unreplicated data that the failover affected, if this step confirmed the failover."""
+    """The unreplicated objects, such as unlogged tables, that lost data in the failover.
+
+    This is set only in the entry that completes the failover.
+    """
 
     @property
     def statement(self) -> str:
@@ -205,9 +215,10 @@ class JournalEntry:
 def journal_entry(
     before: Machine, event: events.Event, after: Machine, policy: Policy, *, owed: bool = False
 ) -> JournalEntry | None:
-    """Return the entry to journal before this step's effects start, or None if none is needed.
+    """Return the journal entry for one processed event, or None if nothing needs recording.
 
-    `owed=True` means that an earlier record is missing, so an entry is always returned.
+    The entry is written before the resulting actions start. `owed=True` means that an earlier
+    record is missing, so an entry is always returned.
     """
     is_command_or_reply = not isinstance(event, (events.Observed, events.DeadlinePassed))
     if not is_command_or_reply and not owed and not durable_change(before, after):
@@ -297,7 +308,7 @@ def _outage_ages(
 ) -> tuple[float | None, float | None]:
     """Return how long ago the primary last worked, and how long ago it first failed.
 
-    These are recorded only in the step that begins a failover.
+    Both are None unless a failover begins between the cluster states `before` and `after`.
     """
     if before.incident is not None or after.incident is None:
         return None, None
@@ -322,7 +333,7 @@ def _old_primary(
 
 
 def _maintenance_over(before: Machine, after: Machine) -> str:
-    """Describe the maintenance windows that ended in this step, or return ""."""
+    """Describe the maintenance windows that ended between two cluster states, or return ""."""
     over = before.memory.maintenance.keys() - after.memory.maintenance.keys()
     if not over:
         return ""
@@ -353,7 +364,7 @@ def integrity_text(before: Machine, after: Machine) -> str:
 
 
 def _synchronous_text(before: Machine, after: Machine) -> str:
-    """Describe the synchronous standbys chosen in this step, or return ""."""
+    """Describe a newly requested change of `synchronous_standby_names`, or return ""."""
     was, now = before.synchronous, after.synchronous
     if now is None or (was is not None and was.names == now.names):
         return ""
@@ -367,7 +378,10 @@ def _synchronous_text(before: Machine, after: Machine) -> str:
 
 
 def _reason_is_answer(event: events.Event, after: Machine) -> bool:
-    """Return whether the event is a failed action that the new state's text already describes."""
+    """Return whether a failed action's error is already part of the new state's description.
+
+    If so, the journal entry leaves out the separate description of the failure.
+    """
     if isinstance(after.state, states.Fencing) and not shows_reason(after.state):
         return False
     decisive = (effects.Fence, effects.Promote, effects.Confirm, effects.Retire, effects.Checkpoint)
@@ -422,7 +436,7 @@ _durable_memory_fields = operator.attrgetter(*_DURABLE_MEMORY)
 
 
 def durable_change(before: Machine, after: Machine) -> bool:
-    """Return whether the step changed anything that must survive a restart."""
+    """Return whether two cluster states differ in anything that must survive a daemon restart."""
     if _durable_machine_fields(before) != _durable_machine_fields(after):
         return True
     if rewound_bytes(before.memory, after.memory):
@@ -434,7 +448,7 @@ def durable_change(before: Machine, after: Machine) -> bool:
 
 
 def trigger_of(before: Machine, event: events.Event, after: Machine) -> events.Trigger:
-    """Return what triggered the step, as used for the `trigger` label of the metrics."""
+    """Return what caused a state change, such as a command, for the `trigger` label of metrics."""
     if isinstance(event, events.OperatorFailover):
         return event.trigger
     if isinstance(event, events.Command):
@@ -445,7 +459,7 @@ def trigger_of(before: Machine, event: events.Event, after: Machine) -> events.T
 
 
 def outcome_of(before: Machine, event: events.Event, after: Machine) -> IncidentOutcome | None:
-    """Return how a failover ended, if this step decided it."""
+    """Return how a failover ended, if it ended or was refused between two cluster states."""
     if isinstance(after.state, states.Settling) and not isinstance(before.state, states.Settling):
         return IncidentOutcome.SUCCEEDED
     if _is_refusal(before, event, after):
@@ -461,7 +475,7 @@ def outcome_of(before: Machine, event: events.Event, after: Machine) -> Incident
 
 
 def loss_of(before: Machine, after: Machine) -> WalLoss | None:
-    """Return the WAL that a failover lost, if this step confirmed the failover."""
+    """Return the WAL that a failover lost, if it was completed between two cluster states."""
     match before.state, after.state:
         case (
             states.Confirming(loss=loss, end=end)
@@ -496,7 +510,7 @@ _NOT_A_REFUSAL = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
 
 
 def _is_refusal(before: Machine, event: events.Event, after: Machine) -> bool:
-    """Return whether this step is the first to block a failover that was due to start."""
+    """Return whether a failover that was due to start has just been blocked for the first time."""
     if before.incident is not None or not isinstance(after.state, states.Blocked):
         return False
     if after.state.reason in _NOT_A_REFUSAL or before.visit == after.visit:
@@ -507,9 +521,9 @@ def _is_refusal(before: Machine, event: events.Event, after: Machine) -> bool:
 
 
 def _election_of_step(before: Machine, after: Machine, policy: Policy) -> Election | None:
-    """Return the election of a standby that this step held, or None if it held none.
+    """Return the choice of the standby to promote, if it was made between two cluster states.
 
-    The result is computed again from the cluster state.
+    The choice is not stored in the state, so it is computed again. Return None if none was made.
     """
     if not isinstance(before.state, states.Electing) or after.memory.primary is None:
         return None

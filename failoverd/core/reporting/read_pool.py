@@ -1,8 +1,8 @@
-"""Decide which nodes serve reads through a redirect target.
+"""Decide which nodes a load balancer, pooler or DNS name should send reads to (the read pool).
 
 A standby may serve reads if it passes the `/replica` health check (health.py), is not delayed, and
 has a known lag within the limit. The pool is not journaled: it follows from the journaled cluster
-state, and the target itself remembers the members for a daemon that restarts or takes over.
+state, and a daemon that restarts or takes over reads the current members from the load balancer.
 """
 
 from __future__ import annotations
@@ -25,13 +25,16 @@ from failoverd.core.state.jobs import RECORDED
 from failoverd.core.state.machine import Machine, mode_of
 
 ENTRY_SHARE = 0.5
-"""The share of the lag limit that a standby must be within to enter the pool."""
+"""The fraction of the lag limit that a standby must be within to start serving reads.
+
+This is below 1 so that a standby near the limit is not added and removed over and over.
+"""
 
 REENTRY_S = 5.0
-"""How long a standby that was removed must be fit without interruption before it returns."""
+"""How long a standby that stopped serving reads must stay healthy before it serves them again."""
 
 CATCH_UP_S = 30.0
-"""How long a member has to reconnect and catch up after a failover."""
+"""How long a standby may keep serving reads while it reconnects and catches up after a failover."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +43,7 @@ class ReadPolicy:
 
     max_lag_s: float
     falls_back: bool
-    """Whether the primary serves reads while no standby is fit."""
+    """Whether reads are sent to the primary while no standby is able to serve them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,22 +52,25 @@ class Member:
 
     answered_at: Instant
     fit_at: Instant
-    """When it was last known to be within the lag limit, or a failover last excused it."""
+    """When the standby was last known to be within the lag limit for reads.
+
+    During a failover its lag cannot be measured, so it counts as being within the limit.
+    """
     catching_up: bool = False
-    """Whether it has not been within the lag limit since a failover."""
+    """Whether the standby's lag has yet to come back within the limit after a failover."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadPool:
-    """The nodes that should serve reads, and the history that the next decision needs."""
+    """The nodes that should serve reads, and the history that is needed to update that set."""
 
     standbys: Mapping[NodeName, Member] = field(default_factory=dict[NodeName, Member])
     fallback: NodeName | None = None
-    """The primary, or the node being promoted, if it serves reads because no standby is fit."""
+    """The primary, or the node being promoted, if it serves reads because no standby can."""
     excluded: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
-    """Why each other standby serves no reads."""
+    """For each standby that does not serve reads, the reason why not."""
     unfit_at: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
-    """When each standby that was removed was last unfit."""
+    """For each standby that stopped serving reads, when it was last unhealthy or lagging."""
 
     @property
     def nodes(self) -> frozenset[NodeName]:
@@ -203,7 +209,7 @@ def _fallback(pool: ReadPool, machine: Machine) -> NodeName | None:
     """Return the node that serves reads while no standby qualifies, if there is one."""
     primary, state = machine.memory.primary, machine.state
     if machine.in_procedure and machine.promotion_requested:
-        # The candidate is about to become the fallback, so its sessions are not interrupted.
+        # The standby being promoted will serve reads as the primary, so keep its sessions open.
         serving = sorted(machine.promotion_requested & pool.nodes)
         return next((node for node in serving if not _is_replaced(machine, node)), None)
     if primary is None or _is_replaced(machine, primary) or machine.other_writers:
@@ -211,7 +217,7 @@ def _fallback(pool: ReadPool, machine: Machine) -> NodeName | None:
     is_fencing = isinstance(state, states.Fencing) and state.preparation is states.Preparation.DONE
     if is_fencing or (isinstance(state, states.Starting) and state.resuming):
         return None
-    if not machine.looked_at:  # It was confirmed a moment ago.
+    if not machine.looked_at:  # Its promotion was confirmed a moment ago.
         return primary
     fails = why_check_fails(HealthCheck(CheckKind.PRIMARY), machine, primary, ())
     return None if fails else primary
