@@ -74,7 +74,7 @@ class _Card:
 def topology(status: Status) -> str:
     """Draw the primary with its standbys below it. A node without an upstream stands alone."""
     targets = status["targets"]
-    cards = _placed(status, top=44 if targets else 1)
+    cards = _lay_out_nodes(status, top=44 if targets else 1)
     right = WIDTH - (RAIL if targets else 1)
     height = max((card.y + card.height for card in cards), default=0) + 2
     parts = [part for card in cards for part in (*_arrow(card), *_node(card, right))]
@@ -103,7 +103,7 @@ def _svg(label: str, height: int, parts: Sequence[str]) -> str:
     )
 
 
-def _placed(status: Status, top: int) -> list[_Card]:
+def _lay_out_nodes(status: Status, top: int) -> list[_Card]:
     nodes = status["nodes"]
     cards: dict[str, _Card] = {}
 
@@ -117,8 +117,8 @@ def _placed(status: Status, top: int) -> list[_Card]:
                 place(other, cards[name], depth + 1)
 
     first = sorted(nodes, key=lambda name: (not nodes[name]["expected_primary"], name))
-    alone = [name for name in first if nodes[name]["follows"] not in nodes]
-    for name in [*alone, *first]:  # Any nodes still unplaced form a cycle.
+    roots = [name for name in first if nodes[name]["follows"] not in nodes]
+    for name in [*roots, *first]:  # Any nodes still unplaced form a cycle.
         if name not in cards:
             place(name, None, 0)
     return list(cards.values())
@@ -332,7 +332,7 @@ def incident_page(report: Document, evidence: str) -> str:
     body = (
         f'<article><p class="name"><a href="{_address(cluster)}">{escape(cluster)}</a></p>'
         f"<h2>{escape(what_happened(incident))}</h2><dl>{figures}</dl>"
-        f"<h3>What to do next</h3><ul>{steps}</ul><h3>What happened</h3>{_course(incident)}"
+        f"<h3>What to do next</h3><ul>{steps}</ul><h3>What happened</h3>{_timeline(incident)}"
         "<details><summary>Evidence and commands</summary>"
         f"<pre>{escape(evidence)}</pre></details></article>"
     )
@@ -370,7 +370,7 @@ def _urgency(status: Status) -> tuple[int, str]:
     return ranks.index(True), status["cluster"]
 
 
-def _mark(status: Status) -> str:
+def _icon(status: Status) -> str:
     """Return the status icon. It is decorative, since the headline says the same."""
     is_planned = status["incident"] is not None and status["incident"]["trigger"] == "switchover"
     kind, sign = ("", "…") if status["state"] == "starting" or is_planned else ("warn", "!")
@@ -387,7 +387,7 @@ def _address(cluster: str, incident: object = None) -> str:
 
 def _overview(clusters: Sequence[ClusterOnPage]) -> str:
     few = len(clusters) <= MANY_CLUSTERS
-    items = "".join(_in_short(cluster.status, drawn=few) for cluster in clusters)
+    items = "".join(_overview_item(cluster.status, drawn=few) for cluster in clusters)
     unwell = sum(not is_well(cluster.status) for cluster in clusters)
     heading = f"{unwell} of {len(clusters)} clusters need attention" if unwell else "All is well"
     return (
@@ -396,13 +396,13 @@ def _overview(clusters: Sequence[ClusterOnPage]) -> str:
     )
 
 
-def _in_short(status: Status, *, drawn: bool) -> str:
+def _overview_item(status: Status, *, drawn: bool) -> str:
     name = escape(status["cluster"])
     now, forecast = map(escape, status["headline"])
     covered = all(fault["action"] != "wait" for fault in status["coverage"].values())
     more = "" if is_well(status) and covered else f" {forecast}"
     return (
-        f'<li>{_mark(status)}<h3><a id="to-{name}" href="{_address(status["cluster"])}">{name}</a>'
+        f'<li>{_icon(status)}<h3><a id="to-{name}" href="{_address(status["cluster"])}">{name}</a>'
         f"</h3><p>{now}{more}</p>{topology(status) if drawn else ''}</li>"
     )
 
@@ -417,9 +417,9 @@ def _cluster(cluster: ClusterOnPage) -> str:
         (
             f'<article id="cluster-{name}" data-live aria-labelledby="heading-{name}">',
             f'<p class="name">{name}</p>',
-            f'<h2 id="heading-{name}">{_mark(status)}<span>{now}</span></h2><p>{forecast}</p>',
+            f'<h2 id="heading-{name}">{_icon(status)}<span>{now}</span></h2><p>{forecast}</p>',
             *_leadership(status.get("leadership")),
-            *_trouble(status),
+            *_problem_box(status),
             *(f"<p>{_with_commands(note)}</p>" for note in node_notes(status)),
             *(f"<p>{escape(note)}</p>" for note in end_to_end_notes(status)),
             *(f"<p>{escape(note)}</p>" for note in read_routing_notes(status)),
@@ -465,7 +465,7 @@ def _leadership(leadership: LeadershipSummary | None) -> Iterator[str]:
         yield f'<p data-name="leadership">{escape(leadership["sentence"])}</p>'
 
 
-def _trouble(status: Status) -> Iterator[str]:
+def _problem_box(status: Status) -> Iterator[str]:
     """Yield HTML that tells the operator what is wrong.
 
     If the failover is blocked, that is the advice and the command to run. Otherwise it is the
@@ -510,7 +510,7 @@ def _last_hours(cluster: ClusterOnPage) -> str:
     return f"<figure>{charts}{since}</figure>"
 
 
-def _course(incident: IncidentWithTimeline) -> str:
+def _timeline(incident: IncidentWithTimeline) -> str:
     steps = "".join(
         f'<li><time datetime="{step["at"]}">+{step["after_s"]:.2f} s</time>'
         f"<span>{escape(step['what'])}</span></li>"
@@ -524,7 +524,7 @@ def _last_incident(shown: ClusterOnPage) -> Iterator[str]:
         return
     last = shown.incidents[0]
     when, what, *_ = history_row(last)
-    yield f'<h3>Last incident</h3><p class="name">{when} UTC, {escape(what)}</p>{_course(last)}'
+    yield f'<h3>Last incident</h3><p class="name">{when} UTC, {escape(what)}</p>{_timeline(last)}'
     yield f'<p><a id="last-incident" href="{_address(last["cluster"], last["id"])}">'
     yield "Full report, with next steps and evidence</a></p>"
 

@@ -145,7 +145,7 @@ async def _metrics(request: web.Request) -> web.StreamResponse:
     await answer.prepare(request)
     try:
         async with asyncio.timeout(TAKEN_WITHIN_S):
-            async for parts in _in_turns(request.app[SOURCE].metrics(wanted)):
+            async for parts in _in_batches(request.app[SOURCE].metrics(wanted)):
                 await answer.write(b"".join(parts))
             await answer.write_eof()
     except TimeoutError:
@@ -154,7 +154,7 @@ async def _metrics(request: web.Request) -> web.StreamResponse:
     return answer
 
 
-async def _in_turns(parts: Iterable[T]) -> AsyncIterator[list[T]]:
+async def _in_batches(parts: Iterable[T]) -> AsyncIterator[list[T]]:
     """Yield the parts of a response in batches, letting other tasks run between batches."""
     clock = asyncio.get_running_loop().time
     turn, ends_at = list[T](), clock() + TURN_S
@@ -181,7 +181,7 @@ async def _ready(request: web.Request) -> web.Response:
 
 async def _clusters(request: web.Request) -> web.Response:
     statuses = [
-        status async for turn in _in_turns(_statuses(request.app[SOURCE])) for status in turn
+        status async for turn in _in_batches(_statuses(request.app[SOURCE])) for status in turn
     ]
     return web.Response(
         text=f'{{"clusters": [{", ".join(statuses)}]}}', content_type="application/json"

@@ -126,15 +126,15 @@ def check_lines(cluster: str, document: Readiness, *, everything: bool) -> Itera
     for result in document["checks"]:
         if result.get("note"):  # The daemon of an earlier release omits this field.
             yield f"note  {cluster}/{result['node']}: {result['sentence']}"
-    yield from _unknown(cluster, document["checks"], everything=everything)
+    yield from _skipped_check_lines(cluster, document["checks"], everything=everything)
     if everything:
-        yield from _passes(cluster, document["checks"])
+        yield from _passed_check_lines(cluster, document["checks"])
         yield from (f"rto   {cluster}: {result['sentence']}" for result in document["objectives"])
     elif passed := sum(result["verdict"] == "pass" for result in document["checks"]):
         yield f"pass  {cluster}: {passed} checks (--all lists them)"
 
 
-def _passes(cluster: str, checks: list[CheckResult]) -> Iterator[str]:
+def _passed_check_lines(cluster: str, checks: list[CheckResult]) -> Iterator[str]:
     names = dict.fromkeys(result["check"] for result in checks if result["verdict"] == "pass")
     for name in names:
         passed = [
@@ -144,7 +144,9 @@ def _passes(cluster: str, checks: list[CheckResult]) -> Iterator[str]:
         yield f"pass  {cluster}/{nodes}: {name}" if nodes else f"pass  {cluster}: {name}"
 
 
-def _unknown(cluster: str, checks: list[CheckResult], *, everything: bool) -> Iterator[str]:
+def _skipped_check_lines(
+    cluster: str, checks: list[CheckResult], *, everything: bool
+) -> Iterator[str]:
     """Yield a line that counts the readiness checks that could not run.
 
     If `everything` is true, yield the names of those checks and the reasons instead.

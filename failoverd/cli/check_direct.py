@@ -55,7 +55,7 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
     findings = ReadinessFindings()
     try:
         async with asyncio.TaskGroup() as group:
-            looks = [group.create_task(_look(key, node)) for key, node in nodes.items()]
+            probes = [group.create_task(_probe_node(key, node)) for key, node in nodes.items()]
             described = {
                 key: group.create_task(findings.look(node, cluster=nodes, describing=True))
                 for key, node in nodes.items()
@@ -64,11 +64,13 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
                 group.create_task(findings.try_rungs(node))
             own = configuration.daemon
             files = certificate_files(own, cluster)
-            ours = group.create_task(daemon_host_readiness(own.state_dir, files, in_daemon=False))
+            own_host_task = group.create_task(
+                daemon_host_readiness(own.state_dir, files, in_daemon=False)
+            )
             shared = group.create_task(seen_in_etcd(own, name))
-        findings.own = ours.result()
-        machine = _machine_after_looks(
-            {look.result().name: look.result() for look in looks}, policy, memory
+        findings.own = own_host_task.result()
+        machine = _machine_after_probes(
+            {look.result().name: look.result() for look in probes}, policy, memory
         )
         descriptions = {key: task.result() for key, task in described.items()}
         findings.comparisons = await compare_nodes(descriptions, nodes, findings, machine)
@@ -87,8 +89,8 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
             *(redirect.disconnect() for redirect in redirects.values()),
         )
     reports = [report for target in targets if (report := target.result()) is not None]
-    seen: dict[TargetName, TargetReport] = {report.name: report for report in reports}
-    machine = replace(machine, targets_seen=seen)
+    reports_by_name: dict[TargetName, TargetReport] = {report.name: report for report in reports}
+    machine = replace(machine, targets_seen=reports_by_name)
     survey = survey_of(findings, machine, clock.now(), policy, timing)
     survey = replace(survey, dead_man=None, shared=shared.result(), end_to_end=clients.result())
     return replace(survey, accepted_differences=tuple(cluster.accept_differences))
@@ -136,7 +138,7 @@ async def _ask_hosts(
     return dict(zip(nodes, results, strict=True))
 
 
-def _machine_after_looks(
+def _machine_after_probes(
     reports: dict[NodeName, NodeReport], policy: Policy, initial: Memory
 ) -> Machine:
     """Return the cluster state that a daemon would have after two polls with these results."""
@@ -148,7 +150,7 @@ def _machine_after_looks(
     return Machine(memory=memory, view=view)
 
 
-async def _look(name: NodeName, node: Node) -> NodeReport:
+async def _probe_node(name: NodeName, node: Node) -> NodeReport:
     probe = NodeProbe(
         name, node.address, node.host, node.arguments, clock.monotonic, lambda: None, node.addresses
     )

@@ -30,7 +30,7 @@ WORDS = {"failure": "FAIL", "warning": "warn", "other": "note", "expected": "ok"
 @click.pass_obj
 def diff(obj: Context, node: str | None, *, direct: bool, everything: bool, as_json: bool) -> None:
     """Show how each standby, or only NODE, differs from the primary. Changes nothing."""
-    document = (None if direct else _from_daemon(obj, node)) or _directly(obj, node)
+    document = (None if direct else _from_daemon(obj, node)) or _compare_without_daemon(obj, node)
     if node is not None:
         if node == document["primary"]:
             standbys = " or ".join(document["standbys"])
@@ -93,7 +93,7 @@ def _from_daemon(obj: Context, node: str | None) -> Differences | None:
     return cast("Differences", document)
 
 
-def _directly(obj: Context, node: str | None) -> Differences:
+def _compare_without_daemon(obj: Context, node: str | None) -> Differences:
     from failoverd.cli.check_direct import survey_without_daemon
     from failoverd.observability.differences import differences_document
 

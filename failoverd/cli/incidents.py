@@ -75,7 +75,7 @@ class _FromJournal:
 @contextlib.contextmanager
 def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
     """Yield a source of incidents: the running daemon, or its journal if it is stopped."""
-    configuration = _of_stopped_daemon(obj)
+    configuration = _configuration_if_stopped(obj)
     if configuration is None:
         yield _FromDaemon(obj)
         return
@@ -97,7 +97,7 @@ def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
         fail(str(error), EXIT_UNREACHABLE)
 
 
-def _of_stopped_daemon(obj: Context) -> Configuration | None:
+def _configuration_if_stopped(obj: Context) -> Configuration | None:
     """Return the local daemon's configuration, so that its journal can be read directly.
 
     Returns None unless that daemon is stopped and the current user can read the journal.

@@ -34,21 +34,25 @@ SWITCHOVER_S = 300.0
 Decorated = Callable[[Callable[..., None]], Callable[..., None]]
 
 
-def _keep(context: click.Context, option: click.Parameter, value: object) -> None:
+def _store(context: click.Context, option: click.Parameter, value: object) -> None:
     """Store a command-line option's value on the `Context`, for `confirm` and `follow` to use."""
     setattr(context.obj, str(option.name), value)
 
 
 yes_option = click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation.", callback=_keep, expose_value=False
+    "--yes",
+    is_flag=True,
+    help="Do not ask for confirmation.",
+    callback=_store,
+    expose_value=False,
 )
 
 
 def follows(seconds: float) -> Decorated:
     """Add --wait and --timeout to a command that waits for its result."""
-    limit = click.option("--timeout", "timeout_s", default=seconds, callback=_keep,
+    limit = click.option("--timeout", "timeout_s", default=seconds, callback=_store,
                          expose_value=False, help="Seconds to wait for completion.")  # fmt: skip
-    wait = click.option("--wait/--no-wait", default=True, callback=_keep, expose_value=False,
+    wait = click.option("--wait/--no-wait", default=True, callback=_store, expose_value=False,
                         help="Wait for completion (default).")  # fmt: skip
     return lambda command: wait(limit(command))
 
@@ -147,7 +151,7 @@ def confirm_fenced(
     if accept_loss is not None:
         body["accept_loss_bytes"] = _bytes_of(accept_loss)
     if off_since is not None:
-        body["off_since"] = _past_seconds(off_since)
+        body["off_since"] = _parse_off_since(off_since)
     if overrule_synchronous:
         body |= _overrule_fields(reason)
     click.echo(
@@ -164,10 +168,10 @@ def confirm_fenced(
     accepted_at = _act_between_attempts(obj, "fenced", body, message)
     if before["primary"] != node and not before["incident"]:
         return  # The node was replaced earlier, so there is no failover to follow.
-    _follow(obj, node, over_since(accepted_at))
+    _follow_failover(obj, node, over_since(accepted_at))
 
 
-def _past_seconds(off_since: str) -> float:
+def _parse_off_since(off_since: str) -> float:
     try:
         if "-" in off_since:
             return datetime.fromisoformat(off_since).astimezone().timestamp()
@@ -306,7 +310,7 @@ def failover(
     obj.confirm(f"About to stop {old} of {obj.cluster} and to promote {target}.")
     accepted_at = time.monotonic()  # noqa: TID251 - CLI timing
     obj.act("failover", body, f"Accepted: failing over to {target}.")
-    _follow(obj, old, over_since(accepted_at))
+    _follow_failover(obj, old, over_since(accepted_at))
 
 
 def _bytes_of(accept_loss: str | None) -> int | None:
@@ -350,7 +354,7 @@ def _require_standby(status: Status, to: str) -> None:
         fail(f"refused: {to} is already the primary")
 
 
-def _follow(obj: Context, old: str, over: Callable[[Status], bool]) -> None:
+def _follow_failover(obj: Context, old: str, over: Callable[[Status], bool]) -> None:
     after = obj.follow(over)
     if after["state"] == "blocked":
         sys.exit(EXIT_REFUSED)
@@ -422,7 +426,7 @@ def drill(obj: Context, *, to: str | None) -> None:
     )
     after = obj.follow(lambda now: now["scheduled"] is None)
     for number in range(before["epoch"] + 1, after["epoch"] + 1):
-        _print_figures(obj, number)
+        _print_incident_result(obj, number)
     if after["primary"] != home:
         fail(f"{after['primary']} is the primary: {after['plan_ended']}")
     click.echo(after["plan_ended"])
@@ -465,12 +469,12 @@ def _follow_switchover(obj: Context, old: str, timeout_s: float | None = None) -
 
     def over(now: Status) -> bool:
         settled = now["state"] in ("watching", "blocked") and now["incident"] is None
-        back = now["primary"] == old or now["nodes"][old]["job"] != "rejoining"
-        return bool(settled and back)
+        has_rejoined = now["primary"] == old or now["nodes"][old]["job"] != "rejoining"
+        return bool(settled and has_rejoined)
 
     after = obj.follow(over, timeout_s)
     if after["primary"] == old:
-        _print_figures(obj, after["epoch"])
+        _print_incident_result(obj, after["epoch"])
         fail(current_state(old, after))
     click.echo(result(after))
     job = after["nodes"][old]
@@ -480,7 +484,7 @@ def _follow_switchover(obj: Context, old: str, timeout_s: float | None = None) -
     require_redirected(after)
 
 
-def _print_figures(obj: Context, number: int) -> None:
+def _print_incident_result(obj: Context, number: int) -> None:
     """Print how an incident ended: the new primary, the length of the outage and the data loss."""
     http_status, incident = obj.ask("GET", f"/api/v1/clusters/{obj.cluster}/incidents/{number}")
     if http_status != 200:

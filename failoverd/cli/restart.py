@@ -98,7 +98,7 @@ def restart(
             from failoverd.cli.restart_program import logged_in_to
 
             runner = stack.enter_context(logged_in_to(obj, plan["nodes"], program, ssh_user))
-        obj.confirm(_consequence(obj, plan))
+        obj.confirm(_confirmation_text(obj, plan))
         started = _post(obj, "restart", request)
         if not started["ok"]:
             fail(f"refused: {started['message']}")
@@ -150,7 +150,7 @@ def _print_plan(obj: Context, request: dict[str, Any]) -> RestartPlan:
     return plan
 
 
-def _consequence(obj: Context, plan: RestartPlan) -> str:
+def _confirmation_text(obj: Context, plan: RestartPlan) -> str:
     writes = {
         None: "Writes continue throughout.",
         "switchover": "Writes will pause once, for the switchover.",
@@ -198,7 +198,7 @@ def _wait_for_the_end(obj: Context, program: Program | None) -> tuple[Status, Ro
     deadline = time.monotonic() + (obj.timeout_s or float("inf"))  # noqa: TID251 - CLI timing
     restart_id, printed_step, printed_detail = None, "", ""
     while True:
-        status = _patient_status(obj)
+        status = _status_despite_restart(obj)
         rolling = status.get("rolling_restart")
         if rolling is None or restart_id not in (None, rolling["id"]):
             fail("The rolling restart was cancelled or replaced. For details: failoverd status")
@@ -218,7 +218,7 @@ def _wait_for_the_end(obj: Context, program: Program | None) -> tuple[Status, Ro
         time.sleep(POLL_S)
 
 
-def _patient_status(obj: Context) -> Status:
+def _status_despite_restart(obj: Context) -> Status:
     """Return the cluster's status, waiting for a daemon that is being restarted."""
     deadline = time.monotonic() + DAEMON_RETURNS_WITHIN_S  # noqa: TID251 - CLI timing
     has_warned = False

@@ -43,8 +43,12 @@ def status_screen(status: Status) -> str:
     if advice := advice_for_hanging_commits(status):
         lines.append(f"To do: {advice}.")
     lines += ["", *(f"  {line}" for line in nodes)]
-    lines += [*_changed(status), *(f"  {note}" for note in node_notes(status)), *_targets(status)]
-    lines += [*_trouble(status), *_planned(status)]
+    lines += [
+        *_changed_node_lines(status),
+        *(f"  {note}" for note in node_notes(status)),
+        *_targets(status),
+    ]
+    lines += [*_problem_lines(status), *_scheduled_lines(status)]
     dead_man = status["dead_man"]
     if dead_man and not dead_man["armed"] and dead_man["why"] not in then:
         lines.append(f"The dead-man switch is not armed: {dead_man['why']}.")
@@ -65,7 +69,7 @@ def _to_do(blocked: BlockedStatus | None) -> str:
     return f"To do: {advice}{f'   # {effect}' if effect and ends_with_command else ''}"
 
 
-def _trouble(status: Status) -> list[str]:
+def _problem_lines(status: Status) -> list[str]:
     """Return lines that name the primary's problem and the reason why a failover is blocked.
 
     Both are printed as codes that the operator can look up in the documentation.
@@ -76,8 +80,8 @@ def _trouble(status: Status) -> list[str]:
         lines += ["", f"diagnosis: {status['diagnosis']}{f' {detail}' if detail else ''}"]
     blocked = status["blocked"]
     if blocked:
-        later = f"next retry in {blocked['retry_in_s']:.0f} s"
-        retry = "retrying now" if blocked.get("retrying") else later
+        next_retry = f"next retry in {blocked['retry_in_s']:.0f} s"
+        retry = "retrying now" if blocked.get("retrying") else next_retry
         lines.append(f"blocked: {blocked['reason']}; {retry}")
         command = blocked.get("command") or ""  # An older daemon does not report it.
         if command not in blocked["advice"]:
@@ -130,7 +134,7 @@ def _targets(status: Status) -> list[str]:
     return ["", "applications:", *lines] if lines else []
 
 
-def _changed(status: Status) -> list[str]:
+def _changed_node_lines(status: Status) -> list[str]:
     """Return a warning for each node that has changed and needs `failoverd accept`.
 
     An example of such a change is a new data directory.
@@ -143,7 +147,7 @@ def _changed(status: Status) -> list[str]:
     ]
 
 
-def _planned(status: Status) -> list[str]:
+def _scheduled_lines(status: Status) -> list[str]:
     plan = status["scheduled"]
     if plan is None:
         return [status["plan_ended"]] if status["plan_ended"] else []
@@ -187,9 +191,9 @@ def watch(obj: Context, *, as_json: bool) -> None:
     """Show the status continuously until interrupted."""
     try:
         if as_json or not sys.stdout.isatty():
-            _in_lines(obj, as_json=as_json)
+            _watch_in_pipe(obj, as_json=as_json)
         else:
-            _on_a_terminal(obj)
+            _watch_on_terminal(obj)
     except KeyboardInterrupt:
         return
     except BrokenPipeError:
@@ -213,7 +217,7 @@ def _fetch(obj: Context) -> Seen | str:
     return statuses, [item for item in recent["events"] if item["cluster"] in names]
 
 
-def _in_lines(obj: Context, *, as_json: bool) -> None:
+def _watch_in_pipe(obj: Context, *, as_json: bool) -> None:
     printed: Any = None
     while True:
         seen = _fetch(obj)
@@ -227,8 +231,8 @@ def _in_lines(obj: Context, *, as_json: bool) -> None:
 
 def _format_update(seen: Seen | str, *, as_json: bool) -> str:
     if as_json:
-        what = {"error": seen} if isinstance(seen, str) else {"clusters": seen[0]}
-        return json.dumps(what)
+        document = {"error": seen} if isinstance(seen, str) else {"clusters": seen[0]}
+        return json.dumps(document)
     at = _now()
     if isinstance(seen, str):
         return f"{at}  {seen}\n"
@@ -248,7 +252,7 @@ def _at_rest(value: Any) -> Any:
             return value
 
 
-def _on_a_terminal(obj: Context) -> None:
+def _watch_on_terminal(obj: Context) -> None:
     write = sys.stdout.write
     write(ENTER_FULL_SCREEN)
     try:

@@ -119,8 +119,8 @@ class Clusters:
         self.readiness: dict[str, ReadinessMonitor] = {}
         self._recent: dict[str, RecentHours] = {}
         for name, section in configuration.clusters.items():
-            self._register(self._supervise(name, section))
-        self._tasks = ClusterTasks(self._ended)
+            self._register(self._create_supervisor(name, section))
+        self._tasks = ClusterTasks(self._forget_removed_cluster)
         self._stopping = False
         self._leaving: dict[str, Cluster] = {}
         self._reloading = asyncio.Lock()
@@ -142,7 +142,7 @@ class Clusters:
         supervisor.end_to_end.on_findings = self.readiness[supervisor.name].judge_again
         self._recent[supervisor.name] = RecentHours(clock.monotonic())
 
-    def _supervise(self, name: str, section: Cluster) -> NewCluster:
+    def _create_supervisor(self, name: str, section: Cluster) -> NewCluster:
         """Create the supervisor that monitors a cluster, resuming from the state in the journal.
 
         Raises JournalError if that state cannot be read.
@@ -226,7 +226,7 @@ class Clusters:
 
         return serve
 
-    def _ended(self, name: str) -> None:
+    def _forget_removed_cluster(self, name: str) -> None:
         """Forget a cluster that was removed from the configuration. Its journal is kept."""
         if name not in self._leaving:
             return
@@ -323,7 +323,9 @@ class Clusters:
         try:
             configuration = await asyncio.to_thread(load, self._path)
             sections, diff = configuration.clusters, changes(self._configuration, configuration)
-            added = [await asyncio.to_thread(self._supervise, n, sections[n]) for n in diff.added]
+            added = [
+                await asyncio.to_thread(self._create_supervisor, n, sections[n]) for n in diff.added
+            ]
         except (ConfigurationErrors, JournalError) as error:
             return str(error)
         refused = self._reload_refusal(configuration, diff)
@@ -499,9 +501,9 @@ class Clusters:
         cluster. If another daemon holds that lock, raise WatchedAlready. If this daemon has other
         clusters to monitor, only log the error instead.
         """
-        alone = self._configuration.daemon.leadership.kind == "none"
-        acts = self.supervisors[cluster].policy.mode is not Mode.OBSERVE
-        if alone and acts and report.server is not None:
+        is_only_daemon = self._configuration.daemon.leadership.kind == "none"
+        may_act = self.supervisors[cluster].policy.mode is not Mode.OBSERVE
+        if is_only_daemon and may_act and report.server is not None:
             self._lock_cluster(cluster, report.server.system_identifier)
         machine = self.supervisors[cluster].machine
         self._metrics.clusters[cluster].probed(report, machine)
@@ -610,10 +612,10 @@ class ConfigurationFile:
     def __init__(self, path: Path, in_force: Configuration) -> None:
         self._path = path
         self._in_force = in_force
-        self._read: tuple[object, Configuration | None] = (self._stamp(), in_force)
+        self._read: tuple[object, Configuration | None] = (self._file_signature(), in_force)
         self._reading = asyncio.Lock()
 
-    def _stamp(self) -> object:
+    def _file_signature(self) -> object:
         try:
             stat = self._path.stat()
         except OSError as error:
@@ -628,7 +630,7 @@ class ConfigurationFile:
         The file is parsed again only when it changes.
         """
         async with self._reading:
-            stamp = self._stamp()
+            stamp = self._file_signature()
             if stamp != self._read[0]:
                 self._read = (stamp, await asyncio.to_thread(self._load))
         on_disk, changed = self._read[1], f"{self._path} has changes that are not in effect yet"

@@ -78,12 +78,12 @@ class DeadManRenewal:
             if watched.machine.dead_man is None:
                 await sleep_until_beat(RENEW_EVERY_S)
                 continue
-            beat = clock.monotonic() + RENEW_EVERY_S
+            next_renewal_at = clock.monotonic() + RENEW_EVERY_S
             may_act = watched.leadership.may_act()
             state = self._state_for(arming_to_renew(watched.machine) if may_act else None)
             if state is not None and state.arming.node in watched.nodes:
                 await self._renew(state)
-            await asyncio.sleep(max(0.0, beat - clock.monotonic()))
+            await asyncio.sleep(max(0.0, next_renewal_at - clock.monotonic()))
 
     def _state_for(self, arming: Arming | None) -> DeadMan | None:
         state = renewals_of(self._state, arming)
@@ -132,12 +132,12 @@ class DeadManRenewal:
         if answer.done and latest is not None and server_run(answer) == state.arming.armed_for:
             self._state = after_answer(state, claimed, latest)
             self._on_result(RenewalResult.ACKNOWLEDGED, "")
-        elif answer.outcome is Outcome.OK and answer.exit_status in _ENDED:
+        elif answer.outcome is Outcome.OK and answer.exit_status in _SWITCH_LOST_STATUSES:
             self._on_result(RenewalResult.REFUSED, failure_text(answer))
             self._on_lost(DeadManLost(state.arming.name, failure_text(answer)))
         else:
             self._on_result(RenewalResult.UNANSWERED, failure_text(answer))
 
 
-_ENDED = (HostExit.NOT_DONE, HostExit.STALE_EPOCH)
+_SWITCH_LOST_STATUSES = (HostExit.NOT_DONE, HostExit.STALE_EPOCH)
 """Exit statuses meaning that the switch is no longer running or belongs to another daemon."""

@@ -119,7 +119,7 @@ def _steps(
         for effect in close_effects(old, machine, pausing=True):
             does = f"gets no more writes: connections are paused or refused ({effect.target})"
             yield _step("pause", old, does)
-    ladder = [_rung(rung.name, nodes[old], incident) for rung in nodes[old].rungs]
+    ladder = [_describe_fence_method(rung.name, nodes[old], incident) for rung in nodes[old].rungs]
     does = "is stopped and can then only start as a standby; failoverd verifies both"
     if planned and consumers:
         names = listed(map(str, consumers))
@@ -162,7 +162,7 @@ def _steps(
         )
 
 
-def _rung(name: str, node: Node, incident: Incident) -> str:
+def _describe_fence_method(name: str, node: Node, incident: Incident) -> str:
     if name != "stop":
         return f"{name}, as configured in fencing.ladder"
     data = node.arguments.get("data_dir", "the data directory")
@@ -172,17 +172,17 @@ def _rung(name: str, node: Node, incident: Incident) -> str:
     )
 
 
-def _written(setting: str) -> str:
+def _auto_conf_line(setting: str) -> str:
     """Describe a setting that the host program writes to the file, without ALTER SYSTEM."""
     return f"in postgresql.auto.conf: {setting}"
 
 
 def _freeze(incident: Incident) -> tuple[str, ...]:
     return (
-        _written(f"primary_slot_name = '{FROZEN_SLOT}{incident.epoch}'"),
-        _written("primary_conninfo = ''"),
-        _written("max_standby_archive_delay = '0'"),
-        _written("max_standby_streaming_delay = '0'"),
+        _auto_conf_line(f"primary_slot_name = '{FROZEN_SLOT}{incident.epoch}'"),
+        _auto_conf_line("primary_conninfo = ''"),
+        _auto_conf_line("max_standby_archive_delay = '0'"),
+        _auto_conf_line("max_standby_streaming_delay = '0'"),
         "select pg_reload_conf()",
     )
 
@@ -194,7 +194,7 @@ def _repoint(standby: NodeName, upstream: NodeName, nodes: Mapping[NodeName, Nod
         standby,
         f"replicates from {upstream}, and keeps its user, password, application_name and slot",
         f"on {upstream}, where it uses a slot: select pg_create_physical_replication_slot(...)",
-        _written(f"primary_conninfo = 'host={host} port={port} ...'"),
-        _written("primary_slot_name = (its original slot)"),
+        _auto_conf_line(f"primary_conninfo = 'host={host} port={port} ...'"),
+        _auto_conf_line("primary_slot_name = (its original slot)"),
         "select pg_reload_conf()",
     )

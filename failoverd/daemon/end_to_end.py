@@ -176,9 +176,11 @@ class EndToEnd:
         The caller must cancel the returned tasks.
         """
         names = [*self._context().targets, *([APPLICATION] if application else [])]
-        owed = {name: subject.records_left for name, subject in self._subjects.items()}
+        records_left = {name: subject.records_left for name, subject in self._subjects.items()}
         self._application, self._problems, self._login_errors = application, {}, {}
-        self._subjects = {name: _Subject(name, records_left=owed.get(name, 0)) for name in names}
+        self._subjects = {
+            name: _Subject(name, records_left=records_left.get(name, 0)) for name in names
+        }
         return [group.create_task(self._run(subject)) for subject in self._subjects.values()]
 
     def note_change_of_roles(self, machine: Machine) -> None:
@@ -204,7 +206,9 @@ class EndToEnd:
             job = machine.targets.get(name)
             is_redirected = job is not None and name not in pending
             situation = primary, machine.epoch, (job.since if job else pending), is_redirected
-            may_run = is_calm and (is_redirected or name == APPLICATION or self._is_stuck(name))
+            may_run = is_calm and (
+                is_redirected or name == APPLICATION or self._has_failed_redirect(name)
+            )
             is_verified = subject.result is not None and subject.result.reach is Reach.VERIFIED
             if situation != subject.situation or (is_verified and not may_run):
                 subject.result, subject.pause_s = None, 0.0
@@ -212,7 +216,7 @@ class EndToEnd:
                 subject.situation, subject.may_run = situation, may_run
                 subject.changed.set()
 
-    def _is_stuck(self, name: TargetName) -> bool:
+    def _has_failed_redirect(self, name: TargetName) -> bool:
         """Return whether an attempt to point this redirect target at the primary has failed.
 
         The target's configuration is then tested, which may reveal the cause.
@@ -255,7 +259,11 @@ class EndToEnd:
             return
         self._problems, self._login_errors = dict(findings.problems), dict(findings.login_errors)
         for name, result in {**findings.targets, APPLICATION: findings.application}.items():
-            if result is not None and subjects[name].may_run and self._set(subjects[name], result):
+            if (
+                result is not None
+                and subjects[name].may_run
+                and self._store_result(subjects[name], result)
+            ):
                 # Restart the task, because the interval between tests depends on the result.
                 subjects[name].changed.set()
 
@@ -309,7 +317,7 @@ class EndToEnd:
             await asyncio.sleep(delay_s)
             result = await self._connect(subject.name, primary)
         if not subject.changed.is_set():
-            self._set(subject, result)
+            self._store_result(subject, result)
         if result.reach is Reach.UNVERIFIED:
             subject.pause_s = min(LONGEST_PAUSE_S, 4 * subject.pause_s or VERIFY_AGAIN_S)
             return subject.pause_s
@@ -321,7 +329,7 @@ class EndToEnd:
             return await verify_application(self._application, primary, self._context())
         return await verify_target(name, primary, self._application, self._context())
 
-    def _set(self, subject: _Subject, result: Verification) -> bool:
+    def _store_result(self, subject: _Subject, result: Verification) -> bool:
         """Store and report a connection test's result. Return whether the outcome has changed.
 
         The outcome is one of verified, failed and inconclusive.

@@ -239,7 +239,7 @@ LONGEST = 200_000
 A longer entry is stored without its command output and server log lines.
 """
 
-MOST = 1000
+MAX_ENTRIES = 1000
 """The maximum number of entries in etcd's incident log. After that, a new log replaces it."""
 
 
@@ -270,7 +270,7 @@ class SharedIncidentLog:
         suspected = record.entry.to_state is StateName.SUSPECT
         if not (record.epoch or suspected):
             return ExtraWrites()
-        self._next = self._continued(record)
+        self._next = self._next_position(record)
         obsolete = None
         if self._next is None:
             self._series += 1
@@ -280,14 +280,14 @@ class SharedIncidentLog:
         key = f"{self.below}{self._next.series}/{self._next.number:06d}"
         return ExtraWrites(((key, _record_text(record)),), obsolete)
 
-    def _continued(self, record: Record) -> RecordPosition | None:
+    def _next_position(self, record: Record) -> RecordPosition | None:
         """Return the position at which a journal record continues the incident log in etcd.
 
         Return None if the record must start a new log. One log covers a suspected failure and the
         incident that follows from it.
         """
         last = self._last
-        if last is None or last.number >= MOST:
+        if last is None or last.number >= MAX_ENTRIES:
             return None
         was_suspected = last.epoch == 0 and record.entry.from_state is StateName.SUSPECT
         if not was_suspected and (record.epoch == 0 or record.epoch != last.epoch):
@@ -308,8 +308,8 @@ class SharedIncidentLog:
             key_series, _, number = suffix.rpartition("/")
             if key_series != series:
                 continue
-            entry = _read(keys[f"{self.below}{suffix}"].value)
-            if entry is None or not number.isdecimal() or len(number) > len(str(MOST)) + 2:
+            entry = _parse_entry(keys[f"{self.below}{suffix}"].value)
+            if entry is None or not number.isdecimal() or len(number) > len(str(MAX_ENTRIES)) + 2:
                 return ()
             entries.append(entry)
             self._last = RecordPosition(series, int(number), entry.epoch)
@@ -328,7 +328,7 @@ def _document(at: WallTime, epoch: Epoch, entry: JournalEntry) -> str:
     return json.dumps(document, separators=(",", ":"), allow_nan=False)
 
 
-def _read(text: str) -> ForeignEntry | None:
+def _parse_entry(text: str) -> ForeignEntry | None:
     """Parse an incident log entry, or return None if it is invalid or from a newer version."""
     try:
         document = _Entry.model_validate_json(text)

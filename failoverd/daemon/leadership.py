@@ -221,9 +221,9 @@ class EtcdLease:
     async def run(self) -> None:
         """Renew the lease until cancelled."""
         while True:
-            beat = clock.monotonic() + BEAT_S
+            next_renewal_at = clock.monotonic() + BEAT_S
             await self._renew()
-            await asyncio.sleep(max(0.0, beat - clock.monotonic()))
+            await asyncio.sleep(max(0.0, next_renewal_at - clock.monotonic()))
 
     async def _renew(self) -> None:
         sent_at, left_s = clock.boottime(), 0.0
@@ -333,7 +333,7 @@ class EtcdLeadership(Leadership):
         return self._others.reports
 
     def may_act(self) -> bool:
-        return self._active and may_act(self._held(), clock.boottime())
+        return self._active and may_act(self._leader_lease_status(), clock.boottime())
 
     def accept(self) -> bool:
         self._active = self._offered
@@ -369,7 +369,7 @@ class EtcdLeadership(Leadership):
             await self._append(record)
 
     async def _append(self, record: Record) -> None:
-        held = self._held()
+        held = self._leader_lease_status()
         if held is None or not self.may_act():
             raise self._lost()
         left_s = held.acts_until - clock.boottime()
@@ -414,7 +414,7 @@ class EtcdLeadership(Leadership):
             if stored is not None and stored.value == text:
                 return
 
-    def _held(self) -> Lease | None:
+    def _leader_lease_status(self) -> Lease | None:
         if not self._leader_revision or self._lease.id != self._leader_lease:
             return None
         return Lease(self.term, self._lease.renewed_at, self._lease.ttl_s)
@@ -480,10 +480,10 @@ class EtcdLeadership(Leadership):
             leader = keys.get(self._leader_key)
             await self._compare_nodes(keys)
         self._leader = read_leader(leader)
-        mine = leader is not None and leader.lease == self._lease.id != 0
-        if mine and leader is not None and self._outdated:
+        is_leader = leader is not None and leader.lease == self._lease.id != 0
+        if is_leader and leader is not None and self._outdated:
             await self._step_down(leader)
-        elif mine and leader is not None:
+        elif is_leader and leader is not None:
             await self._publish_nodes(leader, keys.get(self._nodes_key))
             await self._lead(leader, keys.get(self._machine_key))
         else:
@@ -492,7 +492,7 @@ class EtcdLeadership(Leadership):
 
     async def _step_down(self, leader: KeyValue) -> None:
         self._leader_revision = 0
-        self._stop()
+        self._stop_leading()
         await self._client.give_up(self._leader_key, leader.created, LOOK_LIMIT_S)
 
     async def _compare_nodes(self, keys: Mapping[str, KeyValue]) -> None:
@@ -539,7 +539,7 @@ class EtcdLeadership(Leadership):
     async def _lead(self, leader: KeyValue, stored: KeyValue | None) -> None:
         if self._offered and self._leader_revision == leader.created:
             return
-        self._stop()  # An acceptance from an earlier term does not carry over.
+        self._stop_leading()  # An acceptance from an earlier term does not carry over.
         try:
             await self._take_over(leader, stored)
         except (RecordError, JournalFailed):
@@ -547,7 +547,7 @@ class EtcdLeadership(Leadership):
             self._leader_revision, self._stepped_down_at = 0, clock.monotonic()
             await self._client.give_up(self._leader_key, leader.created, LOOK_LIMIT_S)
             raise
-        if may_act(self._held(), clock.boottime()):
+        if may_act(self._leader_lease_status(), clock.boottime()):
             self._offered = True
             self._on_change(LeadershipGained(self._shared.machine))
 
@@ -568,7 +568,7 @@ class EtcdLeadership(Leadership):
             await self._journal.take_up(self._cluster, entries, self._shared.machine)
 
     def _follow(self, stored: KeyValue | None) -> None:
-        self._stop()
+        self._stop_leading()
         if stored is not None and stored.changed != self._shared.changed:
             self._shared = read_shared(stored)
             self._on_change(LeadershipLost(self._shared.machine))
@@ -579,10 +579,10 @@ class EtcdLeadership(Leadership):
         If this daemon is elected again, it receives the shared cluster state again.
         """
         if self._active:
-            self._stop()
+            self._stop_leading()
         return NotLeading()
 
-    def _stop(self) -> None:
+    def _stop_leading(self) -> None:
         if self._offered:
             self._offered = self._active = False
             self._on_change(LeadershipLost(None))
@@ -590,10 +590,10 @@ class EtcdLeadership(Leadership):
     async def _stop_before_expiry(self) -> None:
         """Stop acting as the leader before the etcd lease expires, if it cannot be renewed."""
         while True:
-            held = self._held()
+            held = self._leader_lease_status()
             now = clock.boottime()
             if not may_act(held, now):
-                self._stop()
+                self._stop_leading()
             wait_s = BEAT_S if held is None else min(BEAT_S, held.acts_until - now)
             await asyncio.sleep(max(0.01, wait_s))
 
@@ -603,11 +603,11 @@ class EtcdLeadership(Leadership):
         while True:
             await self._has_new_report.wait()
             self._has_new_report.clear()
-            look, lease = self._primary_report, self._lease.id
-            if look is None or not lease or self._lease.failing:
+            probe, lease = self._primary_report, self._lease.id
+            if probe is None or not lease or self._lease.failing:
                 continue
             blind, now = self._blind_since is not None, clock.monotonic()
-            report = peer_report(self._identity.name, look, blind=blind)
+            report = peer_report(self._identity.name, probe, blind=blind)
             if not self._report_schedule.is_due(
                 report, lease, now, others_doubt=self._others.doubt
             ):

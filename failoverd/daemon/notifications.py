@@ -333,15 +333,15 @@ class Notifications:
         """
         self._new[name].clear()
         now = clock.monotonic()
-        later = {
+        postponed = {
             file: refusal.again_at for file, refusal in refused.items() if refusal.again_at > now
         }
-        waiting = await asyncio.to_thread(self._spool.first, name, later.keys())
+        waiting = await asyncio.to_thread(self._spool.first, name, postponed.keys())
         count = await asyncio.to_thread(self._spool.waiting, name)
         self._metrics.notices_queued.labels(name).set(count)
         if waiting is None:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(later.values()) - now if later else None):
+                async with asyncio.timeout(min(postponed.values()) - now if postponed else None):
                     await self._new[name].wait()
             return True
         outcome = "told"
@@ -362,7 +362,7 @@ class Notifications:
         return True
 
 
-HOLDS_UP = 3
+REJECTIONS_BEFORE_SKIPPING = 3
 """How often a receiver may reject a notification before later ones are sent ahead of it."""
 
 
@@ -380,7 +380,7 @@ class _Refusals:
         it.
         """
         self.count += 1
-        if self.count < HOLDS_UP:
+        if self.count < REJECTIONS_BEFORE_SKIPPING:
             return False
         wait_s = min(FIRST_AGAIN_S * 2**self.count, LONGEST_AGAIN_S)
         self.again_at = clock.monotonic() + wait_s

@@ -67,7 +67,7 @@ class _Route:
         return wanted is not None and (self.applied, self.routed) != (wanted, Routed(wanted))
 
 
-def _reloaded(route: _Route, earlier: _Route | None) -> _Route:
+def _with_history(route: _Route, earlier: _Route | None) -> _Route:
     """Copy the history of read routing from before a configuration reload into a new route.
 
     Without it, a reload would let an excluded standby serve reads again too early, or would leave a
@@ -94,7 +94,7 @@ class ReadRouting:
     def begin(self, group: asyncio.TaskGroup, readers: Readers) -> list[asyncio.Task[None]]:
         """Start the tasks that route read-only traffic. The caller must cancel them."""
         self._routes = {
-            name: _reloaded(_Route(*settings), self._routes.get(name))
+            name: _with_history(_Route(*settings), self._routes.get(name))
             for name, settings in readers.items()
         }
         tasks = [group.create_task(self._maintain(*item)) for item in self._routes.items()]

@@ -65,7 +65,7 @@ It must be well below the 10 s that the command line waits for the daemon's whol
 """
 
 LOOK_AGAIN_S = 2.0
-ASKED_S, BY_ITSELF_S = 7.0, 60.0
+ASKED_S, BACKGROUND_TIMEOUT_S = 7.0, 60.0
 """The timeout for all readiness probes of one node: on an operator's request, and otherwise."""
 
 TRIES, TRIES_IN_SILENCE = 2, 3
@@ -191,7 +191,7 @@ async def _probe_with_retries(
 
 async def _trial(node: Node, rung: AnyRung, within_s: float) -> RungTrial:
     if not isinstance(rung, Agent):
-        return RungTrial(rung.name, None, _UNTRIED[rung.name])
+        return RungTrial(rung.name, None, _WHY_NOT_TESTED[rung.name])
     agent = rung.model_copy(update={"timeout": min(within_s, rung.timeout)})
     state, run, _ = await power(agent, node.name, clock.monotonic)
     if state is PowerState.UNKNOWN:
@@ -200,7 +200,7 @@ async def _trial(node: Node, rung: AnyRung, within_s: float) -> RungTrial:
     return RungTrial(rung.name, True, f"it reports that the host is {state}")
 
 
-_UNTRIED = {
+_WHY_NOT_TESTED = {
     "command": "custom command, not tested",
     "dead_man": "see dead_man",
     "stop": "see ssh_login",
@@ -489,25 +489,25 @@ class ReadinessMonitor:
         if nodes is not self._nodes:
             await self._pace.survey_turn(len(nodes))
             self._reset_if_reconfigured()
-            await self._probe(nodes.values(), BY_ITSELF_S, again_if_outdated=True)
-            await self._try_rungs(BY_ITSELF_S)
+            await self._probe(nodes.values(), BACKGROUND_TIMEOUT_S, again_if_outdated=True)
+            await self._try_rungs(BACKGROUND_TIMEOUT_S)
         elif not self.is_of_now:
             if self.judged_at is not None:
                 await asyncio.sleep(self.judged_at + AGAIN_AFTER_CHANGE_S - clock.monotonic())
             await self._pace.survey_turn(len(nodes))
-            await self._probe(nodes.values(), BY_ITSELF_S, again_if_outdated=True)
+            await self._probe(nodes.values(), BACKGROUND_TIMEOUT_S, again_if_outdated=True)
         for node in list(nodes.values()):
             ready = not any(check.failed for check in self.checks)
-            await self._rest(self._pace.survey_every_s(ready=ready) / len(nodes))
+            await self._wait_between_probes(self._pace.survey_every_s(ready=ready) / len(nodes))
             await self._pace.survey_turn(1)
             if self._must_wait() or nodes is not self._watched.nodes or not self.is_of_now:
                 return
-            await self._probe([node], BY_ITSELF_S)
+            await self._probe([node], BACKGROUND_TIMEOUT_S)
             # Management controllers are slow, so query them less often.
             if clock.monotonic() - self._rungs_at >= RUNGS_EVERY_S:
-                await self._try_rungs(BY_ITSELF_S)
+                await self._try_rungs(BACKGROUND_TIMEOUT_S)
 
-    async def _rest(self, seconds: float) -> None:
+    async def _wait_between_probes(self, seconds: float) -> None:
         """Wait for the given number of seconds, or until the cluster changes.
 
         Meanwhile, regularly evaluate the readiness checks that need no login to a node.
@@ -521,7 +521,7 @@ class ReadinessMonitor:
                     await self._outdated.wait()
             if not left or not self.is_of_now or self._must_wait():
                 return
-            await self._probe((), BY_ITSELF_S)
+            await self._probe((), BACKGROUND_TIMEOUT_S)
 
     def stepped(self) -> None:
         """Trigger new readiness probes if a change of cluster state has outdated the last ones."""
@@ -583,13 +583,13 @@ class ReadinessMonitor:
         """
         findings, probed, situation = self._findings, asyncio.Event(), self._situation()
         comparisons, began_at = self._comparisons, clock.monotonic()
-        looks: dict[NodeName, asyncio.Task[Description | None]] = {}
+        probes: dict[NodeName, asyncio.Task[Description | None]] = {}
         async with asyncio.TaskGroup() as background:
             background.create_task(self._wait_until_stable(probed))
             async with asyncio.TaskGroup() as group:
                 for node in nodes:
                     cluster = self._nodes if self._take_rehearsal_turn(node.name) else None
-                    looks[node.name] = group.create_task(
+                    probes[node.name] = group.create_task(
                         findings.look(node, within_s, cluster, describing=describing)
                     )
                 own = group.create_task(self._probe_own_host())
@@ -599,7 +599,7 @@ class ReadinessMonitor:
             await self._probe(nodes, within_s)
             return
         if describing:
-            descriptions = {name: task.result() for name, task in looks.items()}
+            descriptions = {name: task.result() for name, task in probes.items()}
             await comparisons.update(descriptions, self._watched.machine, began_at)
         elif not self._must_wait():
             is_failing = any(c.failed and c.name in NOT_IN_ELECTION for c in self.checks)

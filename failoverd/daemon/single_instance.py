@@ -42,18 +42,18 @@ class WatchedClusters:
             return
         digest = hashlib.sha256(f"{system_identifier} {address}".encode()).hexdigest()
         name = f"\0failoverd/{digest}"
-        held = self._held[cluster] = socket.socket(socket.AF_UNIX)
+        lock = self._held[cluster] = socket.socket(socket.AF_UNIX)
         try:
-            held.bind(name)
-            held.listen()
+            lock.bind(name)
+            lock.listen()
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 _raise_if_trusted_holder(cluster, name)
 
     def release(self, cluster: str) -> None:
-        held = self._held.pop(cluster, None)
-        if held is not None:
-            held.close()
+        lock = self._held.pop(cluster, None)
+        if lock is not None:
+            lock.close()
 
     def close(self) -> None:
         for cluster in tuple(self._held):

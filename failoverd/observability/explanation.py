@@ -49,7 +49,7 @@ def _decision(step: Replayed) -> dict[str, Any]:
 
 def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
     """Return the explanation as text. Probe results are shown only when they have changed."""
-    lines = [f"Decisions in incident {number} of cluster {cluster}. {_verdict(replayed)}"]
+    lines = [f"Decisions in incident {number} of cluster {cluster}. {_replay_summary(replayed)}"]
     diagnosis, seen = "", tuple[str, ...]()
     for step in replayed:
         entry, why = step.record.entry, step.explanation
@@ -60,8 +60,8 @@ def text(cluster: str, number: Number, replayed: Sequence[Replayed]) -> str:
             continue
         if why.rule not in RULES.values():  # A state's general rule says nothing about this step.
             lines.append(f"  why:      {why.rule}")
-        looked = step.record.basis is not None and isinstance(step.record.basis.event, Observed)
-        if looked and why.diagnosis not in (None, diagnosis):
+        is_poll = step.record.basis is not None and isinstance(step.record.basis.event, Observed)
+        if is_poll and why.diagnosis not in (None, diagnosis):
             diagnosis = str(why.diagnosis)
             lines.append(f"  primary:  {why.row} ({diagnosis})")
         if entry.observations and seen != _observations_without_age(step):
@@ -85,7 +85,7 @@ def _observations_without_age(step: Replayed) -> tuple[str, ...]:
     return observation_lines(view, Instant(-math.inf))
 
 
-def _verdict(replayed: Sequence[Replayed]) -> str:
+def _replay_summary(replayed: Sequence[Replayed]) -> str:
     again = [step for step in replayed if step.explanation is not None]
     other = sum(bool(step.differs) for step in again)
     counted = f"Replayed {len(again)} of {len(replayed)} steps from their recorded inputs"

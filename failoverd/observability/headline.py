@@ -119,7 +119,7 @@ def _situation(status: Status, now: WallTime) -> str:
     if is_well(status) and not _rolling_restart(status):
         return f"All is well: {primary} is the primary."
     if status["diagnosis"] == WELL:
-        only_check = _fails(status) and not status["outlook"]["obstacles"]
+        only_check = _has_failed_check(status) and not status["outlook"]["obstacles"]
         more = " A readiness check fails: see `failoverd check`." if only_check else ""
         return f"{primary} is the primary.{more}"
     return f"{primary} is the primary. {status['diagnosis_sentence'] or ''}".rstrip()
@@ -149,7 +149,11 @@ def account(incident: IncidentSummary) -> str:
     """Describe a successful failover: its cause, the new primary, the outage and the loss."""
     took_over = f"{incident['new_primary']} took over in {outage_text(incident)}"
     exceptions = incident.get("not_replicated")
-    lost = f"{_lost(incident)}, apart from {exceptions}" if exceptions else _lost(incident)
+    lost = (
+        f"{_loss_clause(incident)}, apart from {exceptions}"
+        if exceptions
+        else _loss_clause(incident)
+    )
     if incident["trigger"] == "switchover":
         return f"{took_over}, {lost}."
     return f"{cause(incident)}, {took_over}, {lost}."
@@ -204,7 +208,7 @@ _HAPPENED = {
 }
 
 
-def _lost(incident: IncidentSummary) -> str:
+def _loss_clause(incident: IncidentSummary) -> str:
     lost, proven = incident["lost_bytes"], incident["loss_proven"]
     if lost is None:
         return "and the data loss is not known yet"
@@ -226,8 +230,14 @@ def is_well(status: Status) -> bool:
         fault["configured"] and fault["action"] == "wait" for fault in status["coverage"].values()
     )
     flawed = status["outlook"]["obstacles"] or lapsed or any(_node_problems(status))
-    seen = all(map(_was_seen_working, status["nodes"].values()))
-    return watched and seen and not status["commits_hang"] and not flawed and not _fails(status)
+    all_work = all(map(_was_seen_working, status["nodes"].values()))
+    return (
+        watched
+        and all_work
+        and not status["commits_hang"]
+        and not flawed
+        and not _has_failed_check(status)
+    )
 
 
 def _was_seen_working(node: NodeStatus) -> bool:
@@ -236,7 +246,7 @@ def _was_seen_working(node: NodeStatus) -> bool:
     return bool(node["maintenance"]) or (has_role and node["up"] and not node.get("stale"))
 
 
-def _fails(status: Status) -> bool:
+def _has_failed_check(status: Status) -> bool:
     return "readiness" in status and status["readiness"]["ready"] is False
 
 
@@ -326,15 +336,15 @@ def node_state(node: NodeStatus) -> str:
     if node["job"] != "ok" and not (silent and node["job"] in _WAITING_JOBS):
         return job_state(node["job"])
     if node.get("fresh") not in ("ok", None):
-        return f"no answer ({_words(node['fresh'])})"
+        return f"no answer ({_outcome_text(node['fresh'])})"
     if node["host"] not in ("ok", "not_tried"):
-        return f"no SSH ({_words(node['host'])})"
+        return f"no SSH ({_outcome_text(node['host'])})"
     if not node.get("upstream_is_up", True):
         return f"waiting for {node['follows']}"
     return RUNNING if node["role"] == "primary" else node["receiver"] or "not streaming"
 
 
-def _words(outcome: str) -> str:
+def _outcome_text(outcome: str) -> str:
     return outcome.replace("_", " ")
 
 

@@ -117,7 +117,7 @@ def _rejoin_of(node: NodeName, records: Told) -> str:
 
     The message says where the node's old WAL was saved.
     """
-    rejoins = _answers(records, results.Rejoined)
+    rejoins = _entries_with_result(records, results.Rejoined)
     of_node = (entry for entry in rejoins if entry.runs and entry.runs[-1].node == node)
     return next((on_one_line(entry.statement) for entry in of_node), "")
 
@@ -170,29 +170,31 @@ class StepDone(NamedTuple):
 def procedure(records: Told) -> Iterator[StepDone]:
     """Yield the result of each step of the failover checklist, including steps not done."""
     yield _fenced(records)
-    yield _answered(records, ProcedureStep.FREEZE, results.FrozenAt)
+    yield _checklist_item(records, ProcedureStep.FREEZE, results.FrozenAt)
     yield _salvaged(records)
-    yield _answered(records, ProcedureStep.PROMOTE, results.Promoted)
+    yield _checklist_item(records, ProcedureStep.PROMOTE, results.Promoted)
     lines, unreadable = server_log(records)
     evidence = f"{len(lines)} lines, shown below" if lines else unreadable or "not done"
     yield StepDone(ProcedureStep.READ_LOG, bool(lines), evidence)
-    yield _answered(records, ProcedureStep.CONFIRM, results.Confirmed)
+    yield _checklist_item(records, ProcedureStep.CONFIRM, results.Confirmed)
     yield _redirected(records)
     yield _repointed(records)
     yield _rejoined(records)
 
 
-def _answers(records: Told, result: type[Result]) -> list[JournalEntry]:
+def _entries_with_result(records: Told, result: type[Result]) -> list[JournalEntry]:
     return [entry for _, entry in records if entry.answer == ANSWERS[result]]
 
 
-def _answered(records: Told, step: ProcedureStep, result: type[Result]) -> StepDone:
+def _checklist_item(records: Told, step: ProcedureStep, result: type[Result]) -> StepDone:
     """Return one item of the report's failover checklist.
 
     The item is marked as done if the journal has a result of the given type. Its evidence is the
     text of the matching journal entries, without duplicates.
     """
-    evidence = dict.fromkeys(on_one_line(entry.sentence) for entry in _answers(records, result))
+    evidence = dict.fromkeys(
+        on_one_line(entry.sentence) for entry in _entries_with_result(records, result)
+    )
     return StepDone(step, bool(evidence), " / ".join(evidence) or "not done")
 
 
@@ -209,10 +211,10 @@ def _confirmations(records: Told) -> list[JournalEntry]:
 
 
 def _fenced(records: Told) -> StepDone:
-    vouched = _confirmations(records)
-    if vouched:
-        return StepDone(ProcedureStep.FENCE, True, on_one_line(vouched[-1].sentence))
-    return _answered(records, ProcedureStep.FENCE, results.Fenced)
+    confirmations = _confirmations(records)
+    if confirmations:
+        return StepDone(ProcedureStep.FENCE, True, on_one_line(confirmations[-1].sentence))
+    return _checklist_item(records, ProcedureStep.FENCE, results.Fenced)
 
 
 def _salvaged(records: Told) -> StepDone:
@@ -220,10 +222,10 @@ def _salvaged(records: Told) -> StepDone:
 
     It says what was copied, or why each attempt failed.
     """
-    done = _answered(records, ProcedureStep.SALVAGE, results.Salvaged)
+    done = _checklist_item(records, ProcedureStep.SALVAGE, results.Salvaged)
     if done.done:
         return done
-    failed = _answered(records, ProcedureStep.SALVAGE, results.NotSalvaged)
+    failed = _checklist_item(records, ProcedureStep.SALVAGE, results.NotSalvaged)
     if failed.done:
         return failed._replace(done=False)
     return _not_configured(records, StateName.SALVAGING, "salvage", done)
@@ -245,7 +247,9 @@ NOT_CONFIGURED = "{}: not configured"
 
 def _is_unconfigured(records: Told, state: StateName) -> bool:
     """Return whether failoverd skipped a failover stage because it was not configured."""
-    return any(entry.from_state is state for entry in _answers(records, results.NotConfigured))
+    return any(
+        entry.from_state is state for entry in _entries_with_result(records, results.NotConfigured)
+    )
 
 
 def _redirected(records: Told) -> StepDone:
@@ -259,7 +263,7 @@ def _redirected(records: Told) -> StepDone:
     last = {name: entry for name, entry in last.items() if entry.answer != closed}
     step = ProcedureStep.REDIRECT
     if not last:
-        done = _answered(records, step, results.Redirected)
+        done = _checklist_item(records, step, results.Redirected)
         return done if done.done else _not_configured(records, StateName.SETTLING, "redirect", done)
     redirected = {name: entry.answer == ANSWERS[results.Redirected] for name, entry in last.items()}
     verdicts = end_to_end.verdicts(records)
@@ -278,12 +282,16 @@ def _repointed(records: Told) -> StepDone:
 
     It shows that they were reconfigured, not that they are streaming.
     """
-    done = _answered(records, ProcedureStep.REPOINT, results.Repointed)
+    done = _checklist_item(records, ProcedureStep.REPOINT, results.Repointed)
     election = last_election(records)
-    alone = election is not None and election.candidate is not None and not election.refused
-    if alone and not done.done:
+    is_only_standby = (
+        election is not None and election.candidate is not None and not election.refused
+    )
+    if is_only_standby and not done.done:
         return StepDone(ProcedureStep.REPOINT, True, "there is no other standby")
-    repointed = {run.node for entry in _answers(records, results.Repointed) for run in entry.runs}
+    repointed = {
+        run.node for entry in _entries_with_result(records, results.Repointed) for run in entry.runs
+    }
     others = _other_standbys(records, _old_primary(records) or "")
     if done.done and (left := [node for node in others if node not in repointed]):
         return StepDone(done.step, False, f"{done.evidence} / not repointed: {listed(left)}")
@@ -291,13 +299,13 @@ def _repointed(records: Told) -> StepDone:
 
 
 def _rejoined(records: Told) -> StepDone:
-    done = _answered(records, ProcedureStep.REJOIN, results.Rejoined)
+    done = _checklist_item(records, ProcedureStep.REJOIN, results.Rejoined)
     return done if done.done else done._replace(evidence="not yet")
 
 
 def server_log(records: Told) -> tuple[list[str], str]:
     """Return the new primary's log lines, or the reason why they could not be read."""
-    confirmed = _answers(records, results.Confirmed)
+    confirmed = _entries_with_result(records, results.Confirmed)
     if not confirmed:
         return [], ""
     lines = list(confirmed[-1].server_log)
@@ -370,7 +378,7 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
 
 def _commits_still_hang(records: Told) -> bool:
     """Return whether commits hung after the promotion, and were not seen to resume."""
-    hung = any(entry.commits_hang for entry in _answers(records, results.Confirmed))
+    hung = any(entry.commits_hang for entry in _entries_with_result(records, results.Confirmed))
     return hung and all(entry.answer != COMMITS_RESUMED for _, entry in records)
 
 
@@ -501,7 +509,7 @@ def _outage_start(records: Told) -> tuple[float | None, float, float]:
 
     The earliest is None if it is unknown.
     """
-    decided_at, decided = _decided(records)
+    decided_at, decided = _decision_record(records)
     began = outage_began(records)
     fenced_at = next((at for at, entry in records if entry.to_state is StateName.ELECTING), began)
     if decided.diagnosis in FINE:  # The primary served until failoverd stopped it.
@@ -626,8 +634,8 @@ def _restarts(records: Told) -> list[RestartResult]:
 
 def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
     """Return the incident's row in `failoverd history`. Times are UTC, durations are seconds."""
-    decided_at, decided = _decided(records)
-    ended_at, ended = _ended(records)
+    decided_at, decided = _decision_record(records)
+    ended_at, ended = _final_record(records)
     restarts = _restarts(records) if outcome(records) in RESTARTS else []
     restart_text = " ".join(result.sentence for result in restarts)
     block = _lasting_block(records)
@@ -706,7 +714,7 @@ def _old_primary(records: Told) -> str | None:
     return named[0].old_primary if named else None
 
 
-def _decided(records: Told) -> tuple[WallTime, JournalEntry]:
+def _decision_record(records: Told) -> tuple[WallTime, JournalEntry]:
     """Return the journal record of the incident's main decision.
 
     This is the first record that starts fencing or reports a split brain. If there is none, it is
@@ -719,7 +727,7 @@ def _decided(records: Told) -> tuple[WallTime, JournalEntry]:
     return next(decided, next(refused, records[0]))
 
 
-def _ended(records: Told) -> tuple[WallTime, JournalEntry]:
+def _final_record(records: Told) -> tuple[WallTime, JournalEntry]:
     at, entry = next(
         (record for record in reversed(records) if record[1].outcome is not None), records[-1]
     )
@@ -738,7 +746,7 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
     return {
         **head,
         "seen_first": list(records[0][1].observations),
-        "seen": list(_decided(records)[1].observations),
+        "seen": list(_decision_record(records)[1].observations),
         "election": None if election is None else encode(election),
         "loss": None if loss is None else encode(loss),
         "salvaged_bytes": salvaged_bytes(records),
@@ -828,9 +836,9 @@ def _first_page(head: IncidentSummary, records: Told) -> Iterator[tuple[str, lis
 
 
 def _evidence(ended: str, records: Told) -> Iterator[tuple[str, list[str]]]:
-    if records[0][1].observations != _decided(records)[1].observations:
-        yield "Probe results at the first suspicion", _seen(records[0][1])
-    yield "Probe results at the decision", _seen(_decided(records)[1])
+    if records[0][1].observations != _decision_record(records)[1].observations:
+        yield "Probe results at the first suspicion", _probe_lines(records[0][1])
+    yield "Probe results at the decision", _probe_lines(_decision_record(records)[1])
     if ended not in WITHOUT_PROCEDURE:
         yield (
             "Failover checklist",
@@ -846,7 +854,7 @@ def _evidence(ended: str, records: Told) -> Iterator[tuple[str, list[str]]]:
     yield "Commands, with their output", list(_commands(records))
 
 
-def _seen(entry: JournalEntry) -> list[str]:
+def _probe_lines(entry: JournalEntry) -> list[str]:
     lines = [f"- {_text(line)}" for line in entry.observations]
     return lines or ["No probe results were recorded for this step."]
 
@@ -867,7 +875,9 @@ def _loss(records: Told) -> list[str]:
         return ["No promotion was confirmed, so no loss was recorded."]
     kind = "Proven" if loss.proven else "Estimated"
     sentence = loss.sentence
-    if _answers(records, results.LossMeasured):  # A later measurement covers only the WAL.
+    if _entries_with_result(
+        records, results.LossMeasured
+    ):  # A later measurement covers only the WAL.
         sentence = qualified(sentence, left_behind(records))
     lost = f"- {kind} (in bytes of WAL, not in commits): {_text(sentence)}."
     return [lost, f"- Copied from a disk before the promotion: {size(salvaged_bytes(records))}."]
@@ -875,7 +885,7 @@ def _loss(records: Told) -> list[str]:
 
 def _log_lines(records: Told) -> list[str]:
     lines, unreadable = server_log(records)
-    return _quoted("\n".join(lines)) if lines else [unreadable or "There is no new primary."]
+    return _code_block("\n".join(lines)) if lines else [unreadable or "There is no new primary."]
 
 
 def _entry_line(at: WallTime, entry: JournalEntry, began: WallTime) -> str:
@@ -906,11 +916,11 @@ def _commands(records: Told) -> Iterator[str]:
         yield f"{run.node}, {run.duration_s * 1000:.0f} ms{status}:"
         yield ""
         output = run.output.strip() or "(no output)"
-        yield from _quoted(f"{run.command.strip()}\n\n{output}")
+        yield from _code_block(f"{run.command.strip()}\n\n{output}")
         yield ""
 
 
-def _quoted(text: str) -> list[str]:
+def _code_block(text: str) -> list[str]:
     """Return the text as a fenced code block that none of its own lines can close."""
     longest = max((len(backticks) for backticks in re.findall("`+", text)), default=0)
     fence = "`" * max(3, longest + 1)

@@ -146,10 +146,10 @@ class Incidents(IncidentReader):
             if after.incident is None:
                 self.write_soon(cluster, number, say=False)
         else:
-            over = after.incident is None
+            has_ended = after.incident is None
             confirmed = isinstance(after.state, Settling) and not isinstance(before.state, Settling)
-            if over or confirmed:
-                self.write_soon(cluster, number, say=over)
+            if has_ended or confirmed:
+                self.write_soon(cluster, number, say=has_ended)
 
     def watch_commits(self, cluster: str, entry: JournalEntry) -> None:
         """Update the last failover's report once commits stop hanging on the new primary."""

@@ -315,7 +315,7 @@ def _needs_operator(before: Machine, after: Machine) -> bool:
     return becomes_blocked(before, after) or split or (overdue and not was_overdue)
 
 
-def _is_calm(event: Event, after: Machine, entry: JournalEntry) -> bool:
+def _is_routine(event: Event, after: Machine, entry: JournalEntry) -> bool:
     """Return whether a journal entry is routine, rather than a sign of a new problem."""
     match entry.kind:
         case EntryKind.TARGET | EntryKind.KNOWLEDGE | EntryKind.RESTART:
@@ -377,6 +377,6 @@ def step_logged(
     elif entry.kind is EntryKind.KNOWLEDGE and not entry.is_news:
         level = logging.DEBUG
     else:
-        level = logging.INFO if _is_calm(event, after, entry) else logging.WARNING
+        level = logging.INFO if _is_routine(event, after, entry) else logging.WARNING
     present = {name: value for name, value in fields.items() if value is not None}
     logger().log(level, entry.sentence, **present)

@@ -885,8 +885,8 @@ It is used for metrics with many lines, which rarely differ between scrapes or b
 @lru_cache(64)
 def _histogram_lines(name: str, counts: tuple[int, ...], total_s: float) -> list[str]:
     """Return a histogram's Prometheus text, split wherever the labels must be inserted."""
-    below = [*map(_number, itertools.accumulate(counts))]
-    lines = _HISTOGRAM % (*below, below[-1], _number(total_s))
+    cumulative = [*map(_number, itertools.accumulate(counts))]
+    lines = _HISTOGRAM % (*cumulative, cumulative[-1], _number(total_s))
     return lines.replace("NAME", name).split("SERIES")
 
 

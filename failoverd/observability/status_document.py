@@ -143,7 +143,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "since_s": round(max(0.0, now.monotonic - machine.entered_at), 3),
         "diagnosis": str(diagnosis) if diagnosis is not None else None,
         "diagnosis_sentence": ROW_OF[diagnosis].sentence if diagnosis is not None else None,
-        "diagnosis_detail": _detail(machine, now, policy),
+        "diagnosis_detail": _diagnosis_detail(machine, now, policy),
         "fault": fault_text(machine.memory.primary, diagnosis),
         "writes_down_s": _writes_down_s(machine, now, policy, ongoing),
         "commits_hang": lacks_synchronous_standbys(machine),
@@ -215,7 +215,7 @@ def _incident(machine: Machine) -> ActiveIncident | None:
     }
 
 
-def _detail(machine: Machine, now: Now, policy: Policy) -> str:
+def _diagnosis_detail(machine: Machine, now: Now, policy: Policy) -> str:
     """Return the primary's last error message.
 
     If the primary is recovering, overloaded or partly hung, add how long that has lasted and the
@@ -283,8 +283,8 @@ def _scheduled(machine: Machine, now: Now) -> ScheduledSwitchover | None:
 def _target(name: TargetName, machine: Machine, now: Now) -> TargetStatus:
     """Return where a proxy, virtual IP or DNS name points, and whether it must be redirected."""
     job, report = machine.targets[name], machine.targets_seen.get(name)
-    seen = report is not None and report.look.began_at > job.since
-    points_at = report.points_at if report is not None and seen else {job.points_at} - {None}
+    is_current = report is not None and report.look.began_at > job.since
+    points_at = report.points_at if report is not None and is_current else {job.points_at} - {None}
     waits = None if job.retry_at is None else round(max(0.0, job.retry_at - now.monotonic), 1)
     return {
         "leads_to": sorted(str(node) for node in points_at),
@@ -302,7 +302,7 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
     server, position = report.server, None
     if server is not None:
         position = server.received_lsn if server.in_recovery else server.written_lsn
-    follows, primary = _follows(server, policy), machine.view.server(machine.memory.primary)
+    follows, primary = _upstream_of(server, policy), machine.view.server(machine.memory.primary)
     upstream = None if follows is None else machine.view.nodes.get(NodeName(follows))
     stale_after_s = STALE_AFTER_POLLS * (policy.interval_s + policy.timeout_s)
     job, hold = machine.jobs.get(name), hold_of(machine, name)
@@ -458,7 +458,7 @@ def _maintenance(node: NodeName, machine: Machine, policy: Policy) -> Maintenanc
     }
 
 
-def _follows(server: ServerFacts | None, policy: Policy) -> str | None:
+def _upstream_of(server: ServerFacts | None, policy: Policy) -> str | None:
     """Return the server's upstream: a node name, or an address if it is not a configured node."""
     receiver = server.receiver if server is not None else None
     if receiver is None or not receiver.sender_host:

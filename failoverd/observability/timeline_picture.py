@@ -54,7 +54,7 @@ def timeline_svg(title: str, records: Told, steps: Sequence[Milestone]) -> str:
 
     `steps` are the milestones of the incident's timeline.
     """
-    drawn = _procedure_of(records)
+    drawn = _until_end_of_failover(records)
     bands = _bands(drawn)
     lasted_s = round(drawn[-1][0] - drawn[0][0], 3)
     marks = [step for step in steps if step["after_s"] <= lasted_s]
@@ -62,7 +62,9 @@ def timeline_svg(title: str, records: Told, steps: Sequence[Milestone]) -> str:
     lanes_top = BAND_TOP + BAND + 26
     words_top = lanes_top + LANE * len(nodes) + 26
     height = words_top + 18 * len(marks) + 10
-    description = f"{title}: " + ", ".join(f"{b.state} {_lasted(b.ended - b.began)}" for b in bands)
+    description = f"{title}: " + ", ".join(
+        f"{b.state} {_duration_text(b.ended - b.began)}" for b in bands
+    )
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}"'
         f' width="{WIDTH}" height="{height}" role="img" aria-labelledby="title description">',
@@ -79,7 +81,7 @@ def timeline_svg(title: str, records: Told, steps: Sequence[Milestone]) -> str:
     return "\n".join(parts) + "\n"
 
 
-def _procedure_of(records: Told) -> Told:
+def _until_end_of_failover(records: Told) -> Told:
     """Return the journal records up to the end of the failover itself.
 
     Later work is left out, because a rejoin that takes hours would dwarf the rest of the picture.
@@ -137,7 +139,7 @@ def _drawn_bands(bands: Sequence[_Band]) -> Iterator[str]:
             f' width="{max(1.0, band.width - 1):.1f}" height="{BAND}" rx="2"/>'
             f'<text class="on" x="{band.x + 4:.1f}" y="{BAND_TOP + 14}">{band.state}</text>'
             f'<text class="on" x="{band.x + 4:.1f}" y="{BAND_TOP + 28}">'
-            f"{_lasted(band.ended - band.began)}</text>"
+            f"{_duration_text(band.ended - band.began)}</text>"
         )
 
 
@@ -161,7 +163,7 @@ def _drawn_lanes(
                 began = until - run.duration_s
                 if run.node == node:
                     left, right = _x(bands, began), _x(bands, until)
-                    words = f"{on_one_line(run.command)[:80]} ({_lasted(run.duration_s)})"
+                    words = f"{on_one_line(run.command)[:80]} ({_duration_text(run.duration_s)})"
                     yield (
                         f'<rect class="run" x="{left:.1f}" y="{y + 3}"'
                         f' width="{max(2.0, right - left):.1f}" height="14" rx="1">'
@@ -190,7 +192,7 @@ def _short(words: str) -> str:
     return words if len(words) <= WORDS_IN_LINE else words[: WORDS_IN_LINE - 1] + "…"
 
 
-def _lasted(seconds: float) -> str:
+def _duration_text(seconds: float) -> str:
     if seconds < 1:
         return f"{max(0.0, seconds) * 1000:.0f} ms"
     return f"{seconds:.1f} s" if seconds < 90 else f"{seconds / 60:.1f} min"

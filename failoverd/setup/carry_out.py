@@ -70,8 +70,8 @@ def what_is_left(plan: Sequence[Step], shells: Mapping[str, Shell]) -> list[Step
     Nothing is changed. Raises SetupError if the state of a step cannot be determined.
     """
     pending, by_node = [], _by_node(plan)
-    looks = in_parallel(lambda n: run_each(shells[n], [s.look for s in by_node[n]]), list(by_node))
-    for (node, steps), results in zip(by_node.items(), looks, strict=True):
+    states = in_parallel(lambda n: run_each(shells[n], [s.look for s in by_node[n]]), list(by_node))
+    for (node, steps), results in zip(by_node.items(), states, strict=True):
         for step, (status, reason) in zip(steps, results, strict=True):
             if status not in (DONE, TO_DO):
                 where = node or "this machine"

@@ -266,7 +266,7 @@ def _discover_members(
                 continue
         elif imported:
             servers = _with_imported_names(servers, imported)
-        if unlisted := _unlisted(wanted, servers, to_add, existing):
+        if unlisted := _ask_for_unlisted_hosts(wanted, servers, to_add, existing):
             hosts += unlisted
         elif servers[0].is_primary:
             return servers, [host.target for host in to_add]
@@ -288,7 +288,7 @@ def _hosts_to_add(hosts: Sequence[Found], existing: Existing | None, record: Rec
     ]
 
 
-def _unlisted(
+def _ask_for_unlisted_hosts(
     wanted: Wanted, servers: Sequence[Member], to_add: Sequence[Found], existing: Existing | None
 ) -> list[str]:
     """Return the cluster's hosts that the operator did not name but agrees to monitor too."""

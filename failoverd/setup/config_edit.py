@@ -36,7 +36,7 @@ class ConfigEdit:
     def without_node(self, node: str) -> ConfigEdit:
         """Plan to remove a node's entry and every other key that names it. Raises SetupError."""
         text: str | None = self.after
-        for place in _mentions(self.cluster, node):
+        for place in _keys_naming(self.cluster, node):
             text = text and without(text, ("clusters", self.name, *place))
         return self._edited(text, f"Remove {node} from the file by hand.")
 
@@ -95,7 +95,7 @@ def read_configuration(file: Path, wanted: str | None) -> ConfigEdit:
     return ConfigEdit(file, names[0], text, text, clusters[names[0]])
 
 
-def _mentions(cluster: Cluster, node: str) -> Iterator[Place]:
+def _keys_naming(cluster: Cluster, node: str) -> Iterator[Place]:
     """Yield the location of each key in the cluster's configuration that refers to the node.
 
     If removing the key would leave a collection empty that must not be, the location of the

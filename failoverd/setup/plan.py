@@ -48,7 +48,8 @@ def configuration_text(
     Settings that the daemon can detect are omitted.
     """
     nodes = {
-        member.name: _node(member) for member in sorted(members, key=lambda member: member.name)
+        member.name: _node_section(member)
+        for member in sorted(members, key=lambda member: member.name)
     }
     shared: dict[str, dict[str, Any]] = {}
     for section in ("postgres", "ssh"):
@@ -109,7 +110,7 @@ def with_found(cluster: Cluster, members: Sequence[Member]) -> Cluster:
     return with_installations(cluster, Memory(installations=installations))
 
 
-def _node(member: Member) -> dict[str, Any]:
+def _node_section(member: Member) -> dict[str, Any]:
     """Return a server's section of the configuration file, leaving out default values."""
     server, shell = member.server, member.host.machine
     with _valid_for(member.name):
@@ -162,13 +163,13 @@ def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> N
 def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> Iterator[Step]:
     """Yield the setup steps for the database hosts: roles, SSH and pg_hba.conf access, settings."""
     primary = members[0]
-    yield from _roles(cluster, primary, secrets)
+    yield from _role_steps(cluster, primary, secrets)
     for member in members:
         settings = node_settings(cluster, member.name)
         if settings.ssh.user == member.server.owner:
             yield steps.host_program(member, installed_program(cluster, member.name))
             yield steps.authorized_key(member, secrets.public_key)
-        yield steps.access_rules(member, _rules(cluster, member, members))
+        yield steps.access_rules(member, _hba_rules(cluster, member, members))
         if member.server.unit and not member.host.lacks_sudo:
             yield steps.sudo_rules(member, member.server.unit)
     standbys = [member for member in members if not member.is_primary]
@@ -223,7 +224,7 @@ def start_gates(cluster: Cluster, members: Sequence[Member]) -> list[StartGate]:
     return [StartGate(member, node_settings(cluster, member.name).postgres) for member in members]
 
 
-def _roles(cluster: Cluster, primary: Member, secrets: Secrets) -> Iterator[Step]:
+def _role_steps(cluster: Cluster, primary: Member, secrets: Secrets) -> Iterator[Step]:
     if secrets.password:
         user = cluster.sql.user
         secret = password_verifier(primary, user, secrets.password, "password")
@@ -252,7 +253,7 @@ def password_verifier(primary: Member, user: str, password: str, file: str) -> s
     )
 
 
-def _rules(cluster: Cluster, member: Member, members: Sequence[Member]) -> list[str]:
+def _hba_rules(cluster: Cluster, member: Member, members: Sequence[Member]) -> list[str]:
     """Return one node's pg_hba.conf rules, which admit failoverd and replication from every node.
 
     They include the node's own address, because a new standby gets a copy of the file.

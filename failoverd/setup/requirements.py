@@ -210,9 +210,9 @@ def problems(needs: Requirements, new: EmptyHost, *, is_resumed: bool) -> list[s
 
 def _package_problem(needs: Requirements, new: EmptyHost) -> str:
     name, server, version = needs.source.name, needs.source.server, _first(new.values, "version")
-    own, theirs = (_first(values, "machine") for values in (new.values, needs.values))
-    if own != theirs:
-        return f"It is an {own} machine, and cannot use the data files of {name} ({theirs})."
+    own, wanted = (_first(values, "machine") for values in (new.values, needs.values))
+    if own != wanted:
+        return f"It is an {own} machine, and cannot use the data files of {name} ({wanted})."
     if re.match(rf"{server.major}(?!\d)", version) and new.home:
         return ""
     if version and not new.home:
@@ -323,16 +323,16 @@ def collation_differences(needs: Requirements, new: EmptyHost) -> Iterator[str]:
         "icu": needs.sql["uses_icu"] or bool(needs.collations("i")),
     }
     for library in ("libc", "icu"):
-        own, theirs = (_first(values, library) or "none" for values in (new.values, needs.values))
-        if is_used[library] and own != theirs:
+        own, wanted = (_first(values, library) or "none" for values in (new.values, needs.values))
+        if is_used[library] and own != wanted:
             yield (
-                f"It sorts text with {own}, and {needs.source.name} with {theirs}, so queries on it"
+                f"It sorts text with {own}, and {needs.source.name} with {wanted}, so queries on it"
                 " could miss rows in text indexes."
             )
 
 
 def version_warnings(needs: Requirements, new: EmptyHost) -> Iterator[str]:
     """Yield a warning if the host has another minor version of PostgreSQL."""
-    own, theirs = (_first(values, "version") for values in (new.values, needs.values))
-    if own != theirs:
-        yield f"It has PostgreSQL {own}, and {needs.source.name} has {theirs}."
+    own, wanted = (_first(values, "version") for values in (new.values, needs.values))
+    if own != wanted:
+        yield f"It has PostgreSQL {own}, and {needs.source.name} has {wanted}."

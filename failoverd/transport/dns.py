@@ -67,7 +67,7 @@ def _modules() -> Any:
 
 
 @contextlib.contextmanager
-def _failures(dns: Any) -> Iterator[None]:
+def _errors_as_dns_failed(dns: Any) -> Iterator[None]:
     """Convert any exception, even one for an invalid name, to DnsFailed."""
     try:
         yield
@@ -86,7 +86,7 @@ def _failures(dns: Any) -> Iterator[None]:
 async def _records(zone: Dns, name: str, kind: str) -> list[Any]:
     """Query the name server `zone.server` for the DNS records of one name and type."""
     dns = _modules()
-    with _failures(dns):
+    with _errors_as_dns_failed(dns):
         answer = await _send(zone, dns.message.make_query(name, kind))
         if answer.rcode() not in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
             raise DnsFailed(f"the name server returned {dns.rcode.to_text(answer.rcode())}")
@@ -125,12 +125,12 @@ async def name_servers(zone: Dns) -> list[NameServer]:
     if names is None:
         records = await _records(zone, zone.zone, "NS")
         names = sorted(record.target.to_text(omit_final_dot=True) for record in records)
-    with _failures(_modules()):
+    with _errors_as_dns_failed(_modules()):
         own = await resolve(zone.server, zone.timeout)
-    found = await asyncio.gather(*(_locate(name, zone) for name in names))
+    ips_by_server = await asyncio.gather(*(_locate(name, zone) for name in names))
     others = [
         NameServer(name, address, STANDARD_PORT)
-        for name, ips in zip(names, found, strict=True)
+        for name, ips in zip(names, ips_by_server, strict=True)
         for address in _of_one_family(ips) or [name]
         if address not in own
     ]
@@ -160,14 +160,14 @@ async def _locate(name: str, zone: Dns) -> list[str]:
 
 async def lead(zone: Dns, *ips: str) -> None:
     """Point a DNS name at these addresses, replacing its old records in a single update."""
-    with _failures(_modules()):
+    with _errors_as_dns_failed(_modules()):
         update = _signed_update(zone)
         for record_type in ("A", "AAAA"):
             update.delete(zone.record, record_type)
         for ip in ips:
             kind = "A" if ipaddress.ip_address(ip).version == 4 else "AAAA"
             update.add(zone.record, zone.ttl, kind, ip)
-        if refusal := await _refusal(zone, update):
+        if refusal := await _send_update(zone, update):
             raise DnsFailed(refusal)
 
 
@@ -183,10 +183,10 @@ async def update_refusal(zone: Dns) -> str:
         update = _signed_update(zone)
     except DnsFailed as error:
         return str(error)
-    with _failures(dns):
+    with _errors_as_dns_failed(dns):
         update.delete(zone.record, "A", NO_SUCH_ADDRESS)
         try:
-            return await _refusal(zone, update)
+            return await _send_update(zone, update)
         except dns.tsig.PeerError as error:
             return f"the name server rejects the key {zone.key.name}: {error}"
 
@@ -201,7 +201,7 @@ def _signed_update(zone: Dns) -> Any:
     return dns.update.UpdateMessage(zone.zone, keyring=keyring, keyalgorithm=algorithm)
 
 
-async def _refusal(zone: Dns, update: Any) -> str:
+async def _send_update(zone: Dns, update: Any) -> str:
     """Send an update. Return the name server's refusal, or "" if it was accepted."""
     dns, code = _modules(), (await _send(zone, update)).rcode()
     if code == dns.rcode.NOERROR:

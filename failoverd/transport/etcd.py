@@ -301,7 +301,7 @@ def _parse_response(status: int, content: bytes) -> _Answer:
         answer = json.loads(content)
     except (ValueError, RecursionError):
         raise _Unavailable(
-            f"HTTP {status} response is not JSON: {_NO_JSON.get(status, _OLD)}"
+            f"HTTP {status} response is not JSON: {_NO_JSON.get(status, _VERSION_HINT)}"
         ) from None
     if not isinstance(answer, dict):
         raise _Unavailable(f"HTTP {status} response is not a JSON object")
@@ -327,7 +327,7 @@ def _parse_response(status: int, content: bytes) -> _Answer:
     raise _Unavailable(message + (_MEMBER_CERTIFICATE if "bad certificate" in message else ""))
 
 
-_OLD = "is it etcd 3.4 or later?"
+_VERSION_HINT = "is it etcd 3.4 or later?"
 
 _NO_JSON = {
     400: "with users and --client-cert-auth, etcd rejects a client certificate that has a common"

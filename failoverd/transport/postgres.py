@@ -458,14 +458,16 @@ async def _open_connection(
     except asyncpg.ProtocolViolationError:  # PgBouncer: "unsupported startup parameter"
         connection = await attempt({})
     try:
-        await connection.execute("".join(f"set {name} = {_set(name)};" for name in SETTINGS))
+        await connection.execute(
+            "".join(f"set {name} = {_value_for_set(name)};" for name in SETTINGS)
+        )
     except BaseException:
         connection.terminate()
         raise
     return connection
 
 
-def _set(name: str) -> str:
+def _value_for_set(name: str) -> str:
     """Format a setting's value for SET. search_path is a list, so it is not quoted."""
     return SETTINGS[name] if name == "search_path" else f"'{SETTINGS[name]}'"
 
