@@ -16,7 +16,7 @@ from pydantic import BaseModel, ValidationError
 
 from failoverd.config import checks
 from failoverd.config.document import ConfigurationErrors, Document, Message, Place, read
-from failoverd.config.models import Cluster, Configuration, OneOf, Section, WrongValueError
+from failoverd.config.models import Cluster, Configuration, Section, WrongValueError
 from failoverd.config.places import may_make, own_socket, own_state_dir
 
 
@@ -256,7 +256,7 @@ def _is_cluster(section: Any) -> bool:
 def schema() -> dict[str, Any]:
     """Return the file's JSON Schema for editors, with defaults in configuration syntax."""
     whole = Configuration.model_json_schema()
-    for model in (*Section.__subclasses__(), *OneOf.__subclasses__()):
+    for model in _subclasses(Section):
         part = whole["$defs"].get(model.__name__)
         if part is None:
             continue
@@ -265,6 +265,11 @@ def schema() -> dict[str, Any]:
             if "default" in field and not isinstance(field["default"], dict):
                 field["default"] = written[key]
     return {"$schema": "https://json-schema.org/draft/2020-12/schema", **whole}
+
+
+def _subclasses(base: type[Section]) -> list[type[Section]]:
+    """Return every direct and indirect subclass of a configuration section."""
+    return [model for child in base.__subclasses__() for model in (child, *_subclasses(child))]
 
 
 def _well_formed_part(data: dict[str, Any]) -> Configuration | None:

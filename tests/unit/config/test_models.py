@@ -260,6 +260,7 @@ def test_schema_describes_every_key_and_shows_defaults_with_units():
     for name, part in definitions.items():
         for key, field in part.get("properties", {}).items():
             assert field.get("description") or "$ref" in field, (name, key)
+            assert not isinstance(field.get("default"), float), (name, key)
     assert definitions["Detection"]["properties"]["interval"]["default"] == "1s"
     assert definitions["Failover"]["properties"]["max_data_loss"]["default"] == "16MB"
     assert definitions["Node"]["properties"]["postgres"]["$ref"] == "#/$defs/Postgres"
