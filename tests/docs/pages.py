@@ -58,7 +58,7 @@ def rehearsals() -> str:
     lines = ["| action | rehearsal | checks |", "|---|---|---|"]
     for rehearsal, names in actions.items():
         checks = ", ".join(f"`{check}`" for check in rehearsal.checks)
-        lines.append(f"| {'; '.join(names)} | {rehearsal.how} | {checks} |")
+        lines.append(f"| {'; '.join(dict.fromkeys(names))} | {rehearsal.how} | {checks} |")
     return "\n".join(lines)
 
 

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.lab
 async def test_slack_script_posts_the_notification_as_text(tmp_path):
     script, settings = tmp_path / "failoverd-slack", tmp_path / "slack"
     paths = {"/etc/failoverd/slack": str(settings)}
-    script.write_text(block("load-balancers.md", "hooks.slack.com", __file__, **paths))
+    script.write_text(block("monitoring.md", "hooks.slack.com", __file__, **paths))
     script.chmod(0o755)
     destination = {"command": {"argv": [str(script)]}}
     async with hook([]) as (url, requests), telling([destination], tmp_path) as notifications:
@@ -30,7 +30,7 @@ async def test_slack_script_posts_the_notification_as_text(tmp_path):
 
 
 def test_alertmanager_route_sends_exactly_the_critical_alerts_to_the_person_on_call(tmp_path):
-    route = yaml.safe_load(block("load-balancers.md", "receiver: on-call", __file__))
+    route = yaml.safe_load(block("monitoring.md", "receiver: on-call", __file__))
     file = tmp_path / "alertmanager.yml"
     file.write_text(
         yaml.safe_dump({**route, "receivers": [{"name": "default"}, {"name": "on-call"}]})
