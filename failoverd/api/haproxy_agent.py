@@ -38,7 +38,10 @@ def ports_of(cluster: Cluster) -> tuple[Port, ...]:
 
 
 async def serve_agent_checks(ports: Iterable[Port], machine: Callable[[], Machine]) -> None:
-    """Serve until cancelled. A port in use is logged and retried; monitoring continues."""
+    """Answer HAProxy's agent checks on the given ports until cancelled.
+
+    If a port is in use, the error is logged and the port is retried. The daemon keeps running.
+    """
     async with asyncio.TaskGroup() as group:
         for port in ports:
             group.create_task(_serve(port, machine))

@@ -92,7 +92,7 @@ class Context:
 
     @functools.cached_property
     def cluster(self) -> str:
-        """The name of the selected cluster, or of the only one."""
+        """The name of the cluster given with --cluster, or of the daemon's only cluster."""
         statuses = self.statuses()
         if len(statuses) > 1:
             names = ", ".join(status["cluster"] for status in statuses)

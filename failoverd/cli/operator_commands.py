@@ -510,7 +510,7 @@ def ack(obj: Context) -> None:
 
 
 def warn_of_unreplicated_data(obj: Context) -> bool:
-    """Print what a switchover would discard, and return whether there is anything."""
+    """Print the unreplicated data that a switchover would discard. Return True if there is any."""
     _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", {"switchover": True})
     return _print_warnings(plan)
 
@@ -548,7 +548,8 @@ def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
 READY_S = 30.0
 """How long `maintenance on` waits until the node can be stopped safely.
 
-That is the case once neither commits nor the primary's dead-man switch depend on the node.
+A node can be stopped once commits no longer wait for it, and the primary's dead-man switch (which
+stops an isolated primary) no longer relies on it.
 """
 
 

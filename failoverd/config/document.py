@@ -1,7 +1,7 @@
 """Parses YAML, recording the position of every key and avoiding YAML 1.1's implicit types.
 
-YAML 1.1 reads `1:30` as 90 and `010` as 8. Here, only plain decimal numbers become numbers, and
-such values stay text.
+YAML 1.1 reads `1:30` as 90 and `010` as 8. This parser keeps both as text, and converts only plain
+decimal numbers.
 """
 
 from __future__ import annotations

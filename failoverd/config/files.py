@@ -62,7 +62,7 @@ def first_line(file: Path) -> str:
 
 
 SHORTEST = 32
-"""Minimum length of an API token, which is 128 bits in hexadecimal."""
+"""Minimum length of an API token in characters. 32 hexadecimal digits hold 128 bits."""
 
 
 def read_token(file: Path) -> bytes:

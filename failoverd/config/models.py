@@ -94,7 +94,10 @@ def size(value: Any) -> int:
 
 
 def copy_rate(value: Any) -> int:
-    """Parse a size per second into bytes. It must be 0 or in the range of pg_basebackup."""
+    """Parse a copy rate such as `100MB` into bytes per second.
+
+    The rate must be 0 for no limit, or in the range that pg_basebackup accepts.
+    """
     rate = size(value)
     if rate and not 32 * _BYTES["kB"] <= rate <= _BYTES["GB"]:
         raise WrongValueError("is out of range", "32kB to 1GB, or 0 for no limit")
@@ -456,7 +459,10 @@ class Section(BaseModel):
     @model_validator(mode="before")
     @classmethod
     def _normalize(cls, written: Any) -> Any:
-        """Accept quoted scalars, and keys such as `redirect:` whose content is commented out."""
+        """Convert text to boolean, integer and enum values, and accept keys without a value.
+
+        A key such as `redirect:` has no value when everything under it is commented out.
+        """
         if not isinstance(written, dict):
             return written
         fields = cls.model_fields
@@ -470,7 +476,7 @@ class Section(BaseModel):
 
 
 NODE_OVERRIDE = Field(json_schema_extra={"default": {}})
-"""Marks a node's section whose missing keys come from the cluster instead of the defaults."""
+"""Marks a per-node configuration section whose missing keys inherit the cluster's values."""
 
 
 class OneOf(Section):

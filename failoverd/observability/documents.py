@@ -142,7 +142,7 @@ class BlockedStatus(TypedDict):
     command: str
     command_effect: NotRequired[str]
     retrying: bool
-    """Whether failoverd is retrying the step at which the failover was blocked right now."""
+    """Whether failoverd is currently retrying the step at which the failover was blocked."""
     retry_in_s: float
 
 
@@ -394,7 +394,10 @@ class VerificationStatus(TypedDict):
 
 
 class EndToEndStatus(TypedDict):
-    """The results of test connections through each redirect target and as the application."""
+    """The results of the test connections that check whether applications can reach the primary.
+
+    There is one for each redirect target (such as a pooler), and one with the application's login.
+    """
 
     targets: Mapping[str, VerificationStatus]
     application: VerificationStatus | None

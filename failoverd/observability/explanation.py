@@ -22,7 +22,10 @@ NOT_KEPT = (
 
 
 def document(cluster: str, number: Number, replayed: Sequence[Replayed]) -> dict[str, Any]:
-    """Return the explanation as a JSON document, without any saved server settings."""
+    """Return the explanation of an incident's decisions as a JSON document.
+
+    Saved PostgreSQL settings are left out, because they may contain passwords.
+    """
     return {
         "id": number,
         "cluster": cluster,

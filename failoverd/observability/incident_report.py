@@ -505,7 +505,7 @@ _SERVES_NO_CLIENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.RECO
 
 
 def _outage_start(records: Told) -> tuple[float | None, float, float]:
-    """Return three times for the start of the outage: earliest possible, measured, and latest.
+    """Return when the outage began, as three times: earliest possible, measured, latest possible.
 
     The earliest is None if it is unknown.
     """
@@ -735,7 +735,10 @@ def _final_record(records: Told) -> tuple[WallTime, JournalEntry]:
 
 
 def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
-    """Return the full report as a JSON document, without any saved server settings."""
+    """Return the full incident report as a JSON document.
+
+    Saved PostgreSQL settings are left out, because they may contain passwords.
+    """
     loss = last_loss(records)
     election = next((entry.election for _, entry in records if entry.election is not None), None)
     if election is not None and election.loss is not None:

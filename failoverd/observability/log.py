@@ -167,10 +167,10 @@ class _Queue(QueueHandler):
 
 
 class _Writer(QueueListener):
-    """The thread that writes log lines. Only this thread ever waits for a reader.
+    """The thread that writes log lines, so that a slow log reader blocks no other thread.
 
-    Lines go to the systemd journal, or to the descriptor if the journal does not accept them. This
-    is not a `Handler`, because Python waits for handlers at exit.
+    Lines go to the systemd journal, or to the file descriptor if the journal does not accept them.
+    This is not a `logging.Handler`, because Python waits for handlers at exit.
     """
 
     def __init__(self, lines: queue.Queue[logging.LogRecord], descriptor: int) -> None:

@@ -360,7 +360,7 @@ def _one_of(members: Iterable[str], present: str | None) -> Samples:
 
 
 def _counted(counts: Mapping[Any, Value], *labels: Iterable[str], never: Value = 0) -> Samples:
-    """Return a sample for every combination of labels, including those never counted."""
+    """Return a metric sample for every combination of labels, using `never` for missing ones."""
     keys = tuple(itertools.product(*labels))
     return zip(keys, map(counts.get, keys, itertools.repeat(never)), strict=True)
 

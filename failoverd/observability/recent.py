@@ -57,7 +57,7 @@ class RecentHours:
         series[minute % MINUTES] = value if math.isnan(worst) else max(worst, value)
 
     def _forget(self, minute: int) -> None:
-        """Clear the buffer slots of the minutes that have passed since the last value."""
+        """Clear the ring buffers' stale values for the minutes since the last recorded value."""
         for passed in range(max(self._last + 1, minute - MINUTES + 1), minute + 1):
             for series in self._series.values():
                 series[passed % MINUTES] = math.nan

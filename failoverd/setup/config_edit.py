@@ -98,8 +98,8 @@ def read_configuration(file: Path, wanted: str | None) -> ConfigEdit:
 def _keys_naming(cluster: Cluster, node: str) -> Iterator[Place]:
     """Yield the location of each key in the cluster's configuration that refers to the node.
 
-    If removing the key would leave a collection empty that must not be, the location of the
-    enclosing section is yielded instead.
+    Some lists and maps must not be empty. If the node is the only entry of one, the location of the
+    enclosing section is yielded instead, so that the whole section is removed.
     """
     if node in cluster.nodes:
         yield ("nodes", node)

@@ -27,7 +27,7 @@ class Server:
     socket_dir: str = ""
     owner: str = ""
     home: str = ""
-    """The owner's home directory."""
+    """The home directory of the system user that owns the data directory."""
     superuser: str = ""
     unit: str = ""
     """The systemd unit, or "" if no unit is known to start the server."""
@@ -180,7 +180,7 @@ def choose_servers(
     """Choose the PostgreSQL server to manage on each host.
 
     If a host runs several servers, only those that match `data_dir` and `port` are considered. If
-    several remain, the choice is the one that shares its system identifier with the only server of
+    several remain, the system identifier decides: it must match that of a server that runs alone on
     another host.
     """
     clusters = {

@@ -36,8 +36,8 @@ MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE = 16, 8
 GENERATED_PASSWORD, FEW_ITERATIONS = re.compile("[0-9a-f]{32}"), 16
 """The format of a password that `setup` generated, and the SCRAM iteration count to use for it.
 
-The default of 4096 iterations is half the cost of a login. It protects passwords that can be
-guessed, so it is not needed for the 128 random bits that `setup` generates.
+PostgreSQL's default of 4096 iterations accounts for half the cost of a login. Many iterations slow
+down password guessing, which is not a threat to the 128 random bits that `setup` generates.
 """
 
 SOCKET = """\

@@ -208,10 +208,10 @@ def _fingerprint(key: str) -> str:
 
 
 def with_recorded_rules(step: Step, recorded: Mapping[str, Mapping[str, str]]) -> Step:
-    """Extend a setup step that rewrites failoverd's pg_hba.conf rules with those it wrote before.
+    """Add the pg_hba.conf rules that setup wrote earlier to a step that rewrites those rules.
 
-    That keeps the rules for nodes which were not inspected this time. Other kinds of step are
-    returned unchanged. `recorded` is the result of `Record.rules_on`.
+    Otherwise the step would drop the rules for nodes that were not inspected this time. Other kinds
+    of step are returned unchanged. `recorded` is the result of `Record.rules_on`.
     """
     if step.program != "access_rules":
         return step

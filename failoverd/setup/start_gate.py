@@ -42,7 +42,7 @@ class StartGate:
 
     @property
     def path(self) -> str:
-        """Return the path at which to install the start gate script.
+        """Return the install path of the start gate, the script that runs before PostgreSQL starts.
 
         systemd runs the script as root, so root must own it. If systemd starts the server and setup
         did not log in as root, the script therefore goes in a system directory.

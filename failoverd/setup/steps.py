@@ -80,10 +80,10 @@ class Step:
 
     @property
     def take_back(self) -> str:
-        """Return the script that undoes the step.
+        """Return the shell script that undoes this setup step.
 
-        If someone has modified the step's result since, the script exits with TO_DO instead.
-        It succeeds if nothing is left to undo.
+        If someone has modified the step's result since, the script changes nothing and exits with
+        the status TO_DO. It succeeds if nothing is left to undo.
         """
         if self.undoes_partly:
             return f"set -e\n{self._text('content', 'secret')}take_back\n"

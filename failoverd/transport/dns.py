@@ -23,7 +23,7 @@ APEX = "@"
 
 STANDARD_PORT = 53
 LOOKUP_S = 2.0
-"""Timeout for a request to a name server other than the primary one."""
+"""Timeout for a DNS request to any server other than the zone's primary name server."""
 
 NO_SUCH_ADDRESS = "0.0.0.0"  # noqa: S104  # an address that no real record has
 

@@ -285,7 +285,8 @@ class SqlSession:
         """Fetch a row using a named prepared statement; asyncpg would reparse an unnamed one.
 
         A pooler may route each statement to another backend, where the name is unknown or was
-        prepared by another client. The name is therefore derived from the statement's text.
+        prepared by another client. The name is therefore derived from the statement's text, so that
+        it can never refer to a different statement.
         """
         try:
             prepared = self._prepared.get(statement)
