@@ -25,6 +25,7 @@ from tests.lab.harness.server import (
     DATA_DIR,
     REPLICATION_PASSWORD,
     REPLICATION_ROLE,
+    START_LOG,
     DatabaseHost,
 )
 
@@ -45,12 +46,21 @@ class Addition:
 
 
 def fill(primary: DatabaseHost, megabytes: int) -> None:
-    """Write a table with one uncompressed row per page, and flush it to disk."""
-    primary.sql("create table ballast (b text); alter table ballast alter b set storage plain")
-    count = megabytes * ROWS_PER_MEGABYTE
-    rows = f"select repeat(md5(n::text), 250) from generate_series(1, {count}) n"
-    primary.sql(f"insert into ballast {rows}", timeout_s=LIMIT_S)
-    primary.sql("vacuum freeze ballast; checkpoint", timeout_s=LIMIT_S)
+    """Write a table with one uncompressed row per page. To save time, no WAL is written for it."""
+    primary.pg_ctl_stop()
+    minimal = "-c wal_level=minimal -c max_wal_senders=0"
+    primary.pg_ctl("start", "-w", "-s", "-l", START_LOG, "-o", minimal)
+    statements = f"""
+        begin;
+        create table ballast (b text) with (autovacuum_enabled = false);
+        alter table ballast alter b set storage plain;
+        insert into ballast
+        select repeat(md5(n::text), 250) from generate_series(1, {megabytes * ROWS_PER_MEGABYTE}) n;
+        commit;
+        checkpoint"""
+    primary.sql(statements, timeout_s=LIMIT_S)
+    primary.pg_ctl_stop()
+    primary.start()
 
 
 def empty(host: DatabaseHost) -> None:
@@ -65,6 +75,7 @@ def time_base_backup(primary: DatabaseHost, host: DatabaseHost) -> float:
     began = time.monotonic()
     host.run(command, user="postgres", env={"PGPASSWORD": REPLICATION_PASSWORD}, timeout_s=LIMIT_S)
     took_s = time.monotonic() - began
+    sys.stderr.write(f"pg_basebackup took {took_s:.1f} s.\n")
     empty(host)
     return took_s
 
@@ -80,6 +91,7 @@ def time_add(operator: Growing, host: DatabaseHost) -> Addition:
     assert host.sql("select status from pg_stat_wal_receiver") == "streaming"
     if os.environ.get("VERBOSE"):
         sys.stderr.write(transcript)
+    sys.stderr.write(f"failoverd add took {total_s:.1f} s.\n")
     before_copy_s = next(at_s for at_s, line in lines if "is being rebuilt" in line)
     operator.runs(f"failoverd remove {host.name} --yes")
     empty(host)
