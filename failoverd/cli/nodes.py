@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -100,6 +101,17 @@ def _why_starting(status: Status) -> str:
 
 
 @contextlib.contextmanager
+def _fast_imports() -> Iterator[None]:
+    """Keep the garbage collector from scanning what is imported, now and when the program exits."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@contextlib.contextmanager
 def _session(link: Link, command: str) -> Iterator[Session]:
     """Provide the configuration and SSH connections, and turn a SetupError into exit status 1."""
     from failoverd.setup.hosts import SetupError
@@ -125,7 +137,8 @@ def add_host(
     allow_other_collation: bool = False,
 ) -> None:
     """Add a host as a standby, and exit if that fails."""
-    from failoverd.setup.add import AddRequest, add_node
+    with _fast_imports():
+        from failoverd.setup.add import AddRequest, add_node
 
     def may_move_aside(directories: str) -> bool:
         if not move_aside and (link.obj.yes or not sys.stdin.isatty()):
@@ -173,7 +186,8 @@ def remove(obj: Context, node: str) -> None:
     This also drops its replication slot and removes what setup installed on its host. It works if
     that host is gone. If the command is interrupted, run it again.
     """
-    from failoverd.setup.remove import remove_node
+    with _fast_imports():
+        from failoverd.setup.remove import remove_node
 
     with _session(Link(obj), "remove") as session:
         status = remove_node(session, node, obj.confirm)

@@ -120,7 +120,10 @@ class Shell:
 
         If sudo is unavailable, scripts keep running as the login user.
         """
-        script = 'id -u; id -un; echo "${SSH_CONNECTION-}"; sudo -n true 2>/dev/null && echo sudo'
+        script = (
+            'uid=$(id -u); echo "$uid"; id -un; echo "${SSH_CONNECTION-}"\n'
+            '[ "$uid" != 0 ] && sudo -n true 2>/dev/null && echo sudo'
+        )
         result = self.run(script, CONNECT_S)
         lines = result.output.splitlines()
         if len(lines) < 3:
@@ -272,8 +275,9 @@ class Logins:
         return dict(zip(distinct, shells, strict=True))
 
     def end(self) -> None:
-        for target, options in self._connections:
-            subprocess.run(
-                ["ssh", *options, "-O", "exit", "--", target],
-                capture_output=True, check=False,
-            )  # fmt: skip
+        def close(connection: tuple[str, list[str]]) -> None:
+            target, options = connection
+            command = ["ssh", *options, "-O", "exit", "--", target]
+            subprocess.run(command, capture_output=True, check=False)
+
+        in_parallel(close, self._connections)
