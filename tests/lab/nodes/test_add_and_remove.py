@@ -256,7 +256,8 @@ def test_lost_primary_is_removed_only_after_its_fence_is_confirmed(lab):
     assert (slots(pg2), list(operator.status()["nodes"])) == ([], ["pg2"])
 
     # The only node is still restarted after a crash.
+    crashed = pg2.postmaster.pid
     pg2.kill9_postmaster()
-    operator.sees(lambda: (operator.status()["last_incident"] or {}).get("restarted"), "a restart")
+    operator.sees(lambda: (now := pg2.postmaster) and now.pid != crashed, "pg2 is restarted")
     pg2.wait_for_sql("select pg_is_in_recovery()", "f", 60)
     assert "kept" not in operator.runs("failoverd setup --undo --yes")
