@@ -8,7 +8,7 @@ command again finishes one that was interrupted.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 import click
@@ -49,7 +49,8 @@ class _Removal:
     """The other nodes whose servers run, with the primary first."""
     status: Status
     notes: Notes
-    """What identifies the node: its `addresses`, application `names`, `slots` and `server`."""
+    """The node's `addresses`, application `names`, `slots` and `server`, and its `followers`,
+    which are the nodes that stream from it."""
 
     @property
     def is_former_primary(self) -> bool:
@@ -86,6 +87,7 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     is_known = name in status["nodes"] or removal.entries or session.unfinished.of(name)
     if not (plan or is_known):
         raise SetupError(f"there is no node {name}; the nodes are {listed(status['nodes'])}")
+    _refuse_to_strand_followers(removal, stops_server=bool(stop))
     refuse_impossible([*plan, session.record.step], shells)
     skipped = [
         f"{node} is skipped ({why}). It may keep a slot or an access rule for {name}."
@@ -96,8 +98,7 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     session.unfinished.keep(name, removal.notes)
     _release(removal, release)
     session.carry_out(stop, shells)
-    if stop:
-        session.daemon.wait(lambda status: _why_still_followed(status, name))
+    session.daemon.wait(lambda now: _why_not_repointed(now, name, removal.notes["followers"]))
     # The daemon may have failed over in the meantime, but never to a node in maintenance.
     session.carry_out(cleanup, shells)
     edit.write(session.local, session.record)
@@ -150,6 +151,38 @@ def _why_fence_is_pending(name: str, node: NodeStatus) -> str:
     )
 
 
+def _refuse_to_strand_followers(removal: _Removal, *, stops_server: bool) -> None:
+    """Raise SetupError if a node streams from this one, and the daemon would not repoint it.
+
+    The daemon repoints a standby once its upstream is a configured node that has stopped.
+    """
+    name, status = removal.name, removal.status
+    followers = listed(_followers(removal.notes["addresses"], removal.members, status, name), "")
+    if not followers or (stops_server and name in status["nodes"] and _daemon_acts(status)):
+        return
+    advice = f"First set primary_conninfo on {followers} to the address of {status['primary']}."
+    if name in status["nodes"] and status["mode"] != "observe":
+        if status["paused_by"] is not None:
+            advice = "failoverd repoints no standby while it is paused. To resume: failoverd resume"
+        else:
+            advice = (
+                f"This command cannot stop the server on {name}. Stop it yourself, and failoverd"
+                f" points {followers} at {status['primary']}. Then try again."
+            )
+    raise SetupError(f"refused: {followers} would be left streaming from {name}.\n{advice}")
+
+
+def _followers(
+    addresses: Collection[str], members: Sequence[Member], status: Status, name: str
+) -> list[str]:
+    """Return the nodes that stream from the node `name`, which has these addresses."""
+    followers = {other for other, node in status["nodes"].items() if node["follows"] == name}
+    for member in members:
+        if (member.server.sql["upstream"] or {}).get("host") in addresses:
+            followers.add(member.name)
+    return sorted(followers)
+
+
 def _inspect(session: Session, name: str, status: Status) -> tuple[_Removal, dict[str, str]]:
     """Inspect all hosts. Also return why each of the other nodes that is missing is missing."""
     cluster, node = session.configuration.cluster, status["nodes"].get(name)
@@ -165,6 +198,7 @@ def _inspect(session: Session, name: str, status: Status) -> tuple[_Removal, dic
     if configured := cluster.nodes.get(name):
         addresses |= {configured.host, configured.replication_host or ""}
     facts = _connections(name, own, resolved(addresses), members)
+    facts["followers"] = set(_followers(facts["addresses"], members, status, name))
     notes = {key: sorted({*earlier.get(key, ()), *values} - {""}) for key, values in facts.items()}
     server = earlier.get("server") or _server_of(session, name, own, host)
     is_fenced = node is not None and node["job"] in _FENCED_JOBS
@@ -223,11 +257,14 @@ def _server_of(
 # The plan.
 
 
+def _daemon_acts(status: Status) -> bool:
+    return status["mode"] != "observe" and status["paused_by"] is None
+
+
 def _is_managed(removal: _Removal) -> bool:
     """Return whether the daemon takes the node out of synchronous replication by itself."""
-    status, cluster = removal.status, removal.session.configuration.cluster
-    acts = status["mode"] != "observe" and status["paused_by"] is None
-    return acts and cluster.synchronous == "managed"
+    cluster = removal.session.configuration.cluster
+    return _daemon_acts(removal.status) and cluster.synchronous == "managed"
 
 
 def _release_steps(removal: _Removal) -> Iterator[Step]:
@@ -326,6 +363,8 @@ def _consequences(removal: _Removal) -> Iterator[str]:
     if name not in status["nodes"]:
         return
     yield f"failoverd stops using {name} for failovers, reads and the dead-man switch."
+    for follower in _followers(removal.notes["addresses"], removal.members, status, name):
+        yield f"{follower} streams from {name}, and will be pointed at {status['primary']}."
     if _is_managed(removal) and status["nodes"][name]["synchronous"]:
         yield f"Commits will no longer wait for {name}, and for fewer standbys if too few remain."
     if len(status["nodes"]) == 2:
@@ -359,9 +398,18 @@ def _why_still_used(status: Status, name: str, *, is_reachable: bool) -> str:
     return node["maintenance"]["wait"] if is_reachable or node["job"] != "rejoining" else ""
 
 
-def _why_still_followed(status: Status, name: str) -> str:
-    followers = [other for other, node in status["nodes"].items() if node["follows"] == name]
-    return f"{listed(followers)} must first be pointed at another node" if followers else ""
+def _why_not_repointed(status: Status, name: str, followers: Sequence[str]) -> str:
+    """Return which of the node's former followers runs, but does not stream from another node.
+
+    The node must stay in the configuration until then, or the daemon would not repoint them.
+    """
+    for follower in followers:
+        node = status["nodes"].get(follower)
+        if node is None or not node["up"] or node["role"] != "standby":
+            continue
+        if node["follows"] == name or node["receiver"] != "streaming":
+            return f"{follower} does not stream from {status['primary']} yet"
+    return ""
 
 
 def _clean_host(removal: _Removal) -> bool:
