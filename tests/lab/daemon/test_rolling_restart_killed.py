@@ -1,37 +1,26 @@
 """Kill the daemon and the command at every step of a rolling restart, and verify that it finishes.
 
-`make every-step` runs this. EVERY_STEP_FROM skips that many points, and EVERY_STEP_SECONDS limits
-the time.
+`make every-step` runs this. Each test kills one rolling restart many times.
 """
 
 from __future__ import annotations
 
-import os
 import re
-import signal
+import subprocess
 import sys
-import time
-from collections.abc import Iterator
+from collections.abc import Callable
 
 import pytest
 
-from tests.lab.harness.cluster import Watched
-from tests.lab.harness.dying import (
-    AFTER,
-    BEFORE,
-    Fate,
-    Point,
-    Stage,
-    Way,
-    attach,
-    dead_or_over,
-    ready,
-    stage,
-)
-from tests.lab.harness.host import signal_all
-from tests.lab.harness.planned import all_stream, planned
+from tests.lab.harness.cluster import Watched, would_work
+from tests.lab.harness.dying import NEVER_TOO_SOON, Fate
+from tests.lab.harness.gate import ssh_gate
+from tests.lab.harness.host import UNPRIVILEGED
+from tests.lab.harness.killers import CallKiller, Killer, WriteKiller, wait_through_kills
+from tests.lab.harness.planned import all_stream, is_over, of, planned
 from tests.lab.harness.rolling import (
     ROLLS_WITHIN_S,
+    let_root_log_in,
     restart,
     restart_in_background,
     rolling,
@@ -40,28 +29,29 @@ from tests.lab.harness.rolling import (
     values,
 )
 
-pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(7200)]
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(1800)]
 
-KILLED = (Fate.BEFORE, Fate.ALONE, Fate.AFTER)
+MAX_CONNECTIONS = {"raise": "150", "lower": "80"}
 CALLS = {
-    "raise": [(Way.NEW_SSH, "stop_and_start"), (Way.OLD_SSH, "checkpoint_now"),
-              (Way.OLD_SSH, "stop"), (Way.OLD_SSH, "rejoin_start")],
-    "lower": [(Way.OLD_SSH, "stop_and_start"), (Way.NEW_SSH, "stop_and_start"),
-              (Way.OLD_SSH, "checkpoint_now"), (Way.NEW_SSH, "reconnect")],
+    "raise": [("pg2", "next_start"), ("pg2", "stop_and_start"), ("pg1", "checkpoint_now"),
+              ("pg1", "stop"), ("pg2", "rejoin_source"), ("pg1", "rejoin_start"),
+              ("pg1", "rejoin_finish")],
+    "lower": [("pg1", "next_start"), ("pg2", "checkpoint_now"), ("pg2", "stop_and_start"),
+              ("pg1", "reconnect"), ("pg1", "stop_and_start")],
 }  # fmt: skip
-"""The calls that change a host when max_connections is raised, and when it is lowered."""
-WRITES = 60
-"""More journal writes than a rolling restart makes. The series ends at the first unreached one."""
-
-
-def points(change: str, kind: str) -> Iterator[Point]:
-    if kind == "calls":
-        yield from (Point(*call, fate) for call in CALLS[change] for fate in KILLED)
-        yield Point(Way.NEW_SSH, "next_start", Fate.AFTER)
-        return
-    fate = Fate.BEFORE if kind == "before_writes" else Fate.AFTER
-    yield from (Point(Way.JOURNAL, str(number), fate) for number in range(1, WRITES))
-
+"""The host calls, in order, when max_connections is raised on pg1 and then lowered on pg2."""
+STEPS = {
+    "raise": {"pg2 draining", "pg2 restarting", "pg2 verifying", "pg1 switching", "pg1 verifying"},
+    "lower": {
+        "pg1 checkpoint",
+        "pg1 draining",
+        "pg1 restarting",
+        "pg1 verifying",
+        "pg2 restarting",
+    },
+    "program": {"pg2 program", "pg2 restarting", "pg1 switching", "pg1 program", "pg1 verifying"},
+}
+"""Steps whose journal writes must be among those at which the daemon has died."""
 
 STEP_IN_LOG = re.compile(r"Rolling restart, node \d of \d: [^.]*")
 
@@ -119,67 +109,85 @@ def ready_to_restart(w: Watched) -> None:
     w.wait(lambda: all_stream(w) and not w.status()["switchover_obstacles"], 120, "all is calm")
 
 
-@pytest.mark.parametrize("kind", ["calls", "before_writes", "after_writes"])
-@pytest.mark.parametrize("change", CALLS)
-def test_rolling_restart_killed_at_every_step_finishes_when_repeated(lab, change, kind):
-    s = stage(lab)
-    until = time.monotonic() + float(os.environ.get("EVERY_STEP_SECONDS", "inf"))
-    first = int(os.environ.get("EVERY_STEP_FROM", "0"))
-    for number, point in list(enumerate(points(change, kind)))[first:]:
-        if time.monotonic() > until:
-            break
-        value = 101 + number if change == "raise" else 99 - number
-        reached = _killed_at(s, point, str(value), in_place=change == "lower")
-        sys.stdout.write(f"{number}. {point.name}{'' if reached else ' (not reached)'}\n")
-        if not reached:
-            assert point.way is Way.JOURNAL, f"the rolling restart never came by: {point.name}"
-            break
+def roll_through_kills(w: Watched, killer: Killer, program: str = "") -> None:
+    """Run a rolling restart, and repeat the command whenever it has stopped, until it finishes.
 
+    The command dies with the daemon, unless it has a program to run.
+    """
+    earlier = rolling(w).get("id")
+    words = ("--run", program) if program else ("--if-pending",)
+    command: subprocess.Popen[str] | None = None
 
-def _killed_at(s: Stage, point: Point, max_connections: str, *, in_place: bool) -> bool:
-    """Run a rolling restart that is killed at `point`. Return False if it ended before that."""
-    w, servers = s.w, s.w.lab.servers
-    ready(s)
-    old, timeline, earlier = s.old, s.old.timeline, rolling(w).get("id")
-    w.ledger.stop()
-    w.ledger = w.lab.app.start_ledger(servers, rate=50)
-    set_everywhere(servers, max_connections=max_connections)
+    def kill_command() -> None:
+        if command is not None and command.poll() is None and not program:
+            signal_command(w, command, "KILL")
+            command.wait(30)
+
+    def wait(condition: Callable[[], bool], what: str) -> None:
+        wait_through_kills(w, killer, condition, what, kill_command)
 
     def has_ended() -> bool:
-        return rolling(w).get("id") != earlier and rolling(w).get("step") == "finished"
+        status = w.status()
+        step = (status.get("rolling_restart") or {}).get("step")
+        return is_over(status) and step in (None, "finished", "stopped")
 
-    if point.way is Way.JOURNAL:
-        injection = AFTER if point.fate is Fate.AFTER else BEFORE
-        strace = attach(w, injection, int(point.what))
-        command = restart_in_background(w, "--if-pending")
-        reached = dead_or_over(w, injection, has_ended)
-        signal_all(w.lab.monitor, "strace", signal.SIGKILL)
-        strace.communicate(timeout=10)
+    def is_protected() -> bool:
+        status = w.status()
+        in_maintenance = any(node["maintenance"] for node in status["nodes"].values())
+        has_obstacle = in_maintenance or status["switchover_obstacles"]
+        return not has_obstacle and has_ended() and all_stream(w) and would_work(w.lab)
+
+    for _ in range(20):
+        wait(is_protected, "a failover would work, without any command")
+        plan = rolling(w)
+        if plan.get("id") != earlier and plan.get("step") == "finished":
+            return
+        command = restart_in_background(w, *words, user="root" if program else UNPRIVILEGED)
+        wait(lambda running=command: running.poll() is not None, "the command has ended")
+        sys.stdout.write(command.communicate()[0])
+        wait(has_ended, "the rolling restart has ended by itself")
+    pytest.fail("The rolling restart does not finish.")
+
+
+def assert_restarted(w: Watched, max_connections: str, primary: str, timeline: int) -> None:
+    assert values(w.lab.servers, "max_connections") == {max_connections}
+    assert [server.name for server in w.lab.servers if not server.in_recovery] == [primary]
+    assert of(w, primary).timeline == timeline
+    for server in w.lab.servers:
+        assert [file.name for file in server.data.glob("failoverd*")] == []
+    w.ledger.wait_for(10)
+
+
+@pytest.mark.parametrize("fate", [Fate.BEFORE, Fate.ALONE, Fate.AFTER], ids=lambda fate: fate.name)
+def test_rolling_restart_killed_at_each_call_finishes(lab, fate):
+    servers = lab.pair(synchronous=False)
+    gates = {server.name: ssh_gate(server) for server in servers}
+    w = planned(lab, servers=servers, rate=20, failover=NEVER_TOO_SOON)
+    for change, calls in CALLS.items():
+        set_everywhere(servers, max_connections=MAX_CONNECTIONS[change])
+        killer = CallKiller(w, [(gates[node], verb) for node, verb in calls], fate)
+        roll_through_kills(w, killer)
+        assert [verb for _, verb in killer.calls] == [], "these calls were never made"
+        assert_restarted(w, MAX_CONNECTIONS[change], "pg2", timeline=2)
+    assert w.ledger.check(w.pg2, enough=50).lost == ()
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.parametrize("change", STEPS)
+def test_rolling_restart_killed_at_each_journal_write_finishes(lab, change, moment):
+    w = planned(lab, rate=20, failover=NEVER_TOO_SOON)
+    max_connections, program = MAX_CONNECTIONS.get(change, "150"), ""
+    if change == "program":
+        let_root_log_in(w)
+        conf = f"{w.pg1.data_dir}/postgresql.conf"
+        program = f"echo 'max_connections = 150' >>{conf}"
     else:
-        gate = s.ssh[(old if point.way is Way.OLD_SSH else s.other(old)).name]
-        gate.arm("answer" if point.fate is Fate.AFTER else "request", point.what)
-        command = restart_in_background(w, "--if-pending")
-        w.wait(lambda: gate.holds or has_ended(), ROLLS_WITHIN_S, f"held at {point.name}")
-        reached = gate.holds
-        w.daemon.kill()
-        gate.let_go("drop" if point.fate is Fate.BEFORE else "deliver")
-    signal_command(w, command, "KILL")
-    command.communicate(timeout=30)
-    if w.daemon.exit_status is not None:
-        w.restart()
-        w.lab.monitor.wait_ready(60)
-
-    # Even if the command is not repeated, the cluster must end up ready for a failover.
-    ended = (None, "finished", "stopped")
-    w.wait(lambda: rolling(w).get("step") in ended, ROLLS_WITHIN_S, "it has ended by itself")
-    ready(s)
-    assert [name for name, node in w.status()["nodes"].items() if node["maintenance"]] == []
-    restart(w, "--if-pending")
-
-    primary = s.old
-    assert values(servers, "max_connections") == {max_connections}
-    assert (primary is old, primary.timeline - timeline) == (in_place, 0 if in_place else 1)
-    assert s.other(primary).in_recovery
-    w.ledger.wait_for(20)
-    assert w.ledger.check(primary, enough=20).lost == ()
-    return reached
+        set_everywhere(lab.servers, max_connections=max_connections)
+    killer = WriteKiller(w, moment)
+    roll_through_kills(w, killer, program)
+    writes = killer.writes
+    assert STEPS[change] <= {" ".join(write.split()[:2]) for write in writes}
+    assert any(write.startswith("finished") for write in writes)
+    primary, timeline = ("pg1", 1) if change == "lower" else ("pg2", 2)
+    assert_restarted(w, max_connections, primary, timeline)
+    assert w.ledger.check(of(w, primary), enough=50).lost == ()

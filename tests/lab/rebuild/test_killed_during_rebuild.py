@@ -1,39 +1,54 @@
-"""Kill the daemon at each call and journal write of a rebuild, and verify that it ends well."""
+"""Kill the daemon at each call and journal write of a rebuild, and verify that it ends well.
+
+Each rebuild is killed at all of its calls, or at all of its writes, in turn.
+"""
 
 from __future__ import annotations
 
-import signal
-import sys
-
 import pytest
 
-from tests.lab.harness.dying import AFTER, BEFORE, Fate, Stage, Way, attach, dead_or_over, stage
-from tests.lab.harness.host import signal_all
-from tests.lab.harness.planned import all_stream, wait_until_all_stream
-from tests.lab.harness.rebuilding import WORK, rebuild, rebuilt, shell
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.dying import Fate
+from tests.lab.harness.gate import ssh_gate
+from tests.lab.harness.killers import CallKiller, Killer, WriteKiller, wait_through_kills
+from tests.lab.harness.planned import all_stream, planned
+from tests.lab.harness.rebuilding import WORK, rebuild, shell
 
-pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(1800)]
 
-STATEMENTS = {Way.NEW_SQL: "received_tli from pg_stat_wal_receiver", Way.OLD_SQL: "as sends"}
-"""The queries with which both ends confirm streaming."""
-MOST_WRITES = 60
+CALLS = [
+    ("pg2", "rejoin_status"),
+    ("pg1", "rejoin_source"),
+    ("pg2", "rejoin_start"),
+    ("pg2", "rejoin_status"),
+    ("pg2", "rejoin_finish"),
+]
+"""The host calls of a rebuild of pg2, in order."""
+BACKUPS = "received replication command: BASE_BACKUP"
 
 
-def begin(s: Stage) -> bool:
-    """Request a rebuild of pg2, and return whether the daemon confirmed that."""
-    return rebuild(s.w, "pg2", "--no-wait").returncode == 0
+def start(lab):
+    servers = pg1, _ = lab.pair(synchronous=False)
+    pg1.configure({"log_replication_commands": "on"})
+    pg1.reload()
+    gates = {server.name: ssh_gate(server) for server in servers}
+    return planned(lab, servers=servers, rate=20), gates
 
 
-def assert_rebuilt_once(s: Stage, *, was_accepted: bool) -> None:
-    w = s.w
-    if w.daemon.exit_status is not None:
-        w.restart()
-        w.lab.monitor.wait_ready(60)
-    wait_until_all_stream(w, 180)
-    left = shell(w.pg2, f"ls {WORK} || :").split()
-    # A command whose answer was lost may not have been journaled.
-    assert left == ["old-0"] or (left == [] and not was_accepted)
-    assert not left or w.status()["nodes"]["pg2"]["last_rebuild"]["succeeded"]
+def rebuild_through_kills(w: Watched, killer: Killer, *options: str) -> None:
+    """Rebuild pg2, and assert that it was copied exactly once and that nothing is left behind."""
+    backups = w.pg1.server_log_text.count(BACKUPS)
+    # A command that dies with the daemon may not have been journaled, and is then given again.
+    for _ in range(3):
+        wait_through_kills(w, killer, lambda: all_stream(w), "everything streams")
+        was_accepted = rebuild(w, "pg2", "--no-wait", *options).returncode == 0
+        wait_through_kills(w, killer, lambda: all_stream(w), "the rebuild has ended")
+        if was_accepted or w.pg1.server_log_text.count(BACKUPS) > backups:
+            break
+    assert w.pg1.server_log_text.count(BACKUPS) == backups + 1
+    assert w.status()["nodes"]["pg2"]["last_rebuild"]["succeeded"]
+    kept = shell(w.pg2, f"ls {WORK} || :").split()
+    assert [name.partition("-")[0] for name in kept] == ([] if "--in-place" in options else ["old"])
     assert [file.name for file in w.pg2.data.glob("failoverd*")] == []
     assert (w.status()["primary"], w.pg1.timeline, w.pg2.in_recovery) == ("pg1", 1, True)
     newest = w.pg1.sql("select max(id) from ledger")
@@ -41,40 +56,30 @@ def assert_rebuilt_once(s: Stage, *, was_accepted: bool) -> None:
     shell(w.pg2, f"rm -rf {WORK}")
 
 
-@pytest.mark.parametrize("fate", [Fate.BEFORE, Fate.ALONE, Fate.AFTER], ids=lambda fate: fate.name)
-def test_daemon_killed_at_each_call_finishes_the_rebuild(lab, fate):
-    s = stage(lab)
-    rebuilt(s.w, "pg2")
-    assert_rebuilt_once(s, was_accepted=True)
-    verbs = {(node, verb) for node, gate in s.ssh.items() for verb in gate.seen}
-    points = [(s.ssh[node], [verb]) for node, verb in sorted(verbs) if verb.startswith("rejoin")]
-    assert len(points) == 4
-    if fate is Fate.AFTER:
-        addresses = {Way.OLD_SQL: s.w.pg1.address, Way.NEW_SQL: s.w.pg2.address}
-        points += [(s.sql, [addresses[way], text]) for way, text in STATEMENTS.items()]
-    for gate, call in points:
-        gate.arm("answer" if fate is Fate.AFTER else "request", *call)
-        assert begin(s)
-        s.w.wait(lambda gate=gate: gate.holds, 120, f"held at {call}")
-        s.w.daemon.kill()
-        gate.let_go("drop" if fate is Fate.BEFORE else "deliver")
-        assert_rebuilt_once(s, was_accepted=True)
-        gate.disarm()
-    assert s.w.ledger.check(s.w.pg1).lost == ()
+def test_daemon_killed_at_each_call_finishes_the_rebuild(lab):
+    w, gates = start(lab)
+    for fate, *options in [
+        (Fate.BEFORE,),
+        (Fate.ALONE,),
+        (Fate.AFTER,),
+        (Fate.AFTER, "--in-place"),
+    ]:
+        killer = CallKiller(w, [(gates[node], verb) for node, verb in CALLS], fate)
+        rebuild_through_kills(w, killer, *options)
+        assert [verb for _, verb in killer.calls] == [], "these calls were never made"
+    made = {(node, verb) for node, gate in gates.items() for verb in gate.seen}
+    assert {call for call in made if call[1].startswith("rejoin")} == set(CALLS)
+    assert w.ledger.check(w.pg1, enough=100).lost == ()
 
 
-@pytest.mark.parametrize("injection", [BEFORE, AFTER], ids=["BEFORE", "AFTER"])
-def test_daemon_killed_at_each_journal_write_finishes_the_rebuild(lab, injection):
-    s = stage(lab)
-    for write in range(1, MOST_WRITES):
-        strace = attach(s.w, injection, write)
-        was_accepted = begin(s)
-        died = dead_or_over(s.w, injection, lambda ok=was_accepted: ok and all_stream(s.w))
-        signal_all(lab.monitor, "strace", signal.SIGKILL)
-        strace.communicate(timeout=10)
-        assert_rebuilt_once(s, was_accepted=was_accepted)
-        if not died:
-            break
-    sys.stdout.write(f"\nThe daemon was killed at {write - 1} journal writes.\n")
-    assert 3 < write < MOST_WRITES - 1
-    assert s.w.ledger.check(s.w.pg1).lost == ()
+def test_daemon_killed_at_each_journal_write_finishes_the_rebuild(lab):
+    w, _ = start(lab)
+    for moment in ("before", "after"):
+        killer = WriteKiller(w, moment)
+        rebuild_through_kills(w, killer)
+        assert {
+            "watching pg2:rejoining",
+            "watching Rejoining pg2:rejoining:begun",
+            "watching Rejoined",
+        } <= set(killer.writes)
+    assert w.ledger.check(w.pg1, enough=100).lost == ()
