@@ -42,14 +42,14 @@ from failoverd.core.state.recovery import Gate
 
 RETRY_S = 10.0
 
-CONTACT_RETRY_S = 2.0
+URGENT_RETRY_S = 2.0
 """The delay before retrying urgent work, such as stopping an old primary whose host was off.
 
 Such a primary may accept writes as soon as it boots. Setting the synchronous standbys is urgent
 too, because commits may hang until it is done.
 """
 
-FOLLOWS_WITHIN_S = 12.0
+START_STREAMING_S = 12.0
 """How long a standby is given to start streaming after it was pointed at a new primary.
 
 This is twice the default `wal_retrieve_retry_interval`, plus 2 s.
@@ -58,7 +58,7 @@ This is twice the default `wal_retrieve_retry_interval`, plus 2 s.
 LONGEST_LOSS_RETRY_S = 600.0
 LONGEST_DIVERGENCE_RETRY_S = 300.0
 
-GIVEN_UP_AFTER = 7
+MAX_DISARM_ATTEMPTS = 7
 """The maximum number of attempts to disarm a dead-man switch.
 
 By the last attempt, the switch has either disarmed itself or fired.
@@ -71,9 +71,9 @@ def record_answer(machine: Machine, reply: Replied, now: Now) -> Machine:
     This updates the background job that requested the action, and the failover if it is waiting for
     this result.
     """
-    record_job = JOB_BEHIND.get(type(reply.effect), _record_node_job)
+    record_job = RECORDER_BY_EFFECT.get(type(reply.effect), _record_node_job)
     machine = record_job(machine, reply, reply.effect, now)
-    return _record_finding(machine, reply, now) if is_awaited(reply, machine) else machine
+    return _record_failover_result(machine, reply, now) if is_awaited(reply, machine) else machine
 
 
 def is_awaited(reply: Replied, machine: Machine) -> bool:
@@ -98,7 +98,7 @@ def is_awaited(reply: Replied, machine: Machine) -> bool:
             return reply.visit == machine.visit
 
 
-def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
+def _record_failover_result(machine: Machine, reply: Replied, now: Now) -> Machine:
     """Store what a finished action found out, before the next state is chosen."""
     match reply.effect, reply.result:
         case effects.ReadSettings(node=node), results.SettingsRead(saved):
@@ -122,12 +122,12 @@ def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
         case effects.Promote(candidate=node), results.StillAlive():
             # The final check failed before the promotion request was sent.
             machine = without_known_loss(machine)
-            return machine if _may_have_been_asked(machine) else machine.without_request(node)
+            return machine if _requested_earlier(machine) else machine.without_request(node)
         case effects.Promote(candidate=node), results.EffectFailed(reason="refused"):
             # The promotion's own check refused: the standby is no longer frozen, and this attempt
             # sent no request.
             machine = machine.without_position(node)
-            return machine if _may_have_been_asked(machine) else machine.without_request(node)
+            return machine if _requested_earlier(machine) else machine.without_request(node)
         case effects.Retire(node=node), results.Retired():
             machine = without_known_loss(machine).without_position(node).without_request(node)
             return replace(machine, requested_position=None)
@@ -150,7 +150,7 @@ def _record_finding(machine: Machine, reply: Replied, now: Now) -> Machine:
             return machine
 
 
-def _may_have_been_asked(machine: Machine) -> bool:
+def _requested_earlier(machine: Machine) -> bool:
     """Return whether an earlier attempt may already have asked the standby to promote.
 
     Such a request cannot be canceled, so it must be remembered even if this attempt sent none.
@@ -222,7 +222,7 @@ def _record_synchronous(
     if change is None or change.names != effect.names:
         return machine
     is_set = isinstance(reply.result, results.SynchronousSet)
-    at = in_seconds(now, RETRY_S if is_set else CONTACT_RETRY_S)
+    at = in_seconds(now, RETRY_S if is_set else URGENT_RETRY_S)
     return replace(machine, synchronous=replace(change, attempt=change.attempt + 1, retry_at=at))
 
 
@@ -245,7 +245,7 @@ def _record_dead_man(
         case results.EffectFailed() as failed, Phase.ASKED | Phase.DISARMING as phase:
             # Do not retry on a former primary: its switch expires soon anyway, and retrying would
             # delay other work.
-            max_attempts = GIVEN_UP_AFTER if arming.node == machine.memory.primary else 1
+            max_attempts = MAX_DISARM_ATTEMPTS if arming.node == machine.memory.primary else 1
             finished = (
                 failed.reason in (FIRED, results.STALE_EPOCH) or arming.failed + 1 >= max_attempts
             )
@@ -310,7 +310,7 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
         case effects.Quarantine(), Job.OWED_GUARD, results.Quarantined():
             return NodeJob(Job.QUARANTINED, job.epoch)
         case effects.Quarantine(), Job.OWED_GUARD, _:
-            return _with_retry(job, now, CONTACT_RETRY_S)
+            return _with_retry(job, now, URGENT_RETRY_S)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), results.KeptDown():
             return replace(job, told=True)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), _:
@@ -320,7 +320,7 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
             return NodeJob(job_after_proof(proof), job.epoch)
         case effects.Repoint(), (Job.REPOINTING | Job.DETACHED), results.Repointed():
             # The standby has its new upstream. Give it a few seconds to start streaming.
-            return replace(_with_retry(job, now, FOLLOWS_WITHIN_S), job=Job.REPOINTING, told=True)
+            return replace(_with_retry(job, now, START_STREAMING_S), job=Job.REPOINTING, told=True)
         case effects.Repoint(), (
             Job.REPOINTING | Job.DETACHED
         ), results.EffectFailed() as failed if failed.reason == results.WAL_GONE:
@@ -373,7 +373,7 @@ def _mark_attached(machine: Machine, node: NodeName, now: Now) -> Machine:
     return replace(machine.without_freeze(node), memory=memory)
 
 
-JOB_BEHIND: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now], Machine]] = {
+RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now], Machine]] = {
     effects.Fence: _record_fence,
     effects.Freeze: _record_freeze,
     effects.Thaw: _record_thaw,
@@ -450,13 +450,19 @@ def resume_due(machine: Machine, now: Now) -> Machine:
         return machine
     return replace(
         machine,
-        jobs={node: _resumed_job(job, node, machine, now) for node, job in machine.jobs.items()},
-        targets={name: _resumed(job, now) for name, job in machine.targets.items()},
-        divergences={node: _resumed(pending, now) for node, pending in machine.divergences.items()},
-        synchronous=machine.synchronous and _resumed(machine.synchronous, now),
-        unmeasured=machine.unmeasured and _resumed(machine.unmeasured, now),
-        dead_man=machine.dead_man and _resumed(machine.dead_man, now),
-        gates={node: _resumed(gate, now) for node, gate in machine.gates.items()},
+        jobs={
+            node: _job_without_expired_timers(job, node, machine, now)
+            for node, job in machine.jobs.items()
+        },
+        targets={name: _without_expired_timer(job, now) for name, job in machine.targets.items()},
+        divergences={
+            node: _without_expired_timer(pending, now)
+            for node, pending in machine.divergences.items()
+        },
+        synchronous=machine.synchronous and _without_expired_timer(machine.synchronous, now),
+        unmeasured=machine.unmeasured and _without_expired_timer(machine.unmeasured, now),
+        dead_man=machine.dead_man and _without_expired_timer(machine.dead_man, now),
+        gates={node: _without_expired_timer(gate, now) for node, gate in machine.gates.items()},
         powering_off={
             node: pending
             for node, pending in machine.powering_off.items()
@@ -465,11 +471,13 @@ def resume_due(machine: Machine, now: Now) -> Machine:
     )
 
 
-def _resumed(pending: Retried, now: Now) -> Retried:
+def _without_expired_timer(pending: Retried, now: Now) -> Retried:
     return replace(pending, retry_at=None) if is_due(pending.retry_at, now) else pending
 
 
-def _resumed_job(job: NodeJob, node: NodeName, machine: Machine, now: Now) -> NodeJob:
+def _job_without_expired_timers(
+    job: NodeJob, node: NodeName, machine: Machine, now: Now
+) -> NodeJob:
     """Clear a node job's expired retry timers, so that the job runs again.
 
     A standby that cannot follow the new primary because it has extra WAL is marked as diverged.

@@ -398,7 +398,7 @@ class Attempt:
                 yield answer.look, held.borrowed()
                 return
         opened, session = await connect(self.node.address, self.context.monotonic, timeout_s)
-        if session is None and opened.outcome in LETS_NOBODY_IN:
+        if session is None and opened.outcome in LOGIN_REFUSALS:
             held = self.context.held(self.name)
             session = None if held is None else held.borrowed()
         try:
@@ -428,7 +428,7 @@ class Attempt:
         return answer.ok and not answer.row["in_recovery"]
 
 
-LETS_NOBODY_IN = frozenset({Outcome.TOO_MANY_CONNECTIONS, Outcome.MISCONFIGURED, Outcome.REJECTED})
+LOGIN_REFUSALS = frozenset({Outcome.TOO_MANY_CONNECTIONS, Outcome.MISCONFIGURED, Outcome.REJECTED})
 
 LAST_LOOK_S = 0.25
 """Timeout for a final probe of a server that is already unresponsive or should be stopped."""

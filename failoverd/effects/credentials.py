@@ -52,7 +52,7 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
     If the upstream refuses those credentials, test the configured `replication` role as a fallback.
     """
     own = parse_conninfo(conninfo)
-    trial = await _try(attempt, follow_login(own, upstream))
+    trial = await _try_login(attempt, follow_login(own, upstream))
     if trial is None or not trial.failed:
         return Credentials()
     cannot = Credentials(f"but it cannot log in there ({trial.error})")
@@ -63,7 +63,7 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
         as_role, _ = role_logins(role, upstream)
     except SecretMissing:
         return cannot
-    second = await _try(attempt, as_role)
+    second = await _try_login(attempt, as_role)
     if second is None or second.outcome is not LoginOutcome.OK:
         return cannot
     kept = {name: own[name] for name in KEPT_OPTIONS if name in own}
@@ -73,7 +73,7 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
     )
 
 
-async def _try(attempt: Attempt, login: TrialLogin) -> LoginTrial | None:
+async def _try_login(attempt: Attempt, login: TrialLogin) -> LoginTrial | None:
     answer = await attempt.ask("login", LOGINS_S, **login_arguments([login]))
     trials = login_trials([login], answer)
     return None if trials is None else trials[0]

@@ -300,7 +300,7 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
             attempt.status(limit_s), _has_recovered(effect, attempt)
         )
         if before is None and not recovered:
-            raise NoProof(failure_text(answer), _after_failure(answer))
+            raise NoProof(failure_text(answer), _next_step_after_failure(answer))
         # A slow probe suggests that the network has just recovered, so the server may respond now.
         if not recovered and context.monotonic() - asked_at > LAST_LOOK_S + RETRANSMIT_S:
             recovered = await _has_recovered(effect, attempt)
@@ -313,8 +313,8 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
     if answer.exit_status == HostExit.ALIVE:
         raise Alive(failure_text(answer))
     if not answer.done:
-        raise NoProof(failure_text(answer), _after_failure(answer))
-    proof = await _stopped(answer, attempt)
+        raise NoProof(failure_text(answer), _next_step_after_failure(answer))
+    proof = await _verify_stopped(answer, attempt)
     sentence = proof.evidence.sentence + disconnected_text(consumers, answer)
     return replace(proof, evidence=Evidence(sentence))
 
@@ -355,13 +355,13 @@ def _probe_timeout_s(effect: Fence, context: EffectContext, node: Node) -> float
     return UNRESPONSIVE_HOST_TIMEOUT_S if silent and not can_wait else LOOK_LIMIT_S
 
 
-def _after_failure(answer: HostAnswer) -> AfterNoProof:
+def _next_step_after_failure(answer: HostAnswer) -> AfterNoProof:
     if answer.exit_status == HostExit.STALE_EPOCH:
         return AfterNoProof.NUMBERED_ANEW
     return AfterNoProof.NO_FURTHER if answer.exit_status in NOT_TO_BE_FENCED else AfterNoProof.ON
 
 
-async def _stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
+async def _verify_stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
     context, node = attempt.context, attempt.node
     facts = host_facts(answer, context.monotonic())
     if facts is None:
@@ -462,7 +462,7 @@ async def _still_streaming(primary: Attempt) -> str | None:
 
 # The fencing methods that stop the node from outside, without reading its control file.
 
-HOST_LOOK_S = 0.5
+HOST_PROBE_S = 0.5
 SAMPLE_INTERVAL_S = 0.4
 """The time between two samples of a standby's WAL receiver.
 
@@ -506,7 +506,7 @@ async def _host_answers(attempt: Attempt) -> bool:
 
     A refused connection shows that it is on. A host that was not probed is assumed to be on.
     """
-    answer = await attempt.ask("status", HOST_LOOK_S)
+    answer = await attempt.ask("status", HOST_PROBE_S)
     not_silent = answer.outcome in (Outcome.REFUSED, Outcome.MISCONFIGURED, Outcome.NOT_TRIED)
     return not_silent or answer.exit_status is not None
 
@@ -633,7 +633,7 @@ That check looks for signs of life, and runs during the end of the wait so that 
 REPLAYED_WITHIN_S = 5.0
 """How long one fencing attempt waits for a detached standby to replay all of its WAL."""
 
-STANDS_STILL = """
+IS_DETACHED = """
 select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
        and (select system_identifier::text from pg_control_system()) = $2
        and not exists (select from pg_stat_wal_receiver) as frozen
@@ -655,12 +655,12 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
         # Monotonic time stands still during a suspend, which can only make this later.
         renewed_until = Instant(context.boottime() - (context.monotonic() - arming.inherited_at))
     else:
-        raise _void("its dead-man switch was not armed")
+        raise _dead_man_unusable("its dead-man switch was not armed")
     if context.memory.primary != attempt.name:
-        raise _void("its dead-man switch was not armed")
-    last_seen = _last_seen(arming, attempt)
+        raise _dead_man_unusable("its dead-man switch was not armed")
+    last_seen = _watched_postmaster(arming, attempt)
     if last_seen is None:
-        raise _void("its server was restarted after its dead-man switch was armed")
+        raise _dead_man_unusable("its server was restarted after its dead-man switch was armed")
     frozen = await _detached_since(arming, attempt)
     expiry = window(dead_man, last_seen, frozen)
     if arming.marker and (expiry is None or expiry.opens(context.boottime()) is None):
@@ -668,11 +668,11 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
         expiry = marked_window(arming, renewed_until, frozen)
     opens = None if expiry is None else expiry.opens(context.boottime())
     if expiry is None or opens is None:
-        raise _void(
+        raise _dead_man_unusable(
             "its dead-man switch was last renewed too long ago and may have disarmed itself"
         )
-    await _wait(opens, effect, attempt)
-    return await _expired(arming, renewed_until, expiry, attempt)
+    await _wait_for_expiry(opens, effect, attempt)
+    return await _proof_of_expiry(arming, renewed_until, expiry, attempt)
 
 
 async def _check_markers(arming: Arming, attempt: Attempt) -> None:
@@ -709,11 +709,11 @@ async def _check_markers(arming: Arming, attempt: Attempt) -> None:
             raise NoProof(problem)
 
 
-def _void(why: str) -> NoProof:
+def _dead_man_unusable(why: str) -> NoProof:
     return NoProof(why, AfterNoProof.VOID)
 
 
-def _last_seen(arming: Arming, attempt: Attempt) -> ServerRun | None:
+def _watched_postmaster(arming: Arming, attempt: Attempt) -> ServerRun | None:
     """Return the postmaster that the dead-man switch watches, or None if it may have restarted."""
     context, node = attempt.context, attempt.name
     calibration, armed_for = context.memory.calibrations.get(node), arming.armed_for
@@ -759,7 +759,7 @@ async def _undetached_standby(arming: Arming, attempt: Attempt) -> str:
         return f"{they(removed, 'is', 'are')} no longer in the configuration"
     identifier = context.memory.system_identifier
     answers = await asyncio.gather(
-        *(attempt.at(node.name).select(STANDS_STILL, slot, identifier) for node in nodes)
+        *(attempt.at(node.name).select(IS_DETACHED, slot, identifier) for node in nodes)
     )
     for node, answer in zip(nodes, answers, strict=True):
         if not answer.ok:
@@ -767,11 +767,11 @@ async def _undetached_standby(arming: Arming, attempt: Attempt) -> str:
         if not answer.row["frozen"]:
             return f"{node.name} is not detached from it"
     for node, answer in zip(nodes, answers, strict=True):
-        attempt.runs.add_sql(node.name, STANDS_STILL, answer.look, "frozen=True")
+        attempt.runs.add_sql(node.name, IS_DETACHED, answer.look, "frozen=True")
     return ""
 
 
-async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
+async def _wait_for_expiry(opens: Instant, effect: Fence, attempt: Attempt) -> None:
     """Wait until the dead-man switch must have stopped the server.
 
     The parameter `opens` is that time. Raises NoProof if the host responds in the meantime, because
@@ -797,7 +797,7 @@ async def _wait(opens: Instant, effect: Fence, attempt: Attempt) -> None:
         raise NoProof(f"its dead-man switch should have stopped it, but {evidence}")
 
 
-async def _expired(
+async def _proof_of_expiry(
     arming: Arming, renewed_until: Instant, expiry: ExpiryWindow, attempt: Attempt
 ) -> FenceProof:
     """Return the evidence that the dead-man switch has fired, after rechecking the standbys."""
@@ -808,7 +808,7 @@ async def _expired(
         )
     now = attempt.context.boottime()
     if not expiry.holds(now):
-        raise _void("its dead-man switch is about to disarm itself")
+        raise _dead_man_unusable("its dead-man switch is about to disarm itself")
     standbys = listed(sorted(arming.standbys))
     sentence = (
         f"its dead-man switch has stopped it, after no contact with failoverd or {standbys} for"

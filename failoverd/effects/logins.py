@@ -78,11 +78,11 @@ def login_arguments(logins: Sequence[TrialLogin]) -> dict[str, str]:
     """Encode logins as the argument of the host program's `login` operation."""
     by_server: dict[NodeName | None, list[str]] = {}
     for number, login in enumerate(logins):
-        by_server.setdefault(login.server, []).append(f"{number}:{_encoded(login)}")
+        by_server.setdefault(login.server, []).append(f"{number}:{_encode_login(login)}")
     return {"secret_logins": " ".join(",".join(group) for group in by_server.values())}
 
 
-def _encoded(login: TrialLogin) -> str:
+def _encode_login(login: TrialLogin) -> str:
     options = {
         **login.options,
         "application_name": TRIAL_LOGIN_NAME,
@@ -110,10 +110,12 @@ def login_trials(logins: Sequence[TrialLogin], answer: HostAnswer) -> tuple[Logi
     if not answer.done or results.keys() != set(range(len(logins))):
         return None
     cluster = answer.field("system_identifier")
-    return tuple(_trial(login, *results[number], cluster) for number, login in enumerate(logins))
+    return tuple(
+        _parse_trial(login, *results[number], cluster) for number, login in enumerate(logins)
+    )
 
 
-def _trial(login: TrialLogin, status: str, output: str, cluster: str) -> LoginTrial:
+def _parse_trial(login: TrialLogin, status: str, output: str, cluster: str) -> LoginTrial:
     output = output.replace("\t", "\n")
     user, database = login.options.get("user", ""), login.options.get("dbname", "")
     trial = LoginTrial(login.purpose, login.server, LoginOutcome.OK, user, database)

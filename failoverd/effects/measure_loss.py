@@ -38,8 +38,8 @@ async def measure_divergence(
     fork = fork_point(own, other)
     if fork is None:
         raise attempt.not_done(f"{effect.node} and {effect.against} have no timeline in common")
-    counts = [(branch, await _count(attempt, branch)) for branch in branches(own, fork)]
-    divergence = _sum(effect, facts, fork, counts)
+    counts = [(branch, await _count_commits(attempt, branch)) for branch in branches(own, fork)]
+    divergence = _total_divergence(effect, facts, fork, counts)
     return DivergenceMeasured(divergence, attempt.evidence(divergence.sentence))
 
 
@@ -57,7 +57,7 @@ async def _lineage(attempt: Attempt, own: Timeline) -> Lineage:
     raise attempt.not_done(f"the timeline history of {attempt.name} could not be parsed")
 
 
-async def _count(attempt: Attempt, branch: Branch) -> HostAnswer:
+async def _count_commits(attempt: Attempt, branch: Branch) -> HostAnswer:
     answer = await attempt.ask(
         "diverged",
         COUNT_S + ROUND_TRIP_S,
@@ -71,7 +71,7 @@ async def _count(attempt: Attempt, branch: Branch) -> HostAnswer:
     return answer
 
 
-def _sum(
+def _total_divergence(
     effect: MeasureDivergence, facts: HostFacts, fork: Lsn, counts: list[tuple[Branch, HostAnswer]]
 ) -> Divergence:
     answers = [answer for _, answer in counts]
@@ -83,7 +83,7 @@ def _sum(
         timeline=effect.timeline,
         fork=fork,
         commits=sum(answer.number("commits") or 0 for answer in answers),
-        wal_bytes=sum(_bytes(branch, answer) for branch, answer in counts),
+        wal_bytes=sum(_branch_bytes(branch, answer) for branch, answer in counts),
         complete=all(answer.field("complete") == "yes" for answer in answers),
         running=may_write(facts),
         commands=tuple(answer.field("command") for answer in answers),
@@ -92,7 +92,7 @@ def _sum(
     )
 
 
-def _bytes(branch: Branch, answer: HostAnswer) -> int:
+def _branch_bytes(branch: Branch, answer: HostAnswer) -> int:
     """Return the size in bytes of a range of WAL, or 0 if the end of the range was not found."""
     with contextlib.suppress(ValueError):
         return max(0, Lsn.parse(answer.field("end")) - branch.start)

@@ -75,7 +75,7 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         f"logical slots LOST with the old primary: {', '.join(lost)}" if lost else "",
         retention,
         archive,
-        await _to_reindex(attempt),
+        await _reindex_advice(attempt),
         checkpoint,
     ]
     return PrimaryPrepared(
@@ -137,9 +137,9 @@ select coalesce(array_agg(datname::text order by datname), '{}') as names from p
 """
 
 
-async def _to_reindex(attempt: Attempt) -> str:
+async def _reindex_advice(attempt: Attempt) -> str:
     """Return advice to reindex any databases that were built with another collation version."""
-    if attempt.context.memory.version < VERSIONS_SINCE:
+    if attempt.context.memory.version < COLLATION_VERSIONS_SINCE:
         return ""
     answer = await attempt.select(COLLATION_MISMATCHES)
     names = answer.row.get("names") if answer.ok else None
@@ -157,7 +157,7 @@ async def _to_reindex(attempt: Attempt) -> str:
     )
 
 
-VERSIONS_SINCE = 150000
+COLLATION_VERSIONS_SINCE = 150000
 
 
 async def _checkpoint(attempt: Attempt) -> str:

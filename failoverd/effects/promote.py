@@ -36,7 +36,7 @@ from failoverd.effects.prepare_primary import alter_system
 from failoverd.text import size, span
 from failoverd.transport.postgres import SqlSession
 
-HELD_UP = """
+REPLAY_IS_BLOCKED = """
 select count(*) > 0 as held_up from pg_stat_get_activity(null)
  where backend_type = 'startup'
    and (wait_event like 'RecoveryConflict%' or wait_event_type in ('Lock', 'BufferPin', 'Buffer'))
@@ -72,7 +72,7 @@ class ReplayBlockers:
 
     async def end(self, attempt: Attempt, session: SqlSession) -> None:
         context, runs = attempt.context, attempt.runs
-        waits = await session.row(HELD_UP, timeout_s=context.poll_timeout_s)
+        waits = await session.row(REPLAY_IS_BLOCKED, timeout_s=context.poll_timeout_s)
         if not waits.row.get("held_up"):
             self._seen = frozenset()
             return
@@ -92,7 +92,7 @@ class ReplayBlockers:
 
 
 LOOK_EVERY_S = 0.005
-ASK_EVERY_S = 0.1
+REPEAT_REQUEST_S = 0.1
 INSUFFICIENT_PRIVILEGE = "42501"
 """The SQLSTATE for a missing privilege. Source: "PostgreSQL Error Codes"."""
 
@@ -274,7 +274,7 @@ select pg_wal_lsn_diff(greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_ls
        pg_last_wal_replay_lsn()::text as at
 """
 
-RATE_OVER_S = 0.5
+RATE_SAMPLE_S = 0.5
 
 
 async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
@@ -284,7 +284,7 @@ async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
     """
     timeout_s = attempt.context.poll_timeout_s
     first = await session.row(BACKLOG, timeout_s=timeout_s)
-    await asyncio.sleep(RATE_OVER_S)
+    await asyncio.sleep(RATE_SAMPLE_S)
     second = await session.row(BACKLOG, timeout_s=timeout_s)
     sentence = "it is still a standby"
     if not (first.ok and second.ok) or second.row["at"] is None:
@@ -293,7 +293,7 @@ async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
     backlog = f"{size(second.row['left'])} of WAL remains to be replayed"
     if first.row["at"] == second.row["at"]:
         return attempt.not_done(f"{sentence}, its replay has stalled, and {backlog}", "pending")
-    seconds = second.row["left"] * RATE_OVER_S / replayed_bytes if replayed_bytes > 0 else 0.0
+    seconds = second.row["left"] * RATE_SAMPLE_S / replayed_bytes if replayed_bytes > 0 else 0.0
     estimate = f", which will take about {span(seconds)}" if seconds else ""
     return attempt.not_done(f"{sentence}, and {backlog}{estimate}", REPLAYING)
 
@@ -303,7 +303,7 @@ async def _left_recovery(context: EffectContext, session: SqlSession) -> bool:
 
     Give up when a query fails, or when it is time to repeat the promote request.
     """
-    until = context.monotonic() + ASK_EVERY_S
+    until = context.monotonic() + REPEAT_REQUEST_S
     while context.monotonic() < until:
         answer = await session.again(ROLE, timeout_s=context.poll_timeout_s)
         if answer.ok and not answer.row["in_recovery"]:

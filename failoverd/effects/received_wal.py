@@ -50,7 +50,7 @@ async def find_damage(
     for _ in range(READ_ATTEMPTS):
         if replayed is None or replayed >= received:
             return None
-        wal = await _read(standby, replayed, timeline, deadline)
+        wal = await _read_wal_end(standby, replayed, timeline, deadline)
         if wal is None or wal.end.end >= received:
             return None
         replayed = await replay_position(standby)
@@ -70,11 +70,11 @@ async def _ends_in_partial_record(
     """
     if received.bytes % wal.block_bytes:
         return False
-    tail = await _read(standby, received, wal.end.timeline, deadline)
+    tail = await _read_wal_end(standby, received, wal.end.timeline, deadline)
     return tail is None or tail.end.end <= wal.end.end
 
 
-async def _read(
+async def _read_wal_end(
     standby: Attempt, start: Lsn, timeline: Timeline, deadline: float
 ) -> WalOnDisk | None:
     limit_s = max(1.0, deadline - standby.context.monotonic())

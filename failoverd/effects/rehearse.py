@@ -50,7 +50,7 @@ async def rehearse(
     answer = await node.host.call("rehearse", node.arguments, timeout_s=timeout_s)
     if not answer.done:
         return None
-    rehearsal = _parse(answer)
+    rehearsal = _parse_rehearsal(answer)
     others = [other for name, other in sorted(nodes.items()) if name != node.name]
     logins = list(_own_logins(answer, others)) if rehearsal.in_recovery else []
     untried: tuple[LoginTrial, ...] = ()
@@ -83,7 +83,7 @@ async def _try_logins(
     return login_trials(logins, answer)
 
 
-def _parse(answer: HostAnswer) -> NodeRehearsal:
+def _parse_rehearsal(answer: HostAnswer) -> NodeRehearsal:
     code, _, error = answer.field("unwritable").partition(" ")
     obstacles = {obstacle.value: obstacle for obstacle in WriteObstacle}
     return NodeRehearsal(

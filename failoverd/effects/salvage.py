@@ -37,7 +37,7 @@ CHUNK = 16 * 1024 * 1024
 BUFFERED_BYTES = 4 * 1024 * 1024
 """The most WAL that the daemon buffers while the receiving standby is slower than the source."""
 
-CHECKED_S = 10.0
+MIN_VERIFY_S = 10.0
 """The minimum timeout for verifying the WAL on the standby that will be promoted.
 
 A quarter of the copy's remaining time is allowed instead if that is longer.
@@ -92,7 +92,7 @@ async def salvage(
         return no_source
     began = context.monotonic()
     candidate = Attempt(context, effect.candidate, "", effect.epoch)
-    limit_s = max(CHECKED_S, context.limits.salvage_s / 4)
+    limit_s = max(MIN_VERIFY_S, context.limits.salvage_s / 4)
     if damaged_at := await find_damage(candidate, effect.position, effect.timeline, limit_s):
         why = (
             f"{effect.candidate} has received WAL up to {effect.position}, but it is damaged at"
@@ -105,7 +105,7 @@ async def salvage(
     return nothing_missing(effect) or await copy.run()
 
 
-class _Failed(Exception):  # noqa: N818  # named after the outcome
+class _CopyFailed(Exception):  # noqa: N818  # named after the outcome
     """Raised to abort copying WAL to a standby. The message gives the reason."""
 
     def __init__(self, why: str, *, may_retry: bool = False) -> None:
@@ -136,8 +136,8 @@ class _WalCopy:
             self._context.wal[self._source.name], end = source, source.end
             if self._position < end.end:
                 await self._copy(source)
-                await self._check(end)
-        except _Failed as failed:
+                await self._verify_copy(end)
+        except _CopyFailed as failed:
             is_complete = end is not None and self._at >= self._stop
             if self._left_s <= 1 and not is_complete:
                 return NotSalvaged(self._runs.evidence(self._limit_text()), end, timed_out=True)
@@ -147,14 +147,14 @@ class _WalCopy:
             )
         return self._success(end)
 
-    async def _check(self, end: WalEnd) -> None:
+    async def _verify_copy(self, end: WalEnd) -> None:
         """Raise an error unless the receiving standby can read its WAL up to `end`."""
         candidate_wal = self._candidate_wal or await self._read_unreplayed(end)
         if candidate_wal.end.end < end.end:
             short = (
                 f"{self._candidate.name}'s WAL ends at {candidate_wal.end.end}, not at {end.end}"
             )
-            raise _Failed(short, may_retry=True)
+            raise _CopyFailed(short, may_retry=True)
 
     @property
     def _left_s(self) -> float:
@@ -178,7 +178,7 @@ class _WalCopy:
         """
         replayed = await replay_position(self._candidate) or Lsn(0)
         start = max(self._position, min(replayed, end.last_record))
-        return await self._read(self._candidate, start, max(CHECKED_S, self._left_s / 4))
+        return await self._read(self._candidate, start, max(MIN_VERIFY_S, self._left_s / 4))
 
     async def _read(self, node: Attempt, start: Lsn, limit_s: float) -> WalOnDisk:
         answer = await node.ask(
@@ -191,15 +191,15 @@ class _WalCopy:
         wal = wal_on_disk(answer, self._effect.epoch)
         if wal is None:
             why = f"The WAL of {node.name} could not be read: {failure_text(answer)}"
-            raise _Failed(why, may_retry=True)
+            raise _CopyFailed(why, may_retry=True)
         return wal
 
     async def _copy(self, source: WalOnDisk) -> None:
         try:
             await self._copy_all(source)
-        except _Failed as failed:
+        except _CopyFailed as failed:
             message = f"{self._candidate.name} is missing WAL up to {source.end.end}: {failed}"
-            raise _Failed(message, may_retry=True) from None
+            raise _CopyFailed(message, may_retry=True) from None
 
     async def _copy_all(self, source: WalOnDisk) -> None:
         self._from = self._at = source.page_of(self._position)
@@ -213,7 +213,9 @@ class _WalCopy:
         chunk = max(CHUNK, source.segment_bytes)
         while self._at < self._stop:
             if self._left_s <= 0:
-                raise _Failed(f"the copy timed out after {span(self._context.limits.salvage_s)}")
+                raise _CopyFailed(
+                    f"the copy timed out after {span(self._context.limits.salvage_s)}"
+                )
             at = self._at
             whole = held is not None or packer
             until = self._stop if whole else min(self._stop, (at // chunk + 1) * chunk)
@@ -226,7 +228,7 @@ class _WalCopy:
             elif packer and self._at == at and answer.outcome is Outcome.OK:
                 packer = ""  # compression may be what is failing, on either host
             else:
-                raise _Failed(failure_text(answer))
+                raise _CopyFailed(failure_text(answer))
 
     async def _read_candidate(self, end: WalEnd) -> WalOnDisk | None:
         """Ask the chosen standby where its WAL ends, trying twice.
@@ -234,7 +236,7 @@ class _WalCopy:
         Without that position, all the WAL would be copied from the start, uncompressed.
         """
         for _ in range(2):
-            with contextlib.suppress(_Failed):
+            with contextlib.suppress(_CopyFailed):
                 return await self._read_unreplayed(end)
         return None
 
@@ -276,7 +278,7 @@ class _WalCopy:
             failed = not answer.done and sending.done() and not sending.result().done
             if failed and (not packer or self._at > begin):
                 # Report the source's error. The candidate only saw that too little data arrived.
-                raise _Failed(f"{self._source.name}: {failure_text(sending.result())}")
+                raise _CopyFailed(f"{self._source.name}: {failure_text(sending.result())}")
             return answer
         finally:
             sending.cancel()

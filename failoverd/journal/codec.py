@@ -130,7 +130,7 @@ def _fields(kind: type) -> Writer:
     return write
 
 
-REMEMBERED = 4
+CACHED_PER_CLASS = 4
 """Number of recently encoded values to cache per class."""
 
 
@@ -148,7 +148,7 @@ def _cached(write: Writer) -> Writer:
             if cached is value:
                 return text
         text = write(value)
-        latest = ((value, text), *latest[: REMEMBERED - 1])
+        latest = ((value, text), *latest[: CACHED_PER_CLASS - 1])
         return text
 
     return write_cached

@@ -118,10 +118,10 @@ def let_go(db: sqlite3.Connection, cluster: str) -> bool:
     Return False if there was nothing to mark.
     """
     with transaction(db):
-        return db.execute(_LET_GO, (cluster,)).rowcount > 0
+        return db.execute(_MARK_REMOVABLE, (cluster,)).rowcount > 0
 
 
-_LET_GO = f"""
+_MARK_REMOVABLE = f"""
 UPDATE records SET incident = 0 WHERE id IN (
     SELECT id FROM (
         SELECT id, dense_rank() OVER (ORDER BY epoch DESC) AS incident,

@@ -93,7 +93,7 @@ CREATE TABLE room (filler BLOB NOT NULL);
 The column `incident` is 1 for records that are exempt from pruning (`pruning.py`), and otherwise 0.
 """
 
-SHRINKS = "PRAGMA auto_vacuum = INCREMENTAL"
+ENABLE_SHRINKING = "PRAGMA auto_vacuum = INCREMENTAL"
 """The pragma that lets the journal file shrink. It must run before any table is created."""
 
 KEPT_INCIDENTS = 10
@@ -102,7 +102,7 @@ KEPT_INCIDENTS = 10
 EACH_END = 200
 """Number of records that are kept and reported at the start of an incident, and at its end."""
 
-TAKEN_OVER_BYTES = 8 << 20
+MIGRATED_HISTORY_BYTES = 8 << 20
 """Roughly how many bytes of history are copied when an old journal file is migrated.
 
 The limit keeps the migration from delaying the start of monitoring.
@@ -231,7 +231,7 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, sqlite3.Connection]:
         _migrate(path)
         opened.append(writer := _connect(path))
         opened.append(reader := _connect(path, "ro"))
-        _write_something(writer)  # Fail now if the file is not writable.
+        _write_schema_version(writer)  # Fail now if the file is not writable.
     except (sqlite3.Error, OSError) as error:
         for db in opened:
             db.close()
@@ -244,7 +244,7 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, sqlite3.Connection]:
 def begin_log_anew(db: sqlite3.Connection) -> None:
     """Checkpoint and restart SQLite's write-ahead log, keeping its disk space for reuse."""
     db.execute("PRAGMA wal_checkpoint(RESTART)").fetchall()
-    _write_something(db)
+    _write_schema_version(db)
 
 
 def remove_log(path: Path) -> None:
@@ -256,7 +256,7 @@ def remove_log(path: Path) -> None:
         db.execute("PRAGMA user_version").fetchone()
 
 
-def _write_something(db: sqlite3.Connection) -> None:
+def _write_schema_version(db: sqlite3.Connection) -> None:
     with transaction(db):
         db.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
 
@@ -293,7 +293,7 @@ def _migrate(path: Path) -> None:
         return
     with contextlib.closing(_open(path)) as db:
         if not version:
-            db.execute(SHRINKS)
+            db.execute(ENABLE_SHRINKING)
             with transaction(db):
                 _create(db)
             return
@@ -303,7 +303,9 @@ def _migrate(path: Path) -> None:
             ]
         else:
             machines = [
-                MachineRow(*row) for name in _clusters(db) for row in db.execute(_LAST, (name,))
+                MachineRow(*row)
+                for name in _clusters(db)
+                for row in db.execute(_LAST_MACHINE, (name,))
             ]
         (last,) = db.execute("SELECT max(id) FROM records").fetchone()
         counts = counted(db)
@@ -333,7 +335,7 @@ def _clusters(db: sqlite3.Connection) -> Iterator[str]:
         yield (cluster := row[0])
 
 
-_LAST = (
+_LAST_MACHINE = (
     "SELECT cluster, at, version, machine FROM records WHERE cluster = ? ORDER BY id DESC LIMIT 1"
 )
 
@@ -367,7 +369,7 @@ def replace_file(
     new.unlink(missing_ok=True)
     os.close(os.open(new, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
     with contextlib.closing(sqlite3.connect(new, isolation_level=None)) as db:
-        db.execute(SHRINKS)
+        db.execute(ENABLE_SHRINKING)
         if with_incidents:
             db.execute("ATTACH ? AS old", (str(path),))
         with transaction(db):
@@ -399,7 +401,7 @@ def replace_file(
 
 def _copy_incidents(db: sqlite3.Connection, clusters: Sequence[str]) -> None:
     """Copy each cluster's latest incidents from the old file, up to a size limit."""
-    room = TAKEN_OVER_BYTES
+    room = MIGRATED_HISTORY_BYTES
     epochs = {cluster: latest_epochs(db, cluster, KEPT_INCIDENTS, "old.") for cluster in clusters}
     for nth in range(KEPT_INCIDENTS):
         for cluster, latest in epochs.items():
@@ -414,7 +416,7 @@ def _copy_incident(db: sqlite3.Connection, cluster: str, epoch: int) -> int:
     """Copy an incident in full, so that no step appears to be missing. Return its size."""
     parameters = {"cluster": cluster, "epoch": epoch}
     numbers = [number for (number,) in db.execute(ends_of_incident("old."), parameters)]
-    numbers += [number for (number,) in db.execute(_BEFORE, (cluster, min(numbers)))]
+    numbers += [number for (number,) in db.execute(_BEFORE_INCIDENT, (cluster, min(numbers)))]
     for number in numbers:
         for table, key in (("records", "id"), ("bases", "record")):
             query = f"SELECT * FROM old.{table} WHERE {key} = ?"
@@ -422,7 +424,7 @@ def _copy_incident(db: sqlite3.Connection, cluster: str, epoch: int) -> int:
     return sum(db.execute(_SIZE, (number,)).fetchone()[0] for number in numbers)
 
 
-_BEFORE = """
+_BEFORE_INCIDENT = """
 SELECT id FROM (
     SELECT id, epoch FROM old.records WHERE cluster = ? AND id < ? ORDER BY id DESC LIMIT 2)
 WHERE epoch = 0
@@ -603,10 +605,10 @@ def may_repeat(record: Record) -> bool:
     return record.epoch > 0 or not _is_suspicion(record.entry)
 
 
-LED_TO_IT = 20
+SUSPICION_SEARCH_RECORDS = 20
 """How many records before an incident are searched for when the failure was first suspected."""
 
-DOUBTS_AMONG = 20_000
+ALARM_SEARCH_RECORDS = 20_000
 """How many of the newest records are searched for false alarms and refused failovers."""
 
 T = TypeVar("T")
@@ -633,7 +635,7 @@ class History:
             return ()
         earlier = self.select(
             f"{_SELECT_ENTRIES} AND id < :first ORDER BY id DESC LIMIT :limit",
-            {"cluster": cluster, "first": rows[0][0], "limit": LED_TO_IT},
+            {"cluster": cluster, "first": rows[0][0], "limit": SUSPICION_SEARCH_RECORDS},
         )
         suspicion = records_leading_to(
             [self._timed_entry(cluster, row) for row in reversed(earlier)]
@@ -646,7 +648,7 @@ class History:
         )
         confirmed = next(hanging, None)
         if len(entries) == 2 * EACH_END:
-            entries.insert(EACH_END, _left_out(entries[EACH_END - 1]))
+            entries.insert(EACH_END, _omission_entry(entries[EACH_END - 1]))
         resumed = None if confirmed is None else self._commits_resumed(cluster, confirmed)
         if resumed is not None:
             entries.insert(sum(timed.at <= resumed.at for timed in entries), resumed)
@@ -675,7 +677,7 @@ class History:
             return tuple(self._record(cluster, row) for row in rows)
         for alarm in self.doubts(cluster):
             if f"s{alarm.number}" == number:
-                query = f"{READ} AND id >= :first AND {_DOUBTFUL} ORDER BY id LIMIT :many"
+                query = f"{READ} AND id >= :first AND {_IS_SUSPICION} ORDER BY id LIMIT :many"
                 parameters = {"cluster": cluster, "first": alarm.number, "many": len(alarm.told)}
                 return tuple(self._record(cluster, row) for row in self.select(query, parameters))
         return ()
@@ -687,8 +689,8 @@ class History:
     def doubts(self, cluster: str, limit: int = 2000) -> tuple[FalseAlarm, ...]:
         """Return the false alarms and refused failovers, oldest first."""
         rows = self.select(
-            f"{_SELECT_ENTRIES} AND id > (SELECT max(id) FROM records) - {DOUBTS_AMONG}"
-            f" AND {_DOUBTFUL} ORDER BY id DESC LIMIT :limit",
+            f"{_SELECT_ENTRIES} AND id > (SELECT max(id) FROM records) - {ALARM_SEARCH_RECORDS}"
+            f" AND {_IS_SUSPICION} ORDER BY id DESC LIMIT :limit",
             {"cluster": cluster, "limit": limit},
         )
         return false_alarms(
@@ -753,7 +755,7 @@ def older_file(path: Path, *, immutable: bool = True) -> Iterator[History]:
         yield History(path, db)
 
 
-def _left_out(before: TimedEntry) -> TimedEntry:
+def _omission_entry(before: TimedEntry) -> TimedEntry:
     entry = before.entry
     sentence = f"steps are omitted here: only the first and last {EACH_END} are shown"
     blank = JournalEntry(
@@ -774,7 +776,7 @@ READ = "SELECT id, version, at, epoch, entry, machine, view FROM records WHERE c
 
 _SELECT_ENTRIES = "SELECT id, version, at, epoch, entry FROM records WHERE cluster = :cluster"
 
-_DOUBTFUL = (
+_IS_SUSPICION = (
     "(json_extract(entry, '$.from_state') = 'suspect' OR json_extract(entry, '$.to_state') ="
     " 'suspect' OR (epoch = 0 AND coalesce(json_extract(entry, '$.outcome'),"
     " json_extract(entry, '$.restarts')) IS NOT NULL))"

@@ -75,7 +75,7 @@ async def _status(
     answer = await host.call("status", arguments, timeout_s=timeout_s)
     ended = monotonic()
     if not answer.done:
-        return HostReport(_failed(answer, began, ended))
+        return HostReport(_failed_host_probe(answer, began, ended))
     facts = host_facts(answer, began)
     if facts is None:
         return HostReport(Look(Outcome.UNKNOWN, began, ended, "the reply could not be parsed"))
@@ -119,7 +119,7 @@ _REACH = {
 }
 
 
-def _failed(answer: HostAnswer, began: Instant, ended: Instant) -> Look:
+def _failed_host_probe(answer: HostAnswer, began: Instant, ended: Instant) -> Look:
     if answer.outcome is Outcome.OK:
         reason = answer.field("reason") or f"exit status {answer.exit_status}"
         return Look(Outcome.REJECTED, began, ended, reason)
@@ -270,7 +270,7 @@ class NodeProbe:
         if host is not None and host.look.outcome is Outcome.TIMED_OUT and no_evidence:
             host = None  # either the host or this daemon is just busy
         host = self._latest_host_report(host)
-        result = self._with_host(result, None if host is None else host.facts)
+        result = self._with_host_facts(result, None if host is None else host.facts)
         installation, host = await self._detect_installation(
             result.server, host, attention.timeout_s
         )
@@ -322,7 +322,7 @@ class NodeProbe:
             return None, host
         return None, replace(host, look=replace(host.look, detail=detected))
 
-    def _with_host(self, result: SqlRound, facts: HostFacts | None) -> SqlRound:
+    def _with_host_facts(self, result: SqlRound, facts: HostFacts | None) -> SqlRound:
         """Refine the result of an SQL probe with facts from the server's host.
 
         The host supplies the postmaster's start time, and helps to tell a shutdown from a startup.

@@ -172,7 +172,7 @@ competing daemon.
 
 ON_PARAMETER_SINCE = 150000
 
-STANDING = r"""
+READINESS = r"""
 select current_setting('server_version_num')::int as version,
        current_user::text as role,
        (extract(epoch from pg_postmaster_start_time()) * 1000000)::int8 as started_us,
@@ -214,7 +214,7 @@ select current_setting('server_version_num')::int as version,
          where last_failed_time > coalesce(last_archived_time, '-infinity')) as archiving_fails
 """
 
-BY_PARAMETER = """
+MAY_SET_SYNCHRONOUS = """
 select has_parameter_privilege('synchronous_standby_names', 'alter system')
        and has_function_privilege('pg_catalog.pg_reload_conf()', 'execute') as granted
 """
@@ -250,7 +250,7 @@ async def look_at_server_readiness(
 async def _query_readiness(
     session: SqlSession, timeout_s: float
 ) -> tuple[Look, ServerReadiness | None]:
-    answer = await session.row(STANDING, [name for name, *_ in SETTINGS], timeout_s=timeout_s)
+    answer = await session.row(READINESS, [name for name, *_ in SETTINGS], timeout_s=timeout_s)
     if not answer.ok:
         return answer.look, None
     readiness = replace(
@@ -262,7 +262,7 @@ async def _query_readiness(
         readiness = replace(readiness, databases_bytes=size.row["databases_bytes"])
     if readiness.version < ON_PARAMETER_SINCE:
         return answer.look, readiness
-    granted = await session.row(BY_PARAMETER, timeout_s=timeout_s)
+    granted = await session.row(MAY_SET_SYNCHRONOUS, timeout_s=timeout_s)
     if granted.ok and granted.row["granted"]:
         privileges = readiness.privileges | {"synchronous_standby_names"}
         readiness = replace(readiness, privileges=privileges)
@@ -270,7 +270,7 @@ async def _query_readiness(
 
 
 def server_readiness(row: Mapping[str, Any]) -> ServerReadiness:
-    """Parse the row that the readiness query (`STANDING`) returned from a server."""
+    """Parse the row that the readiness query (`READINESS`) returned from a server."""
     reader = json.loads(row["reader"]) if row["reader"] else None
     return ServerReadiness(
         version=row["version"],

@@ -83,7 +83,7 @@ class PrimaryView:
 
 
 NO_ANSWER = SILENT | {Outcome.FAILING}
-NOT_WRITTEN = NO_ANSWER | {Outcome.REJECTED}
+WRITE_FAILURES = NO_ANSWER | {Outcome.REJECTED}
 REFUSALS = frozenset({Outcome.TOO_MANY_CONNECTIONS, Outcome.SHUTTING_DOWN, Outcome.REJECTED})
 
 
@@ -149,7 +149,7 @@ def sync_blocked(view: PrimaryView) -> bool:
 
 
 def unwritable(view: PrimaryView) -> bool:
-    return view.primary.serves and view.primary.write.outcome in NOT_WRITTEN
+    return view.primary.serves and view.primary.write.outcome in WRITE_FAILURES
 
 
 def healthy(view: PrimaryView) -> bool:
@@ -421,7 +421,7 @@ def past_threshold(memory: Memory, policy: Policy, now: Instant) -> bool:
     return now - memory.last_alive_at >= policy.threshold_s
 
 
-HEARD_BETWEEN_LOOKS = 0.95
+RECENT_CONTACT_FRACTION = 0.95
 """The fraction of a probe interval within which a sign of life counts as recent.
 
 If the primary's last sign of life came this shortly before the first failed probe, it is newer than
@@ -444,7 +444,7 @@ def stopped_long_enough_at(memory: Memory, policy: Policy) -> Instant | None:
         return None
     if doubt.began_at <= doubt.stopped_at:
         return None
-    if doubt.since - memory.last_alive_at > HEARD_BETWEEN_LOOKS * policy.interval_s:
+    if doubt.since - memory.last_alive_at > RECENT_CONTACT_FRACTION * policy.interval_s:
         return None
     silent_at = memory.last_alive_at + policy.threshold_s
     return Instant(max(silent_at, doubt.stopped_at + policy.threshold_s - policy.interval_s))

@@ -30,7 +30,7 @@ def detect_impostor(
     if impostor is not None and guarantee.impostor is None:
         guarantee = replace(guarantee, in_force=False, earlier=None, impostor=impostor)
     elif impostor is None and guarantee.impostor is not None and server is not None:
-        if not _is_gone(guarantee.impostor, server.senders, memory, view, policy):
+        if not _has_disconnected(guarantee.impostor, server.senders, memory, view, policy):
             return memory
         # The real standbys must first flush all that the impostor may have acknowledged.
         guarantee = replace(guarantee, since=server.written_lsn, impostor=None)
@@ -55,14 +55,19 @@ def _find_impostor(
         ahead = {
             sender.client_address
             for sender in senders
-            if all(_has_less(view.report(node), sender, earlier) for node in nodes)
+            if all(
+                _has_less_wal_than_acknowledged(view.report(node), sender, earlier)
+                for node in nodes
+            )
         }
         if ahead - hosts:
             return Impostor(name, tuple(sorted(ahead - hosts)), is_ambiguous=True)
     return None
 
 
-def _has_less(standby: NodeReport, sender: Sender, primary: NodeReport) -> bool:
+def _has_less_wal_than_acknowledged(
+    standby: NodeReport, sender: Sender, primary: NodeReport
+) -> bool:
     """Return whether the standby has less WAL than was acknowledged under its name.
 
     `sender` is the row of the primary's pg_stat_replication that holds the acknowledgment.
@@ -74,7 +79,7 @@ def _has_less(standby: NodeReport, sender: Sender, primary: NodeReport) -> bool:
     return is_later and sender.flush_lsn is not None and server.received_lsn < sender.flush_lsn
 
 
-def _is_gone(
+def _has_disconnected(
     impostor: Impostor,
     senders: tuple[Sender, ...],
     memory: Memory,

@@ -664,7 +664,7 @@ class Now:
     wall: WallTime
 
 
-LONGEST_DOUBLING = 10
+MAX_DOUBLINGS = 10
 
 
 def in_seconds(now: Now, seconds: float) -> Instant:
@@ -673,7 +673,7 @@ def in_seconds(now: Now, seconds: float) -> Instant:
 
 def next_retry(now: Now, attempt: int, first_s: float, longest_s: float) -> Instant:
     """Return the next retry time: `first_s` from now, doubled per attempt up to `longest_s`."""
-    return in_seconds(now, min(longest_s, first_s * 2 ** min(attempt, LONGEST_DOUBLING)))
+    return in_seconds(now, min(longest_s, first_s * 2 ** min(attempt, MAX_DOUBLINGS)))
 
 
 def is_due(at: Instant | None, now: Now) -> bool:

@@ -37,7 +37,7 @@ from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.policy import Policy
 from failoverd.text import listed, size, span
 
-STANDS_STILL_S = 2.0
+REPLAY_IDLE_S = 2.0
 """If replay has not advanced for this long, the standby has replayed all of its local WAL."""
 
 
@@ -58,7 +58,7 @@ def eligible_position(
     if server is None:
         how = "" if report.fresh.ok else f" ({report.fresh.outcome.words})"
         return f"is not responding{how}"
-    unfit = _why_unfit(server, report, memory)
+    unfit = _why_ineligible(server, report, memory)
     if unfit is None and not salvaged:
         unfit = _why_position_unknown(server, report, memory)
     if unfit is not None:
@@ -92,7 +92,7 @@ def postmaster_suspended(report: NodeReport) -> str | None:
     return "is suspended (SIGSTOP) and cannot be promoted until it resumes"
 
 
-def _why_unfit(server: ServerFacts, report: NodeReport, memory: Memory) -> str | None:
+def _why_ineligible(server: ServerFacts, report: NodeReport, memory: Memory) -> str | None:
     if report.name in memory.forked:
         return memory.forked[report.name]
     if not server.in_recovery:
@@ -143,7 +143,7 @@ def _why_position_unknown(server: ServerFacts, report: NodeReport, memory: Memor
     if not server.position_unknown or server.replay_paused or server.apply_delay_ms:
         return None
     stalled = memory.replay_stands.get(report.name)
-    if stalled is not None and server.seen_at - stalled.since >= STANDS_STILL_S:
+    if stalled is not None and server.seen_at - stalled.since >= REPLAY_IDLE_S:
         return None
     return "was restarted and is still replaying its local WAL"
 
@@ -319,7 +319,7 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
             prefix = "is in maintenance, and " if report.name in memory.maintenance else ""
             refused[report.name] = f"{prefix}{position}"
     confirmed = _confirmed_positions(positions, terms.frozen or {})
-    holders = [_guarantee_holders(g, view, memory, confirmed) for g in _guarantees_to_hold(memory)]
+    holders = [_guarantee_holders(g, view, memory, confirmed) for g in _guarantees_to_honor(memory)]
     guarantees = [guarantee for guarantee in holders if guarantee is not None]
     promised = frozenset(name for guarantee in guarantees for name in guarantee.promised)
     old_primary = view.report(memory.primary).last_server
@@ -372,9 +372,9 @@ def _judge_loss(
     refusal = next((refusal for refusal in refusals if refusal is not None), None)
     promise = memory.promise
     if refusal is not None and terms.synchronous_overruled:
-        return replace(loss, sentence=f"{loss.sentence}; {OVERRULED}"), reason
+        return replace(loss, sentence=f"{loss.sentence}; {OVERRULED_CAVEAT}"), reason
     if promise is not None and (promise.void or promise.impostor is not None):
-        caveat = LOWERED if promise.impostor is None else promise.impostor.sentence
+        caveat = WEAKENED_CAVEAT if promise.impostor is None else promise.impostor.sentence
         loss = replace(loss, sentence=f"{loss.sentence}; {caveat}")
         reason = None if reason is None else f"{reason}; {caveat}"
     elif promise is not None and promise.kept is not None and refusal is None:
@@ -387,8 +387,12 @@ def _judge_loss(
 
 
 ACKNOWLEDGED_ARE_SAFE = "no commit that waited for synchronous replication is lost"
-OVERRULED = "acknowledged commits may be missing, since an operator passed --overrule-synchronous"
-LOWERED = "acknowledged commits may be missing, since commits did not wait for enough standbys"
+OVERRULED_CAVEAT = (
+    "acknowledged commits may be missing, since an operator passed --overrule-synchronous"
+)
+WEAKENED_CAVEAT = (
+    "acknowledged commits may be missing, since commits did not wait for enough standbys"
+)
 
 
 def _why_loss_too_large(
@@ -423,7 +427,7 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
         )
     if terms.max_unseen_s is None or terms.unseen_accepted or terms.loss_accepted:
         return None
-    unseen_s = _unseen_s(memory, terms.proof, terms)
+    unseen_s = _unobserved_writing_s(memory, terms.proof, terms)
     if unseen_s is not None and unseen_s <= terms.max_unseen_s:
         return None
     period = "an unknown time" if unseen_s is None else span(unseen_s)
@@ -433,14 +437,14 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
     )
 
 
-def _unseen_s(
+def _unobserved_writing_s(
     memory: Memory, proof: FenceProof | None, terms: ElectionTerms | None
 ) -> float | None:
     """Return how long the old primary may have written after it was last seen, if that is known."""
     seen_at, bound_s = memory.primary_lsn_at, None if terms is None else terms.stops_within_s
     if seen_at is None:
         return bound_s
-    unseen_s = max(0.0, _wrote_until(memory, seen_at, proof) - seen_at)
+    unseen_s = max(0.0, _last_possible_write(memory, seen_at, proof) - seen_at)
     unseen_s += 0.0 if terms is None else terms.fence_takes_s
     return unseen_s if bound_s is None else min(unseen_s, bound_s)
 
@@ -494,7 +498,7 @@ class _GuaranteeHolders:
         return None
 
 
-def _guarantees_to_hold(memory: Memory) -> list[SyncGuarantee]:
+def _guarantees_to_honor(memory: Memory) -> list[SyncGuarantee]:
     """Return each value of `synchronous_standby_names` that a promotion must honor.
 
     There can be more than one while the setting is changing, because a commit may have been
@@ -567,7 +571,7 @@ def wal_loss(
         return WalLoss(lost, False, sentence)
     if memory.primary_lsn is None:
         return WalLoss(0, False, f"{NOT_KNOWN}: the primary's WAL position was never seen")
-    unseen_s = _unseen_s(memory, proof, terms)
+    unseen_s = _unobserved_writing_s(memory, proof, terms)
     if unseen_s is None:
         lost = max(0, memory.primary_lsn - position)
         least = f"at least {size(lost)} of WAL are lost" if lost else "some WAL may be lost"
@@ -596,7 +600,7 @@ def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant
     return Instant(memory.primary_lsn_at + remaining_bytes / max(1.0, memory.peak_wal_rate))
 
 
-def _wrote_until(memory: Memory, seen_at: Instant, proof: FenceProof | None) -> Instant:
+def _last_possible_write(memory: Memory, seen_at: Instant, proof: FenceProof | None) -> Instant:
     """Return the latest time at which the old primary may have written.
 
     A primary that we cannot reach may still be serving applications. It is therefore assumed to

@@ -16,7 +16,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import REPLAYING, EffectFailed, Result, Retired
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Promoting
 
-ASKED_OFTEN = 2
+MAX_PROMOTION_ATTEMPTS = 2
 """The number of failed promotion attempts after which another candidate is tried."""
 
 
@@ -55,7 +55,7 @@ def _candidate_to_give_up(
     if (
         state.candidate not in machine.promotion_requested
         or reason == REPLAYING
-        or state.attempt + 1 < ASKED_OFTEN
+        or state.attempt + 1 < MAX_PROMOTION_ATTEMPTS
     ):
         return None
     if _was_promoted(machine, state.candidate):

@@ -83,7 +83,7 @@ def after_proof(
     return Promoting(proof, requested[0], position, loss, state.attempt, asked_before=True, end=end)
 
 
-UNFINISHED_BYTES = 1 << 20
+WAL_END_TOLERANCE_BYTES = 1 << 20
 """How far the WAL on a dead primary's disk may end before its last observed position.
 
 This allows for a partly written last record, and for WAL that had not been flushed when the host
@@ -100,7 +100,7 @@ def with_wal_end(proof: FenceProof, end: WalEnd | None, memory: Memory) -> Fence
     """
     if end is None or end.timeline != memory.timeline or memory.primary_lsn is None:
         return replace(proof, wal_end=end)
-    lacks = memory.primary_lsn - end.end > UNFINISHED_BYTES
+    lacks = memory.primary_lsn - end.end > WAL_END_TOLERANCE_BYTES
     return replace(proof, wal_end=None if lacks else end, lacks_wal=lacks)
 
 
@@ -144,7 +144,7 @@ def fence_after_expiry(proof: FenceProof, machine: Machine, policy: Policy) -> F
     return fence_again(proof.node, machine, policy, why)
 
 
-FREEZES = 2
+MAX_FREEZE_ATTEMPTS = 2
 """How many times to try to detach a standby from the old primary if it has the most WAL.
 
 After that, the failover continues with the standbys that could be detached.
@@ -163,7 +163,7 @@ def more_advanced_standbys(
         election.position,
         state.proof.kind is ProofKind.STOPPED and policy.salvage,
     )
-    if elected_at is None or readable or state.attempt + 1 >= FREEZES:
+    if elected_at is None or readable or state.attempt + 1 >= MAX_FREEZE_ATTEMPTS:
         return frozenset()
     positions = {
         node: eligible_position(machine.view.report(node), machine.memory, None)
@@ -247,7 +247,7 @@ def ended_by_others(
     """
     if diagnosis is Diagnosis.DEMOTED and machine.only_writer in machine.promotion_requested:
         return Starting()  # The old primary follows the node whose promotion we requested.
-    unnecessary = diagnosis in OVER and not machine.promotion_requested
+    unnecessary = diagnosis in CANCELS_FAILOVER and not machine.promotion_requested
     if unnecessary or resolved_by_hand(incident, machine):
         return end_incident(primary, diagnosis)
     return None
@@ -271,7 +271,7 @@ def promoted_despite_failed_fence(fencing: Fencing, machine: Machine, since: Ins
     return later and report.began_at >= since and not machine.several_write
 
 
-OVER = FINE | {Diagnosis.PARTITIONED, Diagnosis.DEMOTED, Diagnosis.SPLIT_BRAIN}
+CANCELS_FAILOVER = FINE | {Diagnosis.PARTITIONED, Diagnosis.DEMOTED, Diagnosis.SPLIT_BRAIN}
 """Diagnoses that cancel a failover, provided that no standby was asked to promote yet.
 
 Each one means that the primary is alive, or that someone else has changed the cluster.

@@ -70,9 +70,9 @@ from failoverd.core.state.states import (
 )
 from failoverd.text import listed, shell_word, span, they, typed_size
 
-LEAST_SHOWN_BYTES = 16 << 20
+MIN_SUGGESTED_BYTES = 16 << 20
 ANY_LOSS_BYTES = 1 << 62
-READING_S = 300.0
+OPERATOR_REACTION_S = 300.0
 """How long a suggested `failoverd failover --accept-loss` stays valid while the estimate grows."""
 
 
@@ -83,7 +83,7 @@ def size_to_accept(loss: WalLoss | None) -> int | None:
     """
     if loss is None or loss.nothing:
         return None
-    size = LEAST_SHOWN_BYTES
+    size = MIN_SUGGESTED_BYTES
     while size < loss.lost_bytes:
         size *= 2
     return size
@@ -102,18 +102,20 @@ def confirmed_fence(
 
     Return the statement as evidence of a fence, together with the standby that would be promoted.
     """
-    proof = _proof(machine, command)
-    election = _elect(machine, command, proof, policy)
+    proof = _proof_from_confirmation(machine, command)
+    election = _elect_after_confirmation(machine, command, proof, policy)
     accepted, shown_since = command.accept_loss_bytes, machine.unproved_since
     if shown_since is None and isinstance(machine.state, (Blocked, Suspect)):
         shown_since = machine.state.since
     if election.candidate or accepted is None or command.off_since or shown_since is None:
         return proof, election
-    earlier = _elect(machine, command, replace(proof, off_since=shown_since), policy)
+    earlier = _elect_after_confirmation(
+        machine, command, replace(proof, off_since=shown_since), policy
+    )
     if earlier.position is None or accepted < (size_to_accept(earlier.loss) or 0):
         return proof, election
     until = max(shown_since, writes_until_loss(earlier.position, machine.memory, accepted))
-    return _proof(machine, replace(command, off_since=until)), earlier
+    return _proof_from_confirmation(machine, replace(command, off_since=until)), earlier
 
 
 def loss_by_confirming(
@@ -121,10 +123,12 @@ def loss_by_confirming(
 ) -> Election:
     """Return which standby `confirm-fenced` would promote, and its data loss, ignoring limits."""
     any_loss = replace(command, accept_loss_bytes=ANY_LOSS_BYTES)
-    return _elect(machine, any_loss, _proof(machine, command), policy)
+    return _elect_after_confirmation(
+        machine, any_loss, _proof_from_confirmation(machine, command), policy
+    )
 
 
-def _elect(
+def _elect_after_confirmation(
     machine: Machine, command: events.OperatorVouches, proof: FenceProof, policy: Policy
 ) -> Election:
     return trial_election(_confirmed_incident(machine, command), machine, policy, proof)
@@ -145,7 +149,7 @@ def _confirmed_incident(machine: Machine, command: events.OperatorVouches) -> In
     return accept_loss(incident, command.accept_loss_bytes)
 
 
-def _proof(machine: Machine, command: events.OperatorVouches) -> FenceProof:
+def _proof_from_confirmation(machine: Machine, command: events.OperatorVouches) -> FenceProof:
     """Turn an operator's confirmation that a node is off into evidence that it is fenced.
 
     The node counts as off from the time that the operator gave. If none was given, it counts as off
@@ -449,7 +453,9 @@ def with_reading_time(loss: WalLoss | None, machine: Machine, policy: Policy) ->
     is_growing = machine.diagnosis is Diagnosis.UNREACHABLE and policy.max_unseen_writes_s is None
     if loss is None or loss.proven or not is_growing:
         return loss
-    return replace(loss, lost_bytes=loss.lost_bytes + int(machine.memory.peak_wal_rate * READING_S))
+    return replace(
+        loss, lost_bytes=loss.lost_bytes + int(machine.memory.peak_wal_rate * OPERATOR_REACTION_S)
+    )
 
 
 def _refuse_failover_loss(
@@ -490,7 +496,7 @@ def _refuse_confirmation(
         return None
     if not machine.in_procedure and (obstacle := why_nobody_is_promoted(machine)) is not None:
         return obstacle[0]
-    return _refuse_time(machine, command) or _refuse_loss(machine, command, policy)
+    return _refuse_off_since(machine, command) or _refuse_loss(machine, command, policy)
 
 
 def _is_unfenced_former_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:
@@ -505,7 +511,7 @@ def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
     """Return why `confirm-fenced` is refused because the primary may still be running, or ""."""
     diagnosis = diagnose(machine.view, machine.memory, policy)
     report, displaced = machine.primary_report, is_displaced(machine)
-    if (report.heard and not displaced) or diagnosis in _ALIVE_OR_BLIND:
+    if (report.heard and not displaced) or diagnosis in _ALIVE_OR_UNOBSERVABLE:
         return describe(report.name, diagnosis)
     return why_real_primary_may_run(machine, policy) if displaced else ""
 
@@ -537,7 +543,7 @@ def _unproved_fence(machine: Machine) -> Fencing | None:
             return None
 
 
-def _refuse_time(machine: Machine, command: events.OperatorVouches) -> str | None:
+def _refuse_off_since(machine: Machine, command: events.OperatorVouches) -> str | None:
     """Return a refusal if the node was seen writing after the time the operator says it was off.
 
     A difference of less than a minute is tolerated.
@@ -570,7 +576,7 @@ def _refuse_loss(machine: Machine, command: events.OperatorVouches, policy: Poli
     return f"up to {typed_size(size)} of WAL may be lost. To accept the loss: {accepting}"
 
 
-_ALIVE_OR_BLIND = FINE | {Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG, Diagnosis.BLIND}
+_ALIVE_OR_UNOBSERVABLE = FINE | {Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG, Diagnosis.BLIND}
 """Diagnoses that make failoverd refuse `confirm-fenced`.
 
 Each one means that the primary is alive, or that failoverd cannot observe the cluster.
@@ -618,13 +624,13 @@ def _pause(machine: Machine, command: events.OperatorPause, *_: object) -> Appli
 
 
 def _resume(machine: Machine, *_: object) -> Applied:
-    after = _watch_again(machine, over=isinstance(machine.state, Paused))
+    after = _resume_monitoring(machine, over=isinstance(machine.state, Paused))
     return replace(machine, paused_by=None, paused_until=None), after
 
 
 def _acknowledge(machine: Machine, *_: object) -> Applied:
     blocked = isinstance(machine.state, Blocked) and not machine.in_procedure
-    after = _watch_again(machine, over=blocked)
+    after = _resume_monitoring(machine, over=blocked)
     restarts = {
         node: restart
         for node, restart in machine.restarts.items()
@@ -711,7 +717,7 @@ def _pause_state(machine: Machine, by: str) -> State:
     return machine.state if machine.in_procedure or machine.is_redirecting else Paused(by)
 
 
-def _watch_again(machine: Machine, *, over: bool) -> State:
+def _resume_monitoring(machine: Machine, *, over: bool) -> State:
     """Return the normal monitoring state if `over` is true, or else the current state.
 
     `over` means that an operator's command has just ended a pause or cleared a blocked failover.
@@ -728,7 +734,7 @@ def _confirm_fence(
     node = command.node
     if node in machine.promotion_requested:
         guarded = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch, told=True))
-        after = _give_up_requested(machine, node, now, policy)
+        after = _abandon_promotion(machine, node, now, policy)
         return guarded.without_request(node).without_position(node), after
     if _is_unfenced_former_primary(machine, node, policy):
         job = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
@@ -744,7 +750,7 @@ def _confirm_fence(
     return machine, replace(fencing, confirmed=replace(proof, epoch=incident.epoch))
 
 
-def _give_up_requested(machine: Machine, node: NodeName, now: Now, policy: Policy) -> State:
+def _abandon_promotion(machine: Machine, node: NodeName, now: Now, policy: Policy) -> State:
     """Abandon the promotion of a node that the operator has confirmed to be off.
 
     The blocked failover is retried at the next poll.

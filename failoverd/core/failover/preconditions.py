@@ -66,7 +66,7 @@ def start_failover(
     """Start fencing the primary if a standby could take over, or else enter the blocked state."""
     primary = machine.memory.primary
     assert primary is not None
-    refused = _refused_by_rule(incident, machine, now, policy)
+    refused = _block_automatic_failover(incident, machine, now, policy)
     election = trial_election(incident, machine, policy)
     # If no standby could take over, report that instead of a limit: lifting it would not help.
     rate_limited = refused is not None and refused.reason is not BlockReason.NEVER_SEEN_HEALTHY
@@ -122,7 +122,7 @@ def describe_would_begin(incident: Incident, machine: Machine, now: Now, policy:
             return f"not fail over: {why}"
 
 
-def _refused_by_rule(
+def _block_automatic_failover(
     incident: Incident, machine: Machine, now: Now, policy: Policy
 ) -> Blocked | None:
     if incident.trigger is not Trigger.AUTOMATIC:

@@ -56,10 +56,14 @@ def why_not_to_rebuild(
             f"the data of {node} may be the only copy of some commits, so it is not deleted."
             " Rebuild it without --in-place"
         )
-    return _why_not_from(machine, command, policy) or _why_commits_would_hang(machine, node, policy)
+    return _why_invalid_source(machine, command, policy) or _why_commits_would_hang(
+        machine, node, policy
+    )
 
 
-def _why_not_from(machine: Machine, command: events.OperatorRebuilds, policy: Policy) -> str | None:
+def _why_invalid_source(
+    machine: Machine, command: events.OperatorRebuilds, policy: Policy
+) -> str | None:
     source = command.source
     if source is None or source == machine.memory.primary:
         return None

@@ -46,12 +46,12 @@ def plan_restart(
     machine: Machine, command: OperatorRestarts, policy: Policy
 ) -> RollingRestart | str:
     """Return the rolling restart that the command would start or resume, or why it is refused."""
-    if refusal := _why_not_now(machine, command.request, policy):
+    if refusal := _why_cluster_not_ready(machine, command.request, policy):
         return refusal
     primary, resumed = machine.primary_report.name, restart_to_resume(machine, command.request)
     nodes = _nodes_to_restart(machine, command, policy)
     done = () if resumed is None else tuple(node for node in resumed.done if node not in nodes)
-    # A standby that is down is started first, so that commits need not wait for the others.
+    # A standby that is down goes first, so that stopping the others does not make commits hang.
     standbys = sorted(nodes - {primary}, key=lambda n: (machine.view.report(n).heard, n))
     plan = RollingRestart(0, command.by, command.request, primary, tuple(standbys), done)
     lowered = _lowered_setting(machine, command) if primary in nodes else ""
@@ -65,7 +65,9 @@ def plan_restart(
             " standbys, without a switchover. Do that first, without --run: failoverd restart"
             " --if-pending"
         )
-    refusals = (_why_not_node(machine, command, node, policy) for node in plan.remaining)
+    refusals = (
+        _why_node_not_restartable(machine, command, node, policy) for node in plan.remaining
+    )
     if refusal := next(filter(None, refusals), ""):
         return refusal
     return _with_safe_successors(machine, plan, command.next_starts, policy)
@@ -82,7 +84,7 @@ def restart_to_resume(machine: Machine, request: RestartRequest) -> RollingResta
     return earlier if earlier.request == request else None
 
 
-def _why_not_now(machine: Machine, request: RestartRequest, policy: Policy) -> str:
+def _why_cluster_not_ready(machine: Machine, request: RestartRequest, policy: Policy) -> str:
     current, primary = machine.rolling_restart, machine.memory.primary
     if request.node is not None and request.node not in policy.nodes:
         return no_such_node(request.node, policy)
@@ -128,7 +130,7 @@ def _nodes_to_restart(
     return pending if request.if_pending else named
 
 
-def _why_not_node(
+def _why_node_not_restartable(
     machine: Machine, command: OperatorRestarts, node: NodeName, policy: Policy
 ) -> str:
     """Return why this node cannot be restarted, or "" if it can."""

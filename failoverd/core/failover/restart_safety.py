@@ -25,7 +25,7 @@ from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.text import listed, they
 
-PROMPTLY_S = 600.0
+RECENTLY_SEEN_S = 600.0
 """How soon after it was last seen a primary may be restarted while a standby is unreachable.
 
 After that, the risk is too high that someone has promoted the unreachable standby.
@@ -234,7 +234,7 @@ def _vanished_before_the_primary(machine: Machine, node: NodeName, policy: Polic
     """
     primary, report = machine.primary_report, machine.view.report(node)
     seen = primary.last_server
-    if seen is None or seen.in_recovery or primary.began_at - seen.seen_at > PROMPTLY_S:
+    if seen is None or seen.in_recovery or primary.began_at - seen.seen_at > RECENTLY_SEEN_S:
         return False
     if report.heard or _recent_facts(report) is not None:
         return False  # It responds, and does not look like a standby.

@@ -71,7 +71,7 @@ def after_salvage(
     """
     match result:
         case Salvaged(loss=loss, end=end) if state.source in (None, state.proof.node):
-            state = replace(state, proof=_with_end(state, end, machine))
+            state = replace(state, proof=_proof_with_wal_end(state, end, machine))
             if state.proof.lacks_wal and end is not None:
                 return promote_or_revert(state, end.end, machine, policy)
             return promote_or_revert(replace(state, loss=loss), None, machine, policy)
@@ -80,7 +80,7 @@ def after_salvage(
         case NotSalvaged(damaged_at=Lsn()):
             return _elect_again(state, machine, policy)
         case NotSalvaged(end=end, may_retry=may_retry):
-            state = replace(state, proof=_with_end(state, end, machine))
+            state = replace(state, proof=_proof_with_wal_end(state, end, machine))
             if may_retry and state.attempt + 1 < ATTEMPTS:
                 return replace(state, attempt=state.attempt + 1)
         case _:
@@ -121,7 +121,7 @@ def fence_after_salvage(
     )
 
 
-def _with_end(state: Salvaging, end: WalEnd | None, machine: Machine) -> FenceProof:
+def _proof_with_wal_end(state: Salvaging, end: WalEnd | None, machine: Machine) -> FenceProof:
     of_primary = end is not None and state.source == state.proof.node
     return with_wal_end(state.proof, end, machine.memory) if of_primary else state.proof
 

@@ -44,7 +44,7 @@ def obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[st
     diagnosis = diagnose(machine.view, machine.memory, policy)
     reached = machine.view.report(primary).host.look.ok and primary in machine.memory.calibrations
     conditions = {
-        _busy_with(machine): not isinstance(machine.state, states.Watching),
+        _why_busy(machine): not isinstance(machine.state, states.Watching),
         "failoverd only monitors this cluster (because of failover.mode or another manager)": (
             policy.mode is Mode.OBSERVE or bool(machine.memory.other_managers)
         ),
@@ -57,7 +57,7 @@ def obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[st
     return (*present, *_candidate_obstacles(machine, to, policy))
 
 
-def _busy_with(machine: Machine) -> str:
+def _why_busy(machine: Machine) -> str:
     if isinstance(machine.state, states.Paused):
         return f"failoverd is paused by {machine.state.by}"
     in_progress = machine.in_procedure or isinstance(machine.state, states.Settling)

@@ -46,8 +46,8 @@ from failoverd.core.readiness.survey import (
 )
 from failoverd.text import hba_rule, shell_word, size, span
 
-LEAST_WAL, LITTLE_WAL = 128 << 20, 1 << 30
-NEEDED = ("pg_ctl", "pg_controldata", "pg_isready", "psql")
+WAL_SPACE_FAIL_BYTES, WAL_SPACE_WARN_BYTES = 128 << 20, 1 << 30
+REQUIRED_TOOLS = ("pg_ctl", "pg_controldata", "pg_isready", "psql")
 SALVAGING = ("pg_waldump",)
 REJOINING = ("pg_rewind", "pg_basebackup")
 _MAJOR = re.compile(r"\(PostgreSQL\)\s+(\d+)")
@@ -76,7 +76,7 @@ def server_tools(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 
 def _required_tools(policy: Policy) -> tuple[str, ...]:
     salvaging = SALVAGING if policy.salvage else ()
-    return (*NEEDED, *salvaging, *(REJOINING if policy.can_rejoin else ()))
+    return (*REQUIRED_TOOLS, *salvaging, *(REJOINING if policy.can_rejoin else ()))
 
 
 def _install(node: NodeName, major: int) -> Fix:
@@ -204,9 +204,9 @@ def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     """
     free = host.wal_free_bytes
     grow = here(f"enlarge the file system of pg_wal on {node}, or remove whatever retains WAL")
-    if free is not None and free < LEAST_WAL:
+    if free is not None and free < WAL_SPACE_FAIL_BYTES:
         return fails(f"{_LOW_WAL_SPACE.format(size(free))}", grow)
-    if free is not None and free < LITTLE_WAL:
+    if free is not None and free < WAL_SPACE_WARN_BYTES:
         return warns(f"{_LOW_WAL_SPACE.format(size(free))}", grow)
     primary = None if survey.primary is None else survey.found.servers.get(survey.primary)
     databases_bytes = None if primary is None else primary.databases_bytes
@@ -321,7 +321,7 @@ HOST_ROWS: tuple[Row, ...] = (
 SLOW_LOGIN_S = 0.25
 DAY_S = 86400.0
 CERTIFICATE_WARN_S, CERTIFICATE_FAIL_S = 14 * DAY_S, 2 * DAY_S
-CLOCK_S = 2.0
+MAX_CLOCK_SKEW_S = 2.0
 OURS = here("fix this on failoverd's own host: the node was never contacted")
 
 _OUTCOME_PHRASES = {
@@ -354,8 +354,8 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
     ):
         return _holds_other_cluster(survey, node, other)
     if node in survey.fenced:
-        return _fenced(survey, node)
-    if _silent(survey, node):
+        return _fenced_node_result(survey, node)
+    if _is_unresponsive(survey, node):
         return not_known("neither SQL nor SSH is responding")
     message = _describe_failure("PostgreSQL", look)
     if look.outcome is Outcome.NOT_TRIED:
@@ -373,7 +373,7 @@ def _holds_other_cluster(survey: Survey, node: NodeName, identifier: str) -> Che
     return fails(f"its data directory belongs to another cluster ({identifier})", here(fix))
 
 
-def _fenced(survey: Survey, node: NodeName) -> Check:
+def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
     """Return the check result for a fenced node, with advice on how to bring it back safely."""
     if node == survey.primary:
         return fails(
@@ -405,7 +405,7 @@ def _fenced(survey: Survey, node: NodeName) -> Check:
 _SILENT = frozenset({Outcome.TIMED_OUT, Outcome.HOST_UNREACHABLE})
 
 
-def _silent(survey: Survey, node: NodeName) -> bool:
+def _is_unresponsive(survey: Survey, node: NodeName) -> bool:
     looks = survey.server_look(node), survey.host_look(node)
     return all(look.outcome in _SILENT for look in looks)
 
@@ -486,7 +486,7 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
         return passes("SSH works")
     if look.code in (HOST_KEY, BECOME) or look.outcome is Outcome.NOT_TRIED:
         return _NO_LOGIN
-    if _silent(survey, node):
+    if _is_unresponsive(survey, node):
         return fails(
             "neither SQL nor SSH is responding: the host is down or unreachable from here",
             here(f"ping {shell_word(survey.policy.nodes[node].host)}", "then check its console"),
@@ -684,7 +684,7 @@ def login_shell(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
 
 def clock(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The host's clock is within 2 s of failoverd's. No decision depends on this."""
-    if abs(host.clock_ahead_s) <= CLOCK_S:
+    if abs(host.clock_ahead_s) <= MAX_CLOCK_SKEW_S:
         return passes("its clock agrees with failoverd's")
     direction = "ahead of" if host.clock_ahead_s > 0 else "behind"
     return warns(

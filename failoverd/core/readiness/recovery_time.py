@@ -106,11 +106,11 @@ class Objective:
         return f"worst-case outage if {fault}: {self.worst_s:.1f} s ({self.why})"
 
 
-TWO_LOOKS_S = 0.2
+SECOND_PROBE_S = 0.2
 HESITATION_S = 0.3
 """The time that a poll of a silent server or host takes beyond its timeout."""
 
-LEAST_LOOK_S = 1.0
+MIN_PROBE_S = 1.0
 SILENT_STOP_S = 0.5
 """The time that the fencing method `stop` spends on an unreachable host before it gives up.
 
@@ -125,7 +125,7 @@ CONFIRM_S = 1.0
 RENEWAL_AGE_S = 2.0
 """The dead-man switch may have been renewed this long after the primary's last response."""
 
-CARRIED_BYTES_S = 10 << 20
+COPIED_BYTES_S = 10 << 20
 REPLAYED_BYTES_S = 30 << 20
 """Conservative rates, in bytes per second, for copying WAL and for replaying it on small hosts."""
 
@@ -178,7 +178,7 @@ def _objective(fault: Fault, policy: Policy, means: FailoverTiming, backlog: Bac
         steps[_FENCE_STEP.format(by)] = max(0.0, expires_s - elapsed_s) + FIRES_WITHIN_S
     steps["elect"] = FREEZE_S
     if policy.salvage and by == "stop":
-        rate = min(CARRIED_BYTES_S, policy.limits.salvage_bytes_s or CARRIED_BYTES_S)
+        rate = min(COPIED_BYTES_S, policy.limits.salvage_bytes_s or COPIED_BYTES_S)
         steps["copy missing WAL"] = min(policy.limits.salvage_s, backlog.missing_bytes / rate)
     replay_s = (backlog.unreplayed_bytes + backlog.missing_bytes) / REPLAYED_BYTES_S
     steps["promote"] = min(policy.limits.promote_s, PROMOTE_S + replay_s)
@@ -205,9 +205,9 @@ def _why_left_to_operator(fault: Fault, policy: Policy) -> str:
 
 
 def _detect_s(fault: Fault, policy: Policy) -> float:
-    probe_s = max(policy.timeout_s, LEAST_LOOK_S) + HESITATION_S
+    probe_s = max(policy.timeout_s, MIN_PROBE_S) + HESITATION_S
     if fault is Fault.CRASH and policy.fast_path:
-        return policy.interval_s + TWO_LOOKS_S + probe_s
+        return policy.interval_s + SECOND_PROBE_S + probe_s
     threshold_s = (
         policy.interval_s + (policy.failures - 1) * max(policy.interval_s, probe_s) + probe_s
     )

@@ -144,13 +144,13 @@ def replication_login(survey: Survey, node: NodeName) -> Check | None:
     hanging = [
         trial.server
         for trial in failed
-        if trial.server is not None and _would_hang(survey, trial.server)
+        if trial.server is not None and _commits_would_hang(survey, trial.server)
     ]
     groups: dict[tuple[str, str], list[LoginTrial]] = {}
     for trial in failed:
         groups.setdefault((trial.error, _consequence(survey, node, trial)), []).append(trial)
     message = "; ".join(
-        f"it cannot log in to {listed(_name(survey, node, trial) for trial in group)} with its"
+        f"it cannot log in to {listed(_peer_name(survey, node, trial) for trial in group)} with its"
         f" primary_conninfo ({error}): {consequence}"
         for (error, consequence), group in groups.items()
     )
@@ -185,7 +185,7 @@ def _can_follow(survey: Survey, node: NodeName, upstream: NodeName | None) -> bo
     return not trials or not all(trial.failed for trial in trials)
 
 
-def _would_hang(survey: Survey, candidate: NodeName) -> bool:
+def _commits_would_hang(survey: Survey, candidate: NodeName) -> bool:
     """Return whether commits would hang if the standby `candidate` became the primary.
 
     They would if too few of its synchronous standbys could log in to it.
@@ -218,7 +218,7 @@ def rejoin_login(survey: Survey, node: NodeName) -> Check | None:
     groups: dict[tuple[LoginPurpose, str, str], list[str]] = {}
     for trial in first.values():
         key = trial.purpose, trial.user, trial.error
-        groups.setdefault(key, []).append(_name(survey, node, trial))
+        groups.setdefault(key, []).append(_peer_name(survey, node, trial))
     problems = (
         f"it cannot use {listed(names)} as {user} for pg_rewind ({error}): a rejoin after a crash"
         " would need a new base backup"
@@ -268,7 +268,7 @@ def _server_of(survey: Survey, node: NodeName, trial: LoginTrial) -> NodeName | 
     return trial.server or survey.memory.upstreams.get(node) or survey.primary
 
 
-def _name(survey: Survey, node: NodeName, trial: LoginTrial) -> str:
+def _peer_name(survey: Survey, node: NodeName, trial: LoginTrial) -> str:
     return _server_of(survey, node, trial) or "its upstream"
 
 
@@ -277,8 +277,10 @@ def _passed(survey: Survey, node: NodeName, trials: Sequence[LoginTrial], how: s
         return not_known("no login to another server could be tried")
     for trial in trials:
         if trial.outcome is LoginOutcome.BUSY:
-            return not_known(f"{_name(survey, node, trial)} had no free connection for the trial")
-    names = sorted({_name(survey, node, trial) for trial in trials})
+            return not_known(
+                f"{_peer_name(survey, node, trial)} had no free connection for the trial"
+            )
+    names = sorted({_peer_name(survey, node, trial) for trial in trials})
     return passes(f"it logged in to {listed(names)} {how}")
 
 
@@ -287,7 +289,7 @@ def _fixes(survey: Survey, node: NodeName, failed: Iterable[LoginTrial]) -> Iter
 
 
 def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
-    server, primary = _name(survey, node, trial), survey.primary or "the primary"
+    server, primary = _peer_name(survey, node, trial), survey.primary or "the primary"
     is_own = trial.purpose in (LoginPurpose.RECONNECT, LoginPurpose.FOLLOW)
     if trial.outcome is LoginOutcome.NO_RULE and trial.seen_from:
         database = "postgres" if is_own else trial.database

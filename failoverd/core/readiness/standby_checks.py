@@ -20,7 +20,7 @@ from failoverd.core.readiness.survey import (
 )
 from failoverd.text import shell_word, size, sql_literal
 
-MUCH_WAL = 10 << 30
+MAX_RETAINED_BYTES = 10 << 30
 """The amount of WAL that an unused replication slot may retain before a check warns about it.
 
 A quarter of the free disk space is used instead if that is less.
@@ -192,7 +192,7 @@ def _unused_slots(survey: Survey, node: NodeName) -> Check | None:
         return None
     host = survey.found.hosts.get(node)
     free = None if host is None else host.wal_free_bytes
-    limit_bytes = MUCH_WAL if free is None else min(MUCH_WAL, free // 4)
+    limit_bytes = MAX_RETAINED_BYTES if free is None else min(MAX_RETAINED_BYTES, free // 4)
     # A failover reserves a slot for the old primary, which may have been brought back without it.
     standbys = {name: survey.view.server(name) for name in survey.standbys}
     replaced = {

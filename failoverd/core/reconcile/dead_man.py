@@ -44,7 +44,7 @@ from failoverd.core.state.states import (
 )
 from failoverd.text import listed, size, span
 
-STEADY_S = 5.0
+REARM_DELAY_S = 5.0
 """How long a change in the cluster must last before the dead-man switch is adapted to it.
 
 This keeps a standby that disconnects briefly from causing the switch to be armed again.
@@ -299,7 +299,7 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
             return f"{primary} is being shut down deliberately"
         case Reverting():
             return "a failover is being reverted"
-        case Blocked(returns_to=None) if not _is_only_proof(machine):
+        case Blocked(returns_to=None) if not _must_keep_marked_switch(machine):
             return "no standby would take over now"
         case Suspect() if _is_lag_unknown(machine, policy):
             return "the replication lag cannot be measured"
@@ -307,7 +307,7 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
             return ""
 
 
-def _is_only_proof(machine: Machine) -> bool:
+def _must_keep_marked_switch(machine: Machine) -> bool:
     """Return whether to keep relying on the dead-man switch while its host does not answer.
 
     This applies only to a switch with a marker, a replicated catalog row that shows the switch was
@@ -350,7 +350,7 @@ def lose_dead_man(machine: Machine, node: NodeName, why: str, now: Now) -> Machi
     if arming is None or not arming.can_prove or arming.node != node:
         return machine
     at = in_seconds(now, LOST_RETRY_S)
-    lost = _without_proof(arming)
+    lost = _without_arming_evidence(arming)
     return replace(machine, dead_man=replace(lost, phase=Phase.LOST, why=why, retry_at=at))
 
 
@@ -360,11 +360,11 @@ def request_anew(machine: Machine, arming: Arming, at: Instant | None = None) ->
     The number keeps the request from being mistaken for an identical earlier one.
     """
     number = machine.dead_man_number + 1
-    request = replace(_without_proof(arming), number=number, retry_at=at)
+    request = replace(_without_arming_evidence(arming), number=number, retry_at=at)
     return replace(machine, dead_man=request, dead_man_number=number, dead_man_unlike_since=None)
 
 
-def _without_proof(arming: Arming) -> Arming:
+def _without_arming_evidence(arming: Arming) -> Arming:
     return replace(arming, name="", armed_for=None, reading=None, marker="", inherited_at=None)
 
 
@@ -410,7 +410,7 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
         return disarm_dead_man(machine, wanted)
     if since is None and not in_maintenance:
         return replace(machine, dead_man_unlike_since=now.monotonic)
-    if since is not None and now.monotonic - since < STEADY_S and not in_maintenance:
+    if since is not None and now.monotonic - since < REARM_DELAY_S and not in_maintenance:
         return machine
     if isinstance(wanted, str):
         return disarm_dead_man(machine, wanted)

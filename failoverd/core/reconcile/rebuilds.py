@@ -31,7 +31,7 @@ def record_rejoin(
     if (
         job is None
         or job.job is not Job.REJOINING
-        or _number(job.rebuild) != _number(effect.rebuild)
+        or _request_number(job.rebuild) != _request_number(effect.rebuild)
     ):
         return machine
     polled = replace(job, attempt=job.attempt + 1, said=result.evidence.sentence, progress=None)
@@ -53,7 +53,7 @@ def record_rejoin(
             return machine.with_job(node, replace(polled, retry_at=in_seconds(now, RETRY_S)))
 
 
-def _number(request: RebuildRequest | None) -> int | None:
+def _request_number(request: RebuildRequest | None) -> int | None:
     return None if request is None else request.number
 
 

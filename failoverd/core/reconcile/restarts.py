@@ -43,13 +43,13 @@ REFUSED_RETRY_S = 5.0
 def update_restarts(machine: Machine, now: Now, policy: Policy) -> Machine:
     """Request the restarts that the latest probes call for, and track those in progress."""
     for node in machine.restarts:
-        machine = _with_restart(machine, node, _track(machine, node, now, policy))
+        machine = _with_restart(machine, node, _track_restart(machine, node, now, policy))
     for node in policy.nodes:
         if machine.view.report(node).heard or not _may_request(machine, node, now):
             continue
         why = _why_restart(machine, node, now, policy)
         if why:
-            machine = _request(machine, node, why, now, policy)
+            machine = _request_restart(machine, node, why, now, policy)
     return machine
 
 
@@ -86,9 +86,9 @@ def record_restart(machine: Machine, reply: Replied, effect: effects.Restart, no
         case results.Restarted(last_error=last_error):
             restart = replace(restart, phase=RestartPhase.STARTED, last_error=last_error)
         case results.EffectFailed(reason=results.NOT_STARTED, evidence=evidence):
-            restart = _failed(restart, effect.node, evidence.sentence, now)
+            restart = _after_failed_start(restart, effect.node, evidence.sentence, now)
         case result:
-            restart = _refused(restart, result.evidence.sentence, now)
+            restart = _after_refused_start(restart, result.evidence.sentence, now)
     return _with_restart(machine, effect.node, restart)
 
 
@@ -155,7 +155,9 @@ def _why_restart(machine: Machine, node: NodeName, now: Now, policy: Policy) -> 
     return f"{cause} and {obstacle}" if obstacle else ""
 
 
-def _request(machine: Machine, node: NodeName, why: str, now: Now, policy: Policy) -> Machine:
+def _request_restart(
+    machine: Machine, node: NodeName, why: str, now: Now, policy: Policy
+) -> Machine:
     machine, old = with_epoch(machine), machine.restarts.get(node)
     as_primary, number = has_primary_role(machine, node), 0 if old is None else old.number + 1
     request = effects.Restart(node, Epoch(machine.epoch), machine.memory.timeline, attempt=number)
@@ -193,7 +195,9 @@ def _request(machine: Machine, node: NodeName, why: str, now: Now, policy: Polic
     return _with_restart(machine, node, replace(restart, request=request))
 
 
-def _track(machine: Machine, node: NodeName, now: Now, policy: Policy) -> ServerRestart | None:
+def _track_restart(
+    machine: Machine, node: NodeName, now: Now, policy: Policy
+) -> ServerRestart | None:
     """Update a node's restart record from the latest probe. Return None if it is obsolete."""
     restart, report = machine.restarts[node], machine.view.report(node)
     changed_role = restart.as_primary != has_primary_role(machine, node)
@@ -229,7 +233,9 @@ def _track_request(
     if restart.request is not None and _state_allows(machine, node) and not why:
         return restart
     withdrawn = replace(restart, request=None, since=now.monotonic)
-    return replace(_refused(withdrawn, why or "the start was interrupted", now), retry_at=None)
+    return replace(
+        _after_refused_start(withdrawn, why or "the start was interrupted", now), retry_at=None
+    )
 
 
 def _track_start(
@@ -238,7 +244,9 @@ def _track_start(
     facts, report = down_facts(machine, node), machine.view.report(node)
     if facts is not None and down_cause(machine, node, facts) is not None:
         logged = f": {restart.last_error}" if restart.last_error else ""
-        return _failed(restart, node, f"it stopped again right after starting{logged}", now)
+        return _after_failed_start(
+            restart, node, f"it stopped again right after starting{logged}", now
+        )
     is_stable = report.server is not None and report.began_at - restart.since >= STABLE_AFTER_S
     if is_stable or facts is not None:  # It is up, or was stopped deliberately.
         return replace(
@@ -247,7 +255,9 @@ def _track_start(
     return restart
 
 
-def _failed(restart: ServerRestart, node: NodeName, why: str, now: Now) -> ServerRestart:
+def _after_failed_start(
+    restart: ServerRestart, node: NodeName, why: str, now: Now
+) -> ServerRestart:
     if len(restart.failed_starts) < MAX_FAILED_STARTS:
         retry_at = in_seconds(now, FAILED_RETRY_S)
         return replace(restart, phase=RestartPhase.FAILED, why=why, retry_at=retry_at)
@@ -258,7 +268,7 @@ def _failed(restart: ServerRestart, node: NodeName, why: str, now: Now) -> Serve
     return replace(restart, phase=RestartPhase.GAVE_UP, why=summary, retry_at=None)
 
 
-def _refused(restart: ServerRestart, why: str, now: Now) -> ServerRestart:
+def _after_refused_start(restart: ServerRestart, why: str, now: Now) -> ServerRestart:
     """Record that a restart was refused, and schedule a retry.
 
     It is not counted as a failed start.

@@ -145,24 +145,26 @@ def _after_reply(
 ) -> Machine:
     match plan.step, reply.effect, reply.result:
         case RollingStep.CHECKPOINT, effects.Checkpoint(), results.EffectFailed(evidence=evidence):
-            return _stop(machine, plan, f"the checkpoint failed: {evidence.sentence}", now)
+            return _stop_rolling_restart(
+                machine, plan, f"the checkpoint failed: {evidence.sentence}", now
+            )
         case RollingStep.CHECKPOINT, effects.Checkpoint(), _:
-            return _enter(machine, plan, RollingStep.DRAINING, now, policy)
+            return _enter_step(machine, plan, RollingStep.DRAINING, now, policy)
         case RollingStep.PAUSING, effects.CloseTarget(target=target), _:
             # As in a switchover, continue even if a proxy fails to pause its clients.
             plan = replace(plan, pausing=plan.pausing - {target})
             if plan.pausing or _why_stop(machine, plan, policy):
                 return replace(machine, rolling_restart=plan)
-            return _enter(machine, plan, RollingStep.RESTARTING, now, policy)
+            return _enter_step(machine, plan, RollingStep.RESTARTING, now, policy)
         case RollingStep.RESTARTING, effects.StopAndStart() as effect, result if (
             effect.node,
             effect.restart_id,
         ) == (plan.node, plan.id):
             if not isinstance(result, results.EffectFailed):
-                return _enter(machine, plan, RollingStep.VERIFYING, now, policy)
+                return _enter_step(machine, plan, RollingStep.VERIFYING, now, policy)
             why = f"{plan.node} could not be restarted: {result.evidence.sentence}"
             if result.reason == results.NOT_STARTED:
-                return _stop(machine, plan, why, now)
+                return _stop_rolling_restart(machine, plan, why, now)
             retry_at = in_seconds(now, RETRY_S)
             retry = replace(plan, attempt=plan.attempt + 1, retry_at=retry_at, failure=why)
             return replace(machine, rolling_restart=retry)
@@ -175,9 +177,9 @@ def _after_reply(
 
 def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy) -> Machine:
     if failure := _why_stop(machine, plan, policy):
-        return _stop(machine, plan, failure, now)
+        return _stop_rolling_restart(machine, plan, failure, now)
     if plan.step is RollingStep.VERIFYING:
-        plan = _with_goal(machine, plan, now)
+        plan = _with_catch_up_position(machine, plan, now)
     elif is_due(plan.retry_at, now) and isinstance(machine.state, Watching):
         plan = replace(plan, retry_at=None)
     machine = replace(machine, rolling_restart=plan)
@@ -186,7 +188,7 @@ def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy
         return _advance(machine, plan, now, policy)
     if now.wall < plan.until:
         return machine
-    progress = _progress(machine, plan)
+    progress = _progress_marker(machine, plan)
     if progress is None or progress != plan.progress:
         extended = replace(plan, until=WallTime(now.wall + STEP_LIMIT_S), progress=progress or "")
         return replace(machine, rolling_restart=extended)
@@ -195,8 +197,10 @@ def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy
             "the `failoverd restart --run` command stopped reporting to the daemon for"
             f" {span(PROGRAM_LEASE_S)}"
         )
-        return _stop(machine, plan, silent, now)
-    return _stop(machine, plan, plan.failure or f"it timed out while {waiting_for}", now)
+        return _stop_rolling_restart(machine, plan, silent, now)
+    return _stop_rolling_restart(
+        machine, plan, plan.failure or f"it timed out while {waiting_for}", now
+    )
 
 
 def _why_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
@@ -280,7 +284,7 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     if primary is None or not is_fine or not _is_probed(machine, plan, primary):
         return "the primary is being checked"
     if plan.step is RollingStep.WAITING:
-        return _why_not_spared(machine, plan, policy)
+        return _why_node_cannot_stop(machine, plan, policy)
     if plan.step is RollingStep.VERIFYING:
         return _why_not_verified(machine, plan)
     if plan.is_at(RestartMethod.IN_PLACE, RollingStep.DRAINING) and machine.dead_man is not None:
@@ -288,7 +292,7 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     return _why_not_drained(machine, plan, policy) if plan.method is RestartMethod.STANDBY else ""
 
 
-def _why_not_spared(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
+def _why_node_cannot_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     """Return why the rolling restart cannot stop its next node yet, or "" if it can."""
     node = plan.node
     if node in machine.jobs:
@@ -330,7 +334,7 @@ def _standbys_to_verify(machine: Machine, plan: RollingRestart) -> tuple[NodeNam
     return tuple(node for node in plan.remaining[1:] if machine.view.report(node).heard)
 
 
-def _with_goal(machine: Machine, plan: RollingRestart, now: Now) -> RollingRestart:
+def _with_catch_up_position(machine: Machine, plan: RollingRestart, now: Now) -> RollingRestart:
     """Record the primary's WAL position as the point that the standbys must catch up with.
 
     This is done once for each node, as soon as the restarted node answers again.
@@ -340,7 +344,7 @@ def _with_goal(machine: Machine, plan: RollingRestart, now: Now) -> RollingResta
     if plan.goal is not None or primary is None or not is_back:
         return plan
     plan = replace(plan, goal=primary.written_lsn, until=WallTime(now.wall + STEP_LIMIT_S))
-    return replace(plan, progress=_progress(machine, plan) or "")
+    return replace(plan, progress=_progress_marker(machine, plan) or "")
 
 
 def _why_not_verified(machine: Machine, plan: RollingRestart) -> str:
@@ -374,7 +378,7 @@ def _why_not_caught_up(machine: Machine, node: NodeName, goal: Lsn) -> str:
     return f"{node} is catching up{f' ({size(backlog)} of WAL to replay)' if backlog else ''}"
 
 
-def _progress(machine: Machine, plan: RollingRestart) -> str | None:
+def _progress_marker(machine: Machine, plan: RollingRestart) -> str | None:
     """Return a value that changes as long as a rolling restart's step is making progress.
 
     The step's timeout is extended whenever the value changes. Return None during a switchover or a
@@ -420,17 +424,17 @@ def _advance(machine: Machine, plan: RollingRestart, now: Now, policy: Policy) -
     if plan.step is RollingStep.VERIFYING:
         plan = replace(plan, remaining=plan.remaining[1:], done=(*plan.done, plan.node))
         step = RollingStep.WAITING if plan.remaining else RollingStep.FINISHED
-        return _enter(machine, plan, step, now, policy)
+        return _enter_step(machine, plan, step, now, policy)
     is_skipped = {
         RollingStep.PROGRAM: not plan.request.program_digest,
         RollingStep.PAUSING: not any(job.pauses for job in machine.targets.values()),
     }
     steps = (RollingStep.WAITING, *_STEPS[plan.method], RollingStep.VERIFYING)
     later = steps[steps.index(plan.step) + 1 :]
-    return _enter(machine, plan, next(s for s in later if not is_skipped.get(s)), now, policy)
+    return _enter_step(machine, plan, next(s for s in later if not is_skipped.get(s)), now, policy)
 
 
-def _enter(
+def _enter_step(
     machine: Machine, plan: RollingRestart, step: RollingStep, now: Now, policy: Policy
 ) -> Machine:
     limits_s = {
@@ -460,7 +464,7 @@ def _successor(machine: Machine, plan: RollingRestart, policy: Policy) -> NodeNa
     return None if len(ready) == len(allowed) else ready[0]
 
 
-def _stop(machine: Machine, plan: RollingRestart, why: str, now: Now) -> Machine:
+def _stop_rolling_restart(machine: Machine, plan: RollingRestart, why: str, now: Now) -> Machine:
     if plan.step is RollingStep.SWITCHING:
         machine = replace(machine, scheduled=None)
     until = WallTime(now.wall + RESUMABLE_S)

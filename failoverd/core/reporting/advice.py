@@ -127,7 +127,7 @@ def _accepted_command(machine: Machine, policy: Policy) -> events.Command | None
     """Return the best operator command that would be accepted now and unblock the failover."""
     if not isinstance(machine.state, Blocked):
         return None
-    commands = _commands(machine.state, machine, policy)
+    commands = _candidate_commands(machine.state, machine, policy)
     return next((c for c in commands if command_refusal(machine, c, policy) is None), None)
 
 
@@ -136,7 +136,7 @@ def command_to_unblock(machine: Machine, policy: Policy) -> str:
     if not isinstance(machine.state, Blocked):
         return ""
     command = _accepted_command(machine, policy)
-    return _on_a_server(machine, policy) if command is None else as_command(command)
+    return _psql_to_unblock(machine, policy) if command is None else as_command(command)
 
 
 _COMMAND_EFFECTS: Mapping[type, str] = {
@@ -207,7 +207,9 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     return f"{state.advice}; {alternative}: {command}"
 
 
-def _commands(state: Blocked, machine: Machine, policy: Policy) -> Iterator[events.Command]:
+def _candidate_commands(
+    state: Blocked, machine: Machine, policy: Policy
+) -> Iterator[events.Command]:
     """Yield the commands that might unblock the failover, best first. Some may be refused."""
     match state:
         case Blocked(reason=BlockReason.COOLDOWN | BlockReason.TOO_MANY_FAILOVERS) if (
@@ -224,12 +226,12 @@ def _commands(state: Blocked, machine: Machine, policy: Policy) -> Iterator[even
             yield events.OperatorAdopts("", candidate)
             yield events.OperatorVouches("", candidate, "...")
         case Blocked(returns_to=Fencing()):
-            yield from _during_failover(machine, policy)
+            yield from _commands_during_failover(machine, policy)
         case _:
-            yield from _before_failover(machine, policy)
+            yield from _commands_before_failover(machine, policy)
 
 
-def _during_failover(machine: Machine, policy: Policy) -> Iterator[events.Command]:
+def _commands_during_failover(machine: Machine, policy: Policy) -> Iterator[events.Command]:
     """Yield the commands for a blocked failover: confirm the old primary is off, or restore it."""
     primary = machine.memory.primary
     if primary is None:
@@ -245,7 +247,7 @@ def _during_failover(machine: Machine, policy: Policy) -> Iterator[events.Comman
         yield events.OperatorUnfences("", primary)
 
 
-def _before_failover(machine: Machine, policy: Policy) -> Iterator[events.Command]:
+def _commands_before_failover(machine: Machine, policy: Policy) -> Iterator[events.Command]:
     """Yield commands that start a manual failover, or restart the old primary."""
     for node in machine.other_writers:
         stale = node in machine.jobs and machine.jobs[node].job in RECORDED
@@ -313,7 +315,7 @@ def _could_take_over(machine: Machine, node: NodeName, policy: Policy) -> bool:
     return trial_election(None, without, policy).candidate == node
 
 
-def _on_a_server(machine: Machine, policy: Policy) -> str:
+def _psql_to_unblock(machine: Machine, policy: Policy) -> str:
     """Return a psql command that would unblock a failover, or "" if there is none.
 
     It is suggested when no failoverd command can help.

@@ -129,7 +129,7 @@ def _rule_sentence(seen: Machine, event: Event, after: Machine, now: Now, policy
         case Watching(), Suspect():
             return _state_rule(after)
         case (Suspect(diagnosis=diagnosis), Suspect()) if not isinstance(event, Replied):
-            return as_sentence(_figures(diagnosis, seen, now, policy))
+            return as_sentence(_measurements_text(diagnosis, seen, now, policy))
         case _:
             return _state_rule(seen)
 
@@ -147,10 +147,14 @@ def _why_triggered(machine: Machine, now: Now, policy: Policy) -> str:
         apart = machine.primary_report.began_at - state.looked_at
         return f"Two probes confirmed it, {apart:.2f} s apart (minimum {TWO_LOOKS_APART_S:g} s)"
     diagnosis = state.diagnosis if isinstance(state, (Suspect, Blocked)) else None
-    return _state_rule(machine) if diagnosis is None else _figures(diagnosis, machine, now, policy)
+    return (
+        _state_rule(machine)
+        if diagnosis is None
+        else _measurements_text(diagnosis, machine, now, policy)
+    )
 
 
-def _threshold(machine: Machine, now: Now, policy: Policy) -> str:
+def _threshold_text(machine: Machine, now: Now, policy: Policy) -> str:
     last = machine.memory.last_alive_at
     silent_s = None if last is None else now.monotonic - last
     silent = "the primary has never responded"
@@ -163,7 +167,7 @@ def _threshold(machine: Machine, now: Now, policy: Policy) -> str:
     return f"Threshold {'reached' if reached else 'not reached yet'}: {polls}, and {silent}"
 
 
-def _figures(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -> str:
+def _measurements_text(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -> str:
     """Describe the measurements and limits that decide whether a diagnosis leads to a failover."""
     since = machine.state.since if isinstance(machine.state, (Suspect, Blocked)) else now.monotonic
     lasted = f"It has lasted {span(now.monotonic - since)}"
@@ -172,12 +176,12 @@ def _figures(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -
         case FailsOver.NEVER:
             return "This alone does not trigger a failover"
         case FailsOver.AFTER_TWO_LOOKS | FailsOver.AFTER_THRESHOLD:
-            return _threshold(machine, now, policy)
+            return _threshold_text(machine, now, policy)
         case FailsOver.AFTER_RECOVERY_LIMIT:
             return f"{lasted}, and {limit}"
         case FailsOver.BY_CLEAN_STOP_POLICY:
             choice = f"failover.on_clean_stop is {policy.on_clean_stop}"
-            return f"{choice}. {_threshold(machine, now, policy)}"
+            return f"{choice}. {_threshold_text(machine, now, policy)}"
         case FailsOver.BY_HALF_HUNG_POLICY:
             threshold = f"threshold {span(policy.half_hung_after_s)}"
             return f"failover.on_half_hung is {policy.on_half_hung}. {lasted} ({threshold})"

@@ -152,7 +152,7 @@ def _why_lag_fails(
 ) -> str:
     if check.max_lag_bytes is None and check.max_lag_ms is None:
         return ""
-    earlier, replayed = _comparable(machine, server, positions), server.replayed_lsn
+    earlier, replayed = _positions_for_lag(machine, server, positions), server.replayed_lsn
     if not earlier or replayed is None:
         return "the lag is unknown"
     lag_bytes = max(earlier[-1][1], server.received_lsn or replayed) - replayed
@@ -171,11 +171,11 @@ def standby_lag_s(machine: Machine, node: NodeName, positions: Positions) -> flo
     server = machine.view.server(node)
     if server is None or server.replayed_lsn is None:
         return None
-    earlier = _comparable(machine, server, positions)
+    earlier = _positions_for_lag(machine, server, positions)
     return _lag_s(server, server.replayed_lsn, earlier) if earlier else None
 
 
-def _comparable(machine: Machine, server: ServerFacts, positions: Positions) -> Positions:
+def _positions_for_lag(machine: Machine, server: ServerFacts, positions: Positions) -> Positions:
     """Return the primary's past WAL positions against which to measure a standby's lag.
 
     The result is empty if the standby is not streaming.

@@ -52,7 +52,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import BlockReason, StateName, name_of
 from failoverd.text import as_sentence, size
 
-TOLD_ATTEMPTS = 3
+MAX_RECORDED_ATTEMPTS = 3
 """The most attempts of a node's background work that are recorded as part of an incident.
 
 Incident records are kept for a long time, and such work may be retried for weeks.
@@ -78,7 +78,7 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
             | effects.PreparePrimary(epoch=epoch, attempt=attempt)
             | effects.KeepDown(epoch=epoch, attempt=attempt),
             result=results.Repointed() | results.PrimaryPrepared() | results.KeptDown(),
-        ) if attempt <= TOLD_ATTEMPTS:
+        ) if attempt <= MAX_RECORDED_ATTEMPTS:
             return epoch or None
         case events.Replied(
             effect=effects.Rejoin(epoch=epoch, rebuild=None), result=results.Rejoined()
@@ -234,7 +234,7 @@ def journal_entry(
     if moved:
         advice = as_sentence(advice_to_unblock(after, policy))
         parts.append(with_advice(state_change_text(before, after, election), advice))
-        parts = parts[1:] if _reason_is_answer(event, after) else parts
+        parts = parts[1:] if _is_failure_already_described(event, after) else parts
     elif before.diagnosis is not after.diagnosis:
         parts.append(diagnosis_text(after))
     if isinstance(event, events.Observed):
@@ -377,7 +377,7 @@ def _synchronous_text(before: Machine, after: Machine) -> str:
     )
 
 
-def _reason_is_answer(event: events.Event, after: Machine) -> bool:
+def _is_failure_already_described(event: events.Event, after: Machine) -> bool:
     """Return whether a failed action's error is already part of the new state's description.
 
     If so, the journal entry leaves out the separate description of the failure.
@@ -464,7 +464,7 @@ def outcome_of(before: Machine, event: events.Event, after: Machine) -> Incident
         return IncidentOutcome.SUCCEEDED
     if _is_refusal(before, event, after):
         return IncidentOutcome.REFUSED
-    if isinstance(after.state, states.Suspect) and _observed(before, after):
+    if isinstance(after.state, states.Suspect) and _became_due_in_passive_mode(before, after):
         return None if after.state.counted else IncidentOutcome.OBSERVED
     over = before.incident is not None and after.incident is None
     if not over or isinstance(before.state, states.Settling):
@@ -490,7 +490,11 @@ def loss_of(before: Machine, after: Machine) -> WalLoss | None:
 
 def _observation_lines(before: Machine, after: Machine) -> tuple[str, ...]:
     moved = name_of(before.state) is not name_of(after.state)
-    if not (moved or before.diagnosis is not after.diagnosis or _observed(before, after)):
+    if not (
+        moved
+        or before.diagnosis is not after.diagnosis
+        or _became_due_in_passive_mode(before, after)
+    ):
         return ()
     reports = after.view.nodes.values()
     ends = [look.ended_at for r in reports for look in (r.held, r.fresh, r.host.look)]
@@ -499,7 +503,7 @@ def _observation_lines(before: Machine, after: Machine) -> tuple[str, ...]:
     )
 
 
-def _observed(before: Machine, after: Machine) -> bool:
+def _became_due_in_passive_mode(before: Machine, after: Machine) -> bool:
     was, now = before.state, after.state
     if not (isinstance(was, states.Suspect) and isinstance(now, states.Suspect)):
         return False

@@ -114,8 +114,8 @@ def next_pool(
         lag_s = standby_lag_s(machine, node, positions)
         if member is not None and not reason:
             fit = lag_s is not None and lag_s <= readers.max_lag_s
-            member = _updated(member, machine, node, now, fit=fit)
-            if _stays(member, machine, lag_s, now, policy):
+            member = _updated_member(member, machine, node, now, fit=fit)
+            if _stays_in_pool(member, machine, lag_s, now, policy):
                 standbys[node] = member
                 continue
         limit_s = readers.max_lag_s * (ENTRY_SHARE if member is None else 1.0)
@@ -174,7 +174,7 @@ def _is_failing_over(machine: Machine) -> bool:
     return is_down or machine.in_procedure or machine.is_redirecting or not machine.looked_at
 
 
-def _updated(
+def _updated_member(
     member: Member, machine: Machine, node: NodeName, now: Instant, *, fit: bool
 ) -> Member:
     """Update the record of a standby that serves reads, using the standby's latest probe.
@@ -189,7 +189,7 @@ def _updated(
     return replace(member, fit_at=now, catching_up=False) if fit else member
 
 
-def _stays(
+def _stays_in_pool(
     member: Member, machine: Machine, lag_s: float | None, now: Instant, policy: Policy
 ) -> bool:
     """Return whether a standby in the read pool keeps serving reads.

@@ -118,7 +118,7 @@ def follower_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
     since = own.entered_at if same_state else now
     memory, view = merged.memory, own.view
     if own.memory.primary == memory.primary:
-        memory = replace(memory, **{name: getattr(own.memory, name) for name in SEEN_FROM_HERE})
+        memory = replace(memory, **{name: getattr(own.memory, name) for name in LOCALLY_OBSERVED})
     else:
         memory = replace(memory, primary_since=now)
         view = seen_since(view, now)
@@ -135,7 +135,7 @@ def follower_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
     )
 
 
-SEEN_FROM_HERE = frozenset(OF_ONE_PROCESS) - {"primary_lsn", "primary_lsn_at"}
+LOCALLY_OBSERVED = frozenset(OF_ONE_PROCESS) - {"primary_lsn", "primary_lsn_at"}
 """The fields of `Memory` that a non-leader daemon takes from its own probes, not the leader's."""
 
 

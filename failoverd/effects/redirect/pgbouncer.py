@@ -55,7 +55,7 @@ misses a process.
 """
 
 
-async def _pause_one(
+async def _pause_database(
     console: Console, name: str, attempt: RedirectAttempt, limit_s: float, *, kill: bool
 ) -> bool:
     """Pause one database. Return False if a transaction is still running at the timeout."""
@@ -274,7 +274,7 @@ class PgBouncer(RedirectTarget):
         session. The last session is kept free for other commands.
         """
         waiting = [
-            _pause_one(console, name, attempt, self.config.pause_timeout, kill=kill)
+            _pause_database(console, name, attempt, self.config.pause_timeout, kill=kill)
             for consoles in processes
             for name, console in zip(self.databases, consoles, strict=False)
         ]
@@ -306,15 +306,15 @@ class PgBouncer(RedirectTarget):
     async def prepare(self, effect: Redirect, attempt: RedirectAttempt) -> None:
         """Write only the databases file, which PgBouncer reads when it starts."""
         wanted = self.lines(effect.primary)
-        read = await self._done(attempt, mode="read")
+        read = await self._call_or_fail(attempt, mode="read")
         if _content(read) != wanted:
             action = attempt.of_an_act(effect.epoch, read)
-            await self._done(attempt, mode="write", lines=wanted, **action)
+            await self._call_or_fail(attempt, mode="write", lines=wanted, **action)
 
     async def _call(self, attempt: RedirectAttempt, **extra: str) -> HostAnswer:
         return await attempt.call(self.host, "databases", {"file": str(self.config.file), **extra})
 
-    async def _done(self, attempt: RedirectAttempt, **extra: str) -> HostAnswer:
+    async def _call_or_fail(self, attempt: RedirectAttempt, **extra: str) -> HostAnswer:
         answer = await self._call(attempt, **extra)
         if not answer.done:
             raise RedirectFailed(self._not_written(answer))

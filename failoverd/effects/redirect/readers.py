@@ -25,7 +25,7 @@ from failoverd.transport.error_outcomes import os_error_text
 
 MARK = "; written by failoverd: its databases serve reads (docs/redirect.md)"
 
-REQUESTS = 6
+TIMEOUTS_PER_ATTEMPT = 6
 """The time limit for one update of read routing, as a multiple of the timeout for one request."""
 
 
@@ -76,7 +76,7 @@ async def route_reads(
     """
     attempt = RedirectAttempt(name, context, target.timeout_s)
     try:
-        async with asyncio.timeout(REQUESTS * target.timeout_s):
+        async with asyncio.timeout(TIMEOUTS_PER_ATTEMPT * target.timeout_s):
             if nodes is not None:
                 await target.route(nodes, epoch, attempt)
             return await target.routed(attempt)
@@ -179,10 +179,10 @@ class PgBouncerReaders(PgBouncer):
 
         The file is written first, so that the change also applies if PgBouncer is down now.
         """
-        lines, read = self.read_lines(nodes), await self._done(attempt, mode="read")
+        lines, read = self.read_lines(nodes), await self._call_or_fail(attempt, mode="read")
         if read.field("content_b64") != base64.b64encode(lines.encode()).decode():
             action = attempt.of_an_act(epoch, read)
-            await self._done(attempt, mode="write", lines=lines, **action)
+            await self._call_or_fail(attempt, mode="write", lines=lines, **action)
         async with self._processes(attempt) as processes:
             for (console,) in processes:
                 _require_leadership(attempt)

@@ -42,30 +42,30 @@ async def rehearse_redirect(
     steps: list[Awaitable[Problems]] = []
     match target:
         case VirtualIp():
-            steps = [_virtual_ip_on(node, target, attempt) for node in nodes]
+            steps = [_virtual_ip_problems_on(node, target, attempt) for node in nodes]
         case DnsName():
             steps = [_update_permission(target), _lagging_name_servers(target)]
-            steps += [_address_of(node, target.addresses, context) for node in nodes]
+            steps += [_address_problems(node, target.addresses, context) for node in nodes]
         case Haproxy():
             steps = [_haproxy_level(target, attempt), _haproxy_servers(target, nodes, attempt)]
             moved = nodes if target.config.server else ()
-            steps += [_address_of(node, target.addresses, context) for node in moved]
+            steps += [_address_problems(node, target.addresses, context) for node in moved]
         case PgBouncer():
-            steps = [_address_of(node, target.addresses, context) for node in nodes]
+            steps = [_address_problems(node, target.addresses, context) for node in nodes]
         case _:
             pass
-    results = await asyncio.gather(*map(_unless_silent, steps))
+    results = await asyncio.gather(*map(_ignore_unreachable, steps))
     return tuple(problem for problems in results for problem in problems)
 
 
-async def _unless_silent(step: Awaitable[Problems]) -> Problems:
+async def _ignore_unreachable(step: Awaitable[Problems]) -> Problems:
     with contextlib.suppress(OSError, RedirectFailed, dns.DnsFailed):
         async with asyncio.timeout(LIMIT_S):
             return await step
     return []
 
 
-async def _address_of(
+async def _address_problems(
     node: NodeName, addresses: Mapping[NodeName, tuple[str, int]], context: EffectContext
 ) -> Problems:
     """Check that the address to which a proxy or DNS name would send clients reaches this node."""
@@ -79,7 +79,9 @@ async def _address_of(
     return [RedirectProblem(result.detail, (fix,), node)]
 
 
-async def _virtual_ip_on(node: NodeName, target: VirtualIp, attempt: RedirectAttempt) -> Problems:
+async def _virtual_ip_problems_on(
+    node: NodeName, target: VirtualIp, attempt: RedirectAttempt
+) -> Problems:
     answer = await target.inspect(node, attempt)
     return list(virtual_ip_problems(node, target, answer))
 
@@ -148,7 +150,7 @@ async def _lagging_name_servers(target: DnsName) -> Problems:
         fix = here(f"make {zone.server} send NOTIFY to it, and allow its zone transfers")
         return [RedirectProblem(sentence, (fix,), is_certain=False)]
 
-    results = await asyncio.gather(*(_unless_silent(lag_of(server)) for server in servers))
+    results = await asyncio.gather(*(_ignore_unreachable(lag_of(server)) for server in servers))
     return [problem for problems in results for problem in problems]
 
 

@@ -59,10 +59,13 @@ async def _verify(
         case DnsName():
             return await _verify_name(target, logins, primary, context)
         case PgBouncer():
-            endpoint = _split(target.config.endpoint) or (target.config.host, target.config.port)
+            endpoint = _parse_endpoint(target.config.endpoint) or (
+                target.config.host,
+                target.config.port,
+            )
             logins = _pooler_logins(target, endpoint, own, application)
             return await connect_through(endpoint, logins, primary, context, may_queue=True)
-        case Haproxy() | CommandTarget() if configured := _split(target.config.endpoint):
+        case Haproxy() | CommandTarget() if configured := _parse_endpoint(target.config.endpoint):
             # Try the application's login first: pg_hba.conf sees the proxy's address, and is more
             # likely to allow that login from there.
             return await connect_through(configured, logins[::-1], primary, context)
@@ -70,7 +73,7 @@ async def _verify(
             return NO_ENDPOINT
 
 
-def _split(endpoint: str | None) -> tuple[str, int] | None:
+def _parse_endpoint(endpoint: str | None) -> tuple[str, int] | None:
     if endpoint is None:
         return None
     host, _, port = endpoint.rpartition(":")

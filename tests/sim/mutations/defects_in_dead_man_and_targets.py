@@ -11,7 +11,7 @@ DEAD_MAN = [
          "A pause leaves the dead-man armed."),
         ("armed-in-any-mode", "    if mode_of(machine, policy) is not Mode.AUTOMATIC:\n        return machine.other_managers_text", "    if False:\n        return machine.other_managers_text",
          "It is armed although nobody would fail over by itself."),
-        ("armed-while-blocked", '        case Blocked(returns_to=None) if not _is_only_proof(machine):\n            return "no standby would take over now"\n', "",
+        ("armed-while-blocked", '        case Blocked(returns_to=None) if not _must_keep_marked_switch(machine):\n            return "no standby would take over now"\n', "",
          "It stays armed where nobody could take over any more."),
         ("stopped-beside-a-dead-man", '        case Fencing(mode=StopMode.FAST):\n            return f"{primary} is being shut down deliberately"\n', "",
          "A clean stop leaves it armed, so that it fires in the middle of it."),

@@ -56,7 +56,7 @@ OTHERS = [
          "Two writable nodes are no split brain."),
     ),
     *of(
-        ("vouched-while-heard", "    if (report.heard and not displaced) or diagnosis in _ALIVE_OR_BLIND:\n", "    if False:\n",
+        ("vouched-while-heard", "    if (report.heard and not displaced) or diagnosis in _ALIVE_OR_UNOBSERVABLE:\n", "    if False:\n",
          "A word is taken against a primary that answers."),
         ("paused-in-procedure", "    return machine.state if machine.in_procedure or machine.is_redirecting else Paused(by)\n", "    return Paused(by)\n",
          "A pause ends a failover in the middle."),

@@ -187,7 +187,7 @@ SITUATION = of(
     ),
     (
         "alive-is-still-asked",
-        "            machine = without_known_loss(machine)\n            return machine if _may_have_been_asked(machine) else machine.without_request(node)\n",
+        "            machine = without_known_loss(machine)\n            return machine if _requested_earlier(machine) else machine.without_request(node)\n",
         "            return without_known_loss(machine).without_request(node)\n",
         "A refusal of now is taken for one of every earlier visit.",
     ),

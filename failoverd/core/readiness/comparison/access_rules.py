@@ -107,7 +107,7 @@ def _harm(admitting: AccessRule, instead: AccessRule | None) -> _Harm | None:
     return _Harm(Consequence.FAILURE, f"they would have to log in with {instead.method}", instead)
 
 
-def _span(address: str) -> range | None:
+def _address_range(address: str) -> range | None:
     """Return a network's IP addresses as a range of integers, or None for a name or keyword."""
     try:
         network = ipaddress.ip_network(address, strict=False)
@@ -123,7 +123,7 @@ class _RuleComparison:
     def __init__(self, pair: Pair, primary: AccessRules, standby: AccessRules) -> None:
         self._pair, self._primary, self._standby = pair, primary.rules, standby.rules
         self._rules = (*primary.rules, *standby.rules)
-        self._spans = [_span(rule.address) for rule in self._rules]
+        self._spans = [_address_range(rule.address) for rule in self._rules]
         self._members = {**primary.members, **standby.members}
         self._replication_roles = primary.replication_roles | {
             user
@@ -136,7 +136,7 @@ class _RuleComparison:
             span.start: node
             for node, addresses in pair.addresses.items()
             for address in addresses
-            if (span := _span(address)) is not None
+            if (span := _address_range(address)) is not None
         }
         self._unshared = (1 << len(self._rules)) - 1
         """A bit mask of the pg_hba.conf rules that the two files do not share in the same order.
@@ -207,7 +207,7 @@ class _RuleComparison:
     def _is_for_the_cluster(self, rule: AccessRule) -> bool:
         if set(rule.users) <= self._pair.monitoring_roles:
             return True
-        span = _span(rule.address)
+        span = _address_range(rule.address)
         if span is not None and span.stop - span.start > 1:
             return False
         replicates = rule.databases == (_REPLICATION,) or set(rule.users) <= self._replication_roles
@@ -224,10 +224,13 @@ class _RuleComparison:
 
         Each rule is mapped to the worst effect on any of the clients that it admits.
         """
-        addresses = {(self._at(address), self._node_of(address)) for address in self._addresses()}
+        addresses = {
+            (self._rules_matching_address(address), self._node_of(address))
+            for address in self._sample_addresses()
+        }
         from_primary = [mask for mask, node in addresses if node == self._pair.primary_name]
         harms: dict[AccessRule, _Harm] = {}
-        logins = sorted(self._logins())
+        logins = sorted(self._rules_by_login())
         for login, replicates in logins:
             for address, node in sorted(addresses):
                 if not login & address & self._unshared or (node and replicates):
@@ -260,7 +263,11 @@ class _RuleComparison:
             position >= count and span is None and rule.address not in ("", "all")
             for position, (rule, span) in enumerate(zip(self._rules, self._spans, strict=True))
         )
-        addresses = sorted({self._at(address) for address in self._addresses()} if named else ())
+        addresses = sorted(
+            {self._rules_matching_address(address) for address in self._sample_addresses()}
+            if named
+            else ()
+        )
         for (login, replicates), address in itertools.product(logins, addresses):
             admitting, instead = self._first_rules(login & (address | named))
             if admitting is None or instead is None or admitting.method == "reject":
@@ -286,14 +293,14 @@ class _RuleComparison:
     def _mask(self, matches: Callable[[AccessRule], bool]) -> int:
         return _bits(map(matches, self._rules))
 
-    def _logins(self) -> set[tuple[int, bool]]:
+    def _rules_by_login(self) -> set[tuple[int, bool]]:
         """Return a bit mask of the matching pg_hba.conf rules for each distinct kind of login.
 
         A kind of login is a combination of user, database and connection type. Each mask is paired
         with whether that login is for replication.
         """
-        naming_database = self._index(lambda rule: rule.databases)
-        naming_user = self._index(
+        naming_database = self._rules_by_name(lambda rule: rule.databases)
+        naming_user = self._rules_by_name(
             lambda rule: {
                 *rule.users,
                 *(member for user in rule.users for member in self._members.get(user, ())),
@@ -323,7 +330,7 @@ class _RuleComparison:
                     logins |= {(matching & of_user & mask, replicates) for mask in transports}
         return logins
 
-    def _index(self, names_in: Callable[[AccessRule], Iterable[str]]) -> dict[str, int]:
+    def _rules_by_name(self, names_in: Callable[[AccessRule], Iterable[str]]) -> dict[str, int]:
         """Map each user or database name to a bit mask of the pg_hba.conf rules that mention it."""
         masks: dict[str, int] = {}
         for position, rule in enumerate(self._rules):
@@ -344,7 +351,7 @@ class _RuleComparison:
         if any(rule.type == "hostgssenc" for rule in self._primary):
             yield _TYPES_BY_TRANSPORT["gss"]
 
-    def _addresses(self) -> set[int | str]:
+    def _sample_addresses(self) -> set[int | str]:
         """Return sample client addresses that cover every case the pg_hba.conf rules distinguish.
 
         Each is an IP address as an integer, or a host name, which is not resolved.
@@ -357,7 +364,7 @@ class _RuleComparison:
         nodes = {number + step for number in self._node_at for step in (0, 1)}
         return {*edges, *nodes, *(names - {"", "all"})}
 
-    def _at(self, address: int | str) -> int:
+    def _rules_matching_address(self, address: int | str) -> int:
         """Return a bit mask of the pg_hba.conf rules that match a client's address.
 
         A `local` rule has no address, and counts as matching.
