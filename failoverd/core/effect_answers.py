@@ -99,7 +99,10 @@ def is_awaited(reply: Replied, machine: Machine) -> bool:
 
 
 def _record_failover_result(machine: Machine, reply: Replied, now: Now) -> Machine:
-    """Store what a finished action found out, before the next state is chosen."""
+    """Store the result of a failover action, such as a detached standby's WAL position.
+
+    This is done before the state machine chooses its next state.
+    """
     match reply.effect, reply.result:
         case effects.ReadSettings(node=node), results.SettingsRead(saved):
             # Keep the first reading: a later one may contain the values that the freeze wrote.

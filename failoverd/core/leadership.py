@@ -110,7 +110,7 @@ class LeadershipStatus:
     """The address of the leader's status page."""
     term: int = 0
     failing: str = ""
-    """Why this daemon cannot take part in the election, or empty if it can."""
+    """Why this daemon cannot take part in the leader election, or "" if it can."""
     others: tuple[str, ...] = ()
     state_unreadable: bool = False
     """Whether this daemon cannot lead because the state stored in etcd is unreadable.

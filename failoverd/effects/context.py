@@ -41,7 +41,7 @@ from failoverd.transport.host import Exchange, Host, HostAnswer, HostExit, host_
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlAnswer, SqlSession, connect
 
 INLINE_BYTES = 1024 * 1024
-"""Maximum bytes of WAL returned inline with the fence's reply."""
+"""The most WAL, in bytes, that a host includes in its reply when it stops the old primary."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,7 +300,7 @@ class Attempt:
         return self.runs.evidence(sentence)
 
     def not_done(self, why: str, reason: str = "", advice: str = "") -> NotDone:
-        """Return the exception to raise when the attempt has failed."""
+        """Return the exception that ends this attempt at an action as a failure."""
         return NotDone(EffectFailed(reason or self.reason, self.evidence(why), advice))
 
     def still_alive(self, why: str) -> NotDone:

@@ -35,7 +35,7 @@ from failoverd.effects.own_primary import accepts_our_writes
 from failoverd.text import they
 
 SYSTEMCTL_S = 30.0
-"""Time allowed for up to three systemctl calls, in addition to the stop itself."""
+"""The time added to the timeout for stopping a service, to allow for three systemctl calls."""
 
 
 async def keep_down(effect: KeepDown, context: EffectContext) -> KeptDown:

@@ -29,7 +29,7 @@ This is short, because a working standby reports its position whenever it has wr
 """
 
 BACKLOG_BYTES = 256 * 1024
-"""With more unsent WAL than this, a physical sender may be blocked by a full socket."""
+"""The unsent WAL above which a physical WAL sender may be blocked by a full socket buffer."""
 
 SENDERS = """
 select coalesce(json_agg(s order by pid), '[]')::text as senders
@@ -112,7 +112,10 @@ def consumers_among(
 
 
 def consumer_arguments(consumers: Sequence[Consumer]) -> dict[str, str]:
-    """Return the argument that lets the host program's `stop` disconnect these consumers."""
+    """Return the argument that tells a host which replication clients it may disconnect.
+
+    The host disconnects them if they delay a clean shutdown of its server.
+    """
     words = [f"{consumer.pid}:{_kind(consumer)}" for consumer in consumers]
     return {"consumers": " ".join(words)} if words else {}
 

@@ -28,7 +28,10 @@ Decoder = Callable[[object, str], Any]
 """A function that decodes JSON data. It also takes the data's path, for error messages."""
 
 TAG = "_kind"
-"""The key that holds the class name. The underscore avoids a clash with fields named `kind`."""
+"""The JSON key that holds an object's class name.
+
+The underscore avoids a clash with fields that are named `kind`.
+"""
 
 
 class RecordError(Exception):

@@ -34,7 +34,10 @@ from failoverd.journal.schema import History, JournalCorrupt, JournalError, Jour
 DEADLINE_S = 2.0
 
 AT_ONCE = 100
-"""Maximum appends per transaction. Encoding more would delay the first one's fsync too long."""
+"""The most appends that are written in one transaction.
+
+Encoding more of them would delay the fsync of the first for too long.
+"""
 
 REPEATED_WITHIN = 8
 """How many of a cluster's latest records a new record is compared with.

@@ -490,7 +490,7 @@ def _socket_limit_s(left_s: float) -> float:
 
 
 def _belongs_to(server: ServerFacts, facts: HostFacts) -> bool:
-    """Return whether the SQL session belongs to the server running in that data directory."""
+    """Return whether the server that answered SQL is the one that the host probe found running."""
     pids = dict(facts.processes)
     return (
         server.system_identifier == facts.system_identifier

@@ -186,7 +186,7 @@ def partitioned(view: PrimaryView) -> bool:
 
 
 def nothing_runs(view: PrimaryView) -> HostFacts | None:
-    """Return the facts from the primary's host if no probe shows a running server, else None."""
+    """Return the host's probe result if all probes agree that the primary is down, else None."""
     facts = view.host
     if facts is None or facts.processes or facts.listener or not sql_is_silent(view):
         return None
@@ -305,7 +305,7 @@ class Row:
     summary: str
     """The diagnosis in words, phrased to follow the primary's name, as in "has crashed"."""
     detail: str = ""
-    """An optional explanation, which is shown after a colon."""
+    """An optional explanation of the diagnosis, which messages show after its summary."""
 
     def describe(self, subject: str) -> str:
         """Describe this diagnosis of the node named `subject`, as a clause without a full stop."""
@@ -366,7 +366,10 @@ def describe(node: str, diagnosis: Diagnosis) -> str:
 
 
 def fault_text(node: str | None, diagnosis: Diagnosis | None) -> str:
-    """Summarize a diagnosis that can lead to a failover. Return an empty string for any other."""
+    """Return a short text such as "pg1 has crashed" if the diagnosis can lead to a failover.
+
+    Return "" for any other diagnosis.
+    """
     if node is None or diagnosis is None or ROW_OF[diagnosis].fails_over is FailsOver.NEVER:
         return ""
     return f"{node} {ROW_OF[diagnosis].summary}"

@@ -242,7 +242,7 @@ class ServerFacts:
     slots: tuple[Slot, ...] = ()
     synchronous_standby_names: str = ""
     sync_waiters: int = 0
-    """Sessions that wait in SyncRep for a synchronous standby."""
+    """The number of sessions whose commits are waiting for a synchronous standby."""
     primary_slot_name: str = ""
     apply_delay_ms: int = 0
     recovery_target: bool = False
@@ -291,7 +291,7 @@ class GateState(enum.StrEnum):
     """The state of a node's start gate, the script that can keep a primary from starting."""
 
     UNSUPPORTED = ""
-    """The installed host program is too old to know about start gates and restarts."""
+    """failoverd's program on the host is too old to support start gates and server restarts."""
     NONE = "none"
     """No start gate script is installed for this data directory."""
     OPEN = "open"
@@ -325,7 +325,10 @@ class HostFacts:
     recovering: str = ""
     """The WAL file that the startup process is reading, if the server is in recovery."""
     dead_man: str = ""
-    """The dead-man switch's status (armed, disarmed, fired or claimed), if armed in this boot."""
+    """The status of the host's dead-man switch, or "" if none was armed since the host booted.
+
+    The values are `armed`, `disarmed`, `fired` and `claimed`.
+    """
     other_manager: str = ""
     """Another failover manager on the host, such as Patroni. failoverd then only observes."""
     postmaster_status: str = ""
@@ -361,7 +364,7 @@ class Installation:
     """A server's detected paths and port, which are used where the configuration omits them."""
 
     data_dir: str
-    """The data directory, which identifies the installation."""
+    """The server's data directory. If it changes, the server counts as a different installation."""
     bin_dir: str
     port: int
     socket_dir: str
@@ -407,9 +410,15 @@ class NodeReport:
     """An attempt to connect to the primary from this node's host."""
     cause: Cause = Cause.BEAT
     our_fault: bool = False
-    """Whether a local problem (such as a stalled event loop) invalidated this round."""
+    """Whether these probes must be ignored because the daemon itself had a problem.
+
+    An example is a stalled event loop, which makes a healthy server appear to time out.
+    """
     installation: Installation | None = None
-    """The installation detected in this round, if the configuration does not specify it."""
+    """The server's paths and port, if they were detected in this round of probes.
+
+    They are detected only if the configuration omits them.
+    """
 
     @property
     def host_of_now(self) -> bool:
@@ -483,7 +492,7 @@ class ClusterView:
 
     nodes: Mapping[NodeName, NodeReport]
     our_network_down: bool = False
-    """Whether a probe failed in a way that only our own host can cause."""
+    """Whether a probe failed in a way that shows that the daemon's own network is down."""
     journal_failing: str = ""
     """Why the journal cannot be written, or empty if it can. No action starts without it."""
     daemons: Mapping[str, DaemonReport] = field(default_factory=dict[str, DaemonReport])
@@ -493,7 +502,7 @@ class ClusterView:
         return self.nodes.get(name) or NodeReport(name)
 
     def server(self, name: NodeName | None) -> ServerFacts | None:
-        """Return the node's SQL facts, or None if it does not answer or does not exist."""
+        """Return what the node's server reported over SQL, or None if it did not answer."""
         return None if name is None else self.report(name).server
 
     def others(self, name: NodeName) -> tuple[NodeReport, ...]:
@@ -573,7 +582,10 @@ class FenceProof:
     lacks_wal: bool = False
     """Whether WAL files are missing: the WAL on disk ends before the last observed write."""
     off_since: Instant | None = None
-    """When the node went off, according to an operator. The loss estimate stops at this time."""
+    """When the fenced node was turned off, according to an operator.
+
+    The data loss estimate assumes that the node wrote nothing after this time.
+    """
 
 
 PROOF_LIFETIME_S = 30.0
@@ -653,7 +665,7 @@ class WalLoss:
 
 
 TargetName = NewType("TargetName", str)
-"""The name of a redirect target, through which applications reach the primary."""
+"""The name of a redirect target: a proxy, virtual IP or DNS name that leads to the primary."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,14 +32,20 @@ from dataclasses import dataclass, replace
 from failoverd.core.facts.cluster import Epoch, Instant, NodeName
 
 TTL_S = 5.0
-"""The recommended TTL."""
+"""The recommended TTL of the dead-man switch: how long it may go without a renewal."""
 
 HOLD_S = 60.0
-"""The switch disarms itself this long after its last renewal, so a dead daemon causes no outage."""
+"""How long after its last renewal the dead-man switch disarms itself.
+
+This keeps a daemon that has died from causing an outage later.
+"""
 
 HOLD_MARGIN_S = 10.0
 FIRES_WITHIN_S = 3.0
-"""The time that the switch needs to fire: 1 s to query, 1 s to kill and 1 s of margin."""
+"""The time that the dead-man switch needs to stop its server once it is due to fire.
+
+That is 1 s to poll the standbys, 1 s to kill the server, and 1 s of margin.
+"""
 
 FROZEN_WITHIN_S = 5.0
 """The time allowed for detaching the standbys from the primary.
@@ -92,7 +98,10 @@ class DeadMan:
     as the first renewal.
     """
     acknowledged_at: Instant
-    """A lower bound on the timestamp of the last acknowledged renewal."""
+    """The earliest time from which the switch may be counting down to disarming itself.
+
+    It is a lower bound on the timestamp of the last renewal that the host acknowledged.
+    """
     latest: HostClockReading
     """The last reading of the host's clock. The next renewal is sent with this timestamp."""
 
@@ -209,15 +218,18 @@ class Arming:
     number: int
     """A sequence number, so that a repeated request to arm or disarm runs as a new action."""
     failed: int = 0
-    """The number of consecutive failed requests."""
+    """The number of consecutive requests to arm or disarm the switch that have failed."""
     retry_at: Instant | None = None
     why: str = ""
-    """The reason for the last failure, for losing the switch or for disarming it."""
+    """Why the last request failed, why the switch stopped working, or why it is being disarmed."""
     name: str = ""
     """The name under which the host knows the switch."""
     armed_for: ServerRun | None = None
     reading: HostClockReading | None = None
-    """The timestamp that was sent with the arming, which counts as the first renewal."""
+    """The reading of the host's clock that was sent with the request to arm the switch.
+
+    It counts as the timestamp of the first renewal.
+    """
     gated: bool = False
     """Whether the node's start gate was closed when the daemon asked to arm the switch.
 

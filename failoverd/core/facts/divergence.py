@@ -38,9 +38,12 @@ class Divergence:
     commits: int
     wal_bytes: int
     complete: bool
-    """False if the counts are lower bounds, because WAL was removed or the scan ran out of time."""
+    """Whether all of the diverged WAL was counted.
+
+    If some was already removed or the scan timed out, the counts are only lower bounds.
+    """
     running: bool
-    """Whether the node may have accepted writes during the count, so there may be more now."""
+    """Whether the node may still have been writing while its diverged WAL was counted."""
     commands: tuple[str, ...]
     """Shell commands that list the diverged transactions.
 

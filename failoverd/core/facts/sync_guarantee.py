@@ -34,7 +34,7 @@ _LIST = re.compile(
 )
 
 _NAME = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)')
-"""Matches a plain word, or a quoted name in which `""` stands for one quote."""
+"""Matches one name in `synchronous_standby_names`, which may be in double quotes."""
 
 
 @functools.lru_cache(maxsize=64)
@@ -58,7 +58,7 @@ class Impostor:
     name: str
     addresses: tuple[str, ...]
     is_ambiguous: bool
-    """Whether one of the addresses may be the real standby's, as seen through NAT."""
+    """Whether one of the suspicious addresses may just be the real standby behind NAT."""
 
     @property
     def sentence(self) -> str:

@@ -41,7 +41,7 @@ class Unreplicated:
 class Inventory:
     objects: tuple[Unreplicated, ...] = ()
     unlisted_tables: int = 0
-    """The number of further unlogged tables, which are left out to keep the journal small."""
+    """The number of unlogged tables that were left out of the list to keep the journal small."""
 
     def of_kind(self, kind: UnreplicatedKind) -> tuple[Unreplicated, ...]:
         return tuple(item for item in self.objects if item.kind is kind)
@@ -50,7 +50,7 @@ class Inventory:
         return replace(self, objects=tuple(item for item in self.objects if item.kind is not kind))
 
     def with_slots(self, slots: Iterable[Slot]) -> Inventory:
-        """Add the logical slots that polling has seen since this inventory was collected."""
+        """Add to this list of unreplicated objects any logical slots that were created since."""
         listed = {item.name for item in self.of_kind(UnreplicatedKind.LOGICAL_SLOT)}
         added = (
             Unreplicated(UnreplicatedKind.LOGICAL_SLOT, slot.name)

@@ -8,7 +8,7 @@ from failoverd.core.facts.unreplicated import Inventory, Unreplicated, Unreplica
 from failoverd.text import listed, shell_word, sql_literal, visible
 
 MOST_NAMED = 5
-"""Maximum objects of one kind that a sentence names."""
+"""The most objects of one kind, such as unlogged tables, that a message lists by name."""
 
 _NOUNS = {
     UnreplicatedKind.UNLOGGED_TABLE: "unlogged table",

@@ -38,7 +38,7 @@ from failoverd.core.policy import Policy
 from failoverd.text import listed, size, span
 
 REPLAY_IDLE_S = 2.0
-"""If replay has not advanced for this long, the standby has replayed all of its local WAL."""
+"""How long a restarted standby's replay must stand still to show that it has no more WAL."""
 
 
 def eligible_position(
@@ -240,14 +240,14 @@ class Election:
 
     @property
     def sentence(self) -> str:
-        """Name the candidate or, if there is none, explain why each standby was rejected."""
+        """Return a message that names the standby to promote, or says why none can be promoted."""
         if self.candidate is not None:
             return f"{self.candidate} can take over"
         return f"no standby can take over, since {self.what_is_lacking}"
 
     @property
     def what_is_lacking(self) -> str:
-        """List why each standby other than the candidate was rejected."""
+        """Return a message that says why each standby was not chosen for promotion."""
         reasons = "; ".join(f"{node} {why}" for node, why in sorted(self.refused.items()))
         return reasons or "no standby is known"
 

@@ -17,7 +17,7 @@ from failoverd.core.state.results import REPLAYING, EffectFailed, Result, Retire
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Promoting
 
 MAX_PROMOTION_ATTEMPTS = 2
-"""The number of failed promotion attempts after which another candidate is tried."""
+"""How many times promoting one standby may fail before another standby is tried."""
 
 
 def after_failed_promotion(

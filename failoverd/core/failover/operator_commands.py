@@ -73,7 +73,10 @@ from failoverd.text import listed, shell_word, span, they, typed_size
 MIN_SUGGESTED_BYTES = 16 << 20
 ANY_LOSS_BYTES = 1 << 62
 OPERATOR_REACTION_S = 300.0
-"""How long a suggested `failoverd failover --accept-loss` stays valid while the estimate grows."""
+"""The time allowed for an operator to run a suggested `failoverd failover --accept-loss`.
+
+The suggested size includes what an unreachable primary could write during this time.
+"""
 
 
 def size_to_accept(loss: WalLoss | None) -> int | None:

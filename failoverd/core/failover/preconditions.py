@@ -113,7 +113,7 @@ _THAW_BY_HAND = (
 
 
 def describe_would_begin(incident: Incident, machine: Machine, now: Now, policy: Policy) -> str:
-    """Describe what failoverd would do if the mode allowed it to act."""
+    """Describe the failover that would start now if `failover.mode` were `automatic`."""
     match start_failover(incident, machine, now, policy):
         case Fencing(primary=primary):
             candidate = trial_election(incident, machine, policy).candidate
@@ -373,7 +373,7 @@ class FailoverPreview:
     candidate: NodeName | None = None
     """The standby that would be promoted, or None if there is none."""
     commands: tuple[str, ...] = ()
-    """Commands that an operator can run to remove an obstacle."""
+    """Commands that an operator can run to remove what would prevent a failover."""
 
 
 def preview_failover(machine: Machine, now: Now, policy: Policy) -> FailoverPreview:

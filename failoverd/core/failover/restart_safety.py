@@ -64,7 +64,7 @@ def has_primary_role(machine: Machine, node: NodeName) -> bool:
 
 
 def down_cause(machine: Machine, node: NodeName, facts: HostFacts) -> DownCause | None:
-    """Return why the server should be running, or None if it was stopped deliberately."""
+    """Return why a stopped server should be restarted, or None if it was stopped deliberately."""
     is_primary = has_primary_role(machine, node)
     if facts.start_requested and is_primary:
         return DownCause.REQUESTED

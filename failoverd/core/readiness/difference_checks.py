@@ -33,7 +33,7 @@ from failoverd.core.readiness.survey import (
 from failoverd.text import listed, shell_word, visible
 
 MOST_NAMED = 5
-"""The number of differences that one check spells out. `failoverd diff` shows all of them."""
+"""The most differences that one readiness check lists. `failoverd diff` shows all of them."""
 
 _HARMFUL = (Consequence.FAILURE, Consequence.WARNING)
 
@@ -208,7 +208,7 @@ def _by_consequence(
 
 
 def other_differences(survey: Survey, node: NodeName) -> Check | None:
-    """Always. One line names the remaining differences, and whatever could not be compared."""
+    """This check always passes. It names the harmless differences, and what was not compared."""
     if not _is_candidate(survey, node):
         return None
     comparison = comparison_of(survey, node)

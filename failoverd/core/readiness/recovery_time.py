@@ -108,7 +108,7 @@ class Objective:
 
 SECOND_PROBE_S = 0.2
 HESITATION_S = 0.3
-"""The time that a poll of a silent server or host takes beyond its timeout."""
+"""The time beyond its timeout that one poll of an unresponsive server or host may take."""
 
 MIN_PROBE_S = 1.0
 SILENT_STOP_S = 0.5
@@ -123,7 +123,7 @@ FREEZE_S = 1.0
 PROMOTE_S = 1.0
 CONFIRM_S = 1.0
 RENEWAL_AGE_S = 2.0
-"""The dead-man switch may have been renewed this long after the primary's last response."""
+"""How long after the primary's last response the dead-man switch may still get a renewal."""
 
 COPIED_BYTES_S = 10 << 20
 REPLAYED_BYTES_S = 30 << 20

@@ -16,7 +16,7 @@ class Rehearsal:
     """How one failover action is tested in advance, and which readiness checks report on it."""
 
     how: str
-    """What is tried beforehand, as a sentence for the documentation."""
+    """A sentence for the documentation that says how this failover action is tested in advance."""
     checks: tuple[str, ...]
     """The names of the readiness checks that report the result."""
 

@@ -136,7 +136,7 @@ def _may_request(machine: Machine, node: NodeName, now: Now) -> bool:
 
 
 def _why_restart(machine: Machine, node: NodeName, now: Now, policy: Policy) -> str:
-    """Return the reason to restart the node now, or "" if it is not to be restarted."""
+    """Return why a server that is down should be restarted now, or "" if it should not be."""
     facts = down_facts(machine, node)
     cause = None if facts is None else down_cause(machine, node, facts)
     if cause is None or why_not_restart(machine, node, policy):

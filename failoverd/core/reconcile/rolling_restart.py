@@ -62,7 +62,7 @@ FINISHED_S = 600.0
 """How long a finished rolling restart's record is kept, so that the client can show it."""
 
 DRAIN_S = 1.0
-"""Minimum time in maintenance before a standby is stopped, so that reads can be routed away."""
+"""How long a standby stays in maintenance before it is stopped, so that reads can move away."""
 
 
 def update_rolling_restart(machine: Machine, event: Event, now: Now, policy: Policy) -> Machine:

@@ -113,7 +113,10 @@ def _open_or_close_incident(machine: Machine) -> Machine:
 
 
 def _awaits_measurement(machine: Machine) -> bool:
-    """Return whether a node's extra WAL must be measured again because it was still writing."""
+    """Return whether a stale primary was still writing when its diverged WAL was last measured.
+
+    If so, the measurement must be repeated before the split-brain incident is closed.
+    """
     return any(
         count.divergence is not None
         and count.divergence.running

@@ -39,7 +39,7 @@ CATCH_UP_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class ReadPolicy:
-    """The `readers` settings of one redirect target."""
+    """The settings for routing reads through one load balancer, pooler or DNS name."""
 
     max_lag_s: float
     falls_back: bool

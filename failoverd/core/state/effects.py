@@ -98,7 +98,7 @@ class Salvage:
     """Copy missing WAL from another node's disk to the standby that is about to be promoted."""
 
     primary: NodeName
-    """The old primary, whose commits are being recovered."""
+    """The old primary, whose last commits the WAL copy is meant to recover."""
     candidate: NodeName
     source: NodeName | None = None
     """The node whose disk is read: the fenced primary, or a standby that has received more WAL."""
@@ -134,7 +134,7 @@ class Promote:
     position: Lsn
     epoch: Epoch
     synchronous: str | None = None
-    """The value for synchronous_standby_names before promotion, or None to leave it unchanged."""
+    """The `synchronous_standby_names` to set before the promotion, or None to leave it alone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -404,7 +404,7 @@ WANTED: Mapping[type[Effect], str] = {
     Restart: "start {node}",
     StopAndStart: "restart {node}",
 }
-"""A description of each effect, worded to follow "could not" in an error message."""
+"""A description of each action, worded to follow "could not" in an error message."""
 
 
 def node_of(effect: Effect) -> NodeName:

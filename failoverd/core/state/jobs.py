@@ -28,15 +28,18 @@ from failoverd.core.state.rebuild import CopyProgress, RebuildRequest
 
 @dataclass(frozen=True, slots=True)
 class TargetReport:
-    """The result of probing a redirect target. `look.ok` is true if the target answered."""
+    """The result of asking a proxy, virtual IP or DNS name where it sends applications."""
 
     name: TargetName
     look: Look = Look()
     points_at: frozenset[NodeName] = frozenset()
-    """The nodes that the target points at. Empty if it is closed or points at no known node."""
+    """The nodes that the proxy or address sends applications to.
+
+    The set is empty if it blocks all connections, or points at no known node.
+    """
     sentence: str = ""
     paused: bool = False
-    """Whether clients are paused, by failoverd or by an operator (whose pause is left alone)."""
+    """Whether the proxy is holding its clients, because failoverd or an operator has paused it."""
 
     def leads_to(self, primary: NodeName | None) -> bool:
         return self.look.ok and primary is not None and self.points_at == frozenset({primary})
@@ -64,7 +67,7 @@ Targets = Mapping[TargetName, TargetJob]
 
 
 def after_closing(targets: Targets, *, pausing: bool = False) -> Targets:
-    """Mark the redirect targets that are about to block connections, so they are reopened later."""
+    """Mark the proxies that are about to block connections, so that they are reopened later."""
     return {
         name: restart_job(job) if job.closes or (pausing and job.pauses) else job
         for name, job in targets.items()
@@ -199,7 +202,7 @@ class LossToMeasure:
     """A failover whose data loss is only an estimate, and still has to be measured."""
 
     node: NodeName
-    """The old primary."""
+    """The old primary, on whose disk the lost WAL is to be measured."""
     incident: Epoch
     timeline: Timeline
     """The timeline on which the old primary wrote."""

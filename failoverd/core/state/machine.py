@@ -82,7 +82,10 @@ from failoverd.values import replace
 class Machine:
     state: State = field(default_factory=Starting)
     visit: int = 0
-    """A counter that increases on every entry into a state, used to detect stale replies."""
+    """A counter that increases each time the state machine enters a state.
+
+    Each action carries the current value, so that a reply to an earlier state can be ignored.
+    """
     entered_at: Instant = Instant(0.0)
     epoch: Epoch = Epoch(0)
     memory: Memory = field(default_factory=Memory)
@@ -206,7 +209,7 @@ class Machine:
 
     @property
     def next_epoch(self) -> Epoch:
-        """Return the number for the next failover: above any in the journal or on the hosts."""
+        """Return the number for the next failover, higher than any in the journal or on a host."""
         return Epoch(max(self.epoch, self.memory.highest_epoch) + 1)
 
     @property

@@ -22,7 +22,7 @@ class RestartPhase(enum.StrEnum):
     REQUESTED = "requested"
     """failoverd has decided to start the server, and the result is not known yet."""
     STARTED = "started"
-    """The server was started, and has not been up for STABLE_AFTER_S yet."""
+    """The server was started, but has not yet stayed up long enough to count as stable."""
     FAILED = "failed"
     """The start failed, and will be retried."""
     REFUSED = "refused"

@@ -23,7 +23,10 @@ class NextStart:
     version: str = ""
     """The installed version of PostgreSQL, if it is not the one that is running."""
     limits: tuple[tuple[str, int], ...] = ()
-    """The new values of the settings that must not be lower on a standby than on its primary."""
+    """The values that settings such as `max_connections` would have after a restart.
+
+    Only the settings that must not be lower on a standby than on its primary are included.
+    """
     problem: str = ""
     """Why the server would fail to start or its host could not be checked, or "" if neither."""
 

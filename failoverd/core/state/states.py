@@ -82,7 +82,7 @@ class Starting:
     resuming: bool = False
     """Whether a daemon restart interrupted a failover, which must resume by fencing again."""
     settling: Settling | None = None
-    """A confirmed failover that was interrupted before applications were redirected."""
+    """A completed promotion for which a daemon restart interrupted redirecting the applications."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +100,10 @@ class Suspect:
     A crash is confirmed by a second probe that begins at least 150 ms later.
     """
     would: str = ""
-    """What failoverd would do if the mode were automatic. Empty until a failover is due."""
+    """A description of the failover that would have started if `failover.mode` were `automatic`.
+
+    It is empty until the failure has lasted long enough for a failover.
+    """
     counted: bool = False
     """Whether this outage was already counted as one that calls for a failover.
 
@@ -134,7 +137,7 @@ class Fencing:
     proceed.
     """
     retires: NodeName | None = None
-    """A standby whose promotion failed. It is stopped first, so that another can be promoted."""
+    """A standby that failed to promote, and must be stopped before another one is promoted."""
     wal_from: Lsn | None = None
     """The WAL position of the standby that is likely to be promoted."""
     preparation: Preparation = Preparation.DONE
@@ -276,7 +279,10 @@ class Blocked:
     """
     diagnosis: Diagnosis | None = None
     diagnosed_at: Instant = Instant(0.0)
-    """When `diagnosis` was first seen. Time spent in an earlier diagnosis does not count."""
+    """When the primary's current diagnosis was first seen.
+
+    The time until a failover is due counts from here, not from an earlier diagnosis.
+    """
 
 
 State = (

@@ -23,7 +23,7 @@ def shown(endpoint: tuple[str, int]) -> str:
 
 
 def monitoring_login(node: NodeName, context: EffectContext) -> ClientLogin:
-    """Return the monitoring role's login, which expects the certificate of the given node."""
+    """Return the monitoring role's login for a connection that should arrive at the given node."""
     address = context.nodes[node].address
     return ClientLogin(
         address.user, address.database, address.password, address.host, address.sslmode,

@@ -25,7 +25,7 @@ The bit 0x04 is left out, because it only records that the server was configured
 """
 
 RUNNING = (1, 2)
-"""The srv_op_state values for starting and running."""
+"""The values of HAProxy's `srv_op_state` that mean that a server is starting or running."""
 
 AGENT_CHECKED = 0x04
 """The bit of srv_agent_state that shows that an agent check is enabled."""

@@ -31,7 +31,7 @@ class Setting:
     The hashes must not be shown either. An empty value is stored as it is.
     """
     is_custom: bool = False
-    """Whether only a configuration file defines the setting, and no loaded library does."""
+    """Whether this is a custom setting, such as `app.region`, that no loaded library defines."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ class Tablespace:
 
 
 class Resource(enum.StrEnum):
-    """A kind of file that a database refers to by name, and that the host must provide."""
+    """A kind of file that a database may need on its host, such as a library or a locale."""
 
     LIBRARY = "library"
     LOCALE = "locale"
