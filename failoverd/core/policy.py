@@ -16,7 +16,7 @@ class Mode(enum.StrEnum):
 
 
 class Choice(enum.StrEnum):
-    """What the operator has configured for a kind of failure that may not justify a failover."""
+    """Whether to fail over or wait after an ambiguous failure, such as a clean shutdown."""
 
     FAILOVER = "failover"
     WAIT = "wait"
@@ -88,7 +88,7 @@ class DeadManPolicy:
 
 
 NO_LIMIT_S = 366 * 86400.0
-"""The value of a timeout that the user has not set."""
+"""The value, about a year, that stands for "no limit" in a timeout that was not configured."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +151,7 @@ class Policy:
     targets: Mapping[TargetName, TargetPolicy] = field(
         default_factory=dict[TargetName, TargetPolicy]
     )
-    """The redirect targets through which applications reach the primary."""
+    """The proxies, virtual IPs and DNS names through which applications reach the primary."""
 
     rejoin: RejoinChoice = RejoinChoice.AUTO
     rejoin_delay_s: float = 60.0

@@ -100,7 +100,10 @@ KEPT_INCIDENTS = 10
 """Number of incidents kept per cluster, regardless of the journal's size and age limits."""
 
 EACH_END = 200
-"""Number of records that are kept and reported at the start of an incident, and at its end."""
+"""How many records are kept at the start of an incident, and how many at its end.
+
+The records in between are left out of reports, and may be pruned.
+"""
 
 MIGRATED_HISTORY_BYTES = 8 << 20
 """Roughly how many bytes of history are copied when an old journal file is migrated.
@@ -413,7 +416,7 @@ def _copy_incidents(db: sqlite3.Connection, clusters: Sequence[str]) -> None:
 
 
 def _copy_incident(db: sqlite3.Connection, cluster: str, epoch: int) -> int:
-    """Copy an incident in full, so that no step appears to be missing. Return its size."""
+    """Copy one incident's records from the old journal file, and return their size in bytes."""
     parameters = {"cluster": cluster, "epoch": epoch}
     numbers = [number for (number,) in db.execute(ends_of_incident("old."), parameters)]
     numbers += [number for (number,) in db.execute(_BEFORE_INCIDENT, (cluster, min(numbers)))]
@@ -502,7 +505,7 @@ _RECORD_EXISTS = "SELECT 1 FROM records WHERE cluster = ? AND at = ? AND epoch =
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """A journal record that is already serialized, so its content cannot make the write fail."""
+    """A journal record that is already serialized, and so is ready to be written."""
 
     record: Record
     row: tuple[Any, ...]

@@ -129,7 +129,7 @@ class GateStatus:
     """
 
     state: str = ""
-    """`none` if the gate is not installed, and otherwise `open` or `closed`."""
+    """The state of the start gate: `open`, `closed`, or `none` if it is not installed."""
     is_attached: bool = False
     """Whether the unit or script that starts the server runs the gate."""
     problem: str = ""
@@ -288,7 +288,7 @@ class Findings:
     run_by: dict[NodeName, Mapping[str, str]] = field(
         default_factory=dict[NodeName, Mapping[str, str]]
     )
-    """The host program's arguments for each server, including how to start it."""
+    """Each node's arguments for failoverd's host program, such as how to start the server."""
     comparisons: dict[NodeName, Comparison] = field(default_factory=dict[NodeName, Comparison])
     """How each standby differed from the primary when they were last compared."""
     own: DaemonHostReadiness = field(default_factory=DaemonHostReadiness)

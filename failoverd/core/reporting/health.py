@@ -39,7 +39,7 @@ class HealthCheck:
     max_lag_bytes: int | None = None
     max_lag_ms: int | None = None
     tagged: bool = False
-    """Whether the request asks for a Patroni tag, which no node has."""
+    """Whether the request filters by a Patroni tag. No standby matches, as none has tags."""
 
 
 Positions = Sequence[tuple[Instant, Lsn]]

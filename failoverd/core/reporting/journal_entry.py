@@ -208,7 +208,7 @@ class JournalEntry:
 
     @property
     def is_news(self) -> bool:
-        """Whether the entry is reported to operators as well as journaled."""
+        """Whether the entry is shown to operators, and not only stored in the journal."""
         return self.kind is not EntryKind.KNOWLEDGE or self.outcome is not None
 
 

@@ -101,7 +101,7 @@ class Fenced:
 
 
 class StillAlive(Answer):
-    """The final check found the old primary alive, so the irreversible action was skipped."""
+    """The result of a fence or promotion that was skipped because a primary is still alive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +181,7 @@ class DeadManArmed:
     name: str
     armed_for: ServerRun
     reading: HostClockReading
-    """The host clock reading that was sent with the arming request."""
+    """The reading of the host's clock that was sent with the request to arm the switch."""
     evidence: Evidence
     marked: bool = False
     """Whether the switch has created its marker, a replicated view that shows it is running.
