@@ -14,6 +14,7 @@ import click
 
 from failoverd.config.models import Cluster
 from failoverd.config.policy import USUAL_PASSWORD_FILE
+from failoverd.core.policy import Mode
 from failoverd.setup import auto_recovery, health_responder, start_gate, steps
 from failoverd.setup.addresses import resolved, with_measured_addresses
 from failoverd.setup.carry_out import (
@@ -38,7 +39,7 @@ from failoverd.setup.findings import (
     without_server,
 )
 from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in, this_machine
-from failoverd.setup.other_tools import TOOLS, Told, hand_over, read_other
+from failoverd.setup.other_tools import TOOLS, Told, hand_over, host_at, read_other
 from failoverd.setup.plan import (
     MONITORING,
     REPLICATION,
@@ -133,6 +134,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
     existing = _existing_cluster(wanted)
     imported = [read_other(file.read_text(errors="replace"), str(file)) for file in wanted.before]
     record = Record(this_machine(wanted.file.parent), str(wanted.file.parent))
+    managers: list[str] = []
     with logged_in() as logins:
         servers, to_add = _discover_members(wanted, existing, imported, logins, record)
         if to_add and existing is None:
@@ -144,6 +146,8 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
             refuse(servers, record.has_made)
             draft = _draft(wanted, existing, imported, servers, grows=bool(to_add))
             _set_up_servers(wanted, draft, servers, record, confirm)
+            if draft.cluster.failover.mode is Mode.OBSERVE:
+                managers = _other_managers(servers)
     if wanted.to_print:
         wanted.say(
             "\nAfter running these commands, run `failoverd setup` again to start monitoring."
@@ -155,6 +159,11 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
         wanted.say("")
         add(host)
     status = _run_check(record.local, wanted.file)
+    if status and managers:
+        wanted.say(
+            f"\nSetup is complete. The check failover_possible fails, and the exit status is"
+            f" {status}, until failoverd has taken over from {listed(managers)}."
+        )
     if not (to_add or _has_service(record.local)):
         click.echo(f"\nStart it: failoverd -c {shlex.quote(str(wanted.file))} run")
     return status
@@ -224,6 +233,39 @@ def _existing_cluster(wanted: Wanted) -> Existing | None:
     return configuration.name, configuration.cluster
 
 
+class _Inspection:
+    """Inspects hosts, and recognizes a host that is given under several names."""
+
+    def __init__(self, wanted: Wanted, logins: Logins, roles: Sequence[str]) -> None:
+        self._wanted, self._logins, self._roles = wanted, logins, roles
+        self._by_target: dict[str, Found] = {}
+        self._hosts: list[Found] = []
+
+    def add(self, targets: Sequence[str]) -> list[Found]:
+        """Inspect those SSH destinations that are new, and return all distinct hosts so far."""
+        for target in targets:
+            if target not in self._by_target:
+                self._by_target[target] = self._inspect(target)
+        return list(self._hosts)
+
+    def at(self, address: str) -> Found:
+        """Return the host at this address, logging in to it only if it is not known yet."""
+        if (known := host_at(address, self._hosts)) is not None:
+            return known
+        self.add([address])
+        return self._by_target[address]
+
+    def _inspect(self, target: str) -> Found:
+        self._wanted.say(f"Inspecting {target} ...")
+        host = look_at(self._logins.to(target), self._roles)
+        for earlier in self._hosts:
+            if earlier.is_same_host(host):
+                self._wanted.say(f"{target} is the same host as {earlier.target}.")
+                return earlier
+        self._hosts.append(host)
+        return host
+
+
 def _discover_members(
     wanted: Wanted,
     existing: Existing | None,
@@ -237,20 +279,21 @@ def _discover_members(
     server, and those that an existing configuration lacks.
     """
     roles = [MONITORING, REPLICATION]
-    hosts = [*wanted.hosts, *(node.host for node in imported if node.host not in wanted.hosts)]
+    hosts = list(wanted.hosts)
     configured: dict[str, str] = {}
     if existing is not None:
         _, cluster = existing
         roles = [cluster.sql.user, cluster.replication.user]
         configured = {n: record.target_of(n) or node.host for n, node in cluster.nodes.items()}
-        hosts = hosts or list(configured.values())
-    if not hosts:
+        hosts = hosts if hosts or imported else list(configured.values())
+    if not (hosts or imported):
         raise SetupError("name the hosts of your PostgreSQL servers: failoverd setup pg1 pg2")
-    inspected: list[Found] = []
+    inspection = _Inspection(wanted, logins, [*roles, health_responder.ACCOUNT])
+    inspection.add(hosts)
+    imported = [replace(node, host=inspection.at(node.host).target) for node in imported]
+    hosts += [node.host for node in imported]
     while True:
-        for target in hosts[len(inspected) :]:
-            wanted.say(f"Inspecting {target} ...")
-            inspected.append(look_at(logins.to(target), [*roles, health_responder.ACCOUNT]))
+        inspected = inspection.add(hosts)
         to_add = _hosts_to_add(inspected, existing, record) if not imported else []
         known = [host for host in inspected if host not in to_add]
         if not known:
@@ -513,12 +556,16 @@ def _health_steps(
 
 def _has_other_manager(wanted: Wanted, imported: Sequence[Told], servers: Sequence[Member]) -> bool:
     """Return whether another failover manager is active, and print how to take over from it."""
-    managers = dict.fromkeys(manager for member in servers for manager in member.host.managers)
-    detected = [TOOLS.get(manager, manager) for manager in managers]
-    tools = dict.fromkeys([*(node.tool for node in imported), *detected])
+    tools = dict.fromkeys([*(node.tool for node in imported), *_other_managers(servers)])
     for tool in tools:
         wanted.say(f"\n{hand_over(tool)}")
     return bool(tools)
+
+
+def _other_managers(servers: Sequence[Member]) -> list[str]:
+    """Return the product names of the other failover managers that run on these hosts."""
+    managers = dict.fromkeys(manager for member in servers for manager in member.host.managers)
+    return [TOOLS.get(manager, manager) for manager in managers]
 
 
 def _applications_follow(wanted: Wanted) -> bool:

@@ -36,6 +36,8 @@ class Server:
     """The server's role, settings and replication state, as queried by `look.sh`."""
     trouble: str = ""
     """The reason why the server cannot be set up, or "" if it can."""
+    pid: str = ""
+    """The process ID of the postmaster."""
 
     @property
     def major(self) -> int:
@@ -76,6 +78,17 @@ class Found:
         """Return the host as it was given on the command line."""
         return self.machine.called
 
+    def is_same_host(self, other: Found) -> bool:
+        """Return whether both inspections reached one host, perhaps under different names.
+
+        Clones of a machine can share a name, keys and addresses, so the processes must match too.
+        """
+        first, second = (
+            (host.host_name, host.host_keys, host.addresses, {s.pid for s in host.servers})
+            for host in (self, other)
+        )
+        return first == second
+
 
 _HOST_FIELDS = (
     "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
@@ -101,7 +114,7 @@ def _host(shell: Shell, text: str) -> Found:
     for line in text.splitlines():
         name, _, value = line.partition("=")
         if name == "server":
-            servers.append({})
+            servers.append({"pid": value})
         elif name in values:
             values[name].append(value)
         elif servers:

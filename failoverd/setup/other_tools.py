@@ -6,13 +6,16 @@ mode". A Patroni that exits while paused leaves PostgreSQL running.
 
 from __future__ import annotations
 
+import ipaddress
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
 import yaml
 
+from failoverd.setup.addresses import resolved
+from failoverd.setup.findings import Found
 from failoverd.setup.hosts import SetupError
 
 TOOLS = {"repmgrd": "repmgr", "pg_autoctl": "pg_auto_failover", "pacemakerd": "Pacemaker"}
@@ -25,7 +28,9 @@ _STOP = {
     "patroni": """\
   patronictl pause --wait               # on any node: PostgreSQL keeps running when Patroni stops
   systemctl disable --now patroni       # on every node, standbys first
-Until then, Patroni may overwrite pg_hba.conf, so add failoverd's rules to its `pg_hba` too.""",
+Until then, Patroni may overwrite pg_hba.conf, so add failoverd's rules to its `pg_hba` too.
+Afterwards PostgreSQL needs a systemd unit of its own. For that, and to keep a load balancer
+working, follow "Moving from Patroni" in docs/load-balancers.md instead.""",
 }
 
 
@@ -51,6 +56,27 @@ class Told:
     host: str
     priority: int | Literal["never"] | None = None
     """The priority converted to failoverd's values, or None for the default."""
+
+
+def host_at(address: str, hosts: Sequence[Found]) -> Found | None:
+    """Return the inspected host that has this name or address, if exactly one has it.
+
+    Every host has the loopback addresses, so those identify none.
+    """
+    addresses = {candidate for candidate in resolved({address}) if not _is_loopback(candidate)}
+    matching = [
+        host
+        for host in hosts
+        if address in (host.target, host.machine.address) or addresses & host.addresses
+    ]
+    return matching[0] if len(matching) == 1 else None
+
+
+def _is_loopback(address: str) -> bool:
+    try:
+        return ipaddress.ip_address(address).is_loopback
+    except ValueError:
+        return False
 
 
 def read_other(text: str, file: str) -> Told:

@@ -170,8 +170,10 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
             yield steps.host_program(member, installed_program(cluster, member.name))
             yield steps.authorized_key(member, secrets.public_key)
         yield steps.access_rules(member, _hba_rules(cluster, member, members))
-        if member.server.unit and not member.host.lacks_sudo:
-            yield steps.sudo_rules(member, member.server.unit)
+        # A configured unit may not run the server yet, as during a move from Patroni.
+        unit = member.server.unit or (settings.postgres.service if member.host.has_systemd else "")
+        if unit and not member.host.lacks_sudo:
+            yield steps.sudo_rules(member, unit)
     standbys = [member for member in members if not member.is_primary]
     if any(
         not (member.server.sql["slot"] or member.server.sql["keeps_wal"]) for member in standbys

@@ -73,6 +73,8 @@ class StartGate:
         It is "" if only a systemd unit starts the server, because setup adds the call to the unit.
         """
         line, name = self.line_for_start_script, self.member.name
+        if line and "patroni" in self.member.host.managers and not self.postgres.start_command:
+            return f"\nOn {name}, the start gate has no effect while Patroni starts PostgreSQL."
         request = f"On {name}, the script that starts PostgreSQL must run this line first:"
         return line and f"\n{request}\n  {line}"
 

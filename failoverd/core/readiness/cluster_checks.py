@@ -81,7 +81,9 @@ def failover_possible(survey: Survey) -> Check | None:
     fixes = [here(command, effect) for command in survey.commands]
     if survey.policy.mode is not Mode.AUTOMATIC:
         which = f", which {effect}" if effect else ""
-        fixes.append(here("failover: {mode: automatic}", f"then failoverd reload{which}"))
+        managers = listed(sorted(set(survey.memory.other_managers.values()) - {""}), none="")
+        when = f"after stopping {managers} on every node; " if managers else ""
+        fixes.append(here("failover: {mode: automatic}", f"{when}then failoverd reload{which}"))
     otherwise = "first fix the other failed checks"
     return fails(message, *(fixes or [here(otherwise)]))
 

@@ -1,5 +1,5 @@
-# Installs the responder's user, program, password and units. If $starts is empty, the socket is only
-# enabled, because Patroni still holds the port.
+# Installs the responder's user, program, password and units. If $starts is empty, Patroni still holds
+# the port. The socket is then not enabled, because it would take the port from Patroni at boot.
 units=/etc/systemd/system socket=failoverd-health.socket
 account_comment='failoverd health checks'
 
@@ -9,7 +9,7 @@ as_account() { setpriv --reuid="$(id -u "$account")" --regid="$(id -g "$account"
 is_done() {
 	printf '%s\n' "$sum  $path" "$password_sum  $passfile" | sha256sum -c >/dev/null 2>&1 &&
 		has_text "$units/$socket" "$socket_text" && has_text "$units/failoverd-health@.service" "$service_text" &&
-		systemctl is-enabled --quiet "$socket" && { [ -z "$starts" ] || systemctl is-active --quiet "$socket"; }
+		{ [ -z "$starts" ] || { systemctl is-enabled --quiet "$socket" && systemctl is-active --quiet "$socket"; }; }
 }
 
 # install_file PATH MODE OWNER: write standard input to the file atomically.
@@ -44,8 +44,9 @@ install_all() {
 	printf '%s\n' "$service_text" | install_file "$units/failoverd-health@.service" 644 root
 	printf '%s\n' "$socket_text" | install_file "$units/$socket" 644 root
 	systemctl daemon-reload
+	[ -n "$starts" ] || return 0
 	systemctl enable --quiet "$socket"
-	[ -z "$starts" ] || systemctl restart "$socket" 2>/dev/null ||
+	systemctl restart "$socket" 2>/dev/null ||
 		give_up "cannot listen on $address. Is the port in use? See: journalctl -u $socket"
 }
 

@@ -388,8 +388,8 @@ class FailoverdSite(Site):
         site.wait_until_protected()
         return site
 
-    def run_setup(self, *options: str, lists_hosts: bool = True) -> None:
-        """Run `failoverd setup` as root on a monitor that has only root's own SSH login."""
+    def prepare_login(self) -> None:
+        """Leave the monitor with root's own SSH login, and nothing of failoverd's."""
         _compile_failoverd()
         script = "umask 077; mkdir -p /root/.ssh; cat >/root/.ssh/$0"
         for name in ("id_ed25519", "known_hosts"):
@@ -400,7 +400,11 @@ class FailoverdSite(Site):
             file.unlink()
         aliases = "".join(f"Host {s.name}\n  HostName {s.address}\n" for s in self.servers)
         self.monitor.run(["sh", "-ec", script, "config"], input=aliases)
-        names = [server.name for server in self.servers if lists_hosts]
+
+    def run_setup(self, *options: str) -> None:
+        """Run `failoverd setup` as root on a monitor that has only root's own SSH login."""
+        self.prepare_login()
+        names = [server.name for server in self.servers]
         result = self.monitor.failoverd(
             "setup",
             "--yes",

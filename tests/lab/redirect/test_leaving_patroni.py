@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 import yaml
 
@@ -9,7 +11,7 @@ from bench import patroni
 from bench.patroni_site import PatroniSite
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.cluster import would_work
-from tests.lab.harness.health_checks import PatroniStyleProxy
+from tests.lab.harness.health_checks import PatroniStyleProxy, status_of
 from tests.lab.harness.ledger import ApplicationHost
 from tests.lab.harness.monitor import CLUSTER
 from tests.support.written import block
@@ -19,12 +21,39 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(900)]
 
 PATRONICTL = (
     f"LD_LIBRARY_PATH=/opt/python/lib PYTHONPATH=/opt/patroni {INTERPRETER}"
-    " -c 'from patroni.ctl import ctl; ctl()' -c /etc/patroni.yaml"
+    " -c 'from patroni.ctl import ctl; ctl()'"
 )
+SLOTS = "select slot_name from pg_replication_slots"
 
 
 class MovingSite(PatroniSite, FailoverdSite):
     """A cluster that begins under Patroni, and on which `failoverd setup` can be run."""
+
+
+def manual(words, **instead):
+    return block("load-balancers.md", words, __file__, **instead).strip()
+
+
+def type_on(host, commands):
+    """Run commands as root in a shell that continues after a failure, as a terminal does."""
+    result = host.run(["sh", "-c", f"cd /root; {commands}"], check=False, timeout_s=300)
+    return result.returncode, result.stdout + result.stderr
+
+
+def succeed_on(host, commands):
+    status, output = type_on(host, commands)
+    assert status == 0, output
+
+
+def set_up_beside_patroni(monitor, command):
+    """Run `setup`, and assert that the only failed check is the one that the manual announces."""
+    status, output = type_on(monitor, f"{command} --yes")
+    assert (status, re.findall(r"^FAIL +\S+ (\w+)", output, re.MULTILINE)) == (
+        1, ["failover_possible"],
+    ), output  # fmt: skip
+    assert "Setup is complete." in output
+    assert "must run this line first" not in output
+    return output
 
 
 def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
@@ -37,36 +66,55 @@ def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
         expected = {"primary": {primary}, "replicas": set(replicas)}
         site.wait(lambda: proxy.pools() == expected, f"HAProxy's pools are {expected}")
 
-    def failoverd(*words):
-        result = monitor.failoverd(*words, check=False, timeout_s=300)
-        assert result.returncode == 0, result.stdout + result.stderr
-
     wait_for_pools("pg1", "pg2")
     writer = lab.connected(ApplicationHost("writer", "192.0.2.4", lab.directory / "writer"))
-    ledger = writer.start_ledger([proxy], rate=20, connect_timeout_s=2)
+    ledger = writer.start_ledger([proxy], rate=10, connect_timeout_s=2)
 
+    # Step 1. Naming a host that a file also describes must make no difference.
+    site.prepare_login()
     for server in site.servers:
         text = server.path("/etc/patroni.yaml").read_text()
-        monitor.path(f"/root/{server.name}.yml").write_text(text)
-    site.run_setup("--from", "/root/pg1.yml", "--from", "/root/pg2.yml", lists_hosts=False)
-    site.reconfigure({"postgres": {"service": pg1.service}})
-    pg1.run(["sh", "-c", f"{PATRONICTL} pause --wait"], timeout_s=120)
-    failoverd("setup", "--health-port", "8008", "--yes")
-    names = {"postgresql@15-main": pg1.service, "/usr/lib/postgresql/15/bin": pg1.bin_dir}
-    for server in (pg2, pg1):
-        commands = block("load-balancers.md", "disable --now patroni", __file__, **names)
-        server.run(["sh", "-ec", commands], timeout_s=120)
-        wait_for_pools("pg1", "pg2")
+        monitor.run(["sh", "-c", f"cat >/root/{server.name}.yml"], input=text)
+    output = set_up_beside_patroni(monitor, f"{manual('--from')} pg1")
+    assert output.count("Inspecting") == 2
+
+    # Steps 2 to 4.
     file = monitor.etc / "config.yaml"
     document = yaml.safe_load(file.read_text())
-    assert document["clusters"][CLUSTER].pop("failover") == {"mode": "observe"}
+    cluster = document["clusters"][CLUSTER]
+    cluster |= yaml.safe_load(manual("service:")) | {"rejoin_delay": "1s"}
     file.write_text(yaml.safe_dump(document))
-    failoverd("reload")
+    succeed_on(pg1, manual("pause", patronictl=PATRONICTL))
+    set_up_beside_patroni(monitor, manual("--health-port"))
+    assert type_on(pg1, "systemctl is-enabled failoverd-health.socket")[1] == "disabled\n"
+
+    # Step 5.
+    site.wait(lambda: pg2.sql(SLOTS), "Patroni has created a slot on the standby")
+    paths = {"/usr/pgsql-15/bin": pg1.bin_dir, "/var/lib/pgsql/15/data": pg1.data_dir}
+    for server in (pg2, pg1):
+        succeed_on(server, manual("disable --now patroni", **paths))
+        succeed_on(server, manual("pg_drop_replication_slot"))
+        path = "/primary" if server is pg1 else "/replica"
+        site.wait(lambda s=server, p=path: status_of(proxy, s, p) == 200, "the responder answers")
+        wait_for_pools("pg1", "pg2")
+    assert (pg1.sql(SLOTS), pg2.sql(SLOTS)) == ("pg2", "")
+
+    # Step 6.
+    assert cluster["failover"].pop("mode") == "observe"
+    file.write_text(yaml.safe_dump(document))
+    reload, check = manual("failoverd reload").splitlines()
+    succeed_on(monitor, reload)
     site.wait(lambda: would_work(lab), "a failover would work")
-    failoverd("check")
+    status, output = type_on(monitor, check)
+    (lab.directory / "check.txt").write_text(output)
+    assert status == 0, output
+    assert "start_gate" not in output
+    site.wait_until_protected()
+    assert site.promotions() == []
 
     timeline = site.status()["timeline"]
     site.kill_postmasters(pg1)
     site.wait(lambda: ledger.acknowledgements()[-1].timeline > timeline, "the client writes again")
-    site.wait(lambda: proxy.pools()["primary"] == {"pg2"}, "HAProxy sends writes only to pg2")
+    wait_for_pools("pg2", "pg1")
+    assert ledger.check(pg2, enough=50).lost == ()
     site.assert_never_two_primaries()

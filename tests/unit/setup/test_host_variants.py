@@ -12,6 +12,7 @@ import pytest
 from failoverd import setup
 from failoverd.setup.findings import choose_servers, not_named, repmgr_witnesses
 from failoverd.setup.hosts import Shell
+from failoverd.setup.other_tools import host_at
 from failoverd.setup.steps import SUDOERS, new_file
 from failoverd.transport.login_errors import refused_address
 from tests.support.inspected_hosts import host, lines, pair, query_result, steps_for
@@ -57,6 +58,22 @@ def test_sudo_rules_are_planned_only_where_sudo_exists(lacks_sudo):
     primary, standby = pair(unit="postgresql-13")
     standby = replace(standby, host=replace(standby.host, lacks_sudo=lacks_sudo))
     assert any(SUDOERS in step.title for step in steps_for([primary, standby])) != lacks_sudo
+
+
+def test_address_from_another_managers_file_selects_the_inspected_host():
+    pg1, pg2 = (member.host for member in pair())
+    pg2 = replace(pg2, addresses=pg2.addresses | {"198.51.100.12"})
+    assert host_at("192.0.2.11", [pg1, pg2]) is pg1
+    assert host_at("198.51.100.12", [pg1, pg2]) is pg2
+    assert host_at("192.0.2.12", [pg1]) is None
+    assert host_at("127.0.0.1", [pg1]) is None
+
+
+def test_host_is_recognized_under_another_name_but_its_clone_is_not():
+    pg1 = host("pg1", lines())
+    assert pg1.is_same_host(replace(pg1, machine=Shell("admin@192.0.2.11")))
+    assert not pg1.is_same_host(host("pg1", lines(), "192.0.2.12"))
+    assert not pg1.is_same_host(host("pg1", lines(server=77)))
 
 
 def test_greeting_of_the_login_shell_is_ignored():
