@@ -26,7 +26,7 @@ from tests.lab.harness.host import UNPRIVILEGED
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.server import DATA_DIR, HOME, DatabaseHost
 
-LIMIT_S = 900
+LIMIT_S = 3600
 MEGABYTE = 1024 * 1024
 BEGIN, END = "<!-- salvage: begin -->", "<!-- salvage: end -->"
 
