@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import fcntl
 import os
 import re
 import signal
@@ -414,11 +415,37 @@ PHASES = (
 async def test_killed_rejoin_leaves_the_node_unwritable_and_can_be_resumed(pair, phase, method):
     await killed_in(pair, phase, method)
     assert not starts_read_write(pair.old)
-    if phase == "replacing":
+    stage = pair.old.directory / "data.failoverd" / "copy"
+    # Until the first rename is recorded, the old data is intact and may be rewound instead.
+    if phase == "replacing" and "stage=staged" not in stage.read_text():
         await resume_without_data_directory(pair)
         return
     finished = await pair.rejoin()
     assert finished.field("method") in ("rewind", "copy")
+
+
+@pytest.mark.campaign
+async def test_copy_killed_right_after_it_locked_out_the_server_is_completed(pair):
+    """The old data is intact, but has the mode with which no server starts on it."""
+    postgres.kill(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    started = await pair.old_host().act("rejoin_start", **await pair.arguments("copy"), rate="8192")
+    assert started.done, started.run.output
+    pair.wait_for_phase("copying")
+    stage = pair.old.directory / "data.failoverd" / "copy"
+    lock = os.open(pair.old.data_dir, os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # The rejoin needs this lock to replace the data.
+        wait_until(
+            lambda: stage.exists() and "stage=staged" in stage.read_text(), 60, "it is staged"
+        )
+        for pid in runners_of(pair.old):
+            end(pid)
+    finally:
+        os.close(lock)
+    pair.old.data_dir.chmod(0o701)
+    await resume_without_data_directory(pair)
 
 
 def cut_off_between_two_renames(server):
@@ -519,7 +546,7 @@ async def resume_without_data_directory(pair):
     )
     assert isinstance(answer, Rejoined), answer
     sentence = answer.evidence.sentence
-    assert "rebuilt from a base backup" in sentence or "pg_rewind" in sentence
+    assert "rebuilt from a base backup" in sentence
 
 
 def behind_a_link(context, server):
