@@ -1,8 +1,8 @@
 """Implements `failoverd remove`: take a node out of the cluster, and leave its data in place.
 
 The node first goes into maintenance, so that the daemon stops relying on it. Only then is its
-server stopped. What cannot be found out again afterwards is noted on disk, so that running the
-command again finishes one that was interrupted.
+server stopped. Facts that cannot be read from a stopped server, such as its slot name, are saved on
+disk first, so that running the command again finishes a run that was interrupted.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ _SERVER_KEYS = ("owner", "bin_dir", "data_dir", "unit", "debian_cluster")
 
 @dataclass(frozen=True, slots=True)
 class _Removal:
-    """The node to remove, and the cluster as it is now."""
+    """The node that `failoverd remove` is removing, and the current state of its cluster."""
 
     session: Session
     name: str
     host: Found | SetupError
     members: Sequence[Member]
-    """The other nodes whose servers run, with the primary first."""
+    """The remaining nodes on which PostgreSQL is running, with the primary first."""
     status: Status
     notes: Notes
     """The node's `addresses`, application `names`, `slots` and `server`, and its `followers`,
@@ -63,7 +63,11 @@ class _Removal:
 
     @property
     def entries(self) -> list[Entry]:
-        """Return the recorded changes to undo on the node's host, newest first."""
+        """Return the changes that setup made on the node's host and that are to be undone.
+
+        They are ordered newest first. A former primary keeps the script that prevents it from
+        starting as a primary.
+        """
         return [
             entry
             for entry in reversed(self.session.record.on_host_of(self.name))
@@ -72,9 +76,11 @@ class _Removal:
 
 
 def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> int:
-    """Remove the node. Return 1 if something on its host had to be kept, and 0 otherwise.
+    """Remove a node from the cluster, and return the command's exit status.
 
-    `confirm` shows the plan, and exits the program if the operator declines. Raises SetupError.
+    The status is 1 if a change that setup made on the node's host could not be undone, and
+    otherwise 0. The callback `confirm` shows the plan, and exits the program if the operator
+    declines. Raises SetupError.
     """
     status = session.daemon.require("it must stop relying on the node")
     _refuse(status, name)
@@ -99,7 +105,8 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     _release(removal, release)
     session.carry_out(stop, shells)
     session.daemon.wait(lambda now: _why_not_repointed(now, name, removal.notes["followers"]))
-    # The daemon may have failed over in the meantime, but never to a node in maintenance.
+    # The daemon may have failed over since the plan was made. The plan is still safe, because a
+    # node in maintenance is never promoted.
     session.carry_out(cleanup, shells)
     edit.write(session.local, session.record)
     session.daemon.reload()
@@ -184,7 +191,10 @@ def _followers(
 
 
 def _inspect(session: Session, name: str, status: Status) -> tuple[_Removal, dict[str, str]]:
-    """Inspect all hosts. Also return why each of the other nodes that is missing is missing."""
+    """Inspect all hosts, and collect the facts that are needed to remove the node.
+
+    Also return the other nodes that could not be inspected, each with the reason.
+    """
     cluster, node = session.configuration.cluster, status["nodes"].get(name)
     earlier = session.unfinished.of(name)
     address = node["address"].rpartition(":")[0] if node else ""
@@ -238,9 +248,10 @@ def _could_be_primary(host: Found | SetupError, server: Sequence[str]) -> bool:
 def _server_of(
     session: Session, name: str, own: Member | str, host: Found | SetupError
 ) -> list[str]:
-    """Return the values for `_SERVER_KEYS`, or nothing if the node's server is unknown.
+    """Return the owner, directories and systemd unit of the node's server, in `_SERVER_KEYS` order.
 
-    A server that is not running is known only from the steps that were recorded for it.
+    If the server is not running, they come from what setup recorded. The list is empty if they are
+    unknown.
     """
     if isinstance(own, Member):
         return [getattr(own.server, key) for key in _SERVER_KEYS]
@@ -254,7 +265,7 @@ def _server_of(
     return [recorded.get(key, "") for key in _SERVER_KEYS]
 
 
-# The plan.
+# Planning the removal.
 
 
 def _daemon_acts(status: Status) -> bool:
@@ -268,7 +279,10 @@ def _is_managed(removal: _Removal) -> bool:
 
 
 def _release_steps(removal: _Removal) -> Iterator[Step]:
-    """Yield the steps that take the node out of synchronous replication. Raises SetupError."""
+    """Yield the steps that remove the node from synchronous_standby_names.
+
+    Raises SetupError if commits would hang without the node.
+    """
     names, addresses, members = removal.notes["names"], removal.notes["addresses"], removal.members
     if _is_managed(removal) or not (addresses or removal.name in removal.status["nodes"]):
         return
@@ -316,7 +330,7 @@ do $$ begin
   end loop;
 end $$;
 """
-"""A server that could not be stopped may still use the slot, so its connection is ended first."""
+"""SQL that drops a replication slot, after terminating any WAL sender that still uses it."""
 
 
 def _rule_steps(removal: _Removal) -> Iterator[Step]:
@@ -349,7 +363,7 @@ def _disconnect_steps(removal: _Removal) -> Iterator[Step]:
 
 
 def _consequences(removal: _Removal) -> Iterator[str]:
-    """Yield the lines of the plan that are not steps."""
+    """Yield the lines that tell the operator what else the removal will do, besides its steps."""
     name, status = removal.name, removal.status
     if isinstance(removal.host, SetupError):
         if name in status["nodes"] or removal.entries:
@@ -371,11 +385,11 @@ def _consequences(removal: _Removal) -> Iterator[str]:
         yield f"WARNING: {status['primary']} will be the only node, so no failover is possible."
 
 
-# Carrying it out.
+# Carrying out the removal.
 
 
 def _release(removal: _Removal, plan: Sequence[Step]) -> None:
-    """Make the daemon and the primary stop relying on the node, and wait until they have."""
+    """Put the node into maintenance, and wait until neither commits nor reads depend on it."""
     name, daemon, node = removal.name, removal.session.daemon, removal.status["nodes"]
     if name in node:
         daemon.act("maintenance", {"node": name, "on": True, "reason": "it is being removed"})
@@ -413,9 +427,13 @@ def _why_not_repointed(status: Status, name: str, followers: Sequence[str]) -> s
 
 
 def _clean_host(removal: _Removal) -> bool:
-    """Undo what setup did for the node. Return whether nothing had to be kept."""
+    """Undo the changes that setup made on the removed node's host.
+
+    Return False if one of them was attempted and could not be undone.
+    """
     session, record = removal.session, removal.session.record
-    # A start gate that stays is forgotten, so that no later command removes it.
+    # A former primary keeps its start gate. Drop that from the record, so that no later command
+    # removes it.
     record.forget(*(e for e in record.on_host_of(removal.name) if e not in removal.entries))
     if isinstance(removal.host, SetupError):
         record.mark(record.on_host_of(removal.name), "node_removed")
