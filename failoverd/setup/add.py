@@ -105,7 +105,7 @@ def add_node(session: Session, request: AddRequest) -> None:
     if job == "rejoining" or (is_copying and (job != "ok" or isinstance(standby, str))):
         click.echo(f"{name} was prepared earlier. Continuing with its copy.")
         _copy(addition, is_running=job == "rejoining")
-        _install_the_rest(addition, cluster)
+        _install_after_start(addition, cluster)
     elif isinstance(standby, Member):
         _adopt(addition, standby)
     else:
@@ -168,13 +168,13 @@ def _adopt(addition: _Addition, standby: Member) -> None:
             f" like {addition.members[0].name}. Stop it at once. Nothing was changed."
         )
     *members, standby = with_measured_addresses([*addition.members, standby])
-    edit = _edit(addition, standby, with_paths=False)
+    edit = _plan_config_edit(addition, standby, with_paths=False)
     plan = _access_steps(addition, edit.cluster, [*members, standby])
     plan += _health_steps(addition, edit.cluster, [*members, standby])
     pending = what_is_left(plan, addition.shells)
     if pending or edit.after != edit.before:
         introduction = f"\n{name} already runs a standby of this cluster, so nothing is copied."
-        _confirm(addition, introduction, [*pending, *edit.steps(f"the node {name}")])
+        _confirm_plan(addition, introduction, [*pending, *edit.steps(f"the node {name}")])
     session.carry_out(pending, addition.shells)
     edit.write(session.local, session.record)
     _remind_of_start_script(addition, edit.cluster, standby)
@@ -207,7 +207,7 @@ def _create(addition: _Addition) -> None:
     needs, empty = _check_host(addition)
     future = future_member(name, needs, empty)
     members = with_measured_addresses(addition.members, newcomer=future)
-    edit = _edit(addition, future, with_paths=True)
+    edit = _plan_config_edit(addition, future, with_paths=True)
     move_aside = move_aside_steps(future, empty)
     plan = [s for s in _access_steps(addition, edit.cluster, members) if s.program != "sql"]
     own, others = ([s for s in plan if (s.node == name) is is_own] for is_own in (True, False))
@@ -229,7 +229,7 @@ def _create(addition: _Addition) -> None:
         f" {size(sum(needs.sizes.values()))} from {addition.source.name},\ncreates the replication"
         f" slot {slot_name(name)} on {members[0].name}, and starts it."
     )
-    _confirm(addition, introduction, [*pending, *edit.steps(f"the node {name}")])
+    _confirm_plan(addition, introduction, [*pending, *edit.steps(f"the node {name}")])
     if move_aside and not addition.request.may_move_aside(listed(empty.default_clusters)):
         raise SetupError("Nothing was done.")
     session.unfinished.keep(name, _PREPARING)
@@ -241,7 +241,7 @@ def _create(addition: _Addition) -> None:
     # The start gate needs no separate installation if a systemd unit starts the server, because the
     # gate then registers itself at the first start.
     if addition.members[0].host.health_port or not future.server.unit:
-        _install_the_rest(addition, edit.cluster)
+        _install_after_start(addition, edit.cluster)
 
 
 def _refuse_unless_daemon_copies(session: Session) -> None:
@@ -296,7 +296,7 @@ def _copy(addition: _Addition, *, is_running: bool) -> None:
     daemon.follow_copy(name)
 
 
-def _install_the_rest(addition: _Addition, cluster: Cluster) -> None:
+def _install_after_start(addition: _Addition, cluster: Cluster) -> None:
     """Install the parts of failoverd that can only be set up once the new standby is running.
 
     These are the state directory of the start gate (the script that prevents an unauthorized start
@@ -318,7 +318,7 @@ def _install_the_rest(addition: _Addition, cluster: Cluster) -> None:
 # Helpers for both adopting and creating a standby.
 
 
-def _confirm(addition: _Addition, introduction: str, plan: Sequence[Step]) -> None:
+def _confirm_plan(addition: _Addition, introduction: str, plan: Sequence[Step]) -> None:
     refuse_impossible([*plan, addition.session.record.step], addition.shells)
     notes = [
         f"{node} is skipped ({why}). When it is back, run: failoverd setup"
@@ -328,7 +328,7 @@ def _confirm(addition: _Addition, introduction: str, plan: Sequence[Step]) -> No
     addition.request.confirm("\n".join(lines))
 
 
-def _edit(addition: _Addition, member: Member, *, with_paths: bool) -> ConfigEdit:
+def _plan_config_edit(addition: _Addition, member: Member, *, with_paths: bool) -> ConfigEdit:
     """Plan the new node's entry in the configuration file.
 
     The entry has only the keys whose values differ from the cluster's settings. With `with_paths`,
@@ -423,10 +423,10 @@ def _access_steps(addition: _Addition, cluster: Cluster, members: Sequence[Membe
         or step.program == "sql"
     ]
     host_keys = host_keys_step(str(ssh.host_keys), [new])
-    return [*_keeping_rules(addition, plan), *_gate_steps(addition, cluster, new), host_keys]
+    return [*_with_earlier_rules(addition, plan), *_gate_steps(addition, cluster, new), host_keys]
 
 
-def _keeping_rules(addition: _Addition, plan: Sequence[Step]) -> Iterator[Step]:
+def _with_earlier_rules(addition: _Addition, plan: Sequence[Step]) -> Iterator[Step]:
     """Yield the setup steps, extended so that they keep the pg_hba.conf rules recorded earlier.
 
     Otherwise, the rules for nodes that could not be inspected this time would be dropped.
@@ -464,4 +464,4 @@ def _health_steps(addition: _Addition, cluster: Cluster, members: Sequence[Membe
     gates = start_gates(with_found(cluster, members), members)
     plan = health_responder.responder_steps(gates, port, read_password(session.local, file), file)
     own = [s for s in plan if s.node == addition.name or s.program == "access_rules"]
-    return list(_keeping_rules(addition, own))
+    return list(_with_earlier_rules(addition, own))

@@ -83,7 +83,7 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     declines. Raises SetupError.
     """
     status = session.daemon.require("it must stop relying on the node")
-    _refuse(status, name)
+    _refuse_if_not_removable(status, name)
     removal, missing = _inspect(session, name, status)
     edit, shells = session.configuration.without_node(name), removal.shells
     release, stop = list(_release_steps(removal)), list(_stop_steps(removal))
@@ -102,7 +102,7 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     lines = [*describe_plan(plan, shells), *_consequences(removal), *skipped]
     confirm("\n".join(lines))
     session.unfinished.keep(name, removal.notes)
-    _release(removal, release)
+    _stop_relying_on_node(removal, release)
     session.carry_out(stop, shells)
     session.daemon.wait(lambda now: _why_not_repointed(now, name, removal.notes["followers"]))
     # The daemon may have failed over since the plan was made. The plan is still safe, because a
@@ -119,7 +119,7 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     return int(not is_complete)
 
 
-def _refuse(status: Status, name: str) -> None:
+def _refuse_if_not_removable(status: Status, name: str) -> None:
     """Raise SetupError if the node must not be removed now."""
     refuse_unless_leading(status)
     node, blocked = status["nodes"].get(name), status["blocked"]
@@ -207,7 +207,7 @@ def _inspect(session: Session, name: str, status: Status) -> tuple[_Removal, dic
     addresses = {address, *(known_addresses(host) if isinstance(host, Found) else ())}
     if configured := cluster.nodes.get(name):
         addresses |= {configured.host, configured.replication_host or ""}
-    facts = _connections(name, own, resolved(addresses), members)
+    facts = _replication_identities(name, own, resolved(addresses), members)
     facts["followers"] = set(_followers(facts["addresses"], members, status, name))
     notes = {key: sorted({*earlier.get(key, ()), *values} - {""}) for key, values in facts.items()}
     server = earlier.get("server") or _server_of(session, name, own, host)
@@ -219,7 +219,7 @@ def _inspect(session: Session, name: str, status: Status) -> tuple[_Removal, dic
     return _Removal(session, name, host, members, status, notes), missing
 
 
-def _connections(
+def _replication_identities(
     name: str, own: Member | str, addresses: set[str], members: Sequence[Member]
 ) -> dict[str, set[str]]:
     """Return the addresses, application names and slots by which the other servers know a node."""
@@ -272,7 +272,7 @@ def _daemon_acts(status: Status) -> bool:
     return status["mode"] != "observe" and status["paused_by"] is None
 
 
-def _is_managed(removal: _Removal) -> bool:
+def _daemon_manages_synchronous(removal: _Removal) -> bool:
     """Return whether the daemon takes the node out of synchronous replication by itself."""
     cluster = removal.session.configuration.cluster
     return _daemon_acts(removal.status) and cluster.synchronous == "managed"
@@ -284,7 +284,9 @@ def _release_steps(removal: _Removal) -> Iterator[Step]:
     Raises SetupError if commits would hang without the node.
     """
     names, addresses, members = removal.notes["names"], removal.notes["addresses"], removal.members
-    if _is_managed(removal) or not (addresses or removal.name in removal.status["nodes"]):
+    if _daemon_manages_synchronous(removal) or not (
+        addresses or removal.name in removal.status["nodes"]
+    ):
         return
     refuse_if_commits_would_hang(members[0], removal.name, names, addresses)
     # Standbys without an application_name of their own share a default one.
@@ -379,7 +381,7 @@ def _consequences(removal: _Removal) -> Iterator[str]:
     yield f"failoverd stops using {name} for failovers, reads and the dead-man switch."
     for follower in _followers(removal.notes["addresses"], removal.members, status, name):
         yield f"{follower} streams from {name}, and will be pointed at {status['primary']}."
-    if _is_managed(removal) and status["nodes"][name]["synchronous"]:
+    if _daemon_manages_synchronous(removal) and status["nodes"][name]["synchronous"]:
         yield f"Commits will no longer wait for {name}, and for fewer standbys if too few remain."
     if len(status["nodes"]) == 2:
         yield f"WARNING: {status['primary']} will be the only node, so no failover is possible."
@@ -388,7 +390,7 @@ def _consequences(removal: _Removal) -> Iterator[str]:
 # Carrying out the removal.
 
 
-def _release(removal: _Removal, plan: Sequence[Step]) -> None:
+def _stop_relying_on_node(removal: _Removal, plan: Sequence[Step]) -> None:
     """Put the node into maintenance, and wait until neither commits nor reads depend on it."""
     name, daemon, node = removal.name, removal.session.daemon, removal.status["nodes"]
     if name in node:
