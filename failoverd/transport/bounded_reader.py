@@ -14,7 +14,12 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from failoverd.transport.host import ANSWER_LIMIT, Reader
+from failoverd.transport.host import ANSWER_LIMIT, Reader, Take, Writer, read_stream
+
+
+async def read_bounded_stream(program: bytes, stdin: Writer, stdout: Reader, take: Take) -> str:
+    """Pass a program's data to `take` as `read_stream` does, and make the host wait for `take`."""
+    return await read_stream(program, stdin, BoundedReader(stdout), take)
 
 
 class BoundedReader:
