@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from failoverd.config.files import SecretMissing
 from failoverd.config.policy import password
-from failoverd.core.facts.cluster import Instant, NodeName, Outcome, slot_name
+from failoverd.core.facts.cluster import Instant, NodeName, Outcome
 from failoverd.core.state.effects import Checkpoint, Rejoin
 from failoverd.core.state.rebuild import CopyProgress, DamagedFile
 from failoverd.core.state.results import (
@@ -33,6 +33,7 @@ from failoverd.effects.context import (
 from failoverd.effects.drain import drain_logical_slots
 from failoverd.effects.rejoin_arguments import copy_arguments, following_arguments, limit_arguments
 from failoverd.effects.repoint import missing_wal
+from failoverd.effects.unused_slots import drop_unused_slots, slot_for_rejoin
 from failoverd.text import shell_word, size
 from failoverd.transport.host import HostAnswer, HostExit
 from failoverd.transport.inventory import parse_inventory
@@ -54,6 +55,8 @@ LAST_STEPS_S, LAST_STEPS_POLL_S = 2.0, 0.1
 """How long one call waits for the short steps that follow a copy, and how often it polls them."""
 
 HAS_REPLAYED = "select pg_last_wal_replay_lsn() >= $1::text::pg_lsn as has_replayed"
+
+OWN_SLOT = "select current_setting('primary_slot_name') as slot"
 
 RECEIVES = """
 select pg_is_in_recovery() as in_recovery,
@@ -217,8 +220,8 @@ async def _start(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Re
     context, node, request = attempt.context, attempt.node, effect.rebuild
     if node.replication is None:
         raise _failed(attempt, effect, "no replication role is configured")
-    primary = attempt.at(effect.primary)
-    ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot_name(node.name))
+    primary, slot = attempt.at(effect.primary), slot_for_rejoin(context, node.name)
+    ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot)
     if not ready.done:
         sentence = f"{node.name} is waiting for {effect.primary}: {failure_text(ready)}"
         return Rejoining(False, attempt.evidence(sentence))
@@ -239,7 +242,7 @@ async def _start(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Re
         "rejoin_start",
         method="copy" if again or effect.copied else "auto",
         **limit_arguments(context.limits),
-        **following_arguments(node, node.replication, primary.node, ready, secret),
+        **following_arguments(node, node.replication, primary.node, ready, secret, slot),
         **copy_arguments(node, node.replication, source.node, request, again=again),
     )
     if request is None and started.exit_status == HostExit.NO_DATA_DIR:
@@ -350,10 +353,14 @@ async def _both_ends_stream(attempt: Attempt, primary: NodeName) -> bool | None:
 
 async def _finish(attempt: Attempt, effect: Rejoin) -> Rejoined:
     limit_s = attempt.context.limits.freeze_s
+    # Ask the server, because an operator may have made it a standby by hand, with any slot.
+    own = await attempt.select(OWN_SLOT)
+    dropped = await drop_unused_slots(attempt, own.row["slot"], effect.primary) if own.ok else ""
     done = attempt.done(await attempt.act_now("rejoin_finish", limit_s), "not_finished")
     how = rejoin_text(done.field("method"), done.field("kept"), done.field("note"))
     again = " again" if effect.rebuild is None else ""
     sentence = f"{effect.node} is a standby of {effect.primary}{again}: {how}"
+    sentence += dropped and f"; {dropped}"
     return Rejoined(attempt.evidence(sentence))
 
 

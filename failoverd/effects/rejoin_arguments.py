@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from failoverd.config.models import Replication
-from failoverd.core.facts.cluster import slot_name
 from failoverd.core.policy import StepLimits
 from failoverd.core.state.rebuild import RebuildRequest
 from failoverd.effects.conninfo import passfile_line, replication_options, setting, write_conninfo
@@ -12,7 +11,12 @@ from failoverd.transport.host import HostAnswer
 
 
 def following_arguments(
-    node: Node, replication: Replication, primary: Node, ready: HostAnswer, secret: str | None
+    node: Node,
+    replication: Replication,
+    primary: Node,
+    ready: HostAnswer,
+    secret: str | None,
+    slot: str,
 ) -> dict[str, str]:
     """Return the arguments that describe the primary. `ready` is the reply of its host."""
     options = replication_options(replication, primary.upstream_host, primary.address.port)
@@ -22,7 +26,7 @@ def following_arguments(
         standby_options["password"] = secret
     lines = (
         setting("primary_conninfo", write_conninfo(standby_options)),
-        setting("primary_slot_name", slot_name(node.name)),
+        setting("primary_slot_name", slot),
     )
     return {
         "source": primary.name,
@@ -32,7 +36,7 @@ def following_arguments(
         "tablespaces": ready.field("tablespaces"),
         "locations": "\n".join(ready.fields.get("location", ())),
         "wal_location": ready.field("wal_location"),
-        "slot": slot_name(node.name),
+        "slot": slot,
         "start": ready.field("retained_from"),
         "source_conninfo": _conninfo(replication, primary),
         "secret_passfile": "" if secret is None else passfile_line(secret),

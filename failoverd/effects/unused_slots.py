@@ -8,8 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts, slot_name
+from failoverd.core.facts.cluster import FROZEN_SLOT, SLOT_NAME, NodeName, ServerFacts, slot_name
 from failoverd.effects.context import Attempt, EffectContext
+
+
+def slot_for_rejoin(context: EffectContext, node: NodeName) -> str:
+    """Return the slot that a rejoining node will use on the primary.
+
+    The node keeps its own slot name, to which settings such as synchronized_standby_slots may
+    refer. If it has none, or the name is taken on the primary, the slot is named after the node.
+    """
+    memory = context.memory
+    own = memory.custom_slots.get(node, "")
+    taken = {slot.name for slot in memory.slots if slot.logical} | {
+        memory.custom_slots.get(other, slot_name(other))
+        for other in context.nodes.keys() - {node, memory.primary, *memory.upstreams}
+    }
+    return own if SLOT_NAME.fullmatch(own) and own not in taken else slot_name(node)
 
 
 async def drop_unused_slots(attempt: Attempt, slot: str, upstream: NodeName | None) -> str:
@@ -20,8 +35,9 @@ async def drop_unused_slots(attempt: Attempt, slot: str, upstream: NodeName | No
     """
     context, node = attempt.context, attempt.name
     notes: list[str] = []
+    own = {slot, slot_name(node), context.memory.custom_slots.get(node, slot)}
     for holder in sorted(context.nodes.keys() - {node}):
-        names = {slot, slot_name(node)} - ({slot} if holder == upstream else set())
+        names = own - ({slot} if holder == upstream else set())
         unused = _unused_on(context, holder, node, names)
         if not unused:
             continue

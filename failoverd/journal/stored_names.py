@@ -69,7 +69,9 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Machine": frozenset(
         {"gates", "powering_off", "rebuilds", "restarts", "rolling_restart", "unproved_since"}
     ),
-    "Memory": frozenset({"forked", "installations", "inventory", "maintenance", "moved"}),
+    "Memory": frozenset(
+        {"custom_slots", "forked", "installations", "inventory", "maintenance", "moved"}
+    ),
     "NodeJob": frozenset({"rebuild", "progress"}),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at", "timed_out"}),

@@ -249,6 +249,8 @@ class Memory:
     """Each standby's application_name on the primary, if its address identifies it uniquely."""
     slots: tuple[Slot, ...] = ()
     """The primary's replication slots, as last observed."""
+    custom_slots: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
+    """Each standby's primary_slot_name, unless it has none or the one named after the node."""
     slots_owed: tuple[Slot, ...] = ()
     """The previous primary's slots, which still have to be created on the current one."""
     required: tuple[tuple[str, int], ...] = ()

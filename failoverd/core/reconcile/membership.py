@@ -26,7 +26,7 @@ def forget_removed_nodes(machine: Machine, policy: Policy) -> Machine:
     memory, nodes = machine.memory, policy.nodes
     known = (
         memory.calibrations, memory.standby_timelines, memory.application_names,
-        memory.installations, memory.other_managers, machine.restarts,
+        memory.installations, memory.other_managers, memory.custom_slots, machine.restarts,
     )  # fmt: skip
     has_work = any(n not in nodes and j.job not in _JOBS_TO_KEEP for n, j in machine.jobs.items())
     if not has_work and all(facts.keys() <= nodes.keys() for facts in known):
@@ -40,6 +40,7 @@ def forget_removed_nodes(machine: Machine, policy: Policy) -> Machine:
         calibrations=configured(memory.calibrations),
         standby_timelines=configured(memory.standby_timelines),
         application_names=configured(memory.application_names),
+        custom_slots=configured(memory.custom_slots),
         installations=configured(memory.installations),
         moved=configured(memory.moved),
         other_managers=configured(memory.other_managers),

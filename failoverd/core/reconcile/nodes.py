@@ -29,6 +29,7 @@ from failoverd.core.facts.cluster import (
     SavedSettings,
     ServerFacts,
     in_seconds,
+    slot_name,
 )
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.rebuild_command import needs_full_copy
@@ -150,6 +151,7 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
             done = done and job.job in TO_FOLLOW and is_listed(report, primary, machine, policy)
         if done:
             machine = machine.without_job(node).without_freeze(node)
+    machine = _remember_custom_slots(machine, policy)
     # Repoint the standbys that were unreachable when the others were repointed.
     repoints = {
         report.name: NodeJob(Job.REPOINTING, machine.epoch)
@@ -159,6 +161,30 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
         and follows_old_primary(report, machine, policy)
     }
     return replace(machine, jobs={**machine.jobs, **repoints}) if repoints else machine
+
+
+def _remember_custom_slots(machine: Machine, policy: Policy) -> Machine:
+    """Record the standbys' own slot names, which a stopped or detached server cannot report.
+
+    The record of a node with a pending job stays unchanged, because the job may need it until the
+    end, and may itself have changed the setting.
+    """
+    memory = machine.memory
+    slots = dict(memory.custom_slots)
+    for node, report in machine.view.nodes.items():
+        server = report.server
+        if server is None or node in machine.jobs or node not in policy.nodes:
+            continue
+        name = server.primary_slot_name if server.in_recovery else ""
+        if name.startswith(FROZEN_SLOT) or memory.is_of_another_cluster(server):
+            continue
+        if name in ("", node) or name == slot_name(node):
+            slots.pop(node, None)
+        else:
+            slots[node] = name
+    if slots == memory.custom_slots:
+        return machine
+    return replace(machine, memory=replace(memory, custom_slots=slots))
 
 
 # Replication topology.

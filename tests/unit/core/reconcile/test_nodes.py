@@ -428,3 +428,12 @@ def test_switching_to_observe_mode_suspends_pending_jobs():
     assert daemon.asks
     daemon.policy = replace(PAIR, mode=Mode.OBSERVE)
     assert daemon.asks == ()
+
+
+def test_custom_slot_is_remembered_while_its_standby_is_detached_or_down():
+    daemon = watching().sees(healthy(), streaming(primary_slot_name="second"))
+    daemon.sees(healthy(), streaming(primary_slot_name="failoverd_frozen_1"))
+    daemon.sees(healthy(), dead())
+    assert daemon.machine.memory.custom_slots == {PG2: "second"}
+    daemon.sees(healthy(), streaming(primary_slot_name="pg2"))
+    assert not daemon.machine.memory.custom_slots
