@@ -33,6 +33,7 @@ from failoverd.daemon.poll_schedule import (
 from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.redirect.redirect import look_at
 from failoverd.probe.node import NodeProbe
+from failoverd.transport.host import Priority
 from failoverd.transport.postgres import SqlSession
 
 LOOK_EVERY_S = 30.0
@@ -162,11 +163,21 @@ class Polling:
         for name in self._watches:
             self._hurry(name, Cause.NEW_PRIMARY)
 
+    def _prioritize_hosts(self) -> None:
+        """Tell each host how important its connection is, in case the daemon has too many."""
+        machine = self._watched.machine
+        is_urgent = machine.incident is not None or not self._is_calm
+        for name, node in self._watched.nodes.items():
+            by_role = Priority.PRIMARY if name == machine.memory.primary else Priority.STANDBY
+            node.host.set_priority(Priority.INCIDENT if is_urgent else by_role)
+
     def hasten(self) -> None:
         """Schedule an early probe of a primary that may have failed.
 
         The probe either confirms a clear failure or checks whether a crashing server has exited.
+        This is called after every step, so it also updates the priorities of the hosts.
         """
+        self._prioritize_hosts()
         machine, policy = self._watched.machine, self._watched.policy
         due = next_look_at(machine, policy)
         if due is None or self._hastened == due:
@@ -256,6 +267,7 @@ class Polling:
         if self._doubt:
             return
         self._doubt = True
+        self._prioritize_hosts()
         for name in self._watches:
             if name != self._watched.machine.memory.primary:
                 self._hurry(name, Cause.DOUBT)

@@ -51,6 +51,15 @@ Hear = Callable[[str], None]
 """A callback that receives each line of a reply as it arrives."""
 
 
+class Priority(enum.IntEnum):
+    """Which idle connections are closed first if there are too many: the lowest priority."""
+
+    STANDBY = 1
+    PRIMARY = 2
+    INCIDENT = 3
+    """The host's cluster has or may soon have an incident. Its connection is never closed."""
+
+
 class HostExit(enum.IntEnum):
     """The host program's failure statuses, which match `EXIT_*` in host_program/*.sh."""
 
@@ -329,6 +338,9 @@ class Host(abc.ABC):
 
     def open_ahead(self, timeout_s: float) -> None:  # noqa: B027  # optional for subclasses
         """Open a shell in advance for the next call with this timeout, if that saves time."""
+
+    def set_priority(self, priority: Priority) -> None:  # noqa: B027  # optional for subclasses
+        """State how important it is that the next call does not have to log in first."""
 
     @abc.abstractmethod
     async def _run(

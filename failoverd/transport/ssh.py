@@ -5,7 +5,8 @@ unknown, never success. After a timeout, the next call opens a new connection, b
 would not answer that call either. Calls in progress keep the old connection until they end.
 
 The number of idle connections is limited across all clusters. A call never waits because of that
-limit: its connection is opened, and the least recently used one is closed.
+limit: its connection is opened, and the surplus is closed later. The connections of a cluster with
+an incident are exempt from the limit.
 
 This module also fetches host keys and maintains the known hosts file.
 """
@@ -14,10 +15,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import shlex
 import shutil
 import socket
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -30,11 +31,21 @@ from failoverd.config.models import Ssh
 from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.readiness.survey import Login
 from failoverd.transport.error_outcomes import Failure, ssh_outcome
-from failoverd.transport.host import Exchange, Host, HostAnswer, Reader, Writer, read_answer
+from failoverd.transport.host import (
+    Exchange,
+    Host,
+    HostAnswer,
+    Priority,
+    Reader,
+    Writer,
+    read_answer,
+)
 from failoverd.transport.postgres import Monotonic
 
 KEPT_S = 5.0
-"""An SSH connection that was used within this many seconds is not closed to make room."""
+"""An SSH connection that was used within this many seconds does not count as idle."""
+
+CLOSE_SURPLUS_EVERY_S = 1.0
 
 MOST = 400
 
@@ -50,37 +61,48 @@ class _Refusal:
 
 
 class SshConnectionPool:
-    """Limits the number of open SSH connections across all hosts of this process."""
+    """Limits the number of hosts to which this process keeps an idle SSH connection."""
 
     def __init__(self, monotonic: Monotonic, most: int = MOST) -> None:
         self._monotonic = monotonic
+        self._is_check_scheduled = False
         self._most = most
-        self._used: OrderedDict[SshHost, Instant] = OrderedDict()
+        self._hosts: dict[SshHost, None] = {}
+        """The hosts with an open connection, in the order in which they connected."""
         self.refusals: dict[tuple[object, ...], _Refusal] = {}
-        """The last refusal of each SSH login, which delays the next attempt.
+        """The last refusal of each login. It is shared by clusters, and survives a reload."""
 
-        All clusters share these records, and they survive a configuration reload.
+    def add(self, host: SshHost) -> None:
+        """Record that the host has a connection."""
+        self._hosts[host] = None
+        self._schedule_check()
+
+    def remove(self, host: SshHost) -> None:
+        """Record that the host no longer has a connection."""
+        self._hosts.pop(host, None)
+
+    def close_surplus(self) -> None:
+        """Close the idle connections that exceed the limit.
+
+        Among hosts of the same priority, the newest connection is closed. Hosts are probed in turn,
+        so closing the oldest would make every probe log in again.
         """
-
-    def __len__(self) -> int:
-        return len(self._used)
-
-    def make_room(self) -> None:
-        """Close the least recently used idle connections, so that one more fits."""
-        latest = self._monotonic() - KEPT_S
-        idle = [host for host, at in self._used.items() if at <= latest and not host.in_use]
-        for host in idle[: max(0, len(self._used) + 1 - self._most)]:
-            del self._used[host]
+        now = self._monotonic()
+        idle = [host for host in self._hosts if host.is_idle(now)]
+        for host in sorted(idle, key=lambda host: -host.priority)[self._most :]:
+            self.remove(host)
             host.hang_up()
 
-    def use(self, host: SshHost) -> None:
-        """Record that the host's connection is being used now."""
-        self._used[host] = self._monotonic()
-        self._used.move_to_end(host)
+    def _schedule_check(self) -> None:
+        """Close the surplus regularly, for as long as more hosts are connected than the limit."""
+        if len(self._hosts) > self._most and not self._is_check_scheduled:
+            self._is_check_scheduled = True
+            asyncio.get_running_loop().call_later(CLOSE_SURPLUS_EVERY_S, self._check)
 
-    def gone(self, host: SshHost) -> None:
-        """Record that the host no longer has a connection."""
-        self._used.pop(host, None)
+    def _check(self) -> None:
+        self._is_check_scheduled = False
+        self.close_surplus()
+        self._schedule_check()
 
 
 CIPHERS = "^aes128-gcm@openssh.com,aes256-gcm@openssh.com"
@@ -209,16 +231,19 @@ class SshHost(Host):
         node: NodeName,
         address: SshAddress,
         monotonic: Monotonic,
-        lines: SshConnectionPool | None = None,
+        pool: SshConnectionPool | None = None,
     ) -> None:
         super().__init__(node, monotonic, address.become)
-        self._pool = lines or SshConnectionPool(monotonic)
+        self._pool = SshConnectionPool(monotonic) if pool is None else pool
         self._address = address
         self._open: list[_Line] = []
         self._max_calls = SESSIONS_AT_ONCE
         """The number of concurrent calls per connection that this host's sshd appears to allow."""
         self._attempt: asyncio.Task[_Line] | None = None
-        self._refusals = {} if lines is None else lines.refusals
+        self._refusals = self._pool.refusals
+        self.priority = Priority.STANDBY
+        self._used_at = Instant(-math.inf)
+        self._was_hung_up = False
         self._sessions = asyncio.Semaphore(SESSIONS_AT_ONCE)
         self._ahead: dict[tuple[str, ...], _ShellAhead] = {}
 
@@ -229,6 +254,12 @@ class SshHost(Host):
 
     def _why(self, error: Exception) -> Failure:
         return ssh_outcome(error)
+
+    def set_priority(self, priority: Priority) -> None:
+        """Set the priority in the pool. For an incident, reopen a connection that it has closed."""
+        self.priority = priority
+        if priority is Priority.INCIDENT and self._was_hung_up:
+            _ = self._begin_attempt()
 
     def open_ahead(self, timeout_s: float) -> None:
         """Open a shell in advance, so that the next call starts sooner.
@@ -286,14 +317,11 @@ class SshHost(Host):
     async def _connected(self) -> AsyncIterator[_Line]:
         """Yield an open or new connection. After any failure, later calls do not reuse it."""
         while (line := self._free_connection()) is None:
-            if self._attempt is None:
-                self._pool.make_room()
             if not (await self._new_connection()).usable:
                 raise asyncssh.ConnectionLost("the connection was closed right after login")
         line.calls += 1
         if line.calls == 1:
             line.connection.set_keepalive(KEEPALIVE_S, KEEPALIVES)
-        self._pool.use(self)
         try:
             yield line
         except BaseException:
@@ -305,8 +333,9 @@ class SshHost(Host):
                 line.connection.set_keepalive(0)
             if line.dropped and not line.calls:
                 line.connection.abort()
-                if self._free_connection() is None and not self.in_use:
-                    self._pool.gone(self)
+                if self._free_connection() is None and not self._in_use:
+                    self._pool.remove(self)
+            self._used_at = self._monotonic()
 
     def _drop_old_connections(self, now: Instant) -> None:
         for line in self._open:
@@ -320,13 +349,18 @@ class SshHost(Host):
         free = (line for line in self._open if line.usable and line.calls < self._max_calls)
         return next(free, None)
 
+    def is_idle(self, now: Instant) -> bool:
+        """Return whether the pool may close this host's connections."""
+        is_needed = self._in_use or self.priority is Priority.INCIDENT
+        return not is_needed and now - self._used_at >= KEPT_S
+
     @property
-    def in_use(self) -> bool:
+    def _in_use(self) -> bool:
         return self._attempt is not None or any(line.calls for line in self._open)
 
     def hang_up(self) -> None:
         """Close all connections. The next call opens a new one."""
-        lines, self._open = self._open, []
+        lines, self._open, self._was_hung_up = self._open, [], True
         for line in lines:
             line.dropped = True
             line.connection.close()
@@ -337,10 +371,14 @@ class SshHost(Host):
         The attempt continues when a caller gives up, until the connect timeout. Otherwise a host
         with slow logins would never be reached, because each short probe would start over.
         """
+        return await asyncio.shield(self._begin_attempt())
+
+    def _begin_attempt(self) -> asyncio.Task[_Line]:
+        self._was_hung_up = False
         if self._attempt is None:
             self._attempt = asyncio.create_task(self._open_connection(), name=f"ssh {self._node}")
             self._attempt.add_done_callback(_ignore_failure)
-        return await asyncio.shield(self._attempt)
+        return self._attempt
 
     async def _open_connection(self) -> _Line:
         """Open the SSH connection, and forget the shared attempt as soon as it ends.
@@ -351,6 +389,8 @@ class SshHost(Host):
         try:
             line = await self._connect_unless_paused()
             self._open.append(line)
+            self._used_at = line.opened_at
+            self._pool.add(self)
             return line
         finally:
             self._attempt = None
@@ -414,7 +454,7 @@ class SshHost(Host):
             await asyncio.wait([attempt], timeout=CLOSE_GRACE_S)
             self._attempt = None  # in case it was cancelled before it started
         lines, self._open = self._open, []
-        self._pool.gone(self)
+        self._pool.remove(self)
         for line in lines:
             line.dropped = True
             line.connection.abort()

@@ -23,6 +23,7 @@ from failoverd.config.models import Ssh
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.demo import postgres
 from failoverd.transport import ssh
+from failoverd.transport.host import Priority
 from failoverd.transport.ssh import SshAddress, SshHost
 from tests.cluster.harness import servers
 from tests.support.waiting import until
@@ -290,6 +291,73 @@ async def test_refused_login_is_not_retried_faster_than_sshd_tolerates(sshd, key
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
     await host.close()
     assert (keys.directory / "sshd.log").read_text().count("authenticating user") == 2
+
+
+class PoolOfOne:
+    """Three hosts that share a pool for one idle connection, on a clock that the test advances."""
+
+    def __init__(self, sshd, keys):
+        self.now, self._sshd, self._log = 100.0, sshd, keys.directory / "sshd.log"
+        pool, address = ssh.SshConnectionPool(lambda: self.now, 1), keys.address(sshd.port)
+        self._close_surplus = pool.close_surplus
+        self.hosts = [SshHost(f"pg{n}", address, lambda: self.now, pool) for n in (1, 2, 3)]
+
+    async def call_each(self, *hosts):
+        """Call each host in turn, each after a pause in which the others become idle."""
+        for host in hosts:
+            self.now += ssh.KEPT_S
+            assert (await host.call("reach", REACH, timeout_s=20)).outcome is Outcome.OK
+            self._close_surplus()
+
+    def logins(self):
+        return self._log.read_text().count("Accepted publickey")
+
+    def connections(self):
+        pid = self._sshd.process.pid
+        return len(Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
+
+
+@pytest.fixture
+async def pool(sshd, keys):
+    pool = PoolOfOne(sshd, keys)
+    yield pool
+    await asyncio.gather(*(host.close() for host in pool.hosts))
+
+
+@needs_sshd
+async def test_pool_closes_surplus_connections_and_keeps_that_of_the_primary(pool):
+    first, second, primary = pool.hosts
+    primary.set_priority(Priority.PRIMARY)
+    await pool.call_each(first, second, primary, first)
+    await until(lambda: pool.connections() == 2, "one idle and one recent connection are left")
+    await pool.call_each(second, primary)
+    assert pool.logins() == 4
+    pool.now += ssh.KEPT_S
+    await until(lambda: pool.connections() == 1, "the surplus is closed without another call")
+
+
+@needs_sshd
+async def test_full_pool_neither_delays_a_call_nor_closes_a_connection_in_use(pool, tmp_path):
+    idle, busy, other = pool.hosts
+    await pool.call_each(idle)
+    hanging = asyncio.create_task(busy.call("status", data_directory(tmp_path), timeout_s=60))
+    pid = tmp_path / "pid"
+    await until(lambda: pid.exists() and pid.read_text(), "the call is running")
+    await pool.call_each(other, other)
+    os.kill(int(pid.read_text()), signal.SIGKILL)
+    assert (await hanging).outcome is Outcome.OK
+
+
+@needs_sshd
+async def test_incident_reopens_closed_connections_and_exempts_them_from_the_limit(pool):
+    healthy, *troubled = pool.hosts
+    await pool.call_each(healthy, *troubled, healthy)
+    await until(lambda: pool.connections() == 2, "one of the two idle connections is closed")
+    for host in troubled:
+        host.set_priority(Priority.INCIDENT)
+    await until(lambda: pool.logins() == 4, "the closed one has logged in before its next call")
+    await pool.call_each(*troubled, healthy, *troubled)
+    assert pool.logins() == 4
 
 
 @needs_sshd

@@ -27,7 +27,6 @@ from failoverd.daemon.poll_schedule import (
     next_beat,
     next_look_at,
 )
-from failoverd.transport.ssh import KEPT_S, SshConnectionPool
 from tests.support.builders import (
     PAIR,
     PG1,
@@ -207,66 +206,12 @@ async def test_lag_is_measured_only_while_a_probe_is_running():
     assert not [timer for timer in loop._scheduled if not timer.cancelled()]
 
 
-# Resources that clusters share: SSH connections, host probes and readiness surveys.
-
-
-class Host:
-    def __init__(self):
-        self.in_use = False
-        self.open = True
-
-    def hang_up(self):
-        self.open = False
+# Resources that clusters share: host probes and readiness surveys.
 
 
 @pytest.fixture
 def now():
     return [1000.0]
-
-
-def new_pool(now, most):
-    return SshConnectionPool(lambda: now[0], most)
-
-
-def opened(pool):
-    pool.make_room()
-    host = Host()
-    pool.use(host)
-    return host
-
-
-def test_full_pool_closes_least_recently_used_connection(now):
-    pool = new_pool(now, 3)
-    first, second, third = (opened(pool) for _ in range(3))
-    now[0] += KEPT_S + 1
-    pool.use(first)
-    fourth = opened(pool)
-    assert [host.open for host in (first, second, third, fourth)] == [True, False, True, True]
-    assert len(pool) == 3
-
-
-def test_pool_never_closes_busy_or_recently_used_connection(now):
-    pool = new_pool(now, 2)
-    renewed, busy = opened(pool), opened(pool)
-    busy.in_use = True
-    for _ in range(60):
-        now[0] += 1
-        pool.use(renewed)
-        opened(pool)
-    assert renewed.open
-    assert busy.open
-    # The pool exceeds its limit rather than wait, but only by recently used connections.
-    assert len(pool) <= 2 + KEPT_S + 1
-
-
-def test_pool_shrinks_to_its_limit_once_connections_are_idle(now):
-    pool = new_pool(now, 2)
-    burst = [opened(pool) for _ in range(50)]
-    assert all(host.open for host in burst)
-    now[0] += KEPT_S
-    last = opened(pool)
-    assert len(pool) == 2
-    assert last.open
 
 
 def test_host_probes_and_surveys_are_rate_limited_only_with_many_nodes(now):

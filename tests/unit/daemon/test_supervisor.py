@@ -51,6 +51,9 @@ class Host:
         self.looks += 1
         return HostAnswer(Outcome.LOST, None, {}, CommandRun(PG1, verb, "", 0.0))
 
+    def set_priority(self, priority):
+        pass
+
     async def close(self):
         pass
 
