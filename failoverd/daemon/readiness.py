@@ -99,7 +99,7 @@ class ReadinessFindings(Findings):
         until = Instant(clock.monotonic() + within_s)
         async with asyncio.TaskGroup() as group:
             server = group.create_task(self._server(node, until))
-            await self._host(node, until)
+            await self._host(node, until, self.hosts.get(node.name) if cluster is None else None)
             if cluster is not None:
                 group.create_task(self._rehearse(node, cluster, until))
             await server
@@ -124,11 +124,11 @@ class ReadinessFindings(Findings):
         else:
             self.servers[node.name] = result
 
-    async def _host(self, node: Node, until: Instant) -> None:
+    async def _host(self, node: Node, until: Instant, previous: HostReadiness | None) -> None:
         async def probe() -> tuple[Look, HostReadiness | None]:
             arguments = {**node.arguments, "address": await _ipv4(node.address.host)}
             return await look_at_host_readiness(
-                node.host, arguments, clock.monotonic, clock.wall, HOST_S
+                node.host, arguments, clock.monotonic, clock.wall, HOST_S, previous
             )
 
         look, result = await _probe_with_retries(probe, until)

@@ -51,7 +51,7 @@ watch() {
 		else
 			ask || return 0
 		fi
-		beat
+		write_heartbeat
 		LAST_LOOK=$NOW
 		sleep 0.2
 	done
@@ -70,7 +70,7 @@ read_renewed() {
 
 # Write the heartbeat in place and with a fixed length, so that it needs no new space and is never
 # seen half written.
-beat() {
+write_heartbeat() {
 	session=no
 	[ "$ANSWERED" = 0 ] || [ "$((NOW - ANSWERED))" -gt 300 ] || session=yes
 	{ printf '%-12s %-20s %-16s %-3s .\n' "$$" "$BEGAN" "$NOW" "$session" 1<>"$DEAD_MAN/beat.$FD_arming"; } 2>/dev/null || :
@@ -269,7 +269,7 @@ is_guarded_since_before() { read_guard && [ "$GUARD" = ours ] && started_after_g
 
 may_stay() {
 	read_now
-	beat
+	write_heartbeat
 	[ "$NOW" -lt "$((RENEWED + FD_hold))" ] || return 1
 	! read_arming || [ "$ARMING" = "$FD_arming" ]
 }

@@ -55,6 +55,7 @@ NEWER_ARGUMENTS = frozenset(
         "restore",
         "secret_logins",
         "stall",
+        "tools_stamp",
         "unrelated_managers",
         "wal_location",
     }

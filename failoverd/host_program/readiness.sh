@@ -11,7 +11,14 @@ say_free() {
 	done
 }
 
+# Report the version of each program. Starting them is expensive, so that is skipped if neither
+# their files nor the installed libraries have changed since the daemon got FD_tools_stamp.
 say_tools() {
+	# shellcheck disable=SC2086 # one tool per word
+	stamp=$(cd "$FD_bin_dir" 2>/dev/null &&
+		timeout -k 1 2 stat -L -c %i.%Z $READINESS_TOOLS /etc/ld.so.cache 2>/dev/null | tr '\n' -)
+	say tools_stamp "$stamp"
+	[ -z "$stamp" ] || [ "$stamp" != "$FD_tools_stamp" ] || return 0
 	# shellcheck disable=SC2016,SC2086 # the inner shell expands the script; one tool per word
 	timeout -k 1 5 sh -c 'for tool; do
 		printf "tool_%s=" "$tool"

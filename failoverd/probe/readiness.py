@@ -39,11 +39,15 @@ async def look_at_host_readiness(
     monotonic: Monotonic,
     wall: Callable[[], WallTime],
     timeout_s: float,
+    previous: HostReadiness | None = None,
 ) -> tuple[Look, HostReadiness | None]:
     """Collect the facts that the readiness checks need from a database host.
 
-    It runs the host program's operations `readiness` and `gate_status`.
+    It runs the host program's operations `readiness` and `gate_status`. If the `previous` result is
+    given, the host does not run unchanged PostgreSQL programs again to learn their versions.
     """
+    if previous is not None and previous.tools_stamp and all(previous.tools.values()):
+        arguments = {**arguments, "tools_stamp": previous.tools_stamp}
     began, began_at = monotonic(), wall()
     answer = await host.call("readiness", arguments, timeout_s=timeout_s)
     if answer.code == HOST_PROGRAM and arguments.get("address"):
@@ -60,6 +64,8 @@ async def look_at_host_readiness(
         readiness = host_readiness(answer, ended - began, began_at, ended_at)
     except ValueError:
         return Look(Outcome.UNKNOWN, began, ended, "the reply could not be parsed"), None
+    if previous is not None and readiness.tools_stamp == arguments.get("tools_stamp"):
+        readiness = replace(readiness, tools=previous.tools)
     gate: GateStatus | None = GateStatus()
     if answer.field("knows_gate"):  # An older installed program would refuse this operation.
         gate = gate_status(await host.call("gate_status", arguments, timeout_s=timeout_s))
@@ -88,6 +94,7 @@ def host_readiness(
             for name, values in answer.fields.items()
             if name.startswith("tool_")
         },
+        tools_stamp=answer.field("tools_stamp"),
         data_free_bytes=_number(answer.field("data_free")),
         wal_free_bytes=_number(answer.field("wal_free")),
         local_sql=answer.field("local_sql"),

@@ -288,7 +288,9 @@ class SqlProbe:
                 renewed = f"monitoring session opened ({held.detail or 'first connection'})"
                 held = replace(fresh, detail=renewed) if fresh.ok else held
             elif session is not None:
-                await session.close()
+                # This still sends the Terminate message. Unlike `close`, it does not wake the
+                # daemon again when the backend has exited.
+                session.terminate()
             self._last_fresh = fresh
         write = await self._write(server, timeout_s) if write_check else NOT_TRIED
         if server is not None and server.settings_loaded != self._settings_loaded:

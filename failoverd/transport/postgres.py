@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import asyncpg
 import asyncpg.protocol.protocol
@@ -400,7 +400,7 @@ async def connect(
         return Look(Outcome.OUR_FAULT, began, monotonic(), detail), None
     try:
         async with asyncio.timeout(timeout_s):
-            connection = await _open_connection(address, password, tls, timeout_s)
+            connection = await _open_connection(address, password, tls)
     except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
         look = _failed(sql_outcome(error, connecting=True), began, monotonic())
         if address.sslcert is not None and look.outcome is Outcome.LOST:
@@ -437,7 +437,7 @@ async def _blame_client_certificate(
 
 
 async def _open_connection(
-    address: SqlAddress, password: str | None, tls: Any, timeout_s: float
+    address: SqlAddress, password: str | None, tls: Any
 ) -> asyncpg.Connection[Any]:
     """Connect with SETTINGS as startup parameters, or use SET if a pooler rejects them."""
 
@@ -449,7 +449,7 @@ async def _open_connection(
             database=address.database,
             password=password,
             ssl=tls,
-            timeout=timeout_s,
+            timeout=cast("float", None),  # The caller has one. The stubs do not allow None.
             statement_cache_size=0,
             server_settings={"application_name": address.application_name, **settings},
         )

@@ -147,6 +147,8 @@ class HostReadiness:
     """The major version in the data directory's PG_VERSION."""
     tools: Mapping[str, str] = field(default_factory=dict[str, str])
     """The version string of each program, by name. Empty if the program is missing."""
+    tools_stamp: str = ""
+    """A value that changes when one of these programs or the installed libraries change."""
     data_free_bytes: int | None = None
     wal_free_bytes: int | None = None
     local_sql: str = ""

@@ -11,6 +11,7 @@ from failoverd.config.policy import certificate_files
 from failoverd.core.facts.cluster import Outcome
 from failoverd.daemon.connections import nodes_of
 from failoverd.demo import postgres
+from failoverd.probe.server import SqlProbe
 from failoverd.transport.postgres import connect
 from tests.cluster.harness.servers import chown_to_server_user, monotonic, wait_until
 from tests.support.certificates import issue, written
@@ -138,6 +139,16 @@ async def test_renewed_client_certificate_applies_to_the_next_connection(server,
     await first.close()
     await second.close()
     assert int(answer.row["client_serial"]) == renewed[0].serial_number
+
+
+async def test_probe_ends_its_test_connections_cleanly(server, tmp_path):
+    probe = SqlProbe(address_of(server, tmp_path, "user: anyone"), monotonic, lambda: None)
+    for _ in range(4):
+        assert (await probe.round(10, write_check=False, fresh_due=True)).fresh.ok
+    await probe.close()
+    sessions = "select count(*) from pg_stat_activity where usename = 'anyone'"
+    wait_until(lambda: postgres.sql(server, sessions) == "0", "the backends have exited")
+    assert postgres.sql(server, "select sum(sessions_abandoned) from pg_stat_database") == "0"
 
 
 def test_expiry_of_the_client_certificate_is_monitored(tmp_path):

@@ -162,10 +162,11 @@ def test_probe_verbs_send_small_part_of_program():
     assert len(source_for("reach")) < len(source()) / 15
 
 
-def test_probe_verbs_are_dispatched_in_first_half_of_program():
-    read = source().partition("case $FD_verb in status | reach)")[0]
-    assert len(read) < len(source()) / 2
-    assert defined(source_for("status")) | defined(source_for("reach")) <= defined(read)
+@pytest.mark.parametrize("verb", ["status", "reach", "dead_man_renew"])
+def test_frequent_verb_is_dispatched_in_first_third_of_program(verb):
+    early = re.search(rf"^case \$FD_verb in .*\b{verb}\b.*\) \"verb_", source(), re.MULTILINE)
+    assert early.start() < len(source()) / 3
+    assert defined(source_for(verb)) <= defined(source()[: early.start()])
 
 
 def test_answer_ending_with_nonce_is_valid_for_any_exit_status():
